@@ -189,7 +189,14 @@ pub(crate) fn details(waiting: &Explanation) -> Vec<String> {
         .waits_for
         .iter()
         .map(|end| format!("waits for: {end}"));
-    refusals.chain(end).collect()
+    let start = waiting.earliest_start.iter().map(|start| {
+        format!("expected to start at {start}, or later if tasks that are served first take the capacity")
+    });
+    refusals
+        .chain(end)
+        .chain(start)
+        .chain(waiting.notes.iter().cloned())
+        .collect()
 }
 
 fn format_refusal(refused: &Refused) -> String {
@@ -244,6 +251,8 @@ mod tests {
                     cause: Cause::TooLarge,
                     detail: "needs 1000 cpus, 8 there".into(),
                 }],
+                notes: vec!["served first: pool b (smaller weighted share)".into()],
+                earliest_start: None,
             });
         });
         assert_eq!(
@@ -252,6 +261,7 @@ mod tests {
                 "task/t is pending: needs 1000 cpus, the largest agent has 8",
                 "5 agents (a1, a2, ...): TooLarge: needs 1000 cpus, 8 there",
                 "waits for: a larger agent",
+                "served first: pool b (smaller weighted share)",
             ]
         );
     }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use manifests::lifecycle::TaskState;
 
-use crate::evict::is_stopping;
 use crate::model::{CachedTask, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AssumedEvictions, ObjectCache};
 use rule::BudgetRule;
@@ -103,14 +102,6 @@ impl DisruptionBudgets {
         budgets.find(|budget| budget.key == *key)
     }
 
-    /// Checks whether the task may be evicted now.
-    ///
-    /// # Errors
-    /// Returns the key of the budget that forbids the eviction.
-    pub(crate) fn may_stop(&self, task: &CachedTask) -> Result<(), ObjectKey> {
-        self.may_stop_all(&[task])
-    }
-
     /// Checks whether all of these tasks may be evicted at the same time.
     ///
     /// # Errors
@@ -167,5 +158,5 @@ fn is_expected(task: &CachedTask) -> bool {
 
 fn is_healthy(task: &CachedTask, stopping: &AssumedEvictions) -> bool {
     let runs = task.state == TaskState::Running && task.ready;
-    runs && !is_stopping(task) && !stopping.contains(task)
+    runs && !task.is_stopping() && !stopping.contains(task)
 }

@@ -15,7 +15,7 @@ use crate::explain::Explainer;
 use crate::object_cache::{ListWatchEvent, ObjectCache, WatchedEvent};
 use crate::offers::Allocator;
 use crate::outbox::WriteOutbox;
-use crate::preempt::Preemptor;
+use crate::preempt::{PreemptionContext, Preemptor};
 use crate::queue::SchedulingQueue;
 use crate::reconcile::restored::RestoreGate;
 use crate::reconcile::{self, ReconcileContext, Reconciler};
@@ -91,6 +91,7 @@ impl ControllerCore {
 
     /// Applies an event. [`ControllerCore::step`] then decides what to do about it.
     pub fn handle(&mut self, event: Event, now_ms: u64) {
+        self.allocator.shares.set_time(now_ms);
         match event {
             Event::Watched(watched) => {
                 let offers_listed =
@@ -146,6 +147,7 @@ impl ControllerCore {
 
     /// Plans from the current state. Cheap if nothing has changed.
     pub fn step(&mut self, now_ms: u64) -> StepOutput {
+        self.allocator.shares.set_time(now_ms);
         let writes = self.allocator.recharge_changed(&self.cache);
         self.push(writes);
         if !self.cache.is_complete() {
@@ -195,8 +197,10 @@ impl ControllerCore {
             || self.preemptor.is_due(now_ms);
         let due = has_changes || self.queue.active_frameworks().next().is_some();
         if due && self.may_place() {
-            let ledger = &mut self.allocator.ledger;
-            let ready = self.preemptor.take_ready(&self.cache, ledger, now_ms);
+            let Allocator { ledger, shares, .. } = &mut self.allocator;
+            let ready = self
+                .preemptor
+                .take_ready(&self.cache, ledger, shares, now_ms);
             let writes = self
                 .allocator
                 .run_round(&self.cache, &mut self.queue, &ready, now_ms);
@@ -212,12 +216,20 @@ impl ControllerCore {
                 .allocator
                 .rescind_for_starved(&self.cache, &self.queue, now_ms);
             self.push(writes);
-            let Allocator { ledger, shares, .. } = &mut self.allocator;
-            let (writes, records) =
-                self.preemptor
-                    .run_pass(&self.cache, ledger, shares, &self.queue, now_ms);
+            let (writes, records) = self.preemptor.run_pass(&mut PreemptionContext {
+                cache: &self.cache,
+                ledger: &mut self.allocator.ledger,
+                shares: &mut self.allocator.shares,
+                starvation: &self.allocator.starvation,
+                queue: &self.queue,
+                now_ms,
+            });
             self.push(writes);
             self.record_events(records, now_ms);
+            // Holds and failed searches are not in the cache.
+            if self.preemptor.take_new_failure() || self.allocator.starvation.take_changed() {
+                self.explainer.invalidate();
+            }
         }
     }
 
@@ -230,6 +242,7 @@ impl ControllerCore {
                 ledger: &mut self.allocator.ledger,
                 shares: &self.allocator.shares,
                 filters: &self.allocator.filters,
+                queue: &self.queue,
             };
             let result = reconciler.reconcile(cluster, now_ms);
             for write in result.writes {

@@ -14,12 +14,11 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::{Ratio, Resources};
 
 use crate::budgets::DisruptionBudgets;
-use crate::evict::is_stopping;
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, self_and_ancestors};
 use crate::model::{CachedTask, ObjectName, saturating_add};
 use crate::object_cache::ObjectCache;
-use crate::placement::{PlacementRequest, check_fit, choose};
+use crate::placement::{HoldBypass, PlacementRequest, check_fit, choose};
 
 /// Maximum number of pending tasks to plan for. Only the oldest task of each (framework, shape)
 /// pair is considered.
@@ -239,6 +238,7 @@ impl<'a> DefragSearch<'a> {
             pinned_agent: None,
             strategy: strategy.unwrap_or(Strategy::Spread),
             expected_ms: task.expected_ms,
+            bypass: HoldBypass::NONE,
         })
     }
 
@@ -270,7 +270,7 @@ impl<'a> DefragSearch<'a> {
             && task.mesos.is_none()
             && task.group.is_none()
             && task.reservation.is_none()
-            && !is_stopping(task)
+            && !task.is_stopping()
             && self.can_be_rescheduled(task)
             && (self.ignore_opt_in || self.is_allowed(task))
     }

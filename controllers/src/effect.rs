@@ -35,7 +35,7 @@ pub enum WriteTag {
     DeleteOffer(ObjectKey),
     /// Writes to a pending task's status why the task is pending.
     Explain(ObjectKey),
-    /// Evicts a task to free capacity for others.
+    /// Evicts a task, and the rest of its group, to free capacity for others.
     Evict(ObjectKey),
     /// Writes a core/v1 Event: the uid of the involved object, and the reason.
     Event(String, &'static str),

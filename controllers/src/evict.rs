@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use manifests::bundle::TransactionOperation;
-use manifests::kinds::GroupPlacement;
 use manifests::lifecycle::EVICTED;
 use serde_json::json;
 
@@ -24,6 +23,8 @@ pub enum EvictionCause {
     Preempted,
     /// A pool reclaims guaranteed resources that it had lent.
     Reclaimed,
+    /// A pool below its fair share needs the capacity.
+    FairShare,
     /// The agent is being drained.
     Drained,
     /// Defragmentation moves the task so that another one fits.
@@ -35,7 +36,7 @@ impl EvictionCause {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Preempted => "Preempted",
+            Self::Preempted | Self::FairShare => "Preempted",
             Self::Reclaimed => "Reclaimed",
             Self::Drained => "Drained",
             Self::Moved => "Moved",
@@ -56,7 +57,7 @@ pub fn evict(
     message: &str,
     now_ms: u64,
 ) -> Vec<TransactionOperation> {
-    if !task.is_active() || is_stopping(task) {
+    if !task.is_active() || task.is_stopping() {
         return Vec::new();
     }
     let eviction = json!({
@@ -82,28 +83,18 @@ pub fn evict(
     vec![ops::patch_status("tasks", &task.key, body)]
 }
 
-/// Whether the current run is being killed, deleted or evicted.
+/// Returns the tasks that are evicted together with this running one: itself, and the other members
+/// of its group that are active and not stopping yet.
 #[must_use]
-pub fn is_stopping(task: &CachedTask) -> bool {
-    let evicted = task.eviction.as_ref();
-    task.killed
-        || task.meta.deleting
-        || evicted.is_some_and(|eviction| eviction.attempt == task.attempt)
-}
-
-/// Returns the task and all tasks that must move with it: the active members of its `SameAgent`
-/// group.
-#[must_use]
-pub(crate) fn colocated_tasks<'a>(
+pub(crate) fn evicted_together<'a>(
     cache: &'a ObjectCache,
     task: &'a Arc<CachedTask>,
 ) -> Vec<&'a Arc<CachedTask>> {
-    let group = cache.group_of(task);
-    match group.filter(|group| group.placement == GroupPlacement::SameAgent) {
-        Some(group) => {
-            let members = cache.members_of(&group.key);
-            members.filter(|member| member.is_active()).collect()
-        }
-        None => vec![task],
-    }
+    let members = cache
+        .group_of(task)
+        .into_iter()
+        .flat_map(|group| cache.members_of(&group.key));
+    let others = members
+        .filter(|member| member.key != task.key && member.is_active() && !member.is_stopping());
+    std::iter::once(task).chain(others).collect()
 }

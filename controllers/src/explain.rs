@@ -3,14 +3,17 @@
 //!
 //! Tasks with identical requests are pending for the same reason, so each class of tasks has one
 //! explanation (`class_explanations.rs`). An explanation combines the obstacles for the whole class
-//! (`reasons.rs`) with the obstacles on each agent (`agent_scan.rs`). `explainer.rs` decides which
+//! (`reasons.rs`) with the obstacles on each agent (`agent_scan.rs`), and adds how the
+//! class fares in sharing (`notes.rs`). `explainer.rs` decides which
 //! tasks are examined, and when.
 
 mod agent_scan;
 mod class_explanations;
 mod explainer;
+mod notes;
 mod obstacle_text;
 mod offered;
+mod quota;
 mod reasons;
 mod summary;
 

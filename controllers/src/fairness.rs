@@ -2,20 +2,23 @@
 //! limits, and the capacity held back for unmet guarantees. It works on totals and knows nothing
 //! about individual agents.
 //!
-//! The rules apply level by level from the root of the pool tree (hierarchical weighted DRF: Ghodsi
-//! et al., NSDI 2011):
-//! 1. A pool is served first while it, or a descendant with demand, is below its guarantee. It must
-//!    be below in every guaranteed resource and in dominant share.
-//! 2. Otherwise the pool with the smallest weighted dominant share is served first. Ties are broken
-//!    by higher priority, then by name. A pool's own frameworks compete with its child pools as one
-//!    child of weight 1.
-//! 3. A pool's subtree never exceeds any limit on the path to the root.
-//! 4. The unused part of a guarantee is withheld from other pools, unless the pool lends it. If
+//! The rules apply level by level from the root of the pool tree (hierarchical weighted DRF):
+//! 1. A pool is served first if its next task fits within its guarantee, or within that of a
+//!    descendant.
+//! 2. Otherwise the pool with the smallest weighted dominant share is served first. Of a pool's
+//!    children, only the one that is next counts in full. The others count in the resource that
+//!    its task needs most. A pool's own frameworks compete with its children as one child of
+//!    weight 1.
+//! 3. If shares differ by less than one task, less past usage goes first (`order.rs`).
+//! 4. A pool's subtree never exceeds any limit on the path to the root.
+//! 5. The unused part of a guarantee is withheld from other pools, unless the pool lends it. If
 //!    guarantees are nested, only the larger one counts.
 //!
 //! `Shares` is updated on every charge, in time proportional to the pool's depth. `order.rs`
 //! explains why a change of the cluster total needs no re-sort.
 
+mod claim;
+mod guarantee;
 mod node;
 mod order;
 mod precedence;
@@ -23,30 +26,24 @@ mod quota;
 mod sum;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use manifests::resources::{Ratio, Resources};
 
+pub(crate) use claim::{NextRequest, Precedence};
+pub(crate) use precedence::Contender;
 pub(crate) use quota::LimitExceeded;
 
 use crate::ledger::{ChargeTarget, self_and_ancestors};
 use crate::model::{CachedPool, ObjectKey, ObjectName};
+use claim::DrfClaim;
 use node::PoolNode;
-use order::{DrfClaim, ShareBasis};
+use order::ShareBasis;
 use sum::ExactSum;
-
-/// A pool's position in DRF order.
-#[derive(Clone, Debug)]
-pub struct DrfPosition {
-    /// Name and weighted share of the pool, or of its highest ancestor that has siblings ahead of
-    /// it.
-    pub pool: (ObjectName, Ratio),
-    /// The sibling pools that are served before `pool`, in serving order, with their weighted
-    /// shares.
-    pub ahead: Vec<(ObjectName, Ratio)>,
-}
+use usage::DecayedUsage;
 
 /// The allocation of each framework and pool, and the DRF order. Tracks scalar resources only.
 #[derive(Debug, Default)]
@@ -55,9 +52,13 @@ pub struct Shares {
     /// The nodes of the pool tree, by pool name. The root's name is empty. Every ancestor name has
     /// a node, even if no such pool exists.
     pools: BTreeMap<ObjectName, PoolNode>,
+    /// Pools whose claims must be recomputed before the order is used.
+    outdated: BTreeSet<ObjectName>,
     basis: ShareBasis,
     /// Number of pools that are below their guarantee in any resource.
     unmet: usize,
+    /// The current time, up to which past usage is accrued.
+    now_ms: u64,
 }
 
 /// The allocation and demand of one framework.
@@ -68,8 +69,10 @@ struct FrameworkShare {
     /// The framework's allocation, keyed by the pool that is charged. The key `None` means the
     /// current default pool.
     by_pool: BTreeMap<Option<ObjectName>, ExactSum>,
-    /// Pools in which the framework has demand.
-    active_pools: BTreeSet<ObjectName>,
+    /// Pools in which the framework has demand, and what it requests next.
+    active_pools: BTreeMap<ObjectName, Arc<NextRequest>>,
+    /// Past usage in all pools. It is not stored, so a new leader starts from zero.
+    usage: DecayedUsage,
 }
 
 impl FrameworkShare {
@@ -88,6 +91,24 @@ impl FrameworkShare {
         sum
     }
 
+    fn allocation(&self) -> ExactSum {
+        let mut sum = ExactSum::default();
+        self.by_pool.values().for_each(|part| sum.add_sum(part));
+        sum
+    }
+
+    /// Brings the past usage up to the present. Call it before the allocation changes.
+    fn accrue(&mut self, half_life_ms: Option<u64>, now_ms: u64) {
+        if self.usage.is_behind(now_ms) {
+            self.usage.accrue(&self.allocation(), half_life_ms, now_ms);
+        }
+    }
+
+    /// Returns the framework's claim in a pool. All frameworks in a pool have the same weight.
+    fn claim(&self, pool: &ObjectName, next: &Arc<NextRequest>, basis: &ShareBasis) -> DrfClaim {
+        DrfClaim::unweighted(self.allocation_in(pool), self.usage.share(basis), next)
+    }
+
     fn is_idle(&self) -> bool {
         self.default_pool.is_none() && self.by_pool.is_empty() && self.active_pools.is_empty()
     }
@@ -103,22 +124,19 @@ impl Shares {
     /// Returns a framework's total allocation.
     #[must_use]
     pub fn framework_allocation(&self, key: &ObjectKey) -> Resources {
-        let mut sum = ExactSum::default();
-        for part in self
-            .frameworks
-            .get(key)
-            .into_iter()
-            .flat_map(|m| m.by_pool.values())
-        {
-            sum.add_sum(part);
-        }
-        sum.to_resources()
+        let entry = self.frameworks.get(key);
+        entry.map_or_else(Resources::default, |entry| {
+            entry.allocation().to_resources()
+        })
     }
 
     /// Returns a framework's allocation in one pool.
     #[must_use]
     pub fn allocation_in(&self, framework: &ObjectKey, pool: &ObjectName) -> Resources {
-        self.exact_allocation_in(framework, pool).to_resources()
+        let entry = self.frameworks.get(framework);
+        entry.map_or_else(Resources::default, |entry| {
+            entry.allocation_in(pool).to_resources()
+        })
     }
 
     /// Returns the allocation of a pool and its descendants. Charges to a pool that does not exist
@@ -134,6 +152,30 @@ impl Shares {
     pub fn share(&self, pool: &str) -> Ratio {
         let node = self.pools.get(pool);
         node.map_or(Ratio::ZERO, |node| self.basis.share(&node.subtree))
+    }
+
+    /// Returns the allocation of the pool's own frameworks.
+    #[must_use]
+    pub(crate) fn direct_allocation(&self, pool: &str) -> Resources {
+        let node = self.pools.get(pool);
+        node.map_or_else(Resources::default, |node| node.direct.to_resources())
+    }
+
+    /// Returns the cluster total that shares are relative to.
+    #[must_use]
+    pub(crate) fn total(&self) -> &Resources {
+        &self.basis.all
+    }
+
+    /// Returns the dominant share of `amount`.
+    #[must_use]
+    pub(crate) fn share_of(&self, amount: &Resources) -> Ratio {
+        self.basis.share(&ExactSum::from_resources(amount))
+    }
+
+    /// Sets the time of the charges that follow.
+    pub(crate) fn set_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
     }
 
     /// Charges `amount` to the target's framework and pool.
@@ -162,11 +204,12 @@ impl Shares {
         entry.default_pool = default_pool.cloned();
         let active_pools = entry.active_pools.clone();
         self.charge_all(framework, true);
-        for pool in &active_pools {
+        for pool in active_pools.keys() {
             match default_pool {
                 Some(_) => self.rerank(framework, pool),
                 None => self.deactivate(framework, pool),
             }
+            self.propagate(pool);
         }
         self.remove_if_idle(framework);
     }
@@ -176,94 +219,112 @@ impl Shares {
         if pool.is_none() && !self.pools.contains_key(name) {
             return;
         }
+        let now_ms = self.now_ms;
         let node = self.ensure_node(name);
         let existed = node.pool.is_some();
         let has = node.direct.clone();
-        node.set_pool(pool.cloned());
+        node.set_pool(pool.cloned(), now_ms);
         if existed != pool.is_some() {
             self.charge_ancestors(name, &has, pool.is_some());
         }
         self.propagate(name);
     }
 
-    /// Sets the cluster total that shares are relative to. A change re-evaluates every guarantee.
+    /// Sets the cluster total that shares are relative to.
     pub fn set_total(&mut self, total: &Resources) {
         if self.basis.set_total(total) {
-            self.recheck_guarantees();
+            self.invalidate_claims();
         }
     }
 
     /// Excludes these resources from shares, like Mesos's `--fair_sharing_excluded_resource_names`.
     pub(crate) fn exclude(&mut self, resources: BTreeSet<String>) {
         self.basis.exclude(resources);
-        self.recheck_guarantees();
+        self.invalidate_claims();
     }
 
-    /// Re-evaluates which pools are below their guarantee after the shares changed.
-    fn recheck_guarantees(&mut self) {
-        let all = self.pools.values();
-        let changed =
-            all.filter(|node| node.is_under_guarantee(&self.basis) != node.under_guarantee);
-        let changed: Vec<ObjectName> = changed.map(|node| node.name.clone()).collect();
-        for pool in &changed {
-            self.propagate(pool);
-        }
+    /// Marks the claims of all pools with demand as outdated, after the shares changed.
+    fn invalidate_claims(&mut self) {
+        let active = self.pools.values().filter(|node| node.has_demand());
+        self.outdated.extend(active.map(|node| node.name.clone()));
     }
 
-    /// Marks the framework as having demand in this pool, which adds it to the DRF order.
-    pub(crate) fn activate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
-        if self.is_active(framework, pool) {
+    /// Adds the framework to the pool's DRF order, or updates what it requests next.
+    pub(crate) fn activate(
+        &mut self,
+        framework: &ObjectKey,
+        pool: &ObjectName,
+        next: Arc<NextRequest>,
+    ) {
+        let entry = self.frameworks.entry(framework.clone()).or_default();
+        if entry
+            .active_pools
+            .get(pool)
+            .is_some_and(|known| known.is_like(&next))
+        {
             return;
         }
-        let entry = self.frameworks.entry(framework.clone()).or_default();
-        entry.active_pools.insert(pool.clone());
-        let claim = framework_claim(entry.allocation_in(pool));
-        self.ensure_node(pool);
-        if let Some(node) = self.pools.get_mut(pool) {
-            node.frameworks.set(framework, Some(claim), &self.basis);
+        let node = self.pools.get_mut(pool);
+        entry.accrue(
+            node.as_ref().and_then(|node| node.half_life_ms()),
+            self.now_ms,
+        );
+        let claim = Some(entry.claim(pool, &next, &self.basis));
+        entry.active_pools.insert(pool.clone(), next);
+        self.outdated.insert(pool.clone());
+        if let Some(node) = node {
+            node.frameworks.set(framework, claim, &self.basis);
+        } else {
+            self.ensure_node(pool);
+            self.rerank(framework, pool);
         }
-        self.propagate(pool);
     }
 
     /// Removes the framework from the pool's DRF order, because it has no demand or cannot get
     /// more.
     pub(crate) fn deactivate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
-        let entry = self.frameworks.get_mut(framework);
-        if !entry.is_some_and(|entry| entry.active_pools.remove(pool)) {
+        let Some(entry) = self.frameworks.get_mut(framework) else {
             return;
+        };
+        if entry.active_pools.remove(pool).is_none() {
+            return;
+        }
+        if entry.is_idle() {
+            self.frameworks.remove(framework);
         }
         if let Some(node) = self.pools.get_mut(pool) {
             node.frameworks.set(framework, None, &self.basis);
+            self.outdated.insert(pool.clone());
+            if node.is_idle() {
+                self.propagate(pool);
+            }
         }
-        self.propagate(pool);
-        self.remove_if_idle(framework);
-    }
-
-    /// Whether the framework has demand in this pool.
-    #[must_use]
-    pub fn is_active(&self, framework: &ObjectKey, pool: &ObjectName) -> bool {
-        let entry = self.frameworks.get(framework);
-        entry.is_some_and(|entry| entry.active_pools.contains(pool))
-    }
-
-    fn exact_allocation_in(&self, framework: &ObjectKey, pool: &ObjectName) -> ExactSum {
-        let entry = self.frameworks.get(framework);
-        entry.map_or_else(ExactSum::default, |entry| entry.allocation_in(pool))
     }
 
     fn apply_charge(&mut self, target: &ChargeTarget, amount: &Resources, is_add: bool) {
         let (framework, amount) = (&target.framework, ExactSum::from_resources(amount));
         let entry = self.frameworks.entry(framework.clone()).or_default();
+        if entry.usage.is_behind(self.now_ms) {
+            let node = entry
+                .charged_pool(target.pool.as_ref())
+                .and_then(|pool| self.pools.get(pool));
+            entry.accrue(node.and_then(PoolNode::half_life_ms), self.now_ms);
+        }
         let part = entry.by_pool.entry(target.pool.clone()).or_default();
         part.add_or_sub(&amount, is_add);
         if part.is_empty() {
             entry.by_pool.remove(&target.pool);
         }
+        let (is_active, is_idle) = (!entry.active_pools.is_empty(), entry.is_idle());
         if let Some(pool) = entry.charged_pool(target.pool.as_ref()).cloned() {
-            self.rerank(framework, &pool);
+            if is_active {
+                self.rerank(framework, &pool);
+            }
             self.charge(&pool, &amount, is_add);
         }
-        self.remove_if_idle(framework);
+        if is_idle {
+            self.frameworks.remove(framework);
+        }
     }
 
     /// Adds or removes all of the framework's charges in its pools.
@@ -282,7 +343,9 @@ impl Shares {
     }
 
     fn charge(&mut self, pool: &ObjectName, amount: &ExactSum, is_add: bool) {
+        let now_ms = self.now_ms;
         let node = self.ensure_node(pool);
+        node.accrue(now_ms);
         node.direct.add_or_sub(amount, is_add);
         if node.pool.is_some() {
             self.charge_ancestors(pool, amount, is_add);
@@ -293,38 +356,48 @@ impl Shares {
     fn charge_ancestors(&mut self, pool: &str, amount: &ExactSum, is_add: bool) {
         for name in self_and_ancestors(pool) {
             if let Some(node) = self.pools.get_mut(name) {
+                node.accrue(self.now_ms);
                 node.subtree.add_or_sub(amount, is_add);
             }
         }
     }
 
-    /// Updates an active framework's position after its allocation changed.
+    /// Updates an active framework's position after its allocation or its request changed.
     fn rerank(&mut self, framework: &ObjectKey, pool: &ObjectName) {
-        let has = self.exact_allocation_in(framework, pool);
-        if let Some(node) = self.pools.get_mut(pool)
-            && node.frameworks.contains(framework)
+        if let Some(entry) = self.frameworks.get(framework)
+            && let Some(next) = entry.active_pools.get(pool)
+            && let Some(node) = self.pools.get_mut(pool)
         {
-            let claim = Some(framework_claim(has));
-            node.frameworks.set(framework, claim, &self.basis);
+            let claim = entry.claim(pool, next, &self.basis);
+            node.frameworks.set(framework, Some(claim), &self.basis);
         }
     }
 
-    /// Propagates a pool's change to its ancestors, and removes unused nodes.
+    /// Propagates a change of a pool's allocation or quota to its ancestors, and removes unused
+    /// nodes.
     fn propagate(&mut self, pool: &str) {
         for name in self_and_ancestors(pool) {
             let Some(parent) = parent_of(name) else { break };
             let Some(node) = self.pools.get_mut(name) else {
                 continue;
             };
-            let (was_met, report) = (node.missing.is_empty(), node.recompute(&self.basis));
+            let (was_met, withheld) = (node.missing.is_empty(), node.update_withheld());
             let (is_met, idle) = (node.missing.is_empty(), node.is_idle());
             self.unmet = (self.unmet + usize::from(!is_met)) - usize::from(!was_met);
-            if let Some(above) = self.pools.get_mut(parent) {
-                above.apply_child_update(report, &self.basis);
-                above.children -= usize::from(idle);
+            let name = node.name.clone();
+            if node.has_demand() {
+                self.outdated.insert(name.clone());
             }
-            if idle {
-                self.pools.remove(name);
+            if (idle || withheld.is_some())
+                && let Some(above) = self.pools.get_mut(parent)
+            {
+                withheld.inspect(|change| above.child_totals.update(&name, change));
+                if idle {
+                    above.pools.set(&name, None, &self.basis);
+                    above.children -= 1;
+                    self.outdated.insert(above.name.clone());
+                    self.pools.remove(&name);
+                }
             }
         }
     }
@@ -349,15 +422,5 @@ impl Shares {
         {
             self.frameworks.remove(framework);
         }
-    }
-}
-
-/// Builds a framework's claim. All frameworks in a pool have the same weight.
-fn framework_claim(allocated: ExactSum) -> DrfClaim {
-    DrfClaim {
-        under_guarantee: false,
-        allocated,
-        weight_milli: 1_000,
-        priority: 0,
     }
 }

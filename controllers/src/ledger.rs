@@ -9,6 +9,7 @@ mod affinity_violation;
 mod journal;
 mod load_index;
 mod reserved;
+mod soft_hold;
 mod sum;
 mod topology_counts;
 mod what_if;
@@ -21,6 +22,7 @@ use manifests::resources::{Ratio, Resources};
 pub(crate) use account::{AgentAccount, ChargeOwner};
 pub(crate) use affinity_violation::AffinityViolation;
 pub(crate) use load_index::{AgentTier, LoadBucket, has_gpus};
+pub(crate) use soft_hold::{SoftHold, SoftHoldOwner};
 pub(crate) use topology_counts::TopologyCounts;
 
 pub(crate) use crate::model::is_within;

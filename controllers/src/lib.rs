@@ -39,6 +39,8 @@ mod fairness;
 
 mod placement;
 
+mod soft_holds;
+
 pub mod defrag;
 
 mod offers;

@@ -11,6 +11,7 @@ mod object_ref;
 mod pool_tree;
 mod raw_object;
 mod shape;
+mod task;
 
 use std::fmt::Debug;
 
@@ -18,22 +19,23 @@ use kube::Resource;
 use serde::de::DeserializeOwned;
 
 pub use amount::saturating_add;
+pub(crate) use amount::sum_scalars;
 pub use framework::CachedFramework;
 pub(crate) use framework::OfferRequirements;
 pub(crate) use key::CacheKey;
 pub use key::{ObjectKey, ObjectName};
 pub use namespace_contents::NamespaceContents;
 pub(crate) use namespace_contents::RemainingObjects;
-pub use object::{CachedAgent, CachedPool, CachedTask};
-pub(crate) use object::{
-    CachedGroup, CachedMeta, CachedOffer, CachedReservation, MesosAckState, ReservationHold,
-};
+pub use object::{CachedAgent, CachedPool};
+pub(crate) use object::{CachedGroup, CachedMeta, CachedOffer, CachedReservation, ReservationHold};
 pub(crate) use object_ref::ObjectRef;
 pub use object_ref::{OwnerRef, PartialObject, ResourceType, group};
 pub(crate) use pool_tree::is_within;
 pub use pool_tree::self_and_ancestors;
 pub(crate) use raw_object::RawObject;
 pub(crate) use shape::{PlacementRules, ShapeInterner, TaskShape};
+pub use task::CachedTask;
+pub(crate) use task::{MesosAckState, RequeueCause};
 
 /// Finalizer on a task that is bound to an agent. The task is not deleted until that agent has
 /// reported on it.

@@ -13,6 +13,7 @@ mod draft;
 mod entry;
 mod externals;
 mod filters;
+mod gang;
 mod grant;
 mod lifecycle;
 mod observe;
@@ -37,6 +38,7 @@ use crate::fairness::Shares;
 use crate::ledger::{ChargeOwner, ChargeTarget, Ledger};
 use crate::model::ObjectKey;
 use crate::queue::TaskClass;
+use crate::soft_holds::{GuaranteeHolds, StarvationHolds};
 
 /// The allocator's in-memory state. A new leader rebuilds it from list requests.
 #[derive(Debug, Default)]
@@ -45,6 +47,10 @@ pub struct Allocator {
     pub ledger: Ledger,
     /// The allocation of each framework and pool, and the DRF order.
     pub shares: Shares,
+    /// The free capacity that is kept for guarantees.
+    guarantee_holds: GuaranteeHolds,
+    /// The capacity that is held for starved tasks.
+    pub(crate) starvation: StarvationHolds,
     /// All tracked offers, including those of earlier leaders.
     pub offers: OfferIndex,
     /// Bindings of built-in frameworks' tasks that the watch has not confirmed yet.

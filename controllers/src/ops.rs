@@ -191,7 +191,8 @@ pub(crate) fn condition_time(ms: u64) -> Time {
     Time(timestamp(ms / 1_000 * 1_000))
 }
 
-fn timestamp(ms: u64) -> jiff::Timestamp {
+/// Converts Unix milliseconds, saturating at the latest time.
+pub(crate) fn timestamp(ms: u64) -> jiff::Timestamp {
     i64::try_from(ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())

@@ -2,7 +2,11 @@
 //! It is read-only, and independent of queues and fair sharing.
 
 mod choose;
+mod colocated;
+mod packing;
 mod scoring;
+
+use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -11,8 +15,12 @@ use manifests::ports::HostPortRequest;
 use manifests::resources::{PORTS, Ranges, ResourceShortfall, Resources};
 
 pub(crate) use choose::choose;
+pub(crate) use colocated::ColocatedRequest;
+pub(crate) use packing::{PackingResult, PackingSlot, pack};
 
-use crate::ledger::{AffinityViolation, AgentAccount, ResourceSource, is_within};
+use crate::ledger::{
+    AffinityViolation, AgentAccount, ResourceSource, SoftHold, SoftHoldOwner, is_within,
+};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::{matches_agent, required_node_terms, tolerates};
@@ -35,12 +43,77 @@ pub(crate) struct PlacementRequest<'a> {
     pub strategy: Strategy,
     /// Expected run time, if known.
     pub expected_ms: Option<u64>,
+    /// The soft holds whose capacity the request may take.
+    pub bypass: &'a HoldBypass,
+}
+
+/// The soft holds that do not apply to a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HoldBypass {
+    /// Whether it may take what is kept free for other pools' guarantees.
+    pub guarantees: bool,
+    /// The frameworks whose starved tasks it goes before.
+    pub starved: Vec<ObjectKey>,
+    /// When it would end if it started now, if that is known.
+    pub ends_ms: Option<u64>,
+}
+
+impl HoldBypass {
+    /// Respects every hold.
+    pub(crate) const NONE: &Self = &Self {
+        guarantees: false,
+        starved: Vec::new(),
+        ends_ms: None,
+    };
+
+    /// Whether the hold applies to a request of this pool.
+    #[must_use]
+    pub(crate) fn respects(&self, hold: &SoftHold, pool: &str) -> bool {
+        match &hold.owner {
+            SoftHoldOwner::Guarantee(owner) => !self.guarantees && !is_within(pool, owner),
+            SoftHoldOwner::Starved(framework) => self.waits_for(framework, hold.backfill_until_ms),
+        }
+    }
+
+    /// Whether the request must leave capacity for the framework's starved task, which is expected
+    /// to start at `start_ms`.
+    #[must_use]
+    pub(crate) fn waits_for(&self, framework: &ObjectKey, start_ms: Option<u64>) -> bool {
+        let backfills = self
+            .ends_ms
+            .zip(start_ms)
+            .is_some_and(|(ends, start)| ends <= start);
+        !backfills && !self.starved.contains(framework)
+    }
+
+    /// Returns the part of `free` that the account's soft holds leave for a request of this pool.
+    #[must_use]
+    pub(crate) fn leave(&self, account: &AgentAccount, pool: &str, free: &Resources) -> Resources {
+        let holds = account
+            .soft_holds()
+            .iter()
+            .filter(|hold| self.respects(hold, pool));
+        holds.fold(free.clone(), |left, hold| {
+            left.saturating_sub(&hold.resources)
+        })
+    }
 }
 
 impl<'a> PlacementRequest<'a> {
     fn constraints(&self) -> impl Iterator<Item = &'a Constraint> {
         let shapes = self.shapes.iter().copied();
         shapes.flat_map(|shape| &shape.constraints)
+    }
+
+    /// Whether a task must run near other tasks.
+    #[must_use]
+    pub(crate) fn has_task_affinity(&self) -> bool {
+        let rules = self
+            .shapes
+            .iter()
+            .filter_map(|shape| shape.rules.as_deref());
+        let mut affinities = rules.filter_map(|rules| rules.affinity.as_ref());
+        affinities.any(|affinity| affinity.pod_affinity.is_some())
     }
 
     /// Whether the request fits in these resources. Static ports need not be in the agent's
@@ -101,6 +174,8 @@ pub(crate) enum PlacementObstacle {
     PortTaken(Ranges),
     /// A reservation holds the resources for another pool.
     Reserved(ObjectKey, ObjectName),
+    /// The free capacity is kept for a guarantee or a starved task.
+    Held(SoftHoldOwner),
     /// The agent has too little free capacity.
     Insufficient,
     /// An inter-task affinity or topology spread rule is violated.
@@ -129,6 +204,7 @@ impl PlacementObstacle {
             | Self::TooLarge
             | Self::PortTaken(_)
             | Self::Reserved(..)
+            | Self::Held(_)
             | Self::Insufficient => None,
         }
     }
@@ -157,15 +233,9 @@ pub(crate) fn check_fit(
             PlacementObstacle::Closed
         });
     }
-    if request.pinned_agent.is_some_and(|pin| *pin != agent.name) {
-        return Err(PlacementObstacle::GroupElsewhere);
-    }
-    check_agent_properties(agent, request)?;
+    check_suitability(agent, account, request)?;
     if let Some(when) = maintenance_conflict(agent, request.expected_ms, now_ms) {
         return Err(PlacementObstacle::Maintenance(when));
-    }
-    if !request.fits(account.total()) {
-        return Err(PlacementObstacle::TooLarge);
     }
     let taken = account.ports_in_use(&request.ports.fixed);
     if !taken.is_empty() {
@@ -187,6 +257,25 @@ pub(crate) fn check_fit(
             .map_err(PlacementObstacle::InterTaskAffinity)?;
     }
     Ok(source)
+}
+
+/// Checks whether the request would fit on the agent if the agent were open and empty.
+///
+/// # Errors
+/// Returns the first obstacle.
+pub(crate) fn check_suitability(
+    agent: &CachedAgent,
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+) -> Result<(), PlacementObstacle> {
+    if request.pinned_agent.is_some_and(|pin| *pin != agent.name) {
+        return Err(PlacementObstacle::GroupElsewhere);
+    }
+    check_agent_properties(agent, request)?;
+    if !request.fits(account.total()) {
+        return Err(PlacementObstacle::TooLarge);
+    }
+    Ok(())
 }
 
 /// Checks the agent's own properties: attributes, features, node affinity and taints.
@@ -276,10 +365,18 @@ fn find_source(
         .filter(|(_, held)| within(&held.pool))
         .map(|(key, _)| key.clone())
         .collect();
+    let mut held = None;
     for source in own.into_iter().map(Some).chain([None]) {
-        if request.fits(&account.available_for(&source, request.ports)) {
-            return Ok(source);
+        let free = account.available_for(&source, request.ports);
+        if request.fits(&free) {
+            match blocking_hold(account, request, &source, &free) {
+                Some(hold) => held = Some(hold.owner.clone()),
+                None => return Ok(source),
+            }
         }
+    }
+    if let Some(owner) = held {
+        return Err(PlacementObstacle::Held(owner));
     }
     // If the request would fit without other pools' reservations, report one of those reservations
     // as the obstacle.
@@ -293,6 +390,28 @@ fn find_source(
         ));
     }
     Err(PlacementObstacle::Insufficient)
+}
+
+/// Returns the soft hold that leaves too little of the source's `free` resources for the request.
+/// Within a reservation, only starved tasks that may use it hold capacity.
+fn blocking_hold<'a>(
+    account: &'a AgentAccount,
+    request: &PlacementRequest<'_>,
+    source: &ResourceSource,
+    free: &Resources,
+) -> Option<&'a SoftHold> {
+    let reservation = source.as_ref().and_then(|key| account.holds().get(key));
+    let holds = account.soft_holds().iter();
+    let mut holds = holds.filter(|hold| {
+        let is_starved = matches!(hold.owner, SoftHoldOwner::Starved(_));
+        request.bypass.respects(hold, request.pool)
+            && reservation.is_none_or(|held| is_starved && is_within(&hold.pool, &held.pool))
+    });
+    let mut left = Cow::Borrowed(free);
+    holds.find(|hold| {
+        left = Cow::Owned(left.saturating_sub(&hold.resources));
+        !request.fits(&left)
+    })
 }
 
 #[cfg(test)]

@@ -1,55 +1,50 @@
-//! `Preemptor`: evicts tasks so that pending tasks can run. Revocable tasks are evicted first, then
-//! lower-priority tasks and tasks that use resources borrowed from another pool's guarantee.
+//! `Preemptor`: evicts tasks so that pending tasks can run. `victim_policy.rs` says which tasks may
+//! be evicted for which.
 //!
-//! The preemptor considers only scheduling units (a task or a gang) that lack free capacity, not
-//! those blocked by a limit or by fair sharing. Victims are chosen only if evicting them lets the
-//! unit fit. Their capacity is then nominated: the ledger holds it for the unit until the unit is
-//! placed. If a nomination fails, only the victims' runs are lost. Nominations are not persisted,
-//! so a new leader searches again.
+//! Victims are chosen only if evicting them lets a scheduling unit (a task or a gang) fit, on the
+//! agents and under its pool's limits. Their capacity is then nominated: it is held for the unit
+//! until the unit is placed. If a nomination fails, only the victims' runs are lost. Nominations
+//! are not persisted, so a new leader searches again.
 
+mod backoff;
 mod candidate;
 mod messages;
 mod nomination;
 mod victim_policy;
 mod victim_search;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use manifests::kinds::{Preemption, Scheduler};
+use manifests::kinds::Scheduler;
+
+pub(crate) use victim_policy::{borrowed_by, may_preempt};
+pub(crate) use victim_search::NoVictims;
 
 use crate::budgets::DisruptionBudgets;
 use crate::effect::{EventRecord, QueuedWrite, WriteTag};
 use crate::evict::evict;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
-use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName, saturating_add};
-use crate::object_cache::ObjectCache;
+use crate::model::{CachedFramework, ObjectKey, ObjectName};
+use crate::object_cache::{CacheChange, ObjectCache};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::soft_holds::StarvationHolds;
+use backoff::{BACKOFF_MS, FailedSearch};
 use nomination::{Nomination, NominationState};
-use victim_policy::{NominatedByPool, VictimPolicy};
+use victim_policy::{VictimPolicy, enables_preemption};
 use victim_search::{PreemptionPlan, VictimSearch, VictimSearchResult};
 
 /// Minimum interval between passes, long enough for recent bindings and terminations to reach the
 /// cache.
 const PASS_INTERVAL_MS: u64 = 250;
 
-/// Maximum victim searches per pass. Each visits a bounded number of agents, so a pass takes a few
-/// milliseconds.
+/// Maximum victim searches per pass. Each compares a bounded number of agents, so a pass takes a
+/// few milliseconds.
 const SEARCHES_MAX: usize = 16;
 
 /// Maximum number of victims being evicted at once. It is enough to free a rack, but small enough
 /// that a wrongly set priority can still be corrected.
 const VICTIMS_MAX: usize = 128;
-
-/// Maximum concurrent nominations per class.
-const NOMINATIONS_MAX: usize = 16;
-
-/// Initial backoff for a task class whose search found no eligible victims. The backoff doubles
-/// after each failed search.
-const BACKOFF_MS: u64 = 1_000;
-
-/// Maximum backoff.
-const BACKOFF_MAX_MS: u64 = 60_000;
 
 /// A nomination whose victims have terminated, so that the pending scheduling unit can now be
 /// placed.
@@ -57,10 +52,12 @@ const BACKOFF_MAX_MS: u64 = 60_000;
 pub struct ReadyNomination {
     /// The framework of the pending unit.
     pub framework: ObjectKey,
+    /// The pool that will be charged.
+    pub pool: ObjectName,
     /// The pending scheduling unit, as it was when the nomination was made.
     pub unit: SchedulingUnit,
-    /// The nominated agents.
-    pub agents: BTreeSet<ObjectName>,
+    /// The nominated agent of each task.
+    pub agents: BTreeMap<ObjectKey, ObjectName>,
 }
 
 /// Evicts tasks on behalf of pending scheduling units, and holds the freed capacity for those
@@ -76,24 +73,26 @@ pub(crate) struct Preemptor {
     next_pass_ms: u64,
     /// When a pass is due even if no event arrives.
     due_ms: Option<u64>,
+    /// Number of changes so far to pools and disruption budgets.
+    policy_changes: u64,
+    /// Whether the reason for which a search failed has changed.
+    has_new_failure: bool,
 }
 
-/// Backoff state after a search that found no victims.
+/// The allocator's state, which a pass reads and adds nominations to.
 #[derive(Debug)]
-struct FailedSearch {
-    /// The values of `Ledger::stamp` and `ObjectCache::task_churn` when the search failed. While
-    /// both are unchanged, a new search would fail too.
-    fingerprint: (u64, u64),
-    until_ms: u64,
-    backoff_ms: u64,
+pub(crate) struct PreemptionContext<'a> {
+    pub cache: &'a ObjectCache,
+    pub ledger: &'a mut Ledger,
+    pub shares: &'a mut Shares,
+    pub starvation: &'a StarvationHolds,
+    pub queue: &'a SchedulingQueue,
+    pub now_ms: u64,
 }
 
-/// The inputs, remaining budget and outputs of one pass.
-struct PreemptionPass<'a> {
-    cache: &'a ObjectCache,
-    shares: &'a Shares,
-    queue: &'a SchedulingQueue,
-    now_ms: u64,
+/// The remaining budget and the outputs of one pass.
+#[derive(Debug, Default)]
+struct PreemptionPass {
     /// Computed lazily, on the first search.
     budgets: Option<DisruptionBudgets>,
     searches: usize,
@@ -108,62 +107,67 @@ pub(crate) fn is_nomination(hold: &ObjectKey) -> bool {
 }
 
 impl Preemptor {
-    /// Runs one pass: searches for victims on behalf of the scheduling units that lack free
-    /// capacity. Returns the eviction writes and the Events.
+    /// Notes the changes that may let a failed search succeed although no capacity was freed.
+    pub(crate) fn observe(&mut self, change: &CacheChange) {
+        if matches!(change, CacheChange::Pool(_) | CacheChange::Budget(_))
+            && !self.failed.is_empty()
+        {
+            self.policy_changes += 1;
+            self.wake_at(self.next_pass_ms);
+        }
+    }
+
+    /// Runs one pass: searches for victims on behalf of the blocked scheduling units. Returns the
+    /// eviction writes and the Events.
     pub(crate) fn run_pass(
         &mut self,
-        cache: &ObjectCache,
-        ledger: &mut Ledger,
-        shares: &Shares,
-        queue: &SchedulingQueue,
-        now_ms: u64,
+        context: &mut PreemptionContext<'_>,
     ) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
-        if now_ms < self.next_pass_ms {
+        let (cache, queue) = (context.cache, context.queue);
+        if context.now_ms < self.next_pass_ms {
             self.due_ms = Some(self.next_pass_ms);
             return (Vec::new(), Vec::new());
         }
-        self.next_pass_ms = now_ms + PASS_INTERVAL_MS;
+        self.next_pass_ms = context.now_ms + PASS_INTERVAL_MS;
         self.due_ms = None;
-        self.release_idle(cache, ledger, queue);
+        let withdrawn = self
+            .nominations
+            .extract_if(.., |_, nomination| !nomination.is_wanted(cache));
+        withdrawn.for_each(|(hold, nomination)| {
+            nomination.release(&hold, context.ledger, context.shares)
+        });
         let revocable = cache
             .by_rank()
             .next()
             .is_some_and(|(rank, _)| !rank.non_revocable);
-        if !revocable && !cache.pools.iter().any(|pool| may_preempt(pool)) {
+        if !revocable && !cache.pools.iter().any(|pool| enables_preemption(pool)) {
             self.failed.clear();
             return (Vec::new(), Vec::new());
         }
-        let oldest_ms = now_ms.saturating_sub(BACKOFF_MAX_MS);
-        self.failed
-            .retain(|_, failed_search| failed_search.until_ms > oldest_ms);
-        let mut pass = PreemptionPass {
-            cache,
-            shares,
-            queue,
-            now_ms,
-            budgets: None,
-            searches: SEARCHES_MAX,
-            writes: Vec::new(),
-            records: Vec::new(),
+        let is_served = |framework: &CachedFramework| {
+            framework.scheduler == Scheduler::Builtin
+                && !framework.meta.deleting
+                && cache.scheduling_pool(framework).is_some()
+                && (revocable || framework.all_pools().any(|pool| may_preempt(cache, pool)))
         };
-        let first = self
-            .resume_at
-            .take()
-            .unwrap_or_else(|| ObjectKey::new("", ""));
-        let later = cache.frameworks.iter_from(&first);
-        let earlier = cache.frameworks.iter().take_while(|f| f.key < first);
-        for framework in later.chain(earlier) {
-            let known = cache.scheduling_pool(framework);
-            let pool = known.filter(|pool| {
-                let builtin = framework.scheduler == Scheduler::Builtin;
-                builtin
-                    && (revocable
-                        || pool.preemption != Preemption::Never
-                        || shares.is_under_guarantee(&pool.name))
-            });
-            if let Some(pool) = pool
-                && !self.preempt_for_framework(&mut pass, ledger, framework, pool)
-            {
+        self.failed.retain(|(framework, class), _| {
+            queue.has_class(framework, class)
+                && cache
+                    .frameworks
+                    .get(framework)
+                    .is_some_and(|of| is_served(of))
+        });
+        let mut pass = PreemptionPass::default();
+        let first = self.resume_at.take();
+        let (earlier, later): (Vec<&ObjectKey>, Vec<&ObjectKey>) = queue
+            .frameworks()
+            .partition(|key| Some(*key) < first.as_ref());
+        for framework in later
+            .into_iter()
+            .chain(earlier)
+            .filter_map(|key| cache.frameworks.get(key))
+        {
+            if is_served(framework) && !self.preempt_for_framework(context, &mut pass, framework) {
                 self.resume_at = Some(framework.key.clone());
                 self.wake_at(self.next_pass_ms);
                 break;
@@ -172,47 +176,51 @@ impl Preemptor {
         (pass.writes, pass.records)
     }
 
-    /// Searches for victims for each of the framework's task classes that lacks free capacity.
+    /// Searches for victims for the units of each of the framework's blocked classes, in order.
     /// Returns false if the pass has reached its limit on searches or victims.
     fn preempt_for_framework(
         &mut self,
-        pass: &mut PreemptionPass<'_>,
-        ledger: &mut Ledger,
+        context: &mut PreemptionContext<'_>,
+        pass: &mut PreemptionPass,
         framework: &CachedFramework,
-        pool: &CachedPool,
     ) -> bool {
-        let queue = pass.queue;
-        for (class, waiting) in queue.blocked_by_capacity(&framework.key, NOMINATIONS_MAX) {
+        let (cache, queue, now_ms) = (context.cache, context.queue, context.now_ms);
+        for class in queue.blocked_classes(&framework.key) {
             let id = (framework.key.clone(), class.clone());
-            let fingerprint = (ledger.stamp(), pass.cache.task_churn());
-            if !self.should_search(&id, fingerprint, pass.now_ms) {
+            let fingerprint = [
+                context.ledger.stamp(),
+                cache.task_churn(),
+                self.policy_changes,
+            ];
+            if !self.should_search(&id, fingerprint, now_ms) {
                 continue;
             }
-            let Some(unit) = queue.peek_unit(pass.cache, &framework.key, class) else {
-                continue;
-            };
-            let units = if unit.tasks.len() > 1 { 1 } else { waiting };
-            let nominated = self
-                .nominations
-                .values()
-                .filter(|nomination| nomination.is_for(&id));
-            for _ in nominated.count()..units {
-                if pass.searches == 0 || self.victim_count() >= VICTIMS_MAX {
+            for unit in queue.peek_units(cache, &framework.key, class) {
+                if self
+                    .nominations
+                    .values()
+                    .any(|nomination| nomination.is_for(&unit))
+                {
+                    continue;
+                }
+                if pass.searches >= SEARCHES_MAX || self.victims().count() >= VICTIMS_MAX {
                     return false;
                 }
-                pass.searches -= 1;
-                let (stopped, nominated) = (self.victim_keys(), self.nominated_by_pool());
-                match search_victims(pass, ledger, &stopped, nominated, pool, &unit) {
+                match self.search(context, pass, framework, &unit) {
                     VictimSearchResult::Plan(plan) => {
-                        self.nominate(pass, ledger, &id, &pool.name, &unit, plan)
+                        if self.failure_of(&id) != Some(&NoVictims::DidNotFit) {
+                            self.failed.remove(&id);
+                        }
+                        self.nominate(context, pass, &framework.key, unit, plan);
                     }
                     // The unit will fit shortly without any eviction.
                     VictimSearchResult::FitsSoon => {
-                        self.wake_at(pass.now_ms + BACKOFF_MS);
+                        self.failed.remove(&id);
+                        self.wake_at(now_ms + BACKOFF_MS);
                         break;
                     }
-                    VictimSearchResult::NoVictims => {
-                        self.back_off(id.clone(), fingerprint, pass.now_ms);
+                    VictimSearchResult::Failed(reason) => {
+                        self.back_off(id, fingerprint, reason, now_ms);
                         break;
                     }
                 }
@@ -221,72 +229,74 @@ impl Preemptor {
         true
     }
 
-    /// Whether to search for victims for this class. False if nothing has changed since the last
-    /// failed search, or if the backoff after that search has not expired.
-    fn should_search(
-        &mut self,
-        id: &(ObjectKey, TaskClass),
-        fingerprint: (u64, u64),
-        now_ms: u64,
-    ) -> bool {
-        let Some(failed_search) = self.failed.get(id) else {
-            return true;
-        };
-        if failed_search.fingerprint == fingerprint {
-            return false;
+    /// Searches for victims in each pool that may be charged for the unit, until it finds some.
+    fn search(
+        &self,
+        context: &PreemptionContext<'_>,
+        pass: &mut PreemptionPass,
+        framework: &CachedFramework,
+        unit: &SchedulingUnit,
+    ) -> VictimSearchResult {
+        let (cache, shares) = (context.cache, &*context.shares);
+        let pools = SchedulingQueue::candidate_pools(
+            cache,
+            shares,
+            context.ledger.total(),
+            framework,
+            unit,
+        );
+        let mut failure = NoVictims::NotEnabled;
+        for pool in pools.iter().filter_map(|pool| cache.pools.get(pool)) {
+            let Some(policy) = VictimPolicy::new(cache, shares, pool, unit, context.now_ms) else {
+                continue;
+            };
+            pass.searches += 1;
+            let budgets = pass
+                .budgets
+                .get_or_insert_with(|| DisruptionBudgets::from_cache(cache));
+            let search =
+                VictimSearch::new(context, budgets, &policy, unit, self.victims().collect());
+            match search.run() {
+                VictimSearchResult::Failed(reason) => failure = reason,
+                found @ (VictimSearchResult::Plan(_) | VictimSearchResult::FitsSoon) => {
+                    return found;
+                }
+            }
         }
-        let until_ms = failed_search.until_ms;
-        if now_ms < until_ms {
-            self.wake_at(until_ms);
-        }
-        now_ms >= until_ms
+        VictimSearchResult::Failed(failure)
     }
 
-    /// Backs off preemption for the class, because its unit did not fit in the freed capacity after
-    /// all.
-    pub(crate) fn record_failed_nomination(&mut self, nomination: &ReadyNomination, now_ms: u64) {
-        let id = (nomination.framework.clone(), nomination.unit.class.clone());
-        self.back_off(id, (0, 0), now_ms);
-    }
-
-    fn back_off(&mut self, id: (ObjectKey, TaskClass), fingerprint: (u64, u64), now_ms: u64) {
-        let last = self.failed.get(&id);
-        let backoff_ms = last.map_or(BACKOFF_MS, |last| (last.backoff_ms * 2).min(BACKOFF_MAX_MS));
-        let failed_search = FailedSearch {
-            fingerprint,
-            until_ms: now_ms + backoff_ms,
-            backoff_ms,
-        };
-        self.failed.insert(id, failed_search);
-    }
-
-    /// Evicts the victims and holds their capacity in the ledger.
+    /// Evicts the victims, each group in one write, and holds their capacity.
     fn nominate(
         &mut self,
-        pass: &mut PreemptionPass<'_>,
-        ledger: &mut Ledger,
-        id: &(ObjectKey, TaskClass),
-        pool: &ObjectName,
-        unit: &SchedulingUnit,
+        context: &mut PreemptionContext<'_>,
+        pass: &mut PreemptionPass,
+        framework: &ObjectKey,
+        unit: SchedulingUnit,
         plan: PreemptionPlan,
     ) {
         self.sequence += 1;
         let hold = ObjectKey::new("", &format!("promise-{}", self.sequence));
-        let budgets = pass
-            .budgets
-            .get_or_insert_with(|| DisruptionBudgets::from_cache(pass.cache));
-        for (victim, cause) in &plan.victims {
-            let message = messages::eviction_message(unit, victim, *cause);
-            let operations = evict(victim, *cause, &message, pass.now_ms);
-            budgets.record_eviction(victim);
-            let token = WriteTag::Evict(victim.key.clone());
-            pass.writes.push(QueuedWrite::background(token, operations));
-            pass.records
-                .push(messages::victim_event(victim, *cause, &message));
+        for (tasks, cause) in &plan.victims {
+            let mut operations = Vec::new();
+            for victim in tasks {
+                let message = messages::eviction_message(&unit, victim, *cause);
+                operations.extend(evict(victim, *cause, &message, context.now_ms));
+                pass.budgets
+                    .iter_mut()
+                    .for_each(|budgets| budgets.record_eviction(victim));
+                pass.records
+                    .push(messages::victim_event(victim, *cause, &message));
+            }
+            let tag = tasks
+                .first()
+                .map(|first| WriteTag::Evict(first.key.clone()));
+            pass.writes
+                .extend(tag.map(|tag| QueuedWrite::background(tag, operations)));
         }
-        pass.records.extend(messages::preemptor_event(unit, &plan));
-        let nomination = Nomination::new(id, pool, unit, plan, pass.now_ms);
-        nomination.add_holds(&hold, ledger);
+        pass.records.extend(messages::preemptor_event(&unit, &plan));
+        let nomination = Nomination::new(framework, unit, plan, context.now_ms);
+        nomination.add_holds(&hold, context.ledger, context.shares);
         self.nominations.insert(hold, nomination);
     }
 
@@ -296,30 +306,30 @@ impl Preemptor {
         &mut self,
         cache: &ObjectCache,
         ledger: &mut Ledger,
+        shares: &mut Shares,
         now_ms: u64,
     ) -> Vec<ReadyNomination> {
+        let over = self
+            .nominations
+            .iter_mut()
+            .filter_map(|(hold, nomination)| {
+                let state = nomination.update_state(hold, cache, ledger, shares, now_ms);
+                (state != NominationState::Waiting).then(|| (hold.clone(), state))
+            });
         let mut ready = Vec::new();
-        self.nominations.retain(|hold, nomination| {
-            let state = nomination.update_state(hold, cache, ledger, now_ms);
-            if state == NominationState::Waiting {
-                return true;
+        for (hold, state) in over.collect::<Vec<_>>() {
+            if let Some(nomination) = self.nominations.remove(&hold) {
+                nomination.release(&hold, ledger, shares);
+                ready.extend((state == NominationState::Ready).then_some(nomination.target));
             }
-            nomination.release(hold, ledger);
-            ready.extend((state == NominationState::Ready).then(|| nomination.to_ready()));
-            false
-        });
+        }
         ready
     }
 
-    /// Handles the result of an eviction. If it was rejected, the victim keeps running and the
-    /// nomination fails.
-    pub(crate) fn on_write_result(&mut self, tag: &WriteTag, ok: bool) {
-        if let WriteTag::Evict(victim) = tag
-            && !ok
-        {
-            for nomination in self.nominations.values_mut() {
-                nomination.record_rejection(victim);
-            }
+    /// Fails the nomination whose victim keeps running, because its eviction was rejected.
+    pub(crate) fn on_eviction_rejected(&mut self, victim: &ObjectKey) {
+        for nomination in self.nominations.values_mut() {
+            nomination.record_rejection(victim);
         }
     }
 
@@ -336,72 +346,24 @@ impl Preemptor {
         self.next_ms().is_some_and(|at| at <= now_ms)
     }
 
-    /// Returns the tasks that are being evicted on behalf of this class. The explainer lists them.
-    pub(crate) fn victims_of(
+    /// Returns the nominated units of this class, each with its victims. The explainer lists them.
+    pub(crate) fn nominations_of(
         &self,
         framework: &ObjectKey,
         class: &TaskClass,
-    ) -> impl Iterator<Item = &ObjectKey> {
-        let nominations = self.nominations.values();
-        let own = nominations.filter(move |nomination| nomination.is_for_class(framework, class));
-        own.flat_map(Nomination::victims)
-    }
-
-    /// Releases the nominations whose class has no pending task left.
-    fn release_idle(&mut self, cache: &ObjectCache, ledger: &mut Ledger, queue: &SchedulingQueue) {
-        self.nominations.retain(|hold, nomination| {
-            let waits = nomination.has_pending_task(cache, queue);
-            if !waits {
-                nomination.release(hold, ledger);
-            }
-            waits
+    ) -> impl Iterator<Item = (&SchedulingUnit, impl Iterator<Item = &ObjectKey>)> {
+        let own = self.nominations.values().filter(move |nomination| {
+            nomination.target.framework == *framework && nomination.target.unit.class == *class
         });
+        own.map(|nomination| (&nomination.target.unit, nomination.victims()))
     }
 
-    fn victim_keys(&self) -> BTreeSet<ObjectKey> {
-        let victims = self.nominations.values().flat_map(Nomination::victims);
-        victims.cloned().collect()
-    }
-
-    /// Returns the nominated resources by pool.
-    fn nominated_by_pool(&self) -> NominatedByPool {
-        let mut nominated = NominatedByPool::new();
-        for nomination in self.nominations.values() {
-            let sum = nominated.entry(nomination.pool.clone()).or_default();
-            *sum = saturating_add(sum, &nomination.amount());
-        }
-        nominated
-    }
-
-    fn victim_count(&self) -> usize {
-        self.nominations.values().map(|p| p.victims().count()).sum()
+    fn victims(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.nominations.values().flat_map(Nomination::victims)
     }
 
     fn wake_at(&mut self, at_ms: u64) {
         let earliest = self.due_ms.map_or(at_ms, |due| due.min(at_ms));
         self.due_ms = Some(earliest);
     }
-}
-
-/// Whether the pool can ever cause preemption: by priority, or to reclaim a guarantee.
-fn may_preempt(pool: &CachedPool) -> bool {
-    pool.preemption != Preemption::Never || !pool.guarantees.is_zero()
-}
-
-fn search_victims(
-    pass: &mut PreemptionPass<'_>,
-    ledger: &Ledger,
-    stopped: &BTreeSet<ObjectKey>,
-    nominated: NominatedByPool,
-    pool: &CachedPool,
-    unit: &SchedulingUnit,
-) -> VictimSearchResult {
-    let Some(policy) = VictimPolicy::new(pass.cache, pass.shares, pool, unit, nominated) else {
-        return VictimSearchResult::NoVictims;
-    };
-    let (cache, now_ms) = (pass.cache, pass.now_ms);
-    let budgets = pass
-        .budgets
-        .get_or_insert_with(|| DisruptionBudgets::from_cache(cache));
-    VictimSearch::new(cache, ledger, budgets, policy, stopped, now_ms).run(unit)
 }

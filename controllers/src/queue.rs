@@ -8,39 +8,33 @@
 //!
 //! A gang is dequeued all-or-nothing, so two gangs cannot deadlock by each holding half of what
 //! they need. A gang that does not fit is blocked like any other class.
-//! [`SchedulingQueue::starved_classes`] finds the classes that starve because small tasks take all
-//! freed capacity, but the allocator does not hold capacity for those classes.
+//! `soft_holds` holds capacity for a class that would otherwise starve.
 
 mod blocking;
+mod forming;
 mod framework_queue;
 mod pool_choice;
 mod queries;
 mod rank;
-#[cfg_attr(
-    not(test),
-    expect(
-        dead_code,
-        reason = "the allocator does not hold capacity for starved classes (docs/limits.md)"
-    )
-)]
-mod starvation;
 #[cfg(test)]
 mod tests;
+mod unit;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use forming::FormingGroups;
 use framework_queue::{FrameworkClass, FrameworkQueue};
 use manifests::kinds::GroupPlacement;
 use manifests::resources::Resources;
 pub use queries::QueuePosition;
 use rank::{QueueOrder, TaskRank};
+pub use unit::SchedulingUnit;
 
-use crate::model::{CachedGroup, CachedTask, ObjectKey, ObjectName};
+use crate::model::{CachedGroup, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
 
-/// One hour, in milliseconds.
-const HOUR_MS: u64 = 3_600_000;
+const MINUTE_MS: u64 = 60_000;
 
 /// Maximum number of times that the backoff doubles after failed bindings. The backoff thus grows
 /// from 50 ms to about 13 s.
@@ -50,25 +44,16 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TaskClass {
     /// Independent tasks with the same request.
-    Shape(u64),
-    /// All tasks of a group that has not started yet.
+    Shape(TaskClassId),
+    /// All tasks of a group that has not started yet, or that was evicted.
     Gang(ObjectKey),
     /// Members of a running group that must stay on one agent.
-    Pinned(ObjectKey, u64),
+    Pinned(ObjectKey, TaskClassId),
 }
 
-/// The unit of scheduling: one task, or all tasks of a gang.
-#[derive(Clone, Debug)]
-pub struct SchedulingUnit {
-    /// The class that the unit's tasks belong to.
-    pub class: TaskClass,
-    /// The tasks.
-    pub tasks: Vec<Arc<CachedTask>>,
-    /// Whether all tasks must share one agent.
-    pub colocated: bool,
-    /// The agent that runs the rest of the group, if the unit must go there.
-    pub pinned_agent: Option<ObjectName>,
-}
+/// What tasks of one class have in common: a number for their request, and their priority if it
+/// determines what they may preempt.
+pub(crate) type TaskClassId = (u64, i32);
 
 /// The pending tasks of built-in frameworks.
 #[derive(Debug, Default)]
@@ -78,6 +63,7 @@ pub struct SchedulingQueue {
     /// Frameworks with at least one class that is not blocked.
     active: BTreeSet<ObjectKey>,
     parked: BTreeSet<(u64, ObjectKey)>,
+    forming: FormingGroups,
     claimed: usize,
     /// Total resources of all agents, used to compare the requests of bidding tasks.
     total: Resources,
@@ -176,7 +162,7 @@ impl SchedulingQueue {
             .or_insert_with(|| {
                 FrameworkQueue::new(QueueOrder::for_framework(cache, &task.framework))
             });
-        let class = classify(cache, task);
+        let class = classify(cache, task, queue.order());
         let (class_key, rank) = queue.insert(&class, task, arrival, &self.total, now_ms);
         self.entry(&task.key).state = QueueEntryState::Queued(class_key, rank);
         self.refresh_framework(&task.framework);
@@ -273,7 +259,14 @@ impl SchedulingQueue {
     /// Enqueues the parked tasks that are due.
     pub fn unpark_due(&mut self, cache: &ObjectCache, now_ms: u64) {
         self.now_ms = now_ms;
-        while self.next_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+        for framework in self.forming.expire(now_ms) {
+            self.refresh_framework(&framework);
+        }
+        while self
+            .parked
+            .first()
+            .is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+        {
             let Some((_, key)) = self.parked.pop_first() else {
                 return;
             };
@@ -282,10 +275,11 @@ impl SchedulingQueue {
         }
     }
 
-    /// Returns the time at which the next parked task is due.
+    /// Returns the time at which the next parked task is due, or a group stops holding its place.
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
-        self.parked.first().map(|(at, _)| *at)
+        let parked = self.parked.first().map(|(at, _)| *at);
+        parked.into_iter().chain(self.forming.next_ms()).min()
     }
 
     /// Re-sorts the framework's tasks if a pool or framework change altered their ordering.
@@ -311,6 +305,8 @@ impl SchedulingQueue {
     pub(crate) fn regroup(&mut self, cache: &ObjectCache, group: &CachedGroup, now_ms: u64) {
         let framework = group.key.sibling(&group.spec.framework);
         let queue = self.frameworks.get(&framework);
+        self.forming.observe(cache, &framework, group, now_ms);
+        let order = QueueOrder::for_framework(cache, &framework);
         let queued = queue.map(|queue| queue.members(&group.key));
         let mut keys: BTreeSet<ObjectKey> = queued.into_iter().flatten().collect();
         let members = cache.members_of(&group.key);
@@ -323,7 +319,7 @@ impl SchedulingQueue {
             else {
                 continue;
             };
-            if class_key.class != classify(cache, task) {
+            if class_key.class != classify(cache, task, order) {
                 self.detach(&key);
                 self.enqueue_if_pending(cache, &key, now_ms);
             }
@@ -344,28 +340,49 @@ impl SchedulingQueue {
     }
 }
 
-/// Returns the task's class. A group starts as a gang; a member that restarts or is added later is
-/// scheduled alone.
-fn classify(cache: &ObjectCache, task: &CachedTask) -> TaskClass {
+/// Returns the task's class. A group starts as a gang, and returns as one after an eviction. A
+/// member that fails or is added later is scheduled alone.
+fn classify(cache: &ObjectCache, task: &CachedTask, order: QueueOrder) -> TaskClass {
+    let id = (
+        request_id(task),
+        if order.preempts() { task.priority } else { 0 },
+    );
     match cache.group_of(task) {
-        Some(group) if !group.has_started() => TaskClass::Gang(group.key.clone()),
-        Some(group) if group.placement == GroupPlacement::SameAgent => {
-            TaskClass::Pinned(group.key.clone(), class_id(task))
+        Some(group) if !group.has_started() || is_evicted_group(cache, &group.key) => {
+            TaskClass::Gang(group.key.clone())
         }
-        Some(_) | None => TaskClass::Shape(class_id(task)),
+        Some(group) if group.placement == GroupPlacement::SameAgent => {
+            TaskClass::Pinned(group.key.clone(), id)
+        }
+        Some(_) | None => TaskClass::Shape(id),
     }
 }
 
-/// Computes the task's class id from three inputs: its shape, its expected duration (rounded to a
-/// power of two of hours), and whether its request is invalid. Duration matters because an agent
-/// with upcoming maintenance accepts only short tasks. Validity matters because a task with an
+/// Whether the group was evicted as a whole, and has not been placed since.
+fn is_evicted_group(cache: &ObjectCache, group: &ObjectKey) -> bool {
+    let mut members = cache.members_of(group);
+    members.all(|member| !member.is_active() || member.is_stopping())
+        && cache
+            .members_of(group)
+            .any(|member| member.requeued_by.is_some() || member.is_evicting())
+}
+
+/// Computes a number from three inputs: the task's shape, its run time (rounded to a power of two
+/// of minutes), and whether its request is invalid. The run time matters because only short tasks
+/// may backfill, or use an agent with upcoming maintenance. Validity matters because a task with an
 /// invalid request would otherwise share a class with tasks that request nothing, and block them.
-fn class_id(task: &CachedTask) -> u64 {
-    let hours = task.expected_ms.unwrap_or(0) / HOUR_MS;
-    // Fits in six bits, since a `u64` of milliseconds is less than 2^43 hours.
-    let length = u64::from(u64::BITS - hours.leading_zeros());
+fn request_id(task: &CachedTask) -> u64 {
+    // Fits in six bits, since a `u64` of milliseconds is less than 2^49 minutes.
+    let length = |ms: Option<u64>| {
+        ms.map_or(63, |ms| {
+            u64::from(u64::BITS - (ms / MINUTE_MS).leading_zeros())
+        })
+    };
     let is_invalid = u64::from(task.request_error.is_some());
-    (task.shape.id << 7) | (is_invalid << 6) | length
+    (task.shape.id << 13)
+        | (is_invalid << 12)
+        | (length(task.expected_ms) << 6)
+        | length(task.run_ms())
 }
 
 fn is_claimed(entries: &BTreeMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> bool {
@@ -383,6 +400,7 @@ fn same_class_and_rank(old: &CachedTask, new: &CachedTask) -> bool {
         && old.priority == new.priority
         && old.bid.to_bits() == new.bid.to_bits()
         && old.expected_ms == new.expected_ms
+        && old.run_ms() == new.run_ms()
         && old.group == new.group
         && old.attempt == new.attempt
         && old.not_before_ms == new.not_before_ms

@@ -54,6 +54,7 @@ use crate::model::{Cacheable, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::offers::DeclineFilters;
 use crate::ops;
+use crate::queue::SchedulingQueue;
 
 /// Returns all reconcilers, in the order in which they run.
 #[must_use]
@@ -104,6 +105,8 @@ pub(crate) struct ReconcileContext<'a> {
     pub shares: &'a Shares,
     /// Active decline filters.
     pub filters: &'a DeclineFilters,
+    /// Pending tasks.
+    pub queue: &'a SchedulingQueue,
 }
 
 /// The actions that a reconciler requests.

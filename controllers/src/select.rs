@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use manifests::kinds::HOST_TOPOLOGY_KEYS;
 
-use crate::model::{CachedAgent, ObjectName, PlacementRules, TaskShape};
+use crate::model::{CachedAgent, CachedTask, ObjectName, PlacementRules, TaskShape};
 
 /// Labels of a task.
 pub(crate) type TaskLabels = BTreeMap<String, String>;
@@ -249,6 +249,28 @@ fn labels_for_keys(keys: Option<&[String]>, labels: &TaskLabels) -> Vec<(String,
     let keys = keys.into_iter().flatten();
     let labels = keys.filter_map(|key| labels.get_key_value(key));
     labels.map(|(k, v)| (k.clone(), v.clone())).collect()
+}
+
+/// Whether a required anti-affinity of `task` selects `other`, a task of the same namespace. Terms
+/// that name namespaces or label keys are not considered.
+#[must_use]
+pub(crate) fn repels(task: &CachedTask, other: &CachedTask) -> bool {
+    let affinity = task
+        .shape
+        .rules
+        .as_ref()
+        .and_then(|rules| rules.affinity.as_ref());
+    let anti_affinity = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+    let terms = anti_affinity.and_then(|anti_affinity| {
+        let terms = &anti_affinity.required_during_scheduling_ignored_during_execution;
+        terms.as_deref()
+    });
+    terms.into_iter().flatten().any(|term| {
+        let is_plain = term.namespaces.is_none()
+            && term.match_label_keys.is_none()
+            && term.mismatch_label_keys.is_none();
+        is_plain && matches_labels(term.label_selector.as_ref(), &other.labels)
+    })
 }
 
 #[cfg(test)]

@@ -14,9 +14,18 @@ pub struct Explanation {
     /// What must happen for the task to be placed, in one sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
-    /// Agents that were rejected, grouped by reason, largest group first.
+    /// Agents that were rejected, grouped by reason. The group with the agent that comes closest
+    /// is first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refusals: Vec<Refused>,
+    /// Further facts, one sentence each: who borrowed the pool's guarantee, who is served first,
+    /// and why no task is preempted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// When running tasks are expected to have freed enough capacity, in RFC 3339. Tasks that are
+    /// served first may take that capacity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earliest_start: Option<String>,
 }
 
 impl Explanation {

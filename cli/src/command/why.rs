@@ -133,6 +133,7 @@ async fn explain_group(
     )];
     lines.extend(explain::false_conditions(object));
     let tasks = kinds.resolve("tasks.stoa.dev")?;
+    let mut explained = None;
     for member in &group.spec.tasks {
         let member = format!("{name}-{}", member.name);
         let task = cluster
@@ -141,7 +142,20 @@ async fn explain_group(
         let task = task.map(|task| decode::<Task>(&task)).transpose()?;
         lines.extend(match task {
             None => vec![format!("task/{member} does not exist")],
-            Some(task) if is_owned_by(&task, &group) => explain::task(&task),
+            Some(task) if is_owned_by(&task, &group) => {
+                let status = task
+                    .status
+                    .as_ref()
+                    .filter(|status| status.state == TaskState::Pending);
+                let waiting = status.and_then(|status| status.waiting.clone());
+                if std::mem::replace(&mut explained, waiting.clone()) == waiting
+                    && waiting.is_some()
+                {
+                    vec![format!("task/{member} is pending for the same reason")]
+                } else {
+                    explain::task(&task)
+                }
+            }
             Some(_) => vec![format!(
                 "task/{member} exists, but is not owned by this group"
             )],

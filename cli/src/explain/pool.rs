@@ -1,6 +1,6 @@
 //! Explains a pool's usage, limits and guarantees, for the pool itself and for its pending tasks.
 
-use manifests::kinds::{Agent, Preemption, QueuePolicy, ResourcePool, ResourcePoolStatus};
+use manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
 use manifests::resources::{Ratio, ResourceList, Resources};
 
 /// Maximum number of pools that are listed by name.
@@ -41,6 +41,19 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> String {
     line
 }
 
+/// Describes the pool's decayed past usage as of its last status update, if it has any.
+pub(crate) fn past_usage_line(pool: &ResourcePool, total: &Resources) -> Option<String> {
+    let usage = pool.status.as_ref()?.past_usage.as_ref()?;
+    let shares = usage.resources.iter().filter_map(|one| {
+        let all = Ratio::new(total.get(&one.name).as_u128(), 1_000)?.to_f64();
+        (all > 0.0).then(|| (one.average / all, &one.name))
+    });
+    let (share, resource) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    Some(format!(
+        "past usage: {share:.6} of the cluster's {resource}; it decides between similar shares"
+    ))
+}
+
 /// Formats a resource list. Keeps zero amounts, because 0 is a valid limit.
 pub(crate) fn format_resources(list: &ResourceList) -> String {
     let all = list.iter().map(|(name, amount)| format!("{name} {amount}"));
@@ -64,7 +77,8 @@ pub(crate) fn total_allocatable(agents: &[Agent]) -> Resources {
     })
 }
 
-/// Explains which sibling pools with pending tasks are scheduled before this one.
+/// Lists the sibling pools with pending tasks whose weighted share is smaller. Returns `None`
+/// unless the pool and a sibling both have pending tasks.
 pub(crate) fn siblings_ahead(
     pool: &ResourcePool,
     all: &[ResourcePool],
@@ -80,6 +94,7 @@ pub(crate) fn siblings_ahead(
         .iter()
         .filter(waits)
         .filter(|it| parent(it) == own_parent);
+    siblings.clone().nth(1)?;
     let mut ahead: Vec<(Ratio, &str)> = siblings
         .map(|other| (weighted_share(other, total), name(other)))
         .filter(|(share, _)| *share < own_share)
@@ -99,7 +114,7 @@ pub(crate) fn siblings_ahead(
         )
     } else {
         let names = names.join(", ");
-        format!("its weighted share is {own_share}; ahead of it: {names}{more}")
+        format!("its weighted share is {own_share}; smaller: {names}{more}")
     })
 }
 
@@ -115,20 +130,6 @@ fn weighted_share(pool: &ResourcePool, total: &Resources) -> Ratio {
     )]
     let weight_milli = (pool.spec.weight * 1_000.0) as u64;
     share.per_weight(weight_milli)
-}
-
-/// Explains whether the pool's pending tasks may preempt other tasks.
-pub(crate) fn preemption(pool: &ResourcePool) -> String {
-    let name = name(pool);
-    match pool.spec.preemption {
-        Preemption::Never => {
-            format!("it cannot preempt other tasks: pool {name} has `preemption: Never`")
-        }
-        Preemption::LowerPriority => format!(
-            "it may preempt lower-priority tasks in pool {name}, if that frees enough capacity \
-             and disruption budgets allow it"
-        ),
-    }
 }
 
 /// Describes a `LimitedPrice` pool: its capacity C, its allocated resources and its reserve price.
@@ -204,7 +205,7 @@ mod tests {
         let reported = |at: usize| siblings_ahead(&all[at], &all, &total());
         assert_eq!(
             reported(0).unwrap(),
-            "its weighted share is 0.400; ahead of it: heavy (0.050), b (0.100)"
+            "its weighted share is 0.400; smaller: heavy (0.050), b (0.100)"
         );
         assert!(
             reported(4)

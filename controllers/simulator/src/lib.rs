@@ -30,6 +30,7 @@ mod pools;
 mod problem;
 pub mod random;
 pub mod replay;
+mod rng;
 mod script;
 mod server;
 mod simulation;

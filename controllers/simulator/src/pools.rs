@@ -38,6 +38,8 @@ pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "reservePrice": from.text("reserve").map(parse_number::<f64>).transpose()?,
         "preemption": if from.flag("preempts") { "LowerPriority" } else { "Never" },
         "placement": from.text("placement").unwrap_or("Spread"),
+        "fairSharePreemption": from.flag("fair"),
+        "usageHalfLife": from.text("halflife"),
         "defragment": from.flag("defrag"),
         "quota": {
             "lend": from.flag("lend"),

@@ -9,6 +9,7 @@ use manifests::lifecycle::{EVICTED, TaskState};
 use serde_json::json;
 
 use super::problem::{Error, ScenarioProblem};
+use super::rng::ScenarioRng;
 use super::server::{key_of, state};
 use super::{ControllerSimulation, ScenarioCommand, SimScenario, resources};
 
@@ -18,29 +19,6 @@ const ACTIONS: u64 = 60;
 /// Time to advance after the last line of a script. It is long enough for every timer in a scenario
 /// to fire.
 const FINAL_WAIT_MS: u64 = 60_000;
-
-/// A `SplitMix64` generator: small, and identical on every platform.
-#[derive(Debug)]
-struct ScenarioRng(u64);
-
-impl ScenarioRng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound.max(1)
-    }
-
-    /// Picks one of several words separated by `|`.
-    fn pick<'a>(&mut self, words: &'a str) -> &'a str {
-        let count = words.split('|').count();
-        let chosen = self.below(u64::try_from(count).unwrap_or(1));
-        let mut words = words.split('|');
-        words
-            .nth(usize::try_from(chosen).unwrap_or(0))
-            .unwrap_or("")
-    }
-}
 
 /// Generates the script for a seed. For every third seed all tasks are identical, so that fairness
 /// can be checked exactly.

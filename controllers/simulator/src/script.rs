@@ -14,9 +14,9 @@
 //! | `task NAME label=app:db near=app:db apart=app:db@rack spread=rack:1 tolerates=gpu image=app` | placement rules: affinity, anti-affinity, spread and tolerations; without `@`, the topology key is the agent; `everywhere` applies `apart` to all namespaces |
 //! | `task NAME near=app:db within=team:a namespaces=a,b match=tier mismatch=tier` | the `namespaceSelector`, `namespaces`, `matchLabelKeys` and `mismatchLabelKeys` of `near` or `apart` |
 //! | `task NAME spread=rack:1 taints=Honor affinity=Ignore domains=3` | the `nodeTaintsPolicy`, `nodeAffinityPolicy` and `minDomains` of `spread` |
-//! | `group NAME framework= size= same cpus=` | writes a task group; `same` puts all members on one agent |
+//! | `group NAME framework= size= same cpus= last=4` | writes a task group; `same` puts all members on one agent; `last` is the CPUs of the last member |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
-//! | `pool NAME preempts lend defrag` | enables preemption by priority, lending of the guarantee, or defragmentation |
+//! | `pool NAME preempts fair lend defrag halflife=1h` | enables preemption by priority or down to fair shares, lending of the guarantee, or defragmentation; sets the half-life of past usage |
 //! | `task NAME revocable` | a task that uses revocable resources |
 //! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
 //! | `namespace NAME pools=a,b label=team:a` | writes a namespace that is confined to these pools. Objects are in `default` unless named `NAMESPACE/NAME` |
@@ -28,6 +28,7 @@
 //! | `pass MS` | advances time |
 //! | `leader EPOCH` | a new leader takes over |
 //! | `show tasks`, `offers`, `shares`, `why`, `events` | prints a view |
+//! | `show details name=` | prints the whole explanation of one task |
 //! | `show status kind= name= fields=a,b` | prints fields of one object's status |
 
 use std::str::FromStr;
@@ -357,8 +358,14 @@ fn group(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
     } else {
         "Spread"
     };
-    let member = task(from)?;
-    let members = (1..=size).map(|n| json!({ "name": n.to_string(), "spec": member }));
+    let (last, member) = (from.text("last"), task(from)?);
+    let members = (1..=size).map(|n| {
+        let mut spec = member.clone();
+        if let Some(cpus) = last.filter(|_| n == size) {
+            spec["resources"]["cpus"] = cpus.into();
+        }
+        json!({ "name": n.to_string(), "spec": spec })
+    });
     Ok(json!({
         "framework": member["framework"],
         "placement": placement,
@@ -417,6 +424,7 @@ fn view(what: &str, from: &mut CommandFields<'_>) -> Result<ShowView, ScenarioPr
         "offers" => ShowView::Offers,
         "shares" => ShowView::Shares,
         "why" => ShowView::Why,
+        "details" => ShowView::Details(key("tasks", from.required("name")?)),
         "events" => ShowView::Events,
         "status" => {
             let (resource, name) = (from.required("kind")?, from.required("name")?);
@@ -430,7 +438,7 @@ fn view(what: &str, from: &mut CommandFields<'_>) -> Result<ShowView, ScenarioPr
         _unknown => {
             return Err(ScenarioProblem::UnknownWord {
                 word: what.to_owned(),
-                known: "tasks, offers, shares, why, events, status".to_owned(),
+                known: "tasks, offers, shares, why, details, events, status".to_owned(),
             });
         }
     })

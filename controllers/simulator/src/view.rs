@@ -18,6 +18,8 @@ pub enum ShowView {
     Shares,
     /// Why each pending task is pending.
     Why,
+    /// The whole explanation of one task.
+    Details(ObjectKey),
     /// Events, in creation order.
     Events,
     /// Fields of one object's status, as JSON.
@@ -43,6 +45,7 @@ impl ShowView {
             }
             Self::Shares => shares(server),
             Self::Why => server.all("tasks").filter_map(why_line).collect(),
+            Self::Details(task) => server.get("tasks", task).map(details).unwrap_or_default(),
             Self::Events => events(server),
             Self::Status {
                 resource,
@@ -72,6 +75,22 @@ fn task_line(task: &Value) -> String {
 fn why_line(task: &Value) -> Option<String> {
     let why = task["status"]["waiting"]["summary"].as_str()?;
     Some(format!("{}: {why}", name(task)))
+}
+
+fn details(task: &Value) -> Vec<String> {
+    let waiting = &task["status"]["waiting"];
+    let labels = [
+        ("summary", ""),
+        ("waitsFor", "waits for "),
+        ("earliestStart", "starts at "),
+    ];
+    let fields = labels
+        .into_iter()
+        .filter_map(|(field, label)| Some(format!("{label}{}", waiting[field].as_str()?)));
+    let notes = waiting["notes"].as_array().into_iter().flatten();
+    fields
+        .chain(notes.filter_map(Value::as_str).map(str::to_owned))
+        .collect()
 }
 
 /// Formats an offer. The pool is shown only if it is not the framework's default.

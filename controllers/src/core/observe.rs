@@ -18,6 +18,7 @@ impl ControllerCore {
             let writes = self.allocator.observe_pool_access(&self.cache);
             self.push(writes);
         }
+        self.preemptor.observe(change);
         self.explainer.observe(change, now_ms);
         for reconciler in &mut self.reconcilers {
             reconciler.observe(change, &self.cache, now_ms);
@@ -34,10 +35,10 @@ impl ControllerCore {
             CacheChange::Pool(delta) => {
                 let order = |pool: &Option<Arc<CachedPool>>| {
                     let pool = pool.as_ref()?;
-                    Some((pool.policy, pool.ageing_ms))
+                    Some((pool.policy, pool.ageing_ms, pool.preemption))
                 };
                 // A pool's status changes constantly and a pool can have many frameworks, so
-                // reorder the queue only if the pool's policy or ageing changed.
+                // reorder the queue only if the pool's policy, ageing or preemption changed.
                 if order(&delta.old) != order(&delta.new) {
                     self.reorder_pool(&delta.latest().name, now_ms);
                 }
@@ -71,7 +72,11 @@ impl ControllerCore {
     }
 
     fn reorder_pool(&mut self, pool: &ObjectName, now_ms: u64) {
-        let frameworks = self.cache.frameworks.iter().filter(|f| f.pool == *pool);
+        let frameworks = self
+            .cache
+            .frameworks
+            .iter()
+            .filter(|f| f.all_pools().any(|own| own == pool));
         let keys: Vec<ObjectKey> = frameworks.map(|f| f.key.clone()).collect();
         for key in keys {
             self.queue.reorder(&self.cache, &key, now_ms);

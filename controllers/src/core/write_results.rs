@@ -2,6 +2,7 @@
 
 use super::ControllerCore;
 use crate::effect::WriteTag;
+use crate::model::ObjectKey;
 use crate::outbox::CompletedWrite;
 
 impl ControllerCore {
@@ -15,7 +16,8 @@ impl ControllerCore {
                 self.allocator.dirty = true;
             }
             WriteTag::Bind(keys) => {
-                self.allocator.on_bind_result(&self.cache, keys, &result);
+                let again = self.allocator.on_bind_result(&self.cache, keys, &result);
+                self.push(again);
                 self.allocator.dirty |= result.is_err();
             }
             WriteTag::Rescind(key) => {
@@ -31,12 +33,11 @@ impl ControllerCore {
             WriteTag::Event(uid, reason) => {
                 self.recorder.on_write_result(uid, reason, result.is_ok())
             }
-            WriteTag::Evict(task) => {
-                if result.is_err() {
-                    self.cache.stopping.remove(task);
-                }
-                self.preemptor.on_write_result(&tag, result.is_ok());
+            WriteTag::Evict(task) if result.is_err() => {
+                self.forget_eviction(task);
+                self.preemptor.on_eviction_rejected(task);
             }
+            WriteTag::Evict(_) => {}
             WriteTag::Reconciler(index, about) => {
                 if let Err(rejection) = &result {
                     let (code, message) = (rejection.code, &rejection.message);
@@ -44,13 +45,29 @@ impl ControllerCore {
                     // The rejected write may have been an eviction. Forget that eviction, or it
                     // would count against the task's disruption budget forever.
                     if about.resource_type.kind == "Task" {
-                        self.cache.stopping.remove(&about.key);
+                        self.forget_eviction(&about.key);
                     }
                 }
                 if let Some(reconciler) = self.reconcilers.get_mut(*index) {
                     reconciler.on_write_result(about, &result, now_ms);
                 }
             }
+        }
+    }
+
+    /// Forgets the eviction of a task and of the rest of its group.
+    fn forget_eviction(&self, key: &ObjectKey) {
+        self.cache.stopping.remove(key);
+        let group = self
+            .cache
+            .tasks
+            .get(key)
+            .and_then(|task| task.group.as_ref());
+        for member in group
+            .into_iter()
+            .flat_map(|group| self.cache.members_of(group))
+        {
+            self.cache.stopping.remove(&member.key);
         }
     }
 }

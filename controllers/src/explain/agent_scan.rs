@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use manifests::explain::{Cause, Refused};
-use manifests::ports::HostPortRequest;
-use manifests::resources::{Milli, ResourceShortfall, Resources};
+use manifests::resources::{Milli, Ratio, ResourceShortfall, Resources};
 
 use super::obstacle_text::describe_obstacle;
-use crate::model::{CachedAgent, CachedTask, ObjectName, saturating_add};
+use crate::ledger::{AffinityViolation, AgentAccount};
+use crate::model::{CachedAgent, CachedPool, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
-use crate::placement::{PlacementObstacle, PlacementRequest, check_fit};
+use crate::placement::{
+    ColocatedRequest, HoldBypass, PlacementObstacle, PlacementRequest, check_fit, check_suitability,
+};
 use crate::queue::SchedulingUnit;
 
 /// Maximum number of example agents listed per reason.
@@ -33,84 +35,108 @@ pub(super) struct ScanRequest {
     /// The tasks that are scheduled together.
     pub(super) unit: SchedulingUnit,
     /// The pool that would be charged.
-    pub(super) pool: ObjectName,
-    /// Total request of all tasks of the unit, across agents. This is what the pool would be
-    /// charged.
-    pub(super) total: Resources,
-    /// The resources that a single agent must provide.
-    resources: Resources,
-    ports: HostPortRequest,
+    pub(super) pool: Arc<CachedPool>,
+    /// The index in `unit.tasks` of the task that is checked, unless all share an agent.
+    pub(super) task: usize,
+    pub(super) bypass: HoldBypass,
 }
 
 impl ScanRequest {
-    /// Creates the request for a unit. The caller may change `pool` later.
-    pub(super) fn new(unit: SchedulingUnit, pool: ObjectName) -> Self {
-        let none = (Resources::default(), HostPortRequest::default());
-        let (resources, ports) = tasks_per_agent(&unit).fold(none, |(sum, ports), task| {
-            let shape = &task.shape;
-            (
-                saturating_add(&sum, &shape.resources),
-                ports.combine(&shape.ports),
-            )
-        });
-        let each = unit.tasks.iter().map(|task| &task.shape.resources);
-        let total = each.fold(Resources::default(), |sum, one| {
-            saturating_add(&sum, &one.without_ports())
-        });
-        Self {
-            total,
-            unit,
-            pool,
-            resources,
-            ports,
-        }
-    }
-
     /// Returns the namespace of the tasks. The explanation is written for users of that namespace.
     pub(super) fn namespace(&self) -> &str {
         let first = self.unit.tasks.first();
         first.map_or("", |task| &task.key.namespace)
     }
 
-    fn placement_request(&self, cache: &ObjectCache) -> PlacementRequest<'_> {
-        let pool = cache.pools.get(&self.pool);
-        PlacementRequest {
-            shapes: tasks_per_agent(&self.unit)
-                .map(|task| &*task.shape)
-                .collect(),
-            resources: &self.resources,
-            ports: &self.ports,
-            pool: &self.pool,
-            pinned_agent: self.unit.pinned_agent.as_ref(),
-            strategy: pool.map(|pool| pool.placement).unwrap_or_default(),
-            expected_ms: tasks_per_agent(&self.unit)
-                .filter_map(|task| task.expected_ms)
-                .max(),
-        }
-    }
-
-    /// Formats the request, e.g. `cpus 1, 2 free ports`.
-    pub(super) fn describe(&self) -> String {
-        let mut resources = self.resources.clone();
-        resources.set_ports(resources.ports().union(&self.ports.fixed));
-        let any = match self.ports.dynamic {
-            0 => return resources.to_string(),
-            1 => "a free port".to_owned(),
-            any => format!("{any} free ports"),
-        };
-        if resources.is_zero() {
-            any
+    /// Returns the tasks that must fit on a single agent.
+    pub(super) fn member(&self) -> Option<ColocatedRequest<'_>> {
+        let tasks = self.unit.tasks.iter();
+        let tasks = if self.unit.colocated {
+            tasks.collect()
         } else {
-            format!("{resources}, {any}")
+            tasks.skip(self.task).take(1).collect()
+        };
+        ColocatedRequest::new(tasks, self.unit.pinned_agent.as_ref())
+    }
+}
+
+/// What would have to change for a rejected agent to take the request, least first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum AgentRemedy {
+    /// Tasks or holds would have to end.
+    Capacity,
+    /// Other tasks would have to start or end, for affinity or spread.
+    OtherTasks,
+    /// The agent would have to become ready or be uncordoned.
+    Opening,
+    /// The agent would have to be larger.
+    Size,
+    /// The agent would have to have other attributes, abilities or taints.
+    Properties,
+}
+
+/// The rejected agent that comes closest to taking the request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClosestAgent {
+    pub(super) remedy: AgentRemedy,
+    /// The largest fraction of a requested resource that is in use, or that the agent does not have.
+    pub(super) lacks: Ratio,
+    pub(super) name: ObjectName,
+}
+
+impl ClosestAgent {
+    fn new(
+        agent: &CachedAgent,
+        account: &AgentAccount,
+        request: &PlacementRequest<'_>,
+        obstacle: &PlacementObstacle,
+    ) -> Self {
+        use PlacementObstacle as Obstacle;
+        let remedy = match obstacle {
+            Obstacle::PortTaken(_)
+            | Obstacle::Reserved(..)
+            | Obstacle::Held(_)
+            | Obstacle::Insufficient => AgentRemedy::Capacity,
+            Obstacle::InterTaskAffinity(
+                AffinityViolation::MissingKey(_) | AffinityViolation::UnknownKey(_),
+            ) => AgentRemedy::Properties,
+            Obstacle::InterTaskAffinity(_) => AgentRemedy::OtherTasks,
+            Obstacle::NotReady
+            | Obstacle::DiskPressure
+            | Obstacle::Closed
+            | Obstacle::Maintenance(_) => AgentRemedy::Opening,
+            Obstacle::TooLarge => AgentRemedy::Size,
+            Obstacle::GroupElsewhere
+            | Obstacle::Constraint(_)
+            | Obstacle::MissingAbility(_)
+            | Obstacle::Affinity
+            | Obstacle::Tainted(_) => AgentRemedy::Properties,
+        };
+        let has = if remedy >= AgentRemedy::Size {
+            account.total().clone()
+        } else {
+            account.uncharged()
+        };
+        let lacks = request.resources.saturating_sub(&has);
+        let lacks = lacks
+            .dominant_share(request.resources)
+            .map_or(Ratio::ZERO, |(_, share)| share);
+        Self {
+            remedy,
+            lacks,
+            name: agent.name.clone(),
         }
     }
 }
 
-/// Returns the tasks that must fit on a single agent: all tasks of a colocated group, otherwise
-/// only the unit's first task.
-fn tasks_per_agent(unit: &SchedulingUnit) -> impl Iterator<Item = &Arc<CachedTask>> {
-    let count = if unit.colocated { unit.tasks.len() } else { 1 };
-    unit.tasks.iter().take(count)
+/// The result of a scan.
+#[derive(Debug)]
+pub(super) struct ScanResult {
+    /// Number of agents on which the request fits.
+    pub(super) fits: u32,
+    /// The rejection reasons. That of the closest agent is first.
+    pub(super) refusals: Vec<Refused>,
+    pub(super) closest: Option<ClosestAgent>,
 }
 
 /// A resumable scan of all agents.
@@ -133,7 +159,8 @@ struct ScanCounts {
 #[derive(Debug, Default)]
 struct RejectedAgents {
     agents: u32,
-    examples: Vec<String>,
+    /// The closest of them, in order.
+    closest: Vec<ClosestAgent>,
     shortages: Vec<ResourceShortage>,
 }
 
@@ -164,7 +191,11 @@ impl AgentScan {
         budget: &mut usize,
         now_ms: u64,
     ) -> bool {
-        let (request, first) = (self.request.placement_request(cache), self.next.clone());
+        let Some(member) = self.request.member() else {
+            return true;
+        };
+        let request = member.placement(&self.request.pool, &self.request.bypass);
+        let first = self.next.clone();
         for agent in cache.agents.iter_from(&first) {
             if *budget == 0 {
                 self.next = agent.name.clone();
@@ -176,47 +207,68 @@ impl AgentScan {
                 self.counts.fits = self.counts.fits.saturating_add(1);
                 continue;
             };
+            // Opening an agent does not help if it is unsuitable. One that has not reported its
+            // resources yet may still turn out to be suitable.
+            let unsuitable = check_suitability(agent, account, &request).err();
+            let obstacle = unsuitable
+                .filter(|_| !account.total().is_zero())
+                .unwrap_or(obstacle);
+            let at = ClosestAgent::new(agent, account, &request, &obstacle);
             if obstacle == PlacementObstacle::TooLarge {
                 self.counts
-                    .record_shortage(agent, &request, account.total(), TOTAL_SHORTAGE);
+                    .record_shortage(at, &request, account.total(), TOTAL_SHORTAGE);
             } else if obstacle == PlacementObstacle::Insufficient {
                 self.counts
-                    .record_shortage(agent, &request, &account.free(&None), FREE_SHORTAGE);
+                    .record_shortage(at, &request, &account.free(&None), FREE_SHORTAGE);
             } else {
                 let (cause, detail) =
-                    describe_obstacle(cache, self.request.namespace(), &obstacle, agent);
-                self.counts.record_rejection(agent, cause, detail);
+                    describe_obstacle(cache, allocator, self.request.namespace(), &obstacle, agent);
+                self.counts.record_rejection(at, cause, detail);
             }
         }
         true
     }
 
-    /// Returns the request, the number of agents on which it fits, and the rejection reasons, most
-    /// frequent first.
-    pub(super) fn finish(self) -> (ScanRequest, u32, Vec<Refused>) {
-        let reasons = self.counts.reasons.into_iter();
-        let refused = reasons.map(|((cause, detail), reason)| Refused {
-            agents: reason.agents,
-            cause,
-            detail: if reason.shortages.is_empty() {
-                detail
-            } else {
-                let qualifier = if cause == TOTAL_SHORTAGE.0 {
-                    TOTAL_SHORTAGE.1
+    /// Returns the request and what the scan found.
+    pub(super) fn finish(self) -> (ScanRequest, ScanResult) {
+        let mut reasons: Vec<_> = self.counts.reasons.into_iter().collect();
+        reasons.sort_by(|(_, a), (_, b)| a.closest.cmp(&b.closest));
+        let closest = reasons
+            .first()
+            .and_then(|(_, reason)| reason.closest.first().cloned());
+        let refused = reasons
+            .into_iter()
+            .map(|((cause, detail), reason)| Refused {
+                agents: reason.agents,
+                cause,
+                detail: if reason.shortages.is_empty() {
+                    detail
                 } else {
-                    FREE_SHORTAGE.1
-                };
-                let shortages = reason
-                    .shortages
+                    let qualifier = if cause == TOTAL_SHORTAGE.0 {
+                        TOTAL_SHORTAGE.1
+                    } else {
+                        FREE_SHORTAGE.1
+                    };
+                    let shortages = reason
+                        .shortages
+                        .iter()
+                        .map(|shortage| shortage.describe(qualifier));
+                    shortages.collect::<Vec<_>>().join("; ")
+                },
+                examples: reason
+                    .closest
                     .iter()
-                    .map(|shortage| shortage.describe(qualifier));
-                shortages.collect::<Vec<_>>().join("; ")
+                    .map(|agent| agent.name.to_string())
+                    .collect(),
+            });
+        (
+            self.request,
+            ScanResult {
+                fits: self.counts.fits,
+                refusals: refused.collect(),
+                closest,
             },
-            examples: reason.examples,
-        });
-        let mut refused: Vec<Refused> = refused.collect();
-        refused.sort_by_key(|refused| std::cmp::Reverse(refused.agents));
-        (self.request, self.counts.fits, refused)
+        )
     }
 }
 
@@ -225,7 +277,7 @@ impl ScanCounts {
     /// amounts differ.
     fn record_shortage(
         &mut self,
-        agent: &CachedAgent,
+        agent: ClosestAgent,
         request: &PlacementRequest<'_>,
         capacity: &Resources,
         kind: (Cause, &str),
@@ -256,7 +308,7 @@ impl ScanCounts {
         }
     }
 
-    fn record_rejection(&mut self, agent: &CachedAgent, cause: Cause, detail: String) {
+    fn record_rejection(&mut self, agent: ClosestAgent, cause: Cause, detail: String) {
         let mut key = (cause, detail);
         if self.reasons.len() >= REASONS_MAX && !self.reasons.contains_key(&key) {
             key.1 = "is rejected for other, similar reasons".to_owned();
@@ -264,12 +316,12 @@ impl ScanCounts {
         self.count_agent(agent, key);
     }
 
-    fn count_agent(&mut self, agent: &CachedAgent, key: (Cause, String)) -> &mut RejectedAgents {
+    fn count_agent(&mut self, agent: ClosestAgent, key: (Cause, String)) -> &mut RejectedAgents {
         let reason = self.reasons.entry(key).or_default();
         reason.agents = reason.agents.saturating_add(1);
-        if reason.examples.len() < EXAMPLES_MAX {
-            reason.examples.push(agent.name.to_string());
-        }
+        let at = reason.closest.partition_point(|other| *other < agent);
+        reason.closest.insert(at, agent);
+        reason.closest.truncate(EXAMPLES_MAX);
         reason
     }
 }

@@ -26,8 +26,11 @@ pub(super) fn matches_class(
 }
 
 /// Minimum interval between rewrites of an explanation whose causes are unchanged and only the
-/// details differ.
+/// details differ. It is shorter if few tasks are pending, since a rewrite costs a write for each.
 const REWRITE_INTERVAL_MS: u64 = 10_000;
+
+/// How much each pending task adds to that interval.
+const REWRITE_MS_PER_TASK: u64 = 50;
 
 /// The explanation state of one class.
 #[derive(Debug, Default)]
@@ -67,6 +70,8 @@ pub(super) struct ClassExplanations {
     /// Classes with tasks that do not have the current explanation yet.
     outdated: BTreeSet<ClassKey>,
     last: Option<ClassKey>,
+    /// Number of pending tasks in the cluster.
+    pub(super) task_count: u64,
 }
 
 impl ClassExplanations {
@@ -189,6 +194,7 @@ impl ClassExplanations {
         let Some(class_state) = self.classes.get_mut(class_key) else {
             return;
         };
+        let interval_ms = REWRITE_INTERVAL_MS.min(self.task_count * REWRITE_MS_PER_TASK);
         let fingerprint = explanation.fingerprint();
         let before = class_state
             .explanation
@@ -199,10 +205,10 @@ impl ClassExplanations {
             return;
         }
         if let Some(before) = before
-            && now_ms < before.since_ms.saturating_add(REWRITE_INTERVAL_MS)
+            && now_ms < before.since_ms.saturating_add(interval_ms)
             && causes(&before.text).eq(causes(&explanation))
         {
-            let until_ms = before.since_ms.saturating_add(REWRITE_INTERVAL_MS);
+            let until_ms = before.since_ms.saturating_add(interval_ms);
             self.schedule(class_key, until_ms, None);
             return;
         }
@@ -302,7 +308,7 @@ mod tests {
     }
 
     fn class_key(shape: u64) -> ClassKey {
-        Arc::new((task("f"), TaskClass::Shape(shape)))
+        Arc::new((task("f"), TaskClass::Shape((shape, 0))))
     }
 
     fn explanation(summary: &str) -> Explanation {
@@ -329,6 +335,7 @@ mod tests {
     #[test]
     fn changed_explanation_updates_all_tasks_and_unchanged_only_new_tasks() {
         let (mut class_states, one) = (ClassExplanations::default(), class_key(1));
+        class_states.task_count = 1_000;
         class_states.add_task(&one, &task("a"), None, 0);
         class_states.add_task(&one, &task("b"), None, 0);
         assert_eq!(updated_tasks(&mut class_states), "", "nothing was reckoned");

@@ -83,12 +83,12 @@ pub(crate) struct Explainer {
 
 /// The read-only inputs of one pass.
 #[derive(Clone, Copy)]
-struct ExplainContext<'a> {
-    cache: &'a ObjectCache,
-    allocator: &'a Allocator,
-    preemptor: &'a Preemptor,
-    queue: &'a SchedulingQueue,
-    now_ms: u64,
+pub(super) struct ExplainContext<'a> {
+    pub(super) cache: &'a ObjectCache,
+    pub(super) allocator: &'a Allocator,
+    pub(super) preemptor: &'a Preemptor,
+    pub(super) queue: &'a SchedulingQueue,
+    pub(super) now_ms: u64,
 }
 
 impl Explainer {
@@ -123,6 +123,11 @@ impl Explainer {
             self.suspended = explanation;
             self.changes += 1;
         }
+    }
+
+    /// Invalidates all explanations, after a change that the cache does not show.
+    pub(crate) fn invalidate(&mut self) {
+        self.changes += 1;
     }
 
     /// Handles a cache change, which may add or remove a pending task, or invalidate explanations.
@@ -304,7 +309,9 @@ impl Explainer {
                 self.scan = Some((class_key, scan));
                 return;
             }
-            let explanation = reasons::explain_scan(view.cache, view.allocator, scan);
+            let mut work = 0;
+            let explanation = reasons::explain_scan(view, &class_key, scan, &mut work);
+            budget = budget.saturating_sub(work);
             self.store_explanation(view, &class_key, explanation);
         }
     }
@@ -329,13 +336,11 @@ impl Explainer {
                 .postpone(&class_key, view.now_ms + INITIAL_DELAY_MS);
             return None;
         }
-        let (framework, class) = &*class_key;
-        let victims = view.preemptor.victims_of(framework, class);
-        if let Some(explanation) = reasons::explain_preemption(victims, &framework.namespace) {
+        if let Some(explanation) = reasons::explain_preemption(view, &class_key) {
             self.store_explanation(view, &class_key, explanation);
             return None;
         }
-        match reasons::precheck(view.cache, view.allocator, view.queue, &class_key) {
+        match reasons::precheck(view, &class_key) {
             Precheck::NeedsScan(scan) => Some((class_key, *scan)),
             Precheck::Explained(explanation) => {
                 self.store_explanation(view, &class_key, explanation);
@@ -355,6 +360,7 @@ impl Explainer {
             .interval_ms
             .max(RECOMPUTE_INTERVAL_MS + agents / AGENTS_PER_MS);
         let next_ms = view.now_ms + self.interval_ms;
+        self.classes.task_count = self.tasks.len() as u64;
         self.classes
             .update(class_key, explanation, self.changes, view.now_ms, next_ms);
     }
@@ -372,6 +378,8 @@ fn request_changed(delta: &ObjectDelta<CachedTask>) -> bool {
     both.is_some_and(|(old, new)| {
         old.shape.id != new.shape.id
             || old.expected_ms != new.expected_ms
+            || old.run_ms() != new.run_ms()
+            || old.priority != new.priority
             || old.not_before_ms != new.not_before_ms
     })
 }

@@ -2,15 +2,20 @@
 
 use manifests::explain::Cause;
 
+use crate::ledger::SoftHoldOwner;
 use crate::model::{CachedAgent, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::offers::Allocator;
+use crate::ops;
 use crate::placement::PlacementObstacle;
 use crate::preempt::is_nomination;
+use crate::soft_holds::StarvedUnit;
 
 /// Returns the obstacle's cause and a phrase about the agent, such as "is cordoned". Resource
 /// shortages are reported separately, aggregated over all agents.
 pub(super) fn describe_obstacle(
     cache: &ObjectCache,
+    allocator: &Allocator,
     namespace: &str,
     obstacle: &PlacementObstacle,
     agent: &CachedAgent,
@@ -52,9 +57,51 @@ pub(super) fn describe_obstacle(
         PlacementObstacle::Reserved(hold, pool) => {
             (Cause::Reserved, describe_hold(cache, namespace, hold, pool))
         }
+        PlacementObstacle::Held(SoftHoldOwner::Guarantee(pool)) => (
+            Cause::Guaranteed,
+            describe_guarantee(cache, namespace, pool),
+        ),
+        PlacementObstacle::Held(SoftHoldOwner::Starved(framework)) => {
+            let mut units = allocator.starvation.units().iter();
+            let starved = units.find(|starved| starved.contender.framework == *framework);
+            (
+                Cause::FairShare,
+                format!("holds capacity {}", describe_starved(starved, namespace)),
+            )
+        }
         PlacementObstacle::TooLarge => (Cause::TooLarge, "is too small".to_owned()),
         PlacementObstacle::Insufficient => (Cause::Insufficient, "is full".to_owned()),
     }
+}
+
+/// Returns `pool NAME`, or `another pool` if readers in the namespace may not see the name.
+pub(super) fn describe_pool(cache: &ObjectCache, namespace: &str, pool: &str) -> String {
+    let pool = cache.visible_pool(namespace, pool);
+    pool.map_or("another pool".to_owned(), |pool| format!("pool {pool}"))
+}
+
+pub(super) fn describe_guarantee(cache: &ObjectCache, namespace: &str, pool: &str) -> String {
+    format!(
+        "free resources are guaranteed to {}",
+        describe_pool(cache, namespace, pool)
+    )
+}
+
+/// Says who capacity is held for, and which tasks may backfill.
+pub(super) fn describe_starved(starved: Option<&StarvedUnit>, namespace: &str) -> String {
+    let task = starved.and_then(StarvedUnit::task);
+    let task = task.map_or("a task".to_owned(), |task| task.describe("task", namespace));
+    let start = starved.and_then(|starved| starved.start_ms);
+    let backfill = start.map(|ms| {
+        format!(
+            "; only tasks that end by {} may use it",
+            ops::format_time(ms)
+        )
+    });
+    format!(
+        "for {task}, which has waited long{}",
+        backfill.unwrap_or_default()
+    )
 }
 
 /// Describes what holds the resources: a preemption nomination, the agent's static reservation, or
@@ -65,8 +112,7 @@ fn describe_hold(
     hold: &ObjectKey,
     pool: &ObjectName,
 ) -> String {
-    let pool = cache.visible_pool(namespace, pool);
-    let pool = pool.map_or("another pool".to_owned(), |pool| format!("pool {pool}"));
+    let pool = describe_pool(cache, namespace, pool);
     if is_nomination(hold) {
         "holds capacity for a task that is preempting others".to_owned()
     } else if hold.namespace.is_empty() {

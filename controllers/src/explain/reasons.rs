@@ -1,16 +1,23 @@
 //! Builds the explanation for a class of tasks. It first checks the obstacles that do not depend on
 //! any agent. Then, if some agents have enough capacity, it looks for what else blocks the class.
 
-use manifests::explain::{Cause, Explanation, Refused};
-use manifests::kinds::Preemption;
-use manifests::resources::{Ratio, amount_text};
+use std::sync::Arc;
 
-use super::agent_scan::{AgentScan, ScanRequest};
-use super::summary::{single_cause, summarise};
-use crate::fairness::{DrfPosition, LimitExceeded};
-use crate::model::{CachedFramework, ObjectKey, ObjectName};
+use manifests::explain::{Cause, Explanation, Refused};
+use manifests::resources::Resources;
+
+use super::agent_scan::{AgentRemedy, AgentScan, ScanRequest, ScanResult};
+use super::explainer::ExplainContext;
+use super::notes;
+use super::obstacle_text::describe_guarantee;
+use super::quota::{
+    exceeds_cluster, exceeds_limit, exceeds_unguaranteed, explain_limit, guarantees_may_block,
+};
+use super::summary::{never, single_cause, summarise};
+use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
+use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 
 /// Maximum number of names listed in a message.
@@ -42,29 +49,46 @@ fn has_pool(cache: &ObjectCache, framework: &CachedFramework) -> bool {
 }
 
 /// Returns an explanation that lists the tasks being preempted for the class, if there are any.
-pub(super) fn explain_preemption<'a>(
-    victims: impl Iterator<Item = &'a ObjectKey>,
-    namespace: &str,
+pub(super) fn explain_preemption(
+    view: ExplainContext<'_>,
+    (framework, class): &(ObjectKey, TaskClass),
 ) -> Option<Explanation> {
-    let mut names: Vec<String> = victims
-        .map(|task| task.describe("task", namespace))
-        .collect();
-    let more = names.len().saturating_sub(EXAMPLES_MAX);
-    names.truncate(EXAMPLES_MAX);
-    names.extend((more > 0).then(|| format!("{more} more")));
-    let names = names.join(", ");
-    let text = format!("agents are full; preempting {names}");
-    let remedy = format!("{names} to stop");
-    (!names.is_empty()).then(|| single_cause(Cause::Insufficient, text, Some(remedy)))
+    let (mut victims, mut units) = (Vec::new(), Vec::new());
+    for (unit, own) in view.preemptor.nominations_of(framework, class) {
+        victims.extend(own.map(|task| task.describe("task", &framework.namespace)));
+        units.extend(unit.tasks.first().map(|task| format!("task {}", task.key)));
+    }
+    if victims.is_empty() {
+        return None;
+    }
+    let victims = notes::list(victims);
+    // The explanation is shared with the tasks of the class that nothing is preempted for.
+    let (text, remedy) = if view
+        .queue
+        .peek_units(view.cache, framework, class)
+        .nth(units.len())
+        .is_some()
+    {
+        let units = notes::list(units);
+        (
+            format!("preempting {victims} for {units}"),
+            format!("{victims} to stop, if it is {units}; otherwise more capacity to become free"),
+        )
+    } else {
+        (
+            format!("preempting {victims}"),
+            format!("{victims} to stop"),
+        )
+    };
+    Some(single_cause(Cause::Insufficient, text, Some(remedy)))
 }
 
 /// Checks for obstacles that do not depend on any agent.
 pub(super) fn precheck(
-    cache: &ObjectCache,
-    allocator: &Allocator,
-    queue: &SchedulingQueue,
+    view: ExplainContext<'_>,
     (framework, class): &(ObjectKey, TaskClass),
 ) -> Precheck {
+    let ExplainContext { cache, queue, .. } = view;
     let Some(cached) = cache.frameworks.get(framework) else {
         let text = format!("framework {} does not exist", framework.name);
         return not_found(text);
@@ -87,7 +111,13 @@ pub(super) fn precheck(
         return not_found(text);
     }
     let Some(unit) = queue.peek_unit(cache, framework, class) else {
-        let text = "waiting for the other tasks of its group to be created".to_owned();
+        let is_evicted = matches!(class, TaskClass::Gang(group) if cache.groups.get(group).is_some_and(|group| group.has_started()));
+        let event = if is_evicted {
+            "stop, so that all start again together"
+        } else {
+            "be created"
+        };
+        let text = format!("waiting for the other tasks of its group to {event}");
         return Precheck::Explained(single_cause(Cause::Group, text, None));
     };
     if let Some(error) = unit
@@ -98,34 +128,67 @@ pub(super) fn precheck(
         let text = format!("its resource request is invalid: {error}");
         return Precheck::Explained(single_cause(Cause::TooLarge, text, None));
     }
-    check_pools(cache, allocator, cached, unit)
+    prepare_scan(view, cached, unit)
 }
 
-/// Picks the first pool whose limits admit the scheduling unit, and returns the agent scan to run.
-/// If no pool admits the unit, returns an explanation instead.
-fn check_pools(
-    cache: &ObjectCache,
-    allocator: &Allocator,
+/// Returns the agent scan to run, for the first pool whose limits admit the unit if there is one.
+fn prepare_scan(
+    view: ExplainContext<'_>,
     framework: &CachedFramework,
     unit: SchedulingUnit,
 ) -> Precheck {
-    let total = allocator.ledger.total();
-    let pools = SchedulingQueue::candidate_pools(cache, &allocator.shares, total, framework, &unit);
-    let Some(pool) = pools.first() else {
-        return Precheck::Explained(bid_too_low(cache, framework, &unit));
+    let Allocator {
+        ledger,
+        shares,
+        starvation,
+        ..
+    } = view.allocator;
+    let (cache, total) = (view.cache, unit.total());
+    let pools = SchedulingQueue::candidate_pools(cache, shares, ledger.total(), framework, &unit);
+    let pools = pools.iter().filter_map(|pool| cache.pools.get(pool));
+    let pool = pools.min_by_key(|pool| {
+        (
+            exceeds_limit(cache, pool, &unit).is_some(),
+            shares.within_limits(&pool.name, &total).is_err(),
+        )
+    });
+    let Some(pool) = pool else {
+        return Precheck::Explained(bid_too_low(cache, framework));
     };
-    let mut request = ScanRequest::new(unit, pool.clone());
-    let mut first = None;
-    for pool in pools {
-        match allocator.shares.within_limits(&pool, &request.total) {
-            Ok(()) => {
-                request.pool = pool;
-                return Precheck::NeedsScan(Box::new(AgentScan::new(request)));
-            }
-            Err(hit) => first = first.or(Some(hit)),
-        }
-    }
-    Precheck::Explained(first.as_ref().map(explain_limit).unwrap_or_default())
+    let Some(members) = unit.members(ledger.total()) else {
+        let text = "tasks of its group must share an agent, but need the same port";
+        return Precheck::Explained(never(
+            Cause::Group,
+            text,
+            "other ports, or `placement: Spread`".to_owned(),
+        ));
+    };
+    // Of a gang, scan for a task that suits no agent, or else for the largest.
+    let suits_none = |member: &&ColocatedRequest<'_>| {
+        let request = member.placement(pool, HoldBypass::NONE);
+        !cache
+            .agents
+            .iter()
+            .any(|agent| check_suitability(agent, ledger.account(&agent.name), &request).is_ok())
+    };
+    let kinds = members
+        .chunk_by(ColocatedRequest::is_like)
+        .filter_map(|like| like.first());
+    let hardest = kinds
+        .filter(|_| members.len() > 1)
+        .find(suits_none)
+        .or(members.first());
+    let hardest = hardest.and_then(|member| member.tasks.first());
+    let task = unit
+        .tasks
+        .iter()
+        .position(|task| hardest.is_some_and(|hardest| hardest.key == task.key));
+    Precheck::NeedsScan(Box::new(AgentScan::new(ScanRequest {
+        bypass: starvation.bypass(shares, view.queue, pool, &unit, view.now_ms),
+        pool: Arc::clone(pool),
+        task: task.unwrap_or_default(),
+        unit,
+    })))
 }
 
 fn not_found(text: String) -> Precheck {
@@ -134,12 +197,7 @@ fn not_found(text: String) -> Precheck {
 }
 
 /// Explains a bid that is below the reserve price of every pool.
-fn bid_too_low(
-    cache: &ObjectCache,
-    framework: &CachedFramework,
-    unit: &SchedulingUnit,
-) -> Explanation {
-    let bid = unit.tasks.first().map_or(0.0, |task| task.bid);
+fn bid_too_low(cache: &ObjectCache, framework: &CachedFramework) -> Explanation {
     let known = framework
         .all_pools()
         .filter_map(|pool| cache.usable_pool(framework, pool));
@@ -150,165 +208,145 @@ fn bid_too_low(
         )
     });
     let prices: Vec<String> = prices.take(EXAMPLES_MAX).collect();
-    let text = format!("it bids {bid}, and {}", prices.join(", "));
+    let text = format!("its bid is too low: {}", prices.join(", "));
     let remedy = "a higher bid (`spec.bid`), or a lower `spec.reservePrice` of the pool";
     single_cause(Cause::QuotaLimit, text, Some(remedy.to_owned()))
 }
 
-/// Explains that the pool or an ancestor has reached its limit.
-fn explain_limit(exceeded: &LimitExceeded) -> Explanation {
-    let amount = |amount| amount_text(&exceeded.resource, amount);
-    let (pool, resource) = (&exceeded.pool, &exceeded.resource);
-    let detail = format!(
-        "pool {pool} uses {} of at most {} {resource}, and this requests {} more",
-        amount(exceeded.used),
-        amount(exceeded.limit),
-        amount(exceeded.requested)
-    );
-    let remedy = if exceeded.requested > exceeded.limit {
-        // The request would exceed the limit even if the pool were empty.
-        format!("the limit of pool {pool} to be raised: nothing else can help")
-    } else {
-        format!("tasks of pool {pool} to end, or its limit to be raised")
-    };
-    single_cause(Cause::QuotaLimit, detail, Some(remedy))
-}
-
-/// Builds the explanation after all agents have been scanned.
+/// Builds the explanation after all agents have been scanned. `work` is increased by the number of
+/// tasks examined.
 pub(super) fn explain_scan(
-    cache: &ObjectCache,
-    allocator: &Allocator,
+    view: ExplainContext<'_>,
+    class: &(ObjectKey, TaskClass),
     scan: AgentScan,
+    work: &mut usize,
 ) -> Explanation {
-    let (request, fits, mut found) = scan.finish();
-    if let Some(explanation) = exceeds_cluster(allocator, &request).filter(|_| fits > 0) {
+    let (request, found) = scan.finish();
+    let total = request.unit.total();
+    let remedy = found
+        .closest
+        .as_ref()
+        .filter(|_| found.fits == 0)
+        .map(|closest| closest.remedy);
+    let (fits, is_gang) = (
+        found.fits > 0,
+        request.unit.tasks.len() > 1 && !request.unit.colocated,
+    );
+    let mut explanation = explain_agents(view, &request, &total, found);
+    if !fits && remedy.is_none_or(|remedy| remedy >= AgentRemedy::Size) {
+        if let Some(mut limited) = exceeds_limit(view.cache, &request.pool, &request.unit)
+            && let Some(waits_for) = &mut explanation.waits_for
+        {
+            waits_for.push_str(", and a higher limit of its pool");
+            explanation.refusals.append(&mut limited.refusals);
+        }
         return explanation;
     }
-    if let Some(explanation) = explain_reserved_limit(allocator, &request).filter(|_| fits > 0) {
-        return explanation;
+    let hopeless = exceeds_limit(view.cache, &request.pool, &request.unit)
+        .or_else(|| {
+            is_gang
+                .then(|| exceeds_cluster(view, &request, &total))
+                .flatten()
+        })
+        .or_else(|| exceeds_unguaranteed(view, &request, &total));
+    if let Some(hopeless) = hopeless {
+        return hopeless;
     }
-    if fits > 0 {
-        let (cause, detail) = explain_despite_fit(cache, allocator, &request);
-        found.push(Refused {
-            agents: fits,
-            examples: Vec::new(),
-            cause,
-            detail,
-        });
+    let lead = explanation.refusals.first().map(|refused| refused.cause);
+    let limited = explain_limit(view, &request, &total, fits);
+    let is_limit_alone = fits && limited.is_some();
+    if let Some(mut limited) = limited {
+        if let (false, Some(limit), Some(agents)) =
+            (fits, &mut limited.waits_for, &explanation.waits_for)
+        {
+            limit.push_str(&format!("; then {agents}"));
+            limited.refusals.append(&mut explanation.refusals);
+        }
+        explanation = limited;
     }
-    let mut explanation = summarise(found, &request.describe());
-    let full = explanation
-        .refusals
-        .iter()
-        .any(|r| r.cause == Cause::Insufficient);
-    if full && fits == 0 {
-        let stopped = preemption_note(cache, &request.pool);
-        explanation.waits_for = explanation.waits_for.map(|wait| format!("{wait}{stopped}"));
+    let all_end = lead == Some(Cause::Insufficient) || is_gang && !is_limit_alone;
+    if (lead != Some(Cause::Guaranteed) || is_limit_alone)
+        && guarantees_may_block(
+            view,
+            &request,
+            &total,
+            all_end && remedy != Some(AgentRemedy::Opening),
+        )
+        && let Some(waits_for) = &mut explanation.waits_for
+    {
+        waits_for.push_str("; then possibly the guarantees of other pools to be lowered or lent");
+    }
+    if remedy.is_none_or(|remedy| remedy == AgentRemedy::Capacity) {
+        notes::add(view, class, &request, &mut explanation, work);
     }
     explanation
 }
 
-/// Returns an explanation if the rest of the pool's limit is taken up by reservations that the
-/// scheduling unit cannot use.
-fn explain_reserved_limit(allocator: &Allocator, request: &ScanRequest) -> Option<Explanation> {
-    let Allocator { shares, ledger, .. } = allocator;
-    let within = shares.within_limits_with_reserved(ledger, &request.pool, None, &request.total);
-    let hit = within.err()?;
-    let amount = |amount| amount_text(&hit.resource, amount);
-    let detail = format!(
-        "pool {} uses or reserves {} of at most {} {}, and this requests {} more than its \
-         reservations can provide",
-        hit.pool,
-        amount(hit.used),
-        amount(hit.limit),
-        hit.resource,
-        amount(hit.requested)
-    );
-    let remedy = format!(
-        "tasks or reservations of pool {} to end, or its limit to be raised",
-        hit.pool
-    );
-    Some(single_cause(Cause::QuotaLimit, detail, Some(remedy)))
-}
-
-/// Explains a group whose tasks fit individually but together exceed the cluster's capacity.
-fn exceeds_cluster(allocator: &Allocator, request: &ScanRequest) -> Option<Explanation> {
-    let total = allocator.ledger.total();
-    let mut whole = request.total.scalars();
-    let (resource, need) = whole.find(|(resource, need)| *need > total.get(resource))?;
-    let text = format!(
-        "the {} tasks of its group need {} {resource} at the same time, and all agents together have {}",
-        request.unit.tasks.len(),
-        amount_text(resource, need),
-        amount_text(resource, total.get(resource)),
-    );
-    let remedy = "more agents, or a smaller group".to_owned();
-    Some(single_cause(Cause::TooLarge, text, Some(remedy)))
-}
-
-/// Returns a note about preemption if the pool enables it.
-fn preemption_note(cache: &ObjectCache, pool: &ObjectName) -> &'static str {
-    match cache.pools.get(pool).map(|pool| pool.preemption) {
-        Some(Preemption::LowerPriority) => {
-            "; lower-priority tasks are preempted for it if that helps and disruption budgets allow it"
-        }
-        Some(Preemption::Never) | None => "",
-    }
-}
-
-/// Explains why the scheduling unit is pending although some agents have enough capacity.
-fn explain_despite_fit(
-    cache: &ObjectCache,
-    allocator: &Allocator,
+/// Summarises the scan.
+fn explain_agents(
+    view: ExplainContext<'_>,
     request: &ScanRequest,
-) -> (Cause, String) {
-    let (shares, pool) = (&allocator.shares, &request.pool);
-    let free = allocator.ledger.free();
-    let count = request.unit.tasks.len();
-    let namespace = request.namespace();
-    match shares.withholder(pool, free, &request.total) {
-        Some(owed) => {
-            let owed = cache.visible_pool(namespace, &owed);
-            let owed = owed.map_or("another pool".to_owned(), |owed| format!("pool {owed}"));
-            (
-                Cause::Guaranteed,
-                format!("free resources are guaranteed to {owed}"),
-            )
+    total: &Resources,
+    found: ScanResult,
+) -> Explanation {
+    let ScanResult {
+        fits,
+        mut refusals,
+        closest,
+    } = found;
+    let member = request.member();
+    let (count, namespace) = (request.unit.tasks.len(), request.namespace());
+    let is_part = member
+        .as_ref()
+        .is_some_and(|member| member.tasks.len() < count);
+    let wanted = if is_part
+        && (fits > 0
+            || closest
+                .as_ref()
+                .is_some_and(|closest| closest.remedy < AgentRemedy::Size))
+    {
+        format!("{total} for its {count} tasks")
+    } else {
+        member
+            .as_ref()
+            .map(ColocatedRequest::describe)
+            .unwrap_or_default()
+    };
+    if fits == 0 {
+        let mut explanation = summarise(refusals, closest.as_ref(), &wanted, is_part);
+        if let Some(task) = request
+            .unit
+            .tasks
+            .get(request.task)
+            .filter(|_| is_part && closest.is_some())
+        {
+            explanation.summary.push_str(&format!(
+                "; this is about task {} of its group",
+                task.key.name
+            ));
         }
+        return explanation;
+    }
+    let Allocator { shares, ledger, .. } = view.allocator;
+    let (cause, detail) = match shares.withholder(&request.pool.name, ledger.free(), total) {
+        Some(owed) => (
+            Cause::Guaranteed,
+            describe_guarantee(view.cache, namespace, &owed),
+        ),
         None if count > 1 => (
             Cause::Group,
             format!("all {count} tasks of the group have to fit at the same time"),
         ),
-        None => (
-            Cause::FairShare,
-            describe_drf_position(cache, namespace, pool, &shares.position(pool)),
-        ),
-    }
-}
-
-/// Describes which pools are ahead in DRF order, with their weighted shares.
-fn describe_drf_position(
-    cache: &ObjectCache,
-    namespace: &str,
-    pool: &ObjectName,
-    position: &DrfPosition,
-) -> String {
-    let one = |(name, share): &(ObjectName, Ratio)| {
-        let name = cache.visible_pool(namespace, name);
-        format!("{} ({share})", name.unwrap_or("another pool"))
+        None => (Cause::FairShare, "other tasks are served first".to_owned()),
     };
-    let ahead = position.ahead.iter().take(EXAMPLES_MAX).map(one);
-    let more = position.ahead.len().saturating_sub(EXAMPLES_MAX);
-    let ahead: Vec<String> = ahead
-        .chain((more > 0).then(|| format!("{more} more")))
-        .collect();
-    if ahead.is_empty() {
-        return format!("pool {pool} is next");
-    }
-    format!(
-        "pool {} is waiting for its turn: its weighted share is {}, higher than that of {}",
-        position.pool.0,
-        position.pool.1,
-        ahead.join(", ")
-    )
+    refusals.insert(
+        0,
+        Refused {
+            agents: fits,
+            examples: Vec::new(),
+            cause,
+            detail,
+        },
+    );
+    summarise(refusals, None, &wanted, is_part)
 }

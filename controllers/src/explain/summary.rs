@@ -2,6 +2,9 @@
 //! waiting for.
 
 use manifests::explain::{Cause, Explanation, Refused};
+use manifests::resources::Ratio;
+
+use super::agent_scan::{AgentRemedy, ClosestAgent};
 
 /// Builds an explanation with a single cause that is not specific to any agent.
 pub(super) fn single_cause(cause: Cause, detail: String, waits_for: Option<String>) -> Explanation {
@@ -15,45 +18,71 @@ pub(super) fn single_cause(cause: Cause, detail: String, waits_for: Option<Strin
         summary: detail,
         waits_for,
         refusals: vec![refused],
+        ..Explanation::default()
     }
 }
 
-/// Summarises the rejections of all agents. `wanted` describes the requested resources.
-pub(super) fn summarise(found: Vec<Refused>, wanted: &str) -> Explanation {
-    let Some(first) = found.first() else {
+/// Like [`single_cause`], for a unit that nothing that frees up can help.
+pub(super) fn never(cause: Cause, detail: &str, waits_for: String) -> Explanation {
+    single_cause(
+        cause,
+        format!("it can never start: {detail}"),
+        Some(waits_for),
+    )
+}
+
+/// Summarises the rejections of all agents by the first. `closest` is its agent, unless the reason
+/// is not specific to one. `wanted` describes the requested resources. `is_gang` says that the unit
+/// may need other agents too.
+pub(super) fn summarise(
+    found: Vec<Refused>,
+    closest: Option<&ClosestAgent>,
+    wanted: &str,
+    is_gang: bool,
+) -> Explanation {
+    let Some(lead) = found.first() else {
         let detail = "there is no agent".to_owned();
         return single_cause(Cause::NoAgents, detail, Some("an agent to join".to_owned()));
     };
-    // Prefer a reservation or a guarantee as the main cause, because the user can change those.
-    let lead = found
-        .iter()
-        .find(|r| matches!(r.cause, Cause::Reserved | Cause::Guaranteed))
-        .unwrap_or(first);
     let agents = found
         .iter()
         .fold(0_u32, |sum, refused| sum.saturating_add(refused.agents));
-    let summary = if agents == 1 {
-        format!("the only agent cannot take it now: {}", lead.detail)
-    } else {
-        format!("none of {agents} agents can take it now: {}", lead.detail)
+    let is_hopeless = closest.is_some_and(|closest| closest.remedy >= AgentRemedy::Size);
+    let start = match (agents, is_hopeless) {
+        (1, false) => "the only agent cannot take it now".to_owned(),
+        (1, true) => "it can never start on the only agent".to_owned(),
+        (_, false) => format!("none of {agents} agents can take it now"),
+        (_, true) => format!("it can never start on any of {agents} agents"),
     };
+    let named = closest
+        .filter(|_| agents > 1)
+        .map(|closest| format!(" (closest: {})", closest.name));
     Explanation {
-        summary,
-        waits_for: Some(waits_for(&found, lead.cause, wanted)),
+        summary: format!("{start}: {}{}", lead.detail, named.unwrap_or_default()),
+        waits_for: Some(waits_for(lead.cause, closest, wanted, is_gang)),
         refusals: found,
+        ..Explanation::default()
     }
 }
 
-fn waits_for(found: &[Refused], lead: Cause, wanted: &str) -> String {
-    let hopeless = |refused: &Refused| matches!(refused.cause, Cause::TooLarge | Cause::Constraint);
-    if found.iter().all(hopeless) {
-        return format!("an agent that meets its constraints and has {wanted}");
+fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang: bool) -> String {
+    let free = format!("{wanted} to become free");
+    match closest.map(|closest| closest.remedy) {
+        Some(AgentRemedy::Size | AgentRemedy::Properties) => {
+            return format!("an agent that meets its constraints and has {wanted}");
+        }
+        Some(AgentRemedy::OtherTasks) => {
+            return "other tasks to start or end, or another agent, so that its affinity and spread rules are met".to_owned();
+        }
+        Some(AgentRemedy::Capacity | AgentRemedy::Opening) | None => {}
     }
-    match lead {
-        Cause::Reserved => "that reservation to end, or other resources to become free".to_owned(),
-        Cause::Guaranteed => "that guarantee to be used or lowered".to_owned(),
-        Cause::AgentNotReady | Cause::Cordoned => "an agent to become ready".to_owned(),
-        Cause::DiskPressure => "free space on that disk, or another agent".to_owned(),
+    let first = match lead {
+        Cause::Reserved => "that reservation to end",
+        Cause::Guaranteed => "that guarantee to be lowered or lent",
+        Cause::FairShare if closest.is_some() => "that task to start",
+        Cause::AgentNotReady => "that agent to become ready",
+        Cause::Cordoned => "that agent to be uncordoned",
+        Cause::DiskPressure => "free space on that disk, or another agent",
         Cause::NoFramework
         | Cause::NoAgents
         | Cause::Constraint
@@ -62,6 +91,16 @@ fn waits_for(found: &[Refused], lead: Cause, wanted: &str) -> String {
         | Cause::QuotaLimit
         | Cause::FairShare
         | Cause::Backoff
-        | Cause::Group => format!("{wanted} to become free"),
+        | Cause::Group => return free,
+    };
+    if is_gang
+        || lead == Cause::FairShare
+        || closest.is_some_and(|closest| closest.lacks > Ratio::ZERO)
+    {
+        format!("{first}, and {free}")
+    } else if matches!(lead, Cause::Reserved | Cause::Guaranteed) {
+        format!("{first}, or other resources to become free")
+    } else {
+        first.to_owned()
     }
 }

@@ -112,7 +112,10 @@ fn manifest(kind: &str, spec: &Value) -> Value {
 
 #[test]
 fn many_pending_tasks_cost_nothing_while_idle() {
-    let (mut fixture, explanation) = (ExplainerFixture::new(), summarise(Vec::new(), ""));
+    let (mut fixture, explanation) = (
+        ExplainerFixture::new(),
+        summarise(Vec::new(), None, "", false),
+    );
     fixture.add_pending_tasks(100_000, Some(&explanation));
     assert_eq!(
         fixture.run_until_idle(),

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::resources::Ratio;
-
-use super::order::{DrfClaim, DrfOrder, DrfRank, ShareBasis};
+use super::claim::{DrfClaim, NextRequest};
+use super::order::{DrfOrder, ShareBasis};
 use super::sum::ExactSum;
+use super::usage::DecayedUsage;
 use crate::model::{CachedPool, ObjectKey, ObjectName};
 
 /// A pool, or an ancestor name for which no pool object exists.
@@ -20,23 +20,26 @@ pub(super) struct PoolNode {
     pub(super) direct: ExactSum,
     /// Allocation of the pool and all its descendants.
     pub(super) subtree: ExactSum,
+    /// What preemption holds for pending tasks of the pool and its descendants.
+    pub(super) nominated: ExactSum,
+    /// The past values of `subtree`.
+    pub(super) usage: DecayedUsage,
+    /// The past values of `direct`.
+    direct_usage: DecayedUsage,
     /// Number of child nodes.
     pub(super) children: usize,
     /// The pool's own frameworks that have demand.
     pub(super) frameworks: DrfOrder<ObjectKey>,
-    /// Child pools that have demand.
+    /// Child pools that have demand. If the pool has children, its own frameworks are here too,
+    /// under the pool's name (Mesos's `.` leaf).
     pub(super) pools: DrfOrder<ObjectName>,
+    /// Who is next, as of the last update of the claim.
+    pub(super) next: Option<NextInPool>,
     pub(super) guarantee: ExactSum,
     /// The unmet part of the guarantee.
     pub(super) missing: ExactSum,
-    /// Whether the pool is below its guarantee and is therefore served first. This is the value
-    /// last propagated to the parent node.
-    pub(super) under_guarantee: bool,
     /// Capacity to withhold from other pools. This is the value last propagated to the parent node.
     pub(super) withheld: ExactSum,
-    /// The part of the allocation that is covered by guarantees. This is the value last propagated
-    /// to the parent node.
-    pub(super) covered: ExactSum,
     pub(super) child_totals: ChildTotals,
 }
 
@@ -44,21 +47,15 @@ pub(super) struct PoolNode {
 #[derive(Debug, Default)]
 pub(super) struct ChildTotals {
     pub(super) withheld: ExactSum,
-    covered: ExactSum,
     /// For each resource, the child pools that withhold some of it.
     withholders: BTreeMap<ObjectName, BTreeSet<ObjectName>>,
 }
 
-/// The update that a node propagates to its parent.
+/// Who is served next within a pool.
 #[derive(Debug)]
-pub(super) struct ChildUpdate {
-    name: ObjectName,
-    /// `None` if the subtree has no demand.
-    claim: Option<DrfClaim>,
-    /// Withheld capacity: old and new value.
-    withheld: (ExactSum, ExactSum),
-    /// Allocation covered by guarantees: old and new value.
-    covered: (ExactSum, ExactSum),
+pub(super) enum NextInPool {
+    Framework(ObjectKey),
+    Child(ObjectName),
 }
 
 impl PoolNode {
@@ -68,20 +65,27 @@ impl PoolNode {
             pool: None,
             direct: ExactSum::default(),
             subtree: ExactSum::default(),
+            nominated: ExactSum::default(),
+            usage: DecayedUsage::default(),
+            direct_usage: DecayedUsage::default(),
             children: 0,
             frameworks: DrfOrder::default(),
             pools: DrfOrder::default(),
+            next: None,
             guarantee: ExactSum::default(),
             missing: ExactSum::default(),
-            under_guarantee: false,
             withheld: ExactSum::default(),
-            covered: ExactSum::default(),
             child_totals: ChildTotals::default(),
         }
     }
 
-    /// Sets or clears the pool object.
-    pub(super) fn set_pool(&mut self, pool: Option<Arc<CachedPool>>) {
+    /// Sets or clears the pool object. A pool that is seen for the first time brings its past usage.
+    pub(super) fn set_pool(&mut self, pool: Option<Arc<CachedPool>>, now_ms: u64) {
+        self.accrue(now_ms);
+        let new = pool.as_ref().filter(|_| self.pool.is_none());
+        if let Some(usage) = new.and_then(|pool| DecayedUsage::restore(pool, now_ms)) {
+            self.usage = usage;
+        }
         let guarantee = pool
             .as_ref()
             .map(|pool| ExactSum::from_resources(&pool.guarantees));
@@ -95,11 +99,44 @@ impl PoolNode {
         empty && self.pool.is_none() && self.children == 0 && self.frameworks.is_empty()
     }
 
-    /// Whether the pool is below its guarantee (1) in every guaranteed resource and (2) in dominant
-    /// share. Without (1), a pool that uses all its guaranteed CPUs but not all its guaranteed
-    /// memory would be served first forever. Without (2), a pool with an unused guarantee of two
-    /// GPUs would be served first until it had every CPU.
-    pub(super) fn is_under_guarantee(&self, basis: &ShareBasis) -> bool {
+    pub(super) fn half_life_ms(&self) -> Option<u64> {
+        self.pool.as_ref()?.half_life_ms
+    }
+
+    /// Brings the past usage up to the present. Call it before the allocation changes.
+    pub(super) fn accrue(&mut self, now_ms: u64) {
+        let half_life_ms = self.half_life_ms();
+        self.usage.accrue(&self.subtree, half_life_ms, now_ms);
+        if self.children > 0 {
+            self.direct_usage.accrue(&self.direct, half_life_ms, now_ms);
+        }
+    }
+
+    /// Whether `request` fits within the guarantee: it includes a guaranteed resource, and takes
+    /// the pool above its guarantee in none. `kept` returns how much of a resource is held for
+    /// other tasks.
+    pub(super) fn covers(&self, request: &ExactSum, kept: impl Fn(&str) -> u128) -> bool {
+        let requested = self
+            .guarantee
+            .iter()
+            .filter(|(resource, _)| request.get(resource) > 0);
+        let mut requested = requested.peekable();
+        requested.peek().is_some()
+            && requested.all(|(resource, guaranteed)| {
+                self.subtree.get(resource) + kept(resource) + request.get(resource) <= guaranteed
+            })
+    }
+
+    /// Whether the guarantee gives precedence to this request.
+    ///
+    /// The tasks of an external framework are unknown. Its pool must be below its guarantee (1) in
+    /// every guaranteed resource and (2) in dominant share. Without (1), a pool that uses all its
+    /// guaranteed CPUs but not its memory would get offers first forever. Without (2), a pool with
+    /// an unused guarantee of two GPUs would get offers first until it had every CPU.
+    fn is_under_guarantee(&self, next: &NextRequest, basis: &ShareBasis) -> bool {
+        if let Some(request) = &next.amount {
+            return self.covers(request, |resource| self.nominated.get(resource));
+        }
         let mut promised = self.guarantee.iter();
         let within = |(resource, max): (&ObjectName, u128)| self.subtree.get(resource) < max;
         !self.guarantee.is_empty()
@@ -107,48 +144,46 @@ impl PoolNode {
             && basis.share(&self.subtree) < basis.share(&self.guarantee)
     }
 
-    /// Recomputes the unmet guarantee, the withheld capacity and the claim. Returns the update for
-    /// the parent.
-    pub(super) fn recompute(&mut self, basis: &ShareBasis) -> ChildUpdate {
+    /// Whether a framework of the pool or of a descendant has demand.
+    pub(super) fn has_demand(&self) -> bool {
+        !self.frameworks.is_empty() || !self.pools.is_empty()
+    }
+
+    /// Recomputes the unmet guarantee and the withheld capacity. Returns the old and the new
+    /// withheld capacity if they differ.
+    pub(super) fn update_withheld(&mut self) -> Option<(ExactSum, ExactSum)> {
         self.missing = self.guarantee.saturating_sub(&self.subtree);
-        self.under_guarantee = self.is_under_guarantee(basis);
         let withheld = if self.lends() {
             self.child_totals.withheld.clone()
         } else {
             self.missing.clone().max(&self.child_totals.withheld)
         };
-        let covered = self.guarantee.clone().min(&self.subtree);
-        let covered = covered.max(&self.child_totals.covered);
-        let wants = !self.frameworks.is_empty() || !self.pools.is_empty();
-        ChildUpdate {
-            name: self.name.clone(),
-            claim: wants.then(|| self.claim()),
-            withheld: (
+        (withheld != self.withheld).then(|| {
+            (
                 std::mem::replace(&mut self.withheld, withheld.clone()),
                 withheld,
-            ),
-            covered: (
-                std::mem::replace(&mut self.covered, covered.clone()),
-                covered,
-            ),
+            )
+        })
+    }
+
+    /// Chooses who is next within the pool. Returns the pool's claim on its behalf, or `None` if
+    /// the subtree has no demand.
+    pub(super) fn update_claim(&mut self, basis: &ShareBasis) -> Option<DrfClaim> {
+        let own = self
+            .frameworks
+            .first(basis)
+            .map(|(key, claim)| (key.clone(), Arc::clone(&claim.next)));
+        let mut first = own.as_ref().map(|(_, next)| self.direct_claim(next, basis));
+        let competing = first.take_if(|_| self.children > 0);
+        self.pools.set(&self.name, competing, basis);
+        self.next = own.map(|(framework, _)| NextInPool::Framework(framework));
+        if let Some((child, claim)) = self.pools.first(basis) {
+            first = Some(claim.clone());
+            if *child != self.name {
+                self.next = Some(NextInPool::Child(child.clone()));
+            }
         }
-    }
-
-    /// Applies a child's update.
-    pub(super) fn apply_child_update(&mut self, update: ChildUpdate, basis: &ShareBasis) {
-        self.pools.set(&update.name, update.claim, basis);
-        self.child_totals
-            .update(&update.name, &update.withheld, &update.covered);
-    }
-
-    /// Returns the node's rank among its siblings.
-    pub(super) fn rank(&self, basis: &ShareBasis) -> DrfRank<ObjectName> {
-        self.claim().dominant_rank(&self.name, basis)
-    }
-
-    /// Returns the allocation that exceeds the guarantees of the pool and its descendants.
-    pub(super) fn excess_over_guarantees(&self) -> ExactSum {
-        self.subtree.saturating_sub(&self.covered)
+        Some(self.claim_for(first?, basis))
     }
 
     /// Whether the pool withholds the resource for its own guarantee, and not only for the
@@ -157,23 +192,38 @@ impl PoolNode {
         !self.lends() && self.missing.get(resource) > 0
     }
 
-    /// Returns the share of the pool's own frameworks, which compete with its children as one child
-    /// of weight 1 (Mesos's `.` leaf).
-    pub(super) fn direct_share(&self, basis: &ShareBasis) -> Ratio {
-        basis.share(&self.direct).per_weight(1_000)
+    /// Returns the claim of the pool's own frameworks, which compete with its children as one child
+    /// of weight 1.
+    pub(super) fn direct_claim(&self, next: &Arc<NextRequest>, basis: &ShareBasis) -> DrfClaim {
+        let usage = if self.children > 0 {
+            &self.direct_usage
+        } else {
+            &self.usage
+        };
+        DrfClaim::unweighted(self.direct.clone(), usage.share(basis), next)
     }
 
     fn lends(&self) -> bool {
         self.pool.as_ref().is_some_and(|pool| pool.lends)
     }
 
-    fn claim(&self) -> DrfClaim {
-        let pool = self.pool.as_ref();
+    /// Returns the pool's claim among its siblings, on behalf of the child that has the claim
+    /// `child`. The other children count only in the resources that the request contests.
+    pub(super) fn claim_for(&self, child: DrfClaim, basis: &ShareBasis) -> DrfClaim {
+        let (pool, next, mut allocated) = (self.pool.as_ref(), child.next, child.allocated);
+        for resource in &next.contested {
+            allocated.set(resource, self.subtree.get(resource));
+        }
+        let past_share = self
+            .usage
+            .share_in(basis, |name| next.contested.contains(name));
         DrfClaim {
-            under_guarantee: self.under_guarantee || self.pools.any_under_guarantee(),
-            allocated: self.subtree.clone(),
+            under_guarantee: child.under_guarantee || self.is_under_guarantee(&next, basis),
+            allocated,
+            past_share: past_share.max(child.past_share),
             weight_milli: pool.map_or(1_000, |pool| pool.weight_milli),
             priority: pool.map_or(0, |pool| pool.priority),
+            next,
         }
     }
 }
@@ -190,19 +240,8 @@ impl ChildTotals {
         withholders.find(|withholder| !skip(withholder))
     }
 
-    fn update(
-        &mut self,
-        pool: &ObjectName,
-        withheld: &(ExactSum, ExactSum),
-        covered: &(ExactSum, ExactSum),
-    ) {
-        if covered.0 != covered.1 {
-            self.covered.sub_sum(&covered.0);
-            self.covered.add_sum(&covered.1);
-        }
-        if withheld.0 == withheld.1 {
-            return;
-        }
+    /// Applies the change of what a child withholds.
+    pub(super) fn update(&mut self, pool: &ObjectName, withheld: &(ExactSum, ExactSum)) {
         self.withheld.sub_sum(&withheld.0);
         self.withheld.add_sum(&withheld.1);
         for (resource, _) in withheld.0.iter() {

@@ -11,20 +11,26 @@
 //! that bound equals the client's dominant share, the client is the result. Otherwise the client's
 //! dominant resource has changed: it moves to that resource's bucket, and the lookup repeats. A
 //! client moves at most once per change of the total, and only when it is first in its bucket.
+//!
+//! Tasks are indivisible, so shares cannot be made equal. Among the clients whose shares differ by
+//! less than one task, the one with the least past usage is served, as in Slurm's fair share.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::{Ratio, Resources};
 
+use super::claim::{DrfClaim, DrfRank};
 use super::sum::ExactSum;
 use crate::model::ObjectName;
+
+/// Maximum number of clients with unequal shares that are compared by past usage.
+const NEAR_MAX: usize = 8;
 
 /// The cluster total that shares are relative to.
 #[derive(Debug, Default)]
 pub(super) struct ShareBasis {
     /// Total resources of all agents.
-    all: Resources,
+    pub(super) all: Resources,
     /// Resources that are excluded from shares.
     unshared: BTreeSet<String>,
     /// `all` minus the excluded resources.
@@ -61,7 +67,7 @@ impl ShareBasis {
     }
 
     /// Returns the dominant resource and share. Ties go to the first resource by name.
-    fn dominant(&self, has: &ExactSum) -> (ResourceBucket, Ratio) {
+    pub(super) fn dominant(&self, has: &ExactSum) -> (ResourceBucket, Ratio) {
         let mut max = (None, Ratio::ZERO);
         for (resource, _) in has.iter() {
             let part = self.resource_share(Some(resource), has);
@@ -72,58 +78,23 @@ impl ShareBasis {
         max
     }
 
+    /// Returns the total of a resource in thousandths, or zero if it is excluded.
+    pub(super) fn total(&self, resource: &str) -> u128 {
+        self.total.get(resource)
+    }
+
     /// The dominant share.
     pub(super) fn share(&self, has: &ExactSum) -> Ratio {
         self.dominant(has).1
     }
 }
 
-/// The inputs that determine a client's DRF rank, apart from its name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DrfClaim {
-    /// The pool or one of its descendants is below its guarantee.
-    pub(super) under_guarantee: bool,
-    /// Current allocation.
-    pub(super) allocated: ExactSum,
-    /// Weight in thousandths.
-    pub(super) weight_milli: u64,
-    /// Breaks ties between equal shares.
-    pub(super) priority: i32,
-}
-
-impl DrfClaim {
-    /// Returns the rank for the given share.
-    fn rank<K: Clone>(&self, client: &K, share: Ratio) -> DrfRank<K> {
-        DrfRank {
-            under_guarantee: Reverse(self.under_guarantee),
-            share: share.per_weight(self.weight_milli),
-            priority: Reverse(self.priority),
-            client: client.clone(),
-        }
-    }
-
-    /// Returns the rank by dominant share.
-    pub(super) fn dominant_rank<K: Clone>(&self, client: &K, basis: &ShareBasis) -> DrfRank<K> {
-        self.rank(client, basis.share(&self.allocated))
-    }
-
-    /// Returns the rank within a bucket, by absolute allocation of the bucket's resource.
-    fn bucket_rank<K: Clone>(&self, client: &K, bucket: &ResourceBucket) -> DrfRank<K> {
-        let has = bucket
-            .as_ref()
-            .map_or(0, |resource| self.allocated.get(resource));
-        self.rank(client, Ratio::new(has, 1).unwrap_or(Ratio::ZERO))
-    }
-}
-
-/// DRF sort key: unmet guarantee first, then smallest weighted share, highest priority, and name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct DrfRank<K> {
-    pub(super) under_guarantee: Reverse<bool>,
-    /// Weighted share.
-    pub(super) share: Ratio,
-    priority: Reverse<i32>,
-    pub(super) client: K,
+/// Returns the rank within a bucket, by absolute allocation of the bucket's resource.
+fn bucket_rank(claim: &DrfClaim, bucket: &ResourceBucket) -> DrfRank {
+    let has = bucket
+        .as_ref()
+        .map_or(0, |resource| claim.allocated.get(resource));
+    claim.rank(Ratio::new(has, 1).unwrap_or(Ratio::ZERO))
 }
 
 /// The resource that a bucket is sorted by. The `None` bucket holds the clients whose dominant
@@ -134,7 +105,7 @@ type ResourceBucket = Option<ObjectName>;
 #[derive(Debug)]
 pub(super) struct DrfOrder<K> {
     claims: BTreeMap<K, (DrfClaim, ResourceBucket)>,
-    buckets: BTreeMap<ResourceBucket, BTreeSet<DrfRank<K>>>,
+    buckets: BTreeMap<ResourceBucket, BTreeSet<(DrfRank, K)>>,
 }
 
 impl<K> Default for DrfOrder<K> {
@@ -151,22 +122,8 @@ impl<K: Ord + Clone> DrfOrder<K> {
         self.claims.is_empty()
     }
 
-    pub(super) fn contains(&self, client: &K) -> bool {
-        self.claims.contains_key(client)
-    }
-
-    /// Whether any client is below its guarantee.
-    pub(super) fn any_under_guarantee(&self) -> bool {
-        let mut heads = self.buckets.values().filter_map(BTreeSet::first);
-        heads.any(|rank| rank.under_guarantee.0)
-    }
-
     /// Sets a client's claim, or removes the client if `claim` is `None`.
     pub(super) fn set(&mut self, client: &K, claim: Option<DrfClaim>, basis: &ShareBasis) {
-        let known = self.claims.get(client).map(|(known, _)| known);
-        if known == claim.as_ref() {
-            return;
-        }
         self.remove(client);
         if let Some(claim) = claim {
             let (bucket, _) = basis.dominant(&claim.allocated);
@@ -174,49 +131,73 @@ impl<K: Ord + Clone> DrfOrder<K> {
         }
     }
 
-    /// Returns the client to serve next.
-    pub(super) fn first(&mut self, basis: &ShareBasis) -> Option<DrfRank<K>> {
+    /// Returns the client to serve next, and its claim.
+    pub(super) fn first(&mut self, basis: &ShareBasis) -> Option<(&K, &DrfClaim)> {
+        if self.claims.len() < 2 {
+            let (client, (claim, _)) = self.claims.first_key_value()?;
+            return Some((client, claim));
+        }
+        let (client, may_be_overtaken) = self.smallest_rank(basis)?;
+        let overtaking = may_be_overtaken.then(|| self.least_used(basis)).flatten();
+        let (client, (claim, _)) = self.claims.get_key_value(overtaking.unwrap_or(&client))?;
+        Some((client, claim))
+    }
+
+    /// Returns the client with the smallest rank, and whether one with less past usage could go
+    /// first. An offer has no known size, so only equal shares are near that of its framework.
+    fn smallest_rank(&mut self, basis: &ShareBasis) -> Option<(K, bool)> {
         self.leave_vanished_resources(basis);
         loop {
             let heads = self.buckets.iter().filter_map(|(bucket, ranks)| {
-                let client = &ranks.first()?.client;
+                let (_, client) = ranks.first()?;
                 let (claim, _) = self.claims.get(client)?;
-                Some(claim.rank(
-                    client,
-                    basis.resource_share(bucket.as_ref(), &claim.allocated),
-                ))
+                let bound = basis.resource_share(bucket.as_ref(), &claim.allocated);
+                Some((claim.rank(bound), client, claim))
             });
-            let min = heads.min()?;
-            let (claim, _) = self.claims.get(&min.client)?;
+            let (rank, client, claim) = heads.min_by_key(|(rank, client, _)| (*rank, *client))?;
             let (bucket, share) = basis.dominant(&claim.allocated);
-            if share.per_weight(claim.weight_milli) == min.share {
-                return Some(min);
+            if share.per_weight(claim.weight_milli) == rank.share {
+                return Some((client.clone(), rank.past > 0 && claim.next.amount.is_some()));
             }
-            let claim = claim.clone();
-            self.remove(&min.client);
-            self.insert(&min.client, claim, bucket);
+            let (client, claim) = (client.clone(), claim.clone());
+            self.remove(&client);
+            self.insert(&client, claim, bucket);
         }
     }
 
-    /// Returns the clients that are served before `own`, in no particular order.
-    pub(super) fn ahead_of<'a>(
-        &'a self,
-        own: &'a DrfRank<K>,
-        basis: &'a ShareBasis,
-    ) -> impl Iterator<Item = DrfRank<K>> + 'a {
-        self.buckets.iter().flat_map(move |(bucket, ranks)| {
-            let claims = ranks
-                .iter()
-                .filter_map(move |rank| self.claims.get_key_value(&rank.client));
-            let near = claims.take_while(move |(client, (claim, _))| {
-                claim.rank(
-                    *client,
-                    basis.resource_share(bucket.as_ref(), &claim.allocated),
-                ) < *own
-            });
-            let places = near.map(move |(client, (claim, _))| claim.dominant_rank(client, basis));
-            places.filter(move |place| place < own)
-        })
+    /// Returns the client with the least past usage among those that are less than one task above
+    /// every client before them.
+    fn least_used(&self, basis: &ShareBasis) -> Option<&K> {
+        let heads = self
+            .buckets
+            .values()
+            .flat_map(|ranks| ranks.iter().take(NEAR_MAX));
+        let heads = heads.filter_map(|(_, client)| {
+            let (claim, _) = self.claims.get(client)?;
+            Some((claim.dominant_rank(basis), client, claim))
+        });
+        let mut heads: Vec<(DrfRank, &K, &DrfClaim)> = heads.collect();
+        heads.sort_unstable_by_key(|(rank, client, _)| (*rank, *client));
+        heads.truncate(NEAR_MAX);
+        let (first, mut best, claim) = *heads.first()?;
+        // Equal shares are already in order of past usage.
+        if heads
+            .last()
+            .is_some_and(|(last, ..)| last.share == first.share)
+        {
+            return Some(best);
+        }
+        let (mut least, mut ceiling) = (first.past, claim.share_after(basis));
+        for (rank, client, claim) in heads.into_iter().skip(1) {
+            if !rank.is_near(&first, ceiling) {
+                break;
+            }
+            if rank.past < least {
+                (least, best) = (rank.past, client);
+            }
+            ceiling = ceiling.min(claim.share_after(basis));
+        }
+        Some(best)
     }
 
     /// Moves the clients out of the buckets of resources whose total is zero. All shares of such a
@@ -229,7 +210,7 @@ impl<K: Ord + Clone> DrfOrder<K> {
             .filter(|(bucket, _)| bucket.as_ref().is_some_and(has_vanished));
         let clients = stale
             .flat_map(|(_, ranks)| ranks)
-            .map(|rank| rank.client.clone());
+            .map(|(_, client)| client.clone());
         for client in clients.collect::<Vec<_>>() {
             let claim = self.claims.get(&client).map(|(claim, _)| claim.clone());
             self.remove(&client);
@@ -238,7 +219,7 @@ impl<K: Ord + Clone> DrfOrder<K> {
     }
 
     fn insert(&mut self, client: &K, claim: DrfClaim, bucket: ResourceBucket) {
-        let rank = claim.bucket_rank(client, &bucket);
+        let rank = (bucket_rank(&claim, &bucket), client.clone());
         self.buckets.entry(bucket.clone()).or_default().insert(rank);
         self.claims.insert(client.clone(), (claim, bucket));
     }
@@ -248,7 +229,7 @@ impl<K: Ord + Clone> DrfOrder<K> {
             return;
         };
         if let Some(ranks) = self.buckets.get_mut(&bucket) {
-            ranks.remove(&claim.bucket_rank(client, &bucket));
+            ranks.remove(&(bucket_rank(&claim, &bucket), client.clone()));
             if ranks.is_empty() {
                 self.buckets.remove(&bucket);
             }
@@ -274,12 +255,8 @@ mod tests {
             ("b", "cpus=10;gpus=1.0"),
             ("c", "gpus=3"),
         ] {
-            let claim = DrfClaim {
-                under_guarantee: false,
-                allocated: ExactSum::from_resources(&resources(has)),
-                weight_milli: 1_000,
-                priority: 0,
-            };
+            let allocated = ExactSum::from_resources(&resources(has));
+            let claim = DrfClaim::unweighted(allocated, 0.0, &std::sync::Arc::default());
             order.set(&client, Some(claim), &basis);
         }
         for (total, unshared, expected) in [
@@ -291,14 +268,16 @@ mod tests {
         ] {
             basis.set_total(&resources(total));
             basis.exclude(unshared.split_whitespace().map(str::to_owned).collect());
-            let first = order.first(&basis).unwrap();
-            let last = expected.split(' ').next_back().unwrap();
-            let last = order.claims[&last].0.dominant_rank(&last, &basis);
-            let mut served: Vec<DrfRank<&str>> = order.ahead_of(&last, &basis).collect();
-            served.sort();
-            assert_eq!(served[0], first, "{total}");
-            served.push(last);
-            let names: Vec<&str> = served.iter().map(|rank| rank.client).collect();
+            let mut served = Vec::new();
+            while let Some((client, claim)) = order.first(&basis) {
+                let client = *client;
+                served.push((client, claim.clone()));
+                order.remove(&client);
+            }
+            let names: Vec<&str> = served.iter().map(|(client, _)| *client).collect();
+            for (client, claim) in served {
+                order.set(&client, Some(claim), &basis);
+            }
             assert_eq!(names.join(" "), expected, "{total} without {unshared}");
         }
     }

@@ -1,5 +1,5 @@
-//! Quota. A limit caps the allocation of a pool's subtree. A pool below its guarantee is served
-//! first, and the unmet part is withheld from other pools.
+//! Limits. A limit caps the allocation of a pool's subtree. Resources that preemption holds for
+//! pending tasks count as allocated.
 
 use manifests::resources::{Milli, Resources};
 
@@ -53,6 +53,73 @@ impl Shares {
         })
     }
 
+    /// Whether the pool may allocate `more` and still leave `held` under every limit that it shares
+    /// with the pool `holder`.
+    #[must_use]
+    pub(crate) fn within_limits_besides(
+        &self,
+        pool: &str,
+        more: &Resources,
+        holder: &str,
+        held: &Resources,
+    ) -> bool {
+        let besides = |level: &str, resource: &str| {
+            if is_within(holder, level) {
+                held.get(resource).as_u128()
+            } else {
+                0
+            }
+        };
+        self.check_limits(pool, more, besides).is_ok()
+    }
+
+    /// Returns by how much `more` would exceed the limits of the pool and of each ancestor, lowest
+    /// first.
+    #[must_use]
+    pub(crate) fn limit_excess(
+        &self,
+        pool: &str,
+        more: &Resources,
+    ) -> Vec<(ObjectName, Resources)> {
+        let levels = self.self_and_ancestors(pool).filter_map(|node| {
+            let limits = node.pool.iter().flat_map(|pool| &pool.limits);
+            let limits = limits.filter(|(resource, _)| !more.get(resource).is_zero());
+            let excess = Resources::new(limits.map(|(resource, limit)| {
+                let has = node.subtree.get(resource) + node.nominated.get(resource);
+                let limit = Milli::new(*limit).unwrap_or_default().as_u128();
+                let excess = (has + more.get(resource).as_u128()).saturating_sub(limit);
+                (resource.as_str(), to_milli(excess))
+            }));
+            (!excess.is_zero()).then(|| (node.name.clone(), excess))
+        });
+        levels.collect()
+    }
+
+    /// Adds resources that preemption holds for a pending task of the pool, or removes them.
+    pub(crate) fn nominate(&mut self, pool: &str, amount: &Resources, is_add: bool) {
+        let amount = ExactSum::from_resources(amount);
+        for name in self_and_ancestors(pool) {
+            if let Some(node) = self.pools.get_mut(name) {
+                node.nominated.add_or_sub(&amount, is_add);
+            }
+        }
+        self.propagate(pool);
+    }
+
+    /// Whether the limits have headroom for all that is nominated, in the resources of `amount`.
+    #[must_use]
+    pub(crate) fn is_nominated_within_limits(&self, pool: &str, amount: &Resources) -> bool {
+        let excess = self.limit_excess(pool, amount);
+        excess.iter().all(|(_, excess)| amount.contains(excess))
+    }
+
+    /// Returns what preemption holds for pending tasks of the pool and its descendants.
+    #[must_use]
+    pub(crate) fn nominated(&self, pool: &str) -> Resources {
+        let node = self.pools.get(pool);
+        node.map_or_else(Resources::default, |node| node.nominated.to_resources())
+    }
+
     fn check_limits(
         &self,
         pool: &str,
@@ -62,7 +129,9 @@ impl Shares {
         for node in self.self_and_ancestors(pool) {
             for (resource, limit) in node.pool.iter().flat_map(|pool| &pool.limits) {
                 let limit = Milli::new(*limit).unwrap_or_default();
-                let has = node.subtree.get(resource) + besides(&node.name, resource);
+                let has = node.subtree.get(resource)
+                    + node.nominated.get(resource)
+                    + besides(&node.name, resource);
                 let requested = requested.get(resource);
                 if !requested.is_zero() && has.saturating_add(requested.as_u128()) > limit.as_u128()
                 {
@@ -94,6 +163,7 @@ impl Shares {
             for (resource, limit) in node.pool.iter().flat_map(|pool| &pool.limits) {
                 let limit = Milli::new(*limit).unwrap_or_default();
                 let has = node.subtree.get(resource)
+                    + node.nominated.get(resource)
                     + unused_reserved(ledger, &node.name, reserved_for, resource);
                 let capacity = limit.as_u128().saturating_sub(has);
                 let min = clipped.get(resource).min(to_milli(capacity));
@@ -109,7 +179,7 @@ impl Shares {
     pub(crate) fn headroom(&self, pool: &str, resource: &str, free: Milli) -> Milli {
         let spare = free
             .as_u128()
-            .saturating_sub(self.withheld_from(pool, resource));
+            .saturating_sub(self.withheld_in("", pool, resource));
         let remaining = self.self_and_ancestors(pool).filter_map(|node| {
             let limit = Milli::new(*node.pool.as_ref()?.limits.get(resource)?);
             let limit = limit.unwrap_or_default().as_u128();
@@ -118,110 +188,8 @@ impl Shares {
         to_milli(remaining.fold(spare, u128::min))
     }
 
-    /// Whether the pool is served first because it or an ancestor is below its guarantee, both in
-    /// every guaranteed resource and in dominant share.
-    #[must_use]
-    pub(crate) fn is_under_guarantee(&self, pool: &str) -> bool {
-        self.self_and_ancestors(pool)
-            .any(|node| node.under_guarantee)
-    }
-
-    /// Whether any pool is below its guarantee in any resource. If not, no capacity is withheld.
-    #[must_use]
-    pub(crate) fn has_unmet_guarantees(&self) -> bool {
-        self.unmet > 0
-    }
-
-    /// Returns the part of the pool's own guarantee that is neither used nor offered.
-    #[must_use]
-    pub fn unmet_guarantee(&self, pool: &str) -> Resources {
-        let node = self.pools.get(pool);
-        node.map_or_else(Resources::default, |node| node.missing.to_resources())
-    }
-
-    /// Clamps `amount` to what `pool` may take from the cluster's `free` resources without
-    /// violating other pools' guarantees.
-    #[must_use]
-    pub(crate) fn clamp_to_guarantees(
-        &self,
-        pool: &str,
-        free: &Resources,
-        amount: &Resources,
-    ) -> Resources {
-        let mut spare = amount.clone();
-        for (resource, wanted) in amount.scalars() {
-            let withheld = self.withheld_from(pool, resource);
-            if withheld > 0 {
-                let left = free.get(resource).as_u128().saturating_sub(withheld);
-                spare.set(resource, to_milli(left).min(wanted));
-            }
-        }
-        spare
-    }
-
-    /// Returns the pool whose guarantee prevents `pool` from taking `amount` from `free`. If there
-    /// are several, returns the one highest in the pool tree, with ties broken by name.
-    #[must_use]
-    pub(crate) fn withholder(
-        &self,
-        pool: &str,
-        free: &Resources,
-        amount: &Resources,
-    ) -> Option<ObjectName> {
-        let spare = self.clamp_to_guarantees(pool, free, amount);
-        let mut wanted = amount.scalars();
-        let (short, _) = wanted.find(|(name, wanted)| spare.get(name) < *wanted)?;
-        let mut path: Vec<&PoolNode> = self
-            .self_and_ancestors(pool)
-            .chain(self.pools.get(""))
-            .collect();
-        path.reverse();
-        let mut withholders = path.into_iter().filter_map(|node| {
-            let is_own = |withholder: &str| is_within(pool, withholder);
-            node.child_totals.withholder(short, is_own)
-        });
-        let mut withholder = withholders.next()?;
-        while let Some(node) = self.pools.get(withholder)
-            && !node.withholds_for_itself(short)
-        {
-            withholder = node.child_totals.withholder(short, |_| false)?;
-        }
-        Some(withholder.clone())
-    }
-
-    /// Returns the part of the pool's allocation that is not covered by a guarantee of the pool,
-    /// its ancestors or its descendants. This part is borrowed and can be reclaimed.
-    #[must_use]
-    pub(crate) fn borrowed(&self, pool: &str) -> Resources {
-        if !self.pools.contains_key(pool) {
-            return Resources::default();
-        }
-        let beyond = self
-            .self_and_ancestors(pool)
-            .map(PoolNode::excess_over_guarantees);
-        let min = beyond.reduce(|min, next| min.min(&next));
-        min.as_ref()
-            .map_or_else(Resources::default, ExactSum::to_resources)
-    }
-
-    /// Returns how much of the resource is withheld from `pool` by its children, its siblings and
-    /// its ancestors' siblings.
-    fn withheld_from(&self, pool: &str, resource: &str) -> u128 {
-        let root = self.pools.get("");
-        let all = root.map_or(0, |root| root.child_totals.withheld.get(resource));
-        if all == 0 {
-            return 0;
-        }
-        let (mut withheld, mut own) = (all, 0);
-        for node in self.self_and_ancestors(pool) {
-            withheld += node.child_totals.withheld.get(resource);
-            own += node.withheld.get(resource);
-        }
-        withheld.saturating_sub(own)
-    }
-
     /// Returns the pool and its ancestors, excluding the root.
-    fn self_and_ancestors(&self, pool: &str) -> impl Iterator<Item = &PoolNode> {
+    pub(super) fn self_and_ancestors(&self, pool: &str) -> impl Iterator<Item = &PoolNode> {
         self_and_ancestors(pool).filter_map(|name| self.pools.get(name))
     }
 }

@@ -37,6 +37,10 @@ impl ExactSum {
 
     /// Adds `other`.
     pub(super) fn add_sum(&mut self, other: &Self) {
+        if self.is_empty() {
+            self.0.clone_from(&other.0);
+            return;
+        }
         for (resource, more) in other.iter() {
             self.set(resource, self.get(resource).saturating_add(more));
         }
@@ -73,22 +77,14 @@ impl ExactSum {
         self
     }
 
-    /// Returns the per-resource minimum.
-    pub(super) fn min(mut self, other: &Self) -> Self {
-        self.0.retain_mut(|(resource, amount)| {
-            *amount = other.get(resource).min(*amount);
-            *amount > 0
-        });
-        self
-    }
-
     /// Converts to `Resources`, saturating each amount.
     pub(super) fn to_resources(&self) -> Resources {
         let scalars = self.iter();
         Resources::new(scalars.map(|(name, amount)| (&**name, to_milli(amount))))
     }
 
-    fn set(&mut self, resource: &ObjectName, amount: u128) {
+    /// Sets the amount of one resource.
+    pub(super) fn set(&mut self, resource: &ObjectName, amount: u128) {
         match (self.find(resource), amount) {
             (Ok(at), 0) => _ = self.0.remove(at),
             (Ok(at), _) => {
@@ -129,10 +125,6 @@ mod tests {
         sum.sub_sum(&max);
         sum.sub_sum(&max);
         assert_eq!(sum, two);
-        assert_eq!(
-            two.clone().min(&max),
-            ExactSum::from_resources(&Resources::new([("cpus", to_milli(5))]))
-        );
         assert_eq!(two.clone().max(&max).get("cpus"), Milli::MAX.as_u128());
         sum.sub_sum(&two);
         assert!(sum.is_empty());

@@ -76,6 +76,16 @@ struct NaiveShares {
     total: CpuAndMem,
 }
 
+struct NaiveWinner {
+    served: (ObjectKey, ObjectName),
+    counted: CpuAndMem,
+    under_guarantee: bool,
+}
+
+fn any_cpus() -> Arc<NextRequest> {
+    Shares::offer_request(&resources([1, 0]))
+}
+
 fn add(sum: CpuAndMem, more: CpuAndMem) -> CpuAndMem {
     [sum[0] + more[0], sum[1] + more[1]]
 }
@@ -136,12 +146,6 @@ impl NaiveShares {
         names
     }
 
-    fn has_demand(&self, pool: &str) -> bool {
-        self.active
-            .iter()
-            .any(|(_, client)| is_within(client, pool))
-    }
-
     fn is_under_guarantee(&self, pool: &str) -> bool {
         let (promised, has) = (self.guarantee(pool), self.subtree(pool));
         let mut named = promised.into_iter().zip(has).filter(|(max, _)| *max > 0);
@@ -149,44 +153,37 @@ impl NaiveShares {
         promised != [0, 0] && less && named.all(|(max, has)| has < max)
     }
 
-    fn is_served_first(&self, pool: &str) -> bool {
-        let below = self.names();
-        let mut below = below.iter().filter(|name| is_within(name, pool));
-        below.any(|name| self.has_demand(name) && self.is_under_guarantee(name))
-    }
-
-    fn next(&self, pool: &str) -> Option<(ObjectKey, ObjectName)> {
-        let rank = |child: &String| {
-            let quota = self.pools.get(child.as_str());
-            let (weight, priority) = quota.map_or((1, 0), |quota| (quota.weight, quota.priority));
-            let share = self.share(self.subtree(child)).per_weight(weight * 1_000);
-            (
-                !self.is_served_first(child),
-                share,
-                -priority,
-                child.clone(),
-            )
-        };
-        let children = self.children(pool);
-        let children = children.iter().filter(|child| self.has_demand(child));
-        let child = children.map(rank).min();
+    /// Returns the framework that is next within `pool`, and the allocation that counts against
+    /// it there. Every framework contests CPUs only.
+    fn next(&self, pool: &str) -> Option<NaiveWinner> {
         let own = self.active.iter().filter(|(_, client)| *client == pool);
         let has = |framework: &str| self.sum(|whose, owner| whose == framework && owner == pool);
         let own = own
             .map(|(framework, _)| (self.share(has(framework)), *framework))
             .min();
-        let direct = self.share(self.sum(|_, owner| owner == pool));
-        match (own, child) {
-            (Some((_, own)), child)
-                if child
-                    .as_ref()
-                    .is_none_or(|child| child.0 && direct <= child.1) =>
-            {
-                Some((ObjectKey::new("default", own), pool.into()))
-            }
-            (_, Some(child)) => self.next(&child.3),
-            (_, None) => None,
-        }
+        let own = own.map(|(_, framework)| {
+            let winner = NaiveWinner {
+                served: (ObjectKey::new("default", framework), pool.into()),
+                counted: self.sum(|_, owner| owner == pool),
+                under_guarantee: false,
+            };
+            (winner, pool.to_owned(), (1, 0))
+        });
+        let children = self.children(pool).into_iter().filter_map(|child| {
+            let quota = self.pools.get(child.as_str());
+            let settings = quota.map_or((1, 0), |quota| (quota.weight, quota.priority));
+            Some((self.next(&child)?, child, settings))
+        });
+        let (mut winner, ..) =
+            own.into_iter()
+                .chain(children)
+                .min_by_key(|(winner, name, (weight, priority))| {
+                    let share = self.share(winner.counted).per_weight(weight * 1_000);
+                    (!winner.under_guarantee, share, -priority, name.clone())
+                })?;
+        winner.counted[0] = self.subtree(pool)[0];
+        winner.under_guarantee |= self.is_under_guarantee(pool);
+        Some(winner)
     }
 
     fn withheld(&self, pool: &str) -> CpuAndMem {
@@ -209,23 +206,6 @@ impl NaiveShares {
         let others = levels.flat_map(|level| self.children(level));
         let others = others.filter(|other| !is_within(pool, other));
         others.fold([0, 0], |sum, other| add(sum, self.withheld(&other)))
-    }
-
-    fn covered(&self, pool: &str) -> CpuAndMem {
-        let own = zip_with(self.guarantee(pool), self.subtree(pool), u32::min);
-        let below = self
-            .children(pool)
-            .iter()
-            .fold([0, 0], |sum, child| add(sum, self.covered(child)));
-        zip_with(own, below, u32::max)
-    }
-
-    fn borrowed(&self, pool: &str) -> CpuAndMem {
-        let beyond = |name| zip_with(self.subtree(name), self.covered(name), u32::saturating_sub);
-        let levels = self_and_ancestors(pool).map(beyond);
-        levels
-            .reduce(|a, b| zip_with(a, b, u32::min))
-            .unwrap_or_default()
     }
 }
 
@@ -289,7 +269,11 @@ fn apply(op: ShareOp, naive: &mut NaiveShares, shares: &mut Shares) {
         ShareOp::Release(_) => {}
         ShareOp::Activate(framework, pool) => {
             let (framework, pool) = (FRAMEWORKS[framework], POOLS[pool]);
-            shares.activate(&ObjectKey::new("default", framework), &pool.into());
+            shares.activate(
+                &ObjectKey::new("default", framework),
+                &pool.into(),
+                any_cpus(),
+            );
             naive.active.insert((framework, pool));
         }
         ShareOp::Deactivate(framework, pool) => {
@@ -331,16 +315,6 @@ fn compare(naive: &NaiveShares, shares: &Shares) {
                 u32::saturating_sub,
             );
             assert_ne!(missing, [0, 0], "{withholder}");
-            assert_eq!(shares.unmet_guarantee(&withholder), resources(missing));
-        }
-        let owed = self_and_ancestors(pool).any(|name| naive.is_under_guarantee(name));
-        assert_eq!(shares.is_under_guarantee(pool), owed, "{pool}");
-        if naive.pools.contains_key(pool) {
-            assert_eq!(
-                shares.borrowed(pool),
-                resources(naive.borrowed(pool)),
-                "{pool}"
-            );
         }
         let promised = naive.guarantee(pool);
         owes |= promised[0] > has[0] || promised[1] > has[1];
@@ -395,7 +369,7 @@ proptest! {
         let (mut plain, mut shares) = (NaiveShares::default(), Shares::default());
         for act in acts {
             apply(act, &mut plain, &mut shares);
-            prop_assert_eq!(shares.next(), plain.next(""));
+            prop_assert_eq!(shares.next(), plain.next("").map(|winner| winner.served));
         }
         compare(&plain, &shares);
         // Removed frameworks and pools leave no state behind.
@@ -467,14 +441,19 @@ fn weight_change_reorders_pools_immediately() {
         shares.set_pool(&name.into(), Some(&pool(name, &quota(1))));
         shares.set_default_pool(&ObjectKey::new("default", framework), Some(&name.into()));
         shares.add(&charge_target(framework, None), &resources([4, 0]));
-        shares.activate(&ObjectKey::new("default", framework), &name.into());
+        shares.activate(
+            &ObjectKey::new("default", framework),
+            &name.into(),
+            any_cpus(),
+        );
     }
     shares.set_pool(&"b".into(), Some(&pool("b", &quota(3))));
     assert_eq!(&*shares.next().unwrap().1, "b");
-    let turn = shares.position("a");
-    assert_eq!(turn.ahead.len(), 1);
-    assert_eq!(
-        (&*turn.ahead[0].0, turn.pool.1),
-        ("b", Ratio::new(2, 5).unwrap())
-    );
+    let [a, b] = [("f", "a"), ("g", "b")].map(|(framework, pool)| Contender {
+        framework: ObjectKey::new("default", framework),
+        pool: pool.into(),
+        next: any_cpus(),
+    });
+    assert_eq!(shares.precedence(&b, &a), Some(Precedence::Share));
+    assert_eq!(shares.precedence(&a, &b), None);
 }

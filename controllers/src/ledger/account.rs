@@ -9,7 +9,7 @@ use manifests::resources::{Ranges, Ratio, Resources};
 
 use super::affinity_index::AffinityIndex;
 use super::load_index::AgentLoad;
-use super::{ResourceSource, TopologyCounts, is_within};
+use super::{ResourceSource, SoftHold, TopologyCounts, is_within};
 use crate::model::{ObjectKey, ObjectName, ReservationHold, TaskShape, saturating_add};
 use crate::object_cache::ObjectCache;
 
@@ -37,6 +37,8 @@ pub struct AgentAccount {
     ports: Vec<(ChargeOwner, ResourceSource, Ranges)>,
     /// The resources that each reservation holds on this agent.
     holds: BTreeMap<ObjectKey, ReservationHold>,
+    /// Capacity that only some tasks may take. It is not subtracted from `free`.
+    pub(super) soft_holds: Vec<SoftHold>,
     /// Free unreserved resources.
     free: Resources,
     /// How loaded the agent is.
@@ -63,6 +65,7 @@ impl AgentAccount {
             charged_by_reservation: BTreeMap::new(),
             ports: Vec::new(),
             holds: BTreeMap::new(),
+            soft_holds: Vec::new(),
             free: Resources::default(),
             load: AgentLoad::ZERO,
             journal_stamp: 0,

@@ -27,6 +27,8 @@ pub(crate) enum AffinityViolation {
         min_count: u32,
         /// The constraint's `maxSkew`.
         skew: u32,
+        /// The number of domains, if it is below `minDomains`. The minimum is then zero.
+        too_few: Option<usize>,
     },
 }
 
@@ -61,11 +63,16 @@ impl fmt::Display for AffinityViolation {
                 count,
                 min_count,
                 skew,
-            } => write!(
-                f,
-                "{key} {value} has {count} matching tasks; maxSkew allows {skew} more than the \
-                 minimum ({min_count})"
-            ),
+                too_few,
+            } => {
+                write!(
+                    f,
+                    "{key} {value} has {count} matching tasks; maxSkew allows {skew} more than the minimum ({min_count})"
+                )?;
+                too_few.map_or(Ok(()), |count| {
+                    write!(f, ", because {count} domains are fewer than minDomains")
+                })
+            }
         }
     }
 }

@@ -392,6 +392,7 @@ impl DomainCounts {
                     count,
                     min_count,
                     skew,
+                    too_few: few.then_some(self.counts.len()),
                 })
             }
             TopologyRule::Preferred(_) | TopologyRule::SoftSpread(_) => Ok(()),

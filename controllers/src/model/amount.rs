@@ -20,3 +20,10 @@ pub fn saturating_add(a: &Resources, b: &Resources) -> Resources {
     sum.set_ports(a.ports().union(b.ports()));
     sum
 }
+
+/// Returns the sum of the scalars. Ports are dropped, since they cannot be summed across agents.
+pub(crate) fn sum_scalars<'a>(parts: impl IntoIterator<Item = &'a Resources>) -> Resources {
+    parts.into_iter().fold(Resources::default(), |sum, part| {
+        saturating_add(&sum, &part.without_ports())
+    })
+}

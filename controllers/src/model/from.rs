@@ -13,7 +13,7 @@ use manifests::resources::{ResourceList, Resources, canonical};
 
 use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
-    CachedTask, MesosAckState, ObjectKey, PlacementRules, ShapeInterner, TaskShape,
+    CachedTask, MesosAckState, ObjectKey, PlacementRules, RequeueCause, ShapeInterner, TaskShape,
 };
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
@@ -111,6 +111,8 @@ impl Cacheable for CachedPool {
             reserve_price: kind.spec.reserve_price.unwrap_or(0.0),
             placement: kind.spec.placement,
             preemption: kind.spec.preemption,
+            preempts_for_share: kind.spec.fair_share_preemption,
+            half_life_ms: kind.spec.usage_half_life.map(Span::ms),
             defragments: kind.spec.defragment,
             lends: quota.lend,
             guarantees: exact_resources(&quota.guarantees).without_ports(),
@@ -139,6 +141,35 @@ fn placement_rules(spec: &mut kinds::TaskSpec) -> Option<Box<PlacementRules>> {
     })
 }
 
+/// Returns a task's resources, or none and the reason why the request is invalid.
+fn request(list: &ResourceList) -> (Resources, Option<String>) {
+    match list.exact() {
+        Ok(resources) => (resources, None),
+        Err(problems) => (
+            Resources::default(),
+            problems.first().map(ToString::to_string),
+        ),
+    }
+}
+
+fn requeue_cause(status: &kinds::TaskStatus) -> Option<RequeueCause> {
+    let is_pending = status.state == lifecycle::TaskState::Pending;
+    match status.reason.as_deref().filter(|_| is_pending)? {
+        "Preempted" => Some(RequeueCause::Preemption),
+        "Reclaimed" => Some(RequeueCause::Reclaim),
+        "Drained" | "Moved" => Some(RequeueCause::Move),
+        _ => None,
+    }
+}
+
+fn mesos_ack_state(status: &kinds::TaskStatus) -> MesosAckState {
+    let finished = status.finished_at.as_ref();
+    MesosAckState {
+        all_acked: status.updates.is_empty(),
+        finished_ms: finished.map_or(0, |t| unsigned_ms(t.0.as_millisecond())),
+    }
+}
+
 impl Cacheable for CachedTask {
     type Kind = kinds::Task;
 
@@ -146,13 +177,7 @@ impl Cacheable for CachedTask {
         let queued_us = kind.queued_us();
         let (mut spec, status) = (kind.spec, kind.status.unwrap_or_default());
         let key = key(&kind.metadata);
-        let (resources, request_error) = match spec.resources.exact() {
-            Ok(resources) => (resources, None),
-            Err(problems) => (
-                Resources::default(),
-                problems.first().map(ToString::to_string),
-            ),
-        };
+        let (resources, request_error) = request(&spec.resources);
         // For an active task, the agent decides whether the run is outdated.
         let idle = !status.state.is_active() && status.process.is_some();
         let changed = |process: &&kinds::Process| process.resources != spec.resources;
@@ -161,7 +186,13 @@ impl Cacheable for CachedTask {
         let labels = kind.metadata.labels.take().unwrap_or_default();
         let (required_abilities, rules) =
             (AbilitySet::required_by(&spec), placement_rules(&mut spec));
+        let mesos = spec.mesos.as_ref().map(|_| mesos_ack_state(&status));
+        let started = status.started_at.as_ref().or(status.bound_at.as_ref());
         Self {
+            max_run_ms: spec.max_run_time.map(Span::ms),
+            started_ms: started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
+            is_service: spec.restart_policy == RestartPolicy::Always,
+            requeued_by: requeue_cause(&status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),
             bound_resources: bound.map(|process| exact_resources(&process.resources)),
@@ -193,12 +224,7 @@ impl Cacheable for CachedTask {
             agent: spec.agent.map(Into::into),
             reservation: spec.reservation.as_deref().and_then(ObjectKey::parse),
             pool: spec.pool.map(Into::into),
-            mesos: spec.mesos.map(|_| MesosAckState {
-                all_acked: status.updates.is_empty(),
-                finished_ms: status
-                    .finished_at
-                    .map_or(0, |t| unsigned_ms(t.0.as_millisecond())),
-            }),
+            mesos,
             state: status.state,
             attempt: status.attempt,
             not_before_ms: status

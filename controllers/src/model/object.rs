@@ -1,20 +1,18 @@
 //! The parsed objects.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::condition::Condition;
 use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::kinds::{
-    AgentPhase, Drain, Eviction, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption,
-    QueuePolicy, ReservationStatus, Strategy, TaskGroupSpec, TaskGroupStatus,
+    AgentPhase, Drain, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption, QueuePolicy,
+    ReservationStatus, Strategy, TaskGroupSpec, TaskGroupStatus,
 };
-use manifests::lifecycle::{TaskState, UnreachableTimeout};
 use manifests::resources::Resources;
 
-use super::{HasMeta, ObjectKey, ObjectName, TaskShape};
+use super::{CachedTask, HasMeta, ObjectKey, ObjectName};
 
 /// Reason on an agent's `Ready` condition when the agent shuts down and stops its tasks.
 const STOPPED_REASON: &str = "Stopped";
@@ -66,6 +64,10 @@ pub struct CachedPool {
     pub placement: Strategy,
     /// Preemption policy.
     pub preemption: Preemption,
+    /// Whether tasks of this pool and its descendants may preempt down to fair shares.
+    pub preempts_for_share: bool,
+    /// The half-life of the pool's past usage, if it sets one.
+    pub half_life_ms: Option<u64>,
     /// Whether tasks of this pool and its descendants may be moved for defragmentation.
     pub defragments: bool,
     /// Whether other pools may borrow the unused part of the guarantee.
@@ -78,115 +80,6 @@ pub struct CachedPool {
     pub namespaces: Vec<String>,
     /// Status as stored.
     pub status: manifests::kinds::ResourcePoolStatus,
-}
-
-/// A parsed Task.
-#[derive(Clone, Debug, PartialEq)]
-pub struct CachedTask {
-    /// Namespace and name.
-    pub key: ObjectKey,
-    /// Object metadata.
-    pub meta: CachedMeta,
-    /// The framework that the task belongs to.
-    pub framework: ObjectKey,
-    /// The task's inputs to placement. The cache shares one instance among tasks with equal inputs.
-    pub shape: Arc<TaskShape>,
-    /// The resources charged for the current or last run, if the spec has changed since.
-    pub bound_resources: Option<Resources>,
-    /// When the task was submitted, in Unix microseconds.
-    pub queued_us: i64,
-    /// Higher values go first in a `Priority` queue.
-    pub priority: i32,
-    /// The price that the task bids for its resources.
-    pub bid: f64,
-    /// Expected duration of a run, if specified.
-    pub expected_ms: Option<u64>,
-    /// Labels, matched by disruption budgets and inter-task affinity.
-    pub labels: Arc<BTreeMap<String, String>>,
-    /// Whether the task restarts when its run is stopped for a reason other than its own failure,
-    /// such as an eviction.
-    pub restarts: bool,
-    /// Whether the status records the spec digest and charged resources of the current or last run.
-    pub has_process_status: bool,
-    /// Readiness. True unless reported as false.
-    pub ready: bool,
-    /// The current or last eviction.
-    pub eviction: Option<Eviction>,
-    /// The task group that the task starts together with, if any.
-    pub group: Option<ObjectKey>,
-    /// The agent that the task is bound to, if any.
-    pub agent: Option<ObjectName>,
-    /// The reservation that the task uses, if any.
-    pub reservation: Option<ObjectKey>,
-    /// The pool that is charged. `None` means the framework's default pool. It is `None` while the
-    /// task is pending, or if a Stoa release up to cc235a3 bound the task to its agent.
-    pub pool: Option<ObjectName>,
-    /// Lifecycle state.
-    pub state: TaskState,
-    /// Number of earlier attempts.
-    pub attempt: u32,
-    /// Earliest time at which the task may be placed.
-    pub not_before_ms: u64,
-    /// The time at which the current retry backoff should end. Set only if that backoff is longer
-    /// than the spec allows.
-    pub capped_backoff_end_ms: Option<u64>,
-    /// Whether the last run was started from an older spec.
-    pub outdated: bool,
-    /// Whether `spec.killed` is set.
-    pub killed: bool,
-    /// When to retry, if the run has ended and another follows.
-    pub retry_at_ms: Option<u64>,
-    /// How long the task tolerates an unreachable agent.
-    pub unreachable_timeout: UnreachableTimeout,
-    /// The attempt number from which the `retry` policy starts counting. Set only if the last run
-    /// was lost together with its agent.
-    pub retry_base_attempt: Option<u32>,
-    /// Whether the run just ended and is retried immediately. If so, the task's resources stay
-    /// charged until it is pending again.
-    pub retries_now: bool,
-    /// Hash of the explanation in `status.waiting`.
-    pub explanation_hash: Option<u64>,
-    /// The error message, if the task's resource request is invalid.
-    pub request_error: Option<String>,
-    /// The status message of the current or last run, or else its reason.
-    pub status_text: Option<String>,
-    /// Exit code of the last run.
-    pub exit_code: Option<i32>,
-    /// The acknowledgement state, which determines when the task can be removed. Set only for a
-    /// task of a Mesos framework.
-    pub mesos: Option<MesosAckState>,
-}
-
-/// Whether a Mesos framework has acknowledged a task's status updates, and when the task finished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MesosAckState {
-    /// Whether the framework has acknowledged every status update.
-    pub all_acked: bool,
-    /// When the task finished, in Unix milliseconds, or 0 if unknown.
-    pub finished_ms: u64,
-}
-
-impl CachedTask {
-    /// Whether the task holds resources on an agent.
-    #[must_use]
-    pub fn is_active(&self) -> bool {
-        self.agent.is_some() && self.state.is_active()
-    }
-
-    /// Returns the resources that the task holds on its agent. A spec change only affects the next
-    /// run.
-    #[must_use]
-    pub fn charged_resources(&self) -> &Resources {
-        self.bound_resources
-            .as_ref()
-            .unwrap_or(&self.shape.resources)
-    }
-
-    /// Whether the task is pending and eligible for placement.
-    #[must_use]
-    pub fn is_pending(&self) -> bool {
-        self.state == TaskState::Pending && !self.meta.deleting && !self.killed
-    }
 }
 
 /// A parsed TaskGroup.

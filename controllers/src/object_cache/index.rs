@@ -13,6 +13,8 @@ pub(super) struct CacheIndex {
     active: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
     members: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
     nested: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The tasks that are being killed, deleted or evicted, and are still charged.
+    stopping: BTreeSet<ObjectKey>,
     topology: u64,
 }
 
@@ -20,6 +22,19 @@ impl ObjectCache {
     /// Returns the tasks that hold resources on the agent.
     pub(crate) fn tasks_on(&self, agent: &str) -> impl Iterator<Item = &Arc<CachedTask>> {
         self.lookup_tasks(self.index.active.get(agent))
+    }
+
+    /// Returns the tasks that are being killed, deleted or evicted, and are still charged. An evicted
+    /// task is charged until it is pending again.
+    pub(crate) fn stopping_tasks(&self) -> impl Iterator<Item = &Arc<CachedTask>> {
+        self.lookup_tasks(Some(&self.index.stopping))
+    }
+
+    /// Returns the pool that is charged for the task.
+    #[must_use]
+    pub(crate) fn charged_pool<'a>(&'a self, task: &'a CachedTask) -> Option<&'a ObjectName> {
+        let default = || Some(&self.frameworks.get(&task.framework)?.pool);
+        task.pool.as_ref().or_else(default)
     }
 
     /// Returns the tasks that the group owns.
@@ -97,11 +112,15 @@ impl CacheIndex {
         if let Some(old) = &delta.old {
             unlink(&mut self.active, old.agent.as_ref(), &old.key);
             unlink(&mut self.members, old.group.as_ref(), &old.key);
+            self.stopping.remove(&old.key);
         }
         let Some(new) = &delta.new else { return };
         if let Some(agent) = new.agent.as_ref().filter(|_| new.is_active()) {
             let tasks = self.active.entry(agent.clone()).or_default();
             tasks.insert(new.key.clone());
+        }
+        if new.is_stopping() && (new.is_active() || new.retries_now) {
+            self.stopping.insert(new.key.clone());
         }
         if let Some(group) = &new.group {
             let tasks = self.members.entry(group.clone()).or_default();

@@ -1,23 +1,20 @@
 //! Binds the tasks of built-in frameworks to agents. A gang is bound either completely or not at
 //! all.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::ports::HostPortRequest;
 use manifests::resources::{Ranges, Resources};
 
 use super::round::AllocationRound;
-use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeTarget, ResourceSource, is_within};
-use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
-use crate::ops;
-use crate::placement::{PlacementRequest, choose};
+use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectKey, ObjectName};
+use crate::placement::{ColocatedRequest, HoldBypass, PlacementRequest, choose};
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 
 /// Why a scheduling unit (a task or a gang) could not be placed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum BindFailure {
+pub(super) enum BindFailure {
     /// No agent has enough free capacity. The next attempt needs to check only the agents that have
     /// freed capacity since.
     Capacity,
@@ -25,180 +22,251 @@ enum BindFailure {
     Quota,
 }
 
-/// The framework and pool for which an agent is being chosen.
-struct BindContext<'a> {
+/// A scheduling unit that is being placed in one pool.
+pub(super) struct BindContext<'a> {
     framework: &'a CachedFramework,
-    pool: ObjectName,
+    pub(super) pool: &'a CachedPool,
+    unit: &'a SchedulingUnit,
+    /// The parts of the unit that need an agent each.
+    pub(super) members: &'a [ColocatedRequest<'a>],
+    /// The scalars that the whole unit requests.
+    total: &'a Resources,
     /// The agents to consider. `None` means all.
-    candidates: Option<BTreeSet<ObjectName>>,
+    candidates: Option<&'a BTreeSet<ObjectName>>,
+    pub(super) bypass: HoldBypass,
+    /// Whether other pools' guarantees leave enough unreserved resources for the unit.
+    has_headroom: bool,
 }
 
 impl AllocationRound<'_> {
-    /// Places the framework's next scheduling unit that fits. Returns the number of tasks placed.
-    pub(super) fn place_next(&mut self, framework: &CachedFramework) -> usize {
-        while let Some(unit) = self.queue.next_unit(self.cache, &framework.key) {
-            let tried = self.queue.failed_at_stamp(&framework.key, &unit.class);
-            let ledger = &self.allocator.ledger;
-            // For a gang that spans agents, recheck all agents: capacity freed on one agent may let
-            // the whole gang fit, using other agents too.
-            let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated);
-            let among = tried.and_then(|tried| ledger.freed_since(tried));
-            let among = among.map(|agents| agents.cloned().collect());
-            match self.place_unit(framework, &unit, among) {
-                Ok(()) => return unit.tasks.len(),
-                Err(failure) => {
-                    // Read the stamp after the unit's partial placements were rolled back.
-                    let stamp = self.allocator.ledger.stamp();
-                    let (key, class) = (&framework.key, &unit.class);
-                    self.queue
-                        .block(key, class, stamp, failure == BindFailure::Capacity);
-                }
-            }
-        }
-        0
-    }
-
-    /// Places the unit on these agents. Returns whether it fit.
-    pub(super) fn place_on(
-        &mut self,
-        framework: &CachedFramework,
-        unit: &SchedulingUnit,
-        agents: BTreeSet<ObjectName>,
-    ) -> bool {
-        self.place_unit(framework, unit, Some(agents)).is_ok()
-    }
-
-    /// Places all tasks of the scheduling unit, and charges them to the first of the framework's
-    /// pools that admits the unit.
-    fn place_unit(
-        &mut self,
-        framework: &CachedFramework,
-        unit: &SchedulingUnit,
-        candidates: Option<BTreeSet<ObjectName>>,
-    ) -> Result<(), BindFailure> {
-        if unit.tasks.iter().any(|task| task.request_error.is_some()) {
-            return Err(BindFailure::Quota);
-        }
+    /// Tries the framework's next scheduling unit, and blocks its class if it does not fit. Returns
+    /// the number of tasks placed, or `None` if all classes are blocked.
+    pub(super) fn place_next(&mut self, framework: &CachedFramework) -> Option<usize> {
+        let unit = self.queue.next_unit(self.cache, &framework.key)?;
+        let tried = self.queue.failed_at_stamp(&framework.key, &unit.class);
+        // For a gang that spans agents, recheck all agents: capacity freed on one agent may let the
+        // whole gang fit, using other agents too.
+        let tried = tried.filter(|_| unit.tasks.len() == 1 || unit.colocated);
+        let among = tried.and_then(|tried| self.allocator.ledger.freed_since(tried));
+        let among: Option<BTreeSet<ObjectName>> = among.map(|agents| agents.cloned().collect());
         let (shares, total) = (&self.allocator.shares, self.allocator.ledger.total());
-        let candidate_pools =
-            SchedulingQueue::candidate_pools(self.cache, shares, total, framework, unit);
+        let pools = SchedulingQueue::candidate_pools(self.cache, shares, total, framework, &unit);
         let mut failure = BindFailure::Quota;
-        let mut context = BindContext {
-            framework,
-            pool: framework.pool.clone(),
-            candidates,
-        };
-        for pool in candidate_pools {
-            context.pool = pool;
-            let placed = if unit.colocated {
-                self.place_together(&context, unit)
-            } else {
-                self.place_each(&context, unit)
-            };
-            match placed {
-                Ok(()) => {
-                    self.queue_bindings(&unit.tasks);
-                    return Ok(());
-                }
+        for pool in &pools {
+            let place =
+                |round: &mut Self, context: &mut BindContext<'_>| round.place_around_holds(context);
+            match self.place_in_pool(framework, pool, &unit, among.as_ref(), place) {
+                Ok(()) => return Some(unit.tasks.len()),
                 Err(BindFailure::Capacity) => failure = BindFailure::Capacity,
                 Err(BindFailure::Quota) => {}
             }
         }
-        Err(failure)
+        // Read the stamp after the unit's partial placements were rolled back.
+        let stamp = self.allocator.ledger.stamp();
+        self.queue.block(
+            &framework.key,
+            &unit.class,
+            stamp,
+            failure == BindFailure::Capacity,
+        );
+        Some(0)
     }
 
-    /// Places each task separately. If one does not fit, all are rolled back.
-    fn place_each(
+    /// Places each task of the unit on the agent that preemption has chosen for it.
+    pub(super) fn place_assigned(
+        &mut self,
+        framework: &CachedFramework,
+        pool: &ObjectName,
+        unit: &SchedulingUnit,
+        agents: &BTreeMap<ObjectKey, ObjectName>,
+    ) {
+        let place = |round: &mut Self, context: &mut BindContext<'_>| {
+            context.bypass = round.allocator.starvation.full_bypass();
+            context.bypass.guarantees = true;
+            let agent_of = |member: &ColocatedRequest<'_>| agents.get(&member.tasks.first()?.key);
+            let assigned: Vec<&ObjectName> = context.members.iter().filter_map(agent_of).collect();
+            round.place_members(context, &assigned)
+        };
+        // The preemptor notices a failure, since the tasks then have no pending binding.
+        _ = self.place_in_pool(framework, pool, unit, None, place);
+    }
+
+    /// Checks the pool's limits, lets `place` choose the agents, and queues the bindings.
+    fn place_in_pool(
+        &mut self,
+        framework: &CachedFramework,
+        pool: &ObjectName,
+        unit: &SchedulingUnit,
+        candidates: Option<&BTreeSet<ObjectName>>,
+        place: impl FnOnce(&mut Self, &mut BindContext<'_>) -> Result<(), BindFailure>,
+    ) -> Result<(), BindFailure> {
+        let (shares, ledger, total) =
+            (&self.allocator.shares, &self.allocator.ledger, unit.total());
+        // Check limits first, which is cheaper than scanning agents.
+        shares
+            .within_limits(pool, &total)
+            .map_err(|_reason| BindFailure::Quota)?;
+        let members = unit.members(ledger.total()).ok_or(BindFailure::Quota)?;
+        let mut context = BindContext {
+            framework,
+            pool: self
+                .cache
+                .usable_pool(framework, pool)
+                .ok_or(BindFailure::Quota)?,
+            unit,
+            members: &members,
+            total: &total,
+            candidates,
+            bypass: self.allocator.starvation.own_bypass(unit, self.now_ms),
+            has_headroom: !shares.has_unmet_guarantees()
+                || shares
+                    .withheld_excess(pool, ledger.free(), &total)
+                    .is_zero(),
+        };
+        place(self, &mut context)?;
+        unit.tasks.iter().for_each(|task| self.queue.claim(task));
+        self.writes.push(self.allocator.binding_write(&unit.tasks));
+        self.shrink_guarantee_holds(pool);
+        self.allocator
+            .starvation
+            .on_placed(&mut self.allocator.ledger, unit);
+        Ok(())
+    }
+
+    /// Places the unit outside the soft holds if possible. Otherwise it takes what is held for
+    /// starved tasks that it goes before, and then what can be kept free on other agents instead.
+    fn place_around_holds(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
+        let mut placed = self.place_unit(context);
+        let allocator = &self.allocator;
+        if placed.is_err() && !allocator.starvation.units().is_empty() {
+            let bypass = allocator.starvation.bypass(
+                &allocator.shares,
+                self.queue,
+                context.pool,
+                context.unit,
+                self.now_ms,
+            );
+            if std::mem::replace(&mut context.bypass, bypass) != context.bypass {
+                placed = self.place_unit(context);
+            }
+        }
+        if placed != Err(BindFailure::Capacity)
+            || !context.has_headroom
+            || self.allocator.guarantee_holds.is_empty()
+        {
+            return placed;
+        }
+        (context.bypass.guarantees, context.candidates) = (true, None);
+        self.place_unit(context)?;
+        let allocator = &mut *self.allocator;
+        let bindings = context
+            .unit
+            .tasks
+            .iter()
+            .filter_map(|task| allocator.pending_bindings.get(&task.key));
+        let agents: Vec<ObjectName> = bindings
+            .map(|binding| binding.target.agent.clone())
+            .collect();
+        if allocator.guarantee_holds.relocate(
+            self.cache,
+            &mut allocator.ledger,
+            &context.pool.name,
+            &agents,
+        ) {
+            return Ok(());
+        }
+        self.roll_back(context);
+        placed
+    }
+
+    fn place_unit(&mut self, context: &BindContext<'_>) -> Result<(), BindFailure> {
+        let (allocator, pool) = (&self.allocator, &context.pool.name);
+        if allocator
+            .starvation
+            .limit_holder(&allocator.shares, pool, context.total, &context.bypass)
+            .is_some()
+        {
+            return Err(BindFailure::Quota);
+        }
+        let placed = self.place_members(context, &[]);
+        if placed == Err(BindFailure::Capacity)
+            && let Some(agents) = self.pack_gang(context)
+        {
+            return self.place_members(context, &agents.iter().collect::<Vec<_>>());
+        }
+        placed
+    }
+
+    /// Places each member on its `assigned` agent, or else on the best one. If one does not fit,
+    /// all are rolled back.
+    fn place_members(
         &mut self,
         context: &BindContext<'_>,
-        unit: &SchedulingUnit,
+        assigned: &[&ObjectName],
     ) -> Result<(), BindFailure> {
-        let gang_ports = static_ports(&unit.tasks);
-        for (index, task) in unit.tasks.iter().enumerate() {
-            let shape = &*task.shape;
-            let request = PlacementRequest {
-                shapes: vec![shape],
-                resources: &shape.resources,
-                ports: &shape.ports,
-                pool: &context.pool,
-                pinned_agent: unit.pinned_agent.as_ref(),
-                strategy: self.strategy(&context.pool),
-                expected_ms: task.expected_ms,
-            };
-            match self.find_target(context, &request) {
-                Ok(target) => self.assume_task(task, target, &gang_ports),
-                Err(failure) => {
-                    for placed in unit.tasks.iter().take(index) {
-                        self.allocator.forget_binding(&placed.key);
+        let gang_ports = static_ports(&context.unit.tasks);
+        let mut left: Vec<usize> = (0..context.members.len()).collect();
+        while !left.is_empty() {
+            let (mut postponed, mut failure) = (Vec::new(), BindFailure::Capacity);
+            for (at, member) in left
+                .iter()
+                .filter_map(|at| Some((*at, context.members.get(*at)?)))
+            {
+                let mut request = member.placement(context.pool, &context.bypass);
+                request.pinned_agent = assigned.get(at).copied().or(request.pinned_agent);
+                match self.find_target(context, &request) {
+                    Ok(target) => member
+                        .tasks
+                        .iter()
+                        .for_each(|task| self.assume_task(task, target.clone(), &gang_ports)),
+                    // Its affinity may be to a member that is placed after it.
+                    Err(BindFailure::Capacity) if request.has_task_affinity() => postponed.push(at),
+                    Err(reason) => {
+                        (postponed, failure) = (left.clone(), reason);
+                        break;
                     }
-                    return Err(failure);
                 }
             }
-        }
-        Ok(())
-    }
-
-    /// Places all tasks on one agent.
-    fn place_together(
-        &mut self,
-        context: &BindContext<'_>,
-        unit: &SchedulingUnit,
-    ) -> Result<(), BindFailure> {
-        let (mut resources, mut ports) = (Resources::default(), HostPortRequest::default());
-        for task in &unit.tasks {
-            let shape = &task.shape;
-            resources = resources
-                .checked_add(&shape.resources)
-                .map_err(|_reason| BindFailure::Quota)?;
-            if !ports.fixed.intersection(&shape.ports.fixed).is_empty() {
-                return Err(BindFailure::Quota);
+            if postponed == left {
+                self.roll_back(context);
+                return Err(failure);
             }
-            ports = ports.combine(&shape.ports);
-        }
-        let durations = unit.tasks.iter().map(|task| task.expected_ms);
-        let request = PlacementRequest {
-            shapes: unit.tasks.iter().map(|task| &*task.shape).collect(),
-            resources: &resources,
-            ports: &ports,
-            pool: &context.pool,
-            pinned_agent: unit.pinned_agent.as_ref(),
-            strategy: self.strategy(&context.pool),
-            expected_ms: durations.max().flatten(),
-        };
-        let target = self.find_target(context, &request)?;
-        let gang_ports = static_ports(&unit.tasks);
-        for task in &unit.tasks {
-            self.assume_task(task, target.clone(), &gang_ports);
+            left = postponed;
         }
         Ok(())
     }
 
-    /// Returns the best agent for the request, and the reservation to use, if any. Respects pool
-    /// limits and other pools' guarantees.
+    fn roll_back(&mut self, context: &BindContext<'_>) {
+        for placed in &context.unit.tasks {
+            self.allocator.forget_binding(&placed.key);
+        }
+    }
+
+    /// Returns the best agent for the request, and the reservation to use, if any. Respects the
+    /// limits of pools with reservations, and other pools' guarantees.
     fn find_target(
         &self,
         context: &BindContext<'_>,
         request: &PlacementRequest<'_>,
     ) -> Result<ChargeTarget, BindFailure> {
-        let allocator = &self.allocator;
-        // Check limits first, which is cheaper than scanning agents.
-        let allowed = allocator
-            .shares
-            .within_limits(request.pool, request.resources);
-        allowed.map_err(|_reason| BindFailure::Quota)?;
-        let among = context.candidates.as_ref();
-        let found = choose(self.cache, &allocator.ledger, request, among, self.now_ms);
+        let found = choose(
+            self.cache,
+            &self.allocator.ledger,
+            request,
+            context.candidates,
+            self.now_ms,
+        );
         let found = Some(found.ok_or(BindFailure::Capacity)?)
             .filter(|found| self.is_within_limits(request, found));
         let (agent, source) = found
             .or_else(|| self.find_exclusive(request))
             .ok_or(BindFailure::Quota)?;
-        if !allocator.respects_guarantees(request, &source) {
+        if source.is_none() && !context.has_headroom {
             return Err(BindFailure::Quota);
         }
         Ok(ChargeTarget {
             framework: context.framework.key.clone(),
-            pool: Some(context.pool.clone()),
+            pool: Some(context.pool.name.clone()),
             agent,
             source,
         })
@@ -247,34 +315,6 @@ impl AllocationRound<'_> {
         let account = self.allocator.ledger.account(&target.agent);
         let amount = account.resolve_request(&target.source, &task.shape, gang_ports);
         self.allocator.assume_binding(task, target, amount);
-    }
-
-    /// Queues the writes for the pending bindings. A gang is bound in one transaction.
-    fn queue_bindings(&mut self, tasks: &[Arc<CachedTask>]) {
-        let mut operations = Vec::with_capacity(tasks.len());
-        for task in tasks {
-            self.queue.claim(task);
-            if let Some(pending_binding) = self.allocator.pending_bindings.get(&task.key) {
-                let binding = ops::BindingSpec {
-                    agent: &pending_binding.target.agent,
-                    pool: pending_binding.target.pool.as_ref(),
-                    reservation: pending_binding.target.source.as_ref(),
-                    ports: pending_binding.amount.ports(),
-                };
-                operations.push(ops::bind(task, binding));
-            }
-        }
-        let keys: Vec<ObjectKey> = tasks.iter().map(|task| task.key.clone()).collect();
-        self.writes.push(QueuedWrite {
-            tag: WriteTag::Bind(keys),
-            lane: WriteLane::Bind,
-            operations,
-        });
-    }
-
-    fn strategy(&self, pool: &str) -> manifests::kinds::Strategy {
-        let pool = self.cache.pools.get(pool);
-        pool.map(|pool| pool.placement).unwrap_or_default()
     }
 }
 

@@ -4,8 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use super::round::{AllocationRound, OfferRecipient};
+use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -109,7 +111,10 @@ impl AllocationRound<'_> {
         if external_state.offerable.is_empty() {
             return;
         }
-        let stamp = allocator.ledger.stamp();
+        let (stamp, next) = (
+            allocator.ledger.stamp(),
+            Shares::offer_request(allocator.ledger.free()),
+        );
         for key in &allocator.externals {
             let Some(framework) = cache.frameworks.get(key) else {
                 continue;
@@ -124,7 +129,7 @@ impl AllocationRound<'_> {
                 if cache.usable_pool(framework, pool).is_some()
                     && checked_stamp.is_none_or(|checked_stamp| *checked_stamp < stamp)
                 {
-                    allocator.shares.activate(key, pool);
+                    allocator.shares.activate(key, pool, Arc::clone(&next));
                     self.has_externals = true;
                 }
             }

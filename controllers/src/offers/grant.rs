@@ -8,8 +8,11 @@ use manifests::resources::{Milli, Ranges, Resources};
 
 use super::Allocator;
 use super::round::{AllocationRound, OfferRecipient};
+use crate::fairness::{Contender, Shares};
 use crate::ledger::{ChargeTarget, ResourceSource, is_within, self_and_ancestors};
-use crate::model::{CachedAgent, CachedFramework, ObjectName, OfferRequirements, saturating_add};
+use crate::model::{
+    CachedAgent, CachedFramework, ObjectKey, ObjectName, OfferRequirements, saturating_add,
+};
 
 /// Number of slices per agent. While built-in frameworks compete for resources, an offer grows by
 /// one slice at a time.
@@ -24,6 +27,15 @@ const CPUS_MIN_MILLI: i64 = 10;
 const MEM_MIN_BYTES: i64 = 32 << 20;
 
 impl Allocator {
+    /// Describes an external framework for a comparison in DRF order.
+    pub(super) fn offer_contender(&self, framework: &ObjectKey, pool: &ObjectName) -> Contender {
+        Contender {
+            framework: framework.clone(),
+            pool: pool.clone(),
+            next: Shares::offer_request(self.ledger.free()),
+        }
+    }
+
     /// Whether limits and guarantees leave the framework no usable resources in this pool, on any
     /// agent. This check avoids a scan of all agents.
     pub(super) fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
@@ -96,6 +108,7 @@ impl AllocationRound<'_> {
                     }
                     let key = self.ensure_draft(to, &target);
                     self.extend_draft(&key, &amount);
+                    self.shrink_guarantee_holds(&to.pool);
                     self.last_granted.insert(client, name);
                     return true;
                 }
@@ -154,8 +167,20 @@ impl AllocationRound<'_> {
         }
         let reserved_for = ledger.account(&target.agent).reserved_for(&target.source);
         let mut amount = shares.clamp_to_limits(ledger, &to.pool, reserved_for, &free);
-        if target.source.is_none() && shares.has_unmet_guarantees() {
-            let spare = shares.clamp_to_guarantees(&to.pool, ledger.free(), &amount);
+        let account = ledger.account(&target.agent);
+        if target.source.is_none()
+            && (shares.has_unmet_guarantees() || !account.soft_holds().is_empty())
+        {
+            let unheld = (!account.soft_holds().is_empty()).then(|| {
+                let contender = self.allocator.offer_contender(&to.framework.key, &to.pool);
+                let bypass = self.allocator.starvation.offer_bypass(shares, &contender);
+                Resources::min(&amount, &bypass.leave(account, &to.pool, &free))
+            });
+            let spare = shares.clamp_to_guarantees(
+                &to.pool,
+                ledger.free(),
+                unheld.as_ref().unwrap_or(&amount),
+            );
             // CPU without memory, or memory without CPU, is unusable. Offering one would also make
             // the withheld amount of the other unusable.
             let kept = |name| spare.get(name).is_zero() && !amount.get(name).is_zero();

@@ -6,12 +6,19 @@
 //! in either order.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use manifests::resources::Resources;
 
 use super::Allocator;
+use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
 use crate::model::{CachedTask, ObjectKey};
+use crate::object_cache::ObjectCache;
+use crate::ops;
+
+/// How often a binding is sent again after a conflict, before its capacity goes to other tasks.
+const RESENDS_MAX: u32 = 3;
 
 /// A binding that the watch has not confirmed yet.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,6 +31,10 @@ pub struct PendingBinding {
     uid: String,
     /// The attempt that is being bound.
     attempt: u32,
+    /// The id of the shape that was placed.
+    shape_id: u64,
+    /// How often the binding was sent again after a conflict.
+    resends: u32,
     /// The task's resourceVersion after the binding, once the server has responded.
     version: Option<u64>,
 }
@@ -35,6 +46,8 @@ impl PendingBinding {
             amount,
             uid: task.meta.uid.clone(),
             attempt: task.attempt,
+            shape_id: task.shape.id,
+            resends: 0,
             version: None,
         }
     }
@@ -116,6 +129,48 @@ impl Allocator {
                 self.to_requeue.push(key.clone());
             }
         }
+    }
+
+    /// Returns the write that binds these tasks, which have pending bindings, in one transaction.
+    pub(super) fn binding_write(&self, tasks: &[Arc<CachedTask>]) -> QueuedWrite {
+        let operations = tasks.iter().filter_map(|task| {
+            let PendingBinding { target, amount, .. } = self.pending_bindings.get(&task.key)?;
+            let binding = ops::BindingSpec {
+                agent: &target.agent,
+                pool: target.pool.as_ref(),
+                reservation: target.source.as_ref(),
+                ports: amount.ports(),
+            };
+            Some(ops::bind(task, binding))
+        });
+        QueuedWrite {
+            tag: WriteTag::Bind(tasks.iter().map(|task| task.key.clone()).collect()),
+            lane: WriteLane::Bind,
+            operations: operations.collect(),
+        }
+    }
+
+    /// Returns the write that repeats a binding after a conflict, if the tasks still request the
+    /// same. The usual conflict is with a write of `status.waiting`. Giving up the capacity for
+    /// that would let a later task start first.
+    pub(super) fn resend_binding(
+        &mut self,
+        cache: &ObjectCache,
+        keys: &[ObjectKey],
+    ) -> Option<QueuedWrite> {
+        let unchanged = keys.iter().map(|key| {
+            let (pending, task) = (
+                self.pending_bindings.entries.get_mut(key)?,
+                cache.tasks.get(key)?,
+            );
+            pending.resends += 1;
+            let is_valid = task.is_pending()
+                && task.shape.id == pending.shape_id
+                && self.ledger.account(&pending.target.agent).is_open();
+            (is_valid && pending.resends <= RESENDS_MAX).then(|| Arc::clone(task))
+        });
+        let tasks: Vec<Arc<CachedTask>> = unchanged.collect::<Option<_>>()?;
+        Some(self.binding_write(&tasks))
     }
 
     /// Records the resourceVersion at which the server bound the task.

@@ -8,8 +8,8 @@ use manifests::resources::Resources;
 use super::round::AllocationRound;
 use super::{Allocator, OfferState, TrackedOffer};
 use crate::effect::QueuedWrite;
-use crate::ledger::{ChargeOwner, ResourceSource};
-use crate::model::{ObjectKey, ObjectName, saturating_add};
+use crate::ledger::ChargeOwner;
+use crate::model::{ObjectKey, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::placement::{PlacementRequest, check_fit};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
@@ -54,7 +54,8 @@ impl Allocator {
                 continue;
             }
             let unit = queue.peek_unit(cache, &framework, &class);
-            let offer = unit.and_then(|unit| self.blocking_offer(cache, &framework, &unit, now_ms));
+            let offer =
+                unit.and_then(|unit| self.blocking_offer(cache, queue, &framework, &unit, now_ms));
             if let Some(offer) = offer {
                 writes.extend(self.rescind(&offer));
                 self.rescinding_for.insert(offer, framework);
@@ -68,35 +69,29 @@ impl Allocator {
     fn blocking_offer(
         &mut self,
         cache: &ObjectCache,
+        queue: &SchedulingQueue,
         framework: &ObjectKey,
         unit: &SchedulingUnit,
         now_ms: u64,
     ) -> Option<ObjectKey> {
-        let [task] = unit.tasks.as_slice() else {
+        let members = unit.members(self.ledger.total())?;
+        let [member] = members.as_slice() else {
             return None;
         };
-        let scheduling_pool = cache.scheduling_pool(cache.frameworks.get(framework)?)?;
-        let (pool, strategy) = (&scheduling_pool.name, scheduling_pool.placement);
-        if task.request_error.is_some() {
-            return None;
-        }
-        let request = PlacementRequest {
-            shapes: vec![&*task.shape],
-            resources: &task.shape.resources,
-            ports: &task.shape.ports,
-            pool,
-            pinned_agent: unit.pinned_agent.as_ref(),
-            strategy,
-            expected_ms: task.expected_ms,
-        };
+        let pool = cache.scheduling_pool(cache.frameworks.get(framework)?)?;
+        let bypass = self
+            .starvation
+            .bypass(&self.shares, queue, pool, unit, now_ms);
+        let request = member.placement(pool, &bypass);
+        let own = queue.contender(&self.shares, framework, &pool.name, unit);
         let open = |e: &&TrackedOffer| {
             e.phase == OfferState::Open && e.is_current_term && e.target.source.is_none()
         };
         let offers = self.offers.iter().filter(open);
         let fitting = offers.filter(|offer| {
-            self.shares
-                .is_served_before((framework, pool), (&offer.target.framework, &offer.pool))
-                && self.fits_without(cache, offer, &request, now_ms)
+            let theirs = || self.offer_contender(&offer.target.framework, &offer.pool);
+            self.fits_without(cache, offer, &request, now_ms)
+                && self.shares.precedence(&own, &theirs()).is_some()
         });
         let fitting = fitting.take(CANDIDATES_MAX).map(|offer| offer.key.clone());
         let mut fitting = fitting.collect::<Vec<_>>().into_iter();
@@ -122,6 +117,13 @@ impl Allocator {
                 request.resources,
             )
             .is_ok();
+        let holder = self.starvation.limit_holder(
+            &self.shares,
+            request.pool,
+            request.resources,
+            request.bypass,
+        );
+        let within = within && holder.is_none();
         let kept = self.shares.has_unmet_guarantees()
             && self
                 .shares
@@ -155,21 +157,6 @@ impl Allocator {
         let owner = ChargeOwner::Offer(offer.key.clone());
         let account = account.without_charge(&owner, &target.source, &offer.charged);
         check_fit(cache, agent, &account, request, now_ms).is_ok()
-    }
-
-    /// Whether the request avoids capacity that is withheld for other pools' guarantees.
-    pub(super) fn respects_guarantees(
-        &self,
-        request: &PlacementRequest<'_>,
-        source: &ResourceSource,
-    ) -> bool {
-        let withholder = |free: &Resources| -> Option<ObjectName> {
-            self.shares
-                .withholder(request.pool, free, request.resources)
-        };
-        source.is_some()
-            || !self.shares.has_unmet_guarantees()
-            || withholder(self.ledger.free()).is_none()
     }
 }
 

@@ -84,6 +84,14 @@ impl Allocator {
     ) -> Vec<QueuedWrite> {
         self.shares.set_total(self.ledger.total());
         queue.set_total(self.ledger.total());
+        self.guarantee_holds
+            .update(cache, &self.shares, &mut self.ledger, now_ms);
+        // A starved task also holds a part of its pool's limit, which no agent's journal reflects.
+        self.freed |= self
+            .starvation
+            .update(cache, &self.shares, queue, &mut self.ledger, now_ms);
+        // So does a nomination.
+        self.freed |= !ready.is_empty();
         // More free capacity on any agent may satisfy the guarantees that blocked other pools.
         if self.freed
             || self.shares.has_unmet_guarantees() && !self.free.contains(self.ledger.free())
@@ -141,8 +149,7 @@ impl AllocationRound<'_> {
         let mut builtin = 0_usize;
         for key in &waiting {
             if let Some((_, pool)) = self.builtin_framework(key) {
-                self.allocator.shares.activate(key, &pool);
-                builtin += 1;
+                builtin += usize::from(self.activate_builtin(key, &pool));
             } else {
                 // The built-in scheduler cannot serve this framework. A framework or pool change
                 // requeues it.
@@ -170,9 +177,10 @@ impl AllocationRound<'_> {
                     break;
                 }
                 Some(framework) if framework.scheduler == Scheduler::Builtin => {
-                    let given = self.place_within_budget(&framework);
-                    builtin -= usize::from(!given && builtin > 0);
-                    given
+                    self.place_within_budget(&framework);
+                    let wants_more = self.activate_builtin(&key, &pool);
+                    builtin -= usize::from(!wants_more && builtin > 0);
+                    wants_more
                 }
                 Some(_) if builtin == 0 && self.allocator.external_state.offerable.is_empty() => {
                     break;
@@ -190,6 +198,28 @@ impl AllocationRound<'_> {
         if self.budget == 0 {
             self.deactivate_builtins(&waiting);
         }
+    }
+
+    /// Enters the framework in the DRF order with its next unit. Returns false if it has none that
+    /// is not blocked.
+    fn activate_builtin(&mut self, key: &ObjectKey, pool: &ObjectName) -> bool {
+        let Some(unit) = self.queue.next_unit(self.cache, key) else {
+            return false;
+        };
+        let next = self.queue.next_request(&self.allocator.shares, &unit);
+        self.allocator.shares.activate(key, pool, next);
+        true
+    }
+
+    /// Releases what was kept free for a pool that has just been given resources.
+    pub(super) fn shrink_guarantee_holds(&mut self, pool: &str) {
+        let Allocator {
+            guarantee_holds,
+            shares,
+            ledger,
+            ..
+        } = &mut *self.allocator;
+        guarantee_holds.shrink(self.cache, shares, ledger, pool);
     }
 
     /// Deactivates the built-in frameworks after a round that ended early.
@@ -214,23 +244,23 @@ impl AllocationRound<'_> {
         serves.then(|| (Arc::clone(framework), pool.name.clone()))
     }
 
-    /// Places the next unit of a built-in framework, regardless of DRF order.
+    /// Places the first unit of a built-in framework that fits, regardless of DRF order.
     pub(super) fn serve(&mut self, key: &ObjectKey) {
         if let Some((framework, _)) = self.builtin_framework(key) {
-            self.place_within_budget(&framework);
+            while self.place_within_budget(&framework) == Some(0) {}
         }
     }
 
-    /// Places the next unit of a built-in framework. Returns false if none fits or the round's
-    /// budget is used up.
-    fn place_within_budget(&mut self, to: &CachedFramework) -> bool {
+    /// Tries the next unit of a built-in framework. Returns the number of tasks placed, or `None`
+    /// if there is no unit to try or the round's budget is used up.
+    fn place_within_budget(&mut self, to: &CachedFramework) -> Option<usize> {
         if self.budget == 0 {
             self.allocator.dirty = true;
-            return false;
+            return None;
         }
-        let placed = self.place_next(to);
+        let placed = self.place_next(to)?;
         self.budget = self.budget.saturating_sub(placed);
-        placed > 0
+        Some(placed)
     }
 
     /// Places a scheduling unit whose preemption victims have terminated, before other tasks can
@@ -255,7 +285,7 @@ impl AllocationRound<'_> {
                 tasks,
                 ..nomination.unit.clone()
             };
-            self.place_on(&framework, &unit, nomination.agents.clone());
+            self.place_assigned(&framework, &nomination.pool, &unit, &nomination.agents);
         }
     }
 }

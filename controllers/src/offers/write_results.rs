@@ -45,13 +45,20 @@ impl Allocator {
         }
     }
 
-    /// Handles the result of binding tasks.
+    /// Handles the result of binding tasks. Returns the write if it is to be sent again.
     pub fn on_bind_result(
         &mut self,
         cache: &ObjectCache,
         keys: &[ObjectKey],
         result: &Result<Vec<Value>, WriteRejection>,
-    ) {
+    ) -> Option<QueuedWrite> {
+        if result
+            .as_ref()
+            .is_err_and(|rejection| rejection.code == 409)
+            && let Some(write) = self.resend_binding(cache, keys)
+        {
+            return Some(write);
+        }
         for (index, key) in keys.iter().enumerate() {
             match result.as_ref().map(|objects| objects.get(index)) {
                 Ok(Some(object)) => {
@@ -69,6 +76,7 @@ impl Allocator {
                 }
             }
         }
+        None
     }
 
     /// Handles the result of rescinding an offer. The result is ignored if the watch has meanwhile

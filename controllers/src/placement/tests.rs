@@ -43,6 +43,7 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         pinned_agent: None,
         strategy,
         expected_ms: None,
+        bypass: HoldBypass::NONE,
     }
 }
 

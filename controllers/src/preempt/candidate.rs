@@ -1,214 +1,199 @@
-//! `PreemptionCandidate`: a minimal set of victims on one agent. Evicting them lets a pending
-//! scheduling unit fit.
+//! `VictimSelector`: chooses the least important victims that cover a shortage: those of the lowest
+//! priority, and then as few as possible.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use manifests::resources::{Ratio, Resources};
+use manifests::resources::Resources;
 
-use super::victim_search::VictimSearch;
-use crate::evict::{EvictionCause, colocated_tasks};
-use crate::ledger::AgentAccount;
-use crate::model::{CachedAgent, CachedTask, ObjectKey, saturating_add};
+use crate::model::{CachedTask, ObjectName, sum_scalars};
 use crate::object_cache::VictimRank;
-use crate::placement::{PlacementRequest, check_fit};
 
-/// Maximum victim groups considered per agent, cheapest first.
-const GROUPS_MAX: usize = 64;
+/// Maximum victim groups considered for one shortage, cheapest first.
+const GROUPS_MAX: usize = 128;
 
-/// The cost of evicting a set of tasks. Costs are compared field by field: number of non-revocable
-/// tasks, number of all tasks, highest priority, number of tasks that do not restart, and age of
-/// the oldest task.
+/// Maximum number of sets tried in the search for one that is smaller than the greedy choice.
+const SETS_MAX: usize = 2_000;
+
+/// The cost of evicting a set of tasks. Costs are compared field by field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EvictionCost {
+    /// The highest rank among the tasks.
+    pub(super) rank: VictimRank,
     non_revocable: usize,
-    count: usize,
-    priority: i32,
+    pub(super) count: usize,
+    priority_sum: i64,
     non_restarting: usize,
+    /// When the oldest task was created.
     created: Reverse<u64>,
 }
 
 impl EvictionCost {
-    fn from_tasks<'t>(tasks: impl Iterator<Item = &'t Arc<CachedTask>>) -> Self {
+    pub(super) fn from_tasks<'t>(tasks: impl IntoIterator<Item = &'t Arc<CachedTask>>) -> Self {
         let none = Self {
+            rank: VictimRank {
+                non_revocable: false,
+                priority: i32::MIN,
+            },
             non_revocable: 0,
             count: 0,
-            priority: i32::MIN,
+            priority_sum: 0,
             non_restarting: 0,
             created: Reverse(u64::MAX),
         };
-        tasks.fold(none, |sum, task| Self {
+        tasks.into_iter().fold(none, |sum, task| Self {
+            rank: sum.rank.max(VictimRank::from_task(task)),
             non_revocable: sum.non_revocable
                 + usize::from(VictimRank::from_task(task).non_revocable),
             count: sum.count + 1,
-            priority: sum.priority.max(task.priority),
+            priority_sum: sum.priority_sum + i64::from(task.priority),
             non_restarting: sum.non_restarting + usize::from(!task.restarts),
             created: sum.created.max(Reverse(task.meta.created_ms)),
         })
     }
+
+    pub(super) fn from_groups<'g, 'a: 'g>(
+        groups: impl IntoIterator<Item = &'g VictimGroup<'a>>,
+    ) -> Self {
+        Self::from_tasks(
+            groups
+                .into_iter()
+                .flat_map(|group| group.tasks.iter().copied()),
+        )
+    }
 }
 
-/// Tasks that must be evicted together, usually just one.
-#[derive(Debug)]
-struct VictimGroup<'a> {
-    tasks: Vec<&'a Arc<CachedTask>>,
-    cost: EvictionCost,
-    /// The largest fraction of any requested resource that evicting the group would free.
-    size: Ratio,
-}
-
-/// A minimal set of victims on one agent. Evicting them lets a pending scheduling unit fit.
-#[derive(Debug)]
-pub(super) struct PreemptionCandidate<'a> {
-    pub(super) victims: Vec<(&'a Arc<CachedTask>, EvictionCause)>,
+/// Tasks that must be evicted together: one task, or a gang.
+#[derive(Clone, Debug)]
+pub(super) struct VictimGroup<'a> {
+    pub(super) tasks: Vec<&'a Arc<CachedTask>>,
+    /// The pool that is charged for them.
+    pub(super) pool: &'a ObjectName,
+    /// The scalars that they hold.
+    pub(super) total: Resources,
+    /// The part of `total` that counts towards the shortage.
+    pub(super) frees: Resources,
     pub(super) cost: EvictionCost,
 }
 
-/// The result of a victim search on one agent.
-#[derive(Debug)]
-pub(super) enum AgentSearchResult<'a> {
-    /// The unit fits once the tasks that are already terminating are gone.
-    FitsSoon,
-    /// The unit fits after these evictions.
-    Candidate(PreemptionCandidate<'a>),
-    /// The unit does not fit even if all eligible victims are evicted.
-    NoFit,
-}
+type VictimSet<'g, 'a> = Vec<&'g VictimGroup<'a>>;
 
-/// Searches for the cheapest set of victims on one agent.
-pub(super) fn search_agent<'a>(
-    search: &VictimSearch<'a>,
-    agent: &'a CachedAgent,
-    account: &AgentAccount,
-    request: &PlacementRequest<'_>,
-) -> AgentSearchResult<'a> {
-    let here: Vec<&'a Arc<CachedTask>> = search.cache.tasks_on(&agent.name).collect();
-    let leaving = here.iter().filter(|task| search.is_terminating(task));
-    let base = account.without_tasks(leaving.map(|task| &***task));
-    let selector = VictimSelector {
-        search,
-        agent,
-        request,
-        base,
-    };
-    if selector.fits(&[]) {
-        return AgentSearchResult::FitsSoon;
-    }
-    let mut groups = selector.groups(&here);
-    groups.sort_by_key(|group| group.cost);
-    groups.truncate(GROUPS_MAX);
-    let all: Vec<&VictimGroup<'a>> = groups.iter().collect();
-    if !selector.fits(&all) {
-        return AgentSearchResult::NoFit;
-    }
-    // Try two greedy orders: cheapest first favours low priorities, largest first favours few
-    // victims.
-    let mut largest = all.clone();
-    largest.sort_by_key(|group| (group.cost.non_revocable, Reverse(group.size), group.cost));
-    let chosen = [all, largest]
-        .into_iter()
-        .filter_map(|order| selector.choose(order));
-    let best = chosen.min_by_key(|candidate| candidate.cost);
-    best.map_or(AgentSearchResult::NoFit, AgentSearchResult::Candidate)
-}
-
-/// The inputs of a victim search on one agent.
-struct VictimSelector<'h, 'a> {
-    search: &'h VictimSearch<'a>,
-    agent: &'a CachedAgent,
-    request: &'h PlacementRequest<'h>,
-    /// The agent's account without the tasks that are already terminating.
-    base: AgentAccount,
+/// What a set of victims must achieve.
+pub(super) struct VictimSelector<'s, 'a> {
+    /// The scalars that it must free.
+    pub(super) shortage: &'s Resources,
+    /// Whether a set that covers the shortage is enough, considering ports and reservations too.
+    pub(super) suffices: &'s dyn Fn(&[&VictimGroup<'a>]) -> bool,
+    /// Whether guarantees and disruption budgets allow evicting a set.
+    pub(super) is_allowed: &'s dyn Fn(&[&VictimGroup<'a>]) -> bool,
 }
 
 impl<'a> VictimSelector<'_, 'a> {
-    /// Whether the request would fit without these victim groups.
-    fn fits(&self, without: &[&VictimGroup<'a>]) -> bool {
-        let tasks = without.iter().flat_map(|group| &group.tasks);
-        let account = self.base.without_tasks(tasks.map(|task| &***task));
-        let search = self.search;
-        check_fit(
-            search.cache,
-            self.agent,
-            &account,
-            self.request,
-            search.now_ms,
-        )
-        .is_ok()
+    /// Returns the cheapest set found among `groups`.
+    pub(super) fn select<'g>(&self, groups: &'g [VictimGroup<'a>]) -> Option<VictimSet<'g, 'a>> {
+        let mut all: VictimSet<'g, 'a> = groups.iter().collect();
+        all.sort_by_key(|group| group.cost);
+        all.truncate(GROUPS_MAX);
+        let mut count = 0;
+        all.chunk_by(|a, b| a.cost.rank == b.cost.rank)
+            .find_map(|same_rank| {
+                count += same_rank.len();
+                self.select_among(all.get(..count)?)
+            })
     }
 
-    /// Returns all eligible victims, grouped with the tasks that must be evicted with them.
-    fn groups(&self, here: &[&'a Arc<CachedTask>]) -> Vec<VictimGroup<'a>> {
-        let (mut groups, mut seen) = (Vec::new(), BTreeSet::<&ObjectKey>::new());
-        for task in here {
-            if seen.contains(&task.key) || self.search.eviction_cause(task).is_none() {
-                continue;
-            }
-            let tasks = colocated_tasks(self.search.cache, task);
-            seen.extend(tasks.iter().map(|task| &task.key));
-            if !tasks
-                .iter()
-                .all(|task| self.search.eviction_cause(task).is_some())
-            {
-                continue;
-            }
-            let taken = tasks
-                .iter()
-                .map(|task| task.charged_resources().without_ports());
-            let taken = taken.fold(Resources::default(), |sum, part| {
-                saturating_add(&sum, &part)
-            });
-            let share = taken.dominant_share(self.request.resources);
-            groups.push(VictimGroup {
-                cost: EvictionCost::from_tasks(tasks.iter().copied()),
-                size: share.map_or(Ratio::ZERO, |(_, share)| share),
-                tasks,
-            });
-        }
-        groups
-    }
-
-    /// Adds victims in the given order until the request fits. Then drops the victims that are not
-    /// needed after all, starting with the most expensive.
-    fn choose(&self, order: Vec<&VictimGroup<'a>>) -> Option<PreemptionCandidate<'a>> {
-        let mut chosen: Vec<&VictimGroup<'a>> = Vec::new();
-        let mut enough = false;
-        for group in order {
-            chosen.push(group);
-            if !self.may_stop(&chosen) {
-                chosen.pop();
-                continue;
-            }
-            enough = self.fits(&chosen);
-            if enough {
-                break;
-            }
-        }
-        if !enough {
+    fn select_among<'g>(
+        &self,
+        cheapest_first: &[&'g VictimGroup<'a>],
+    ) -> Option<VictimSet<'g, 'a>> {
+        if !self.is_enough(cheapest_first) {
             return None;
+        }
+        let mut largest_first = cheapest_first.to_vec();
+        largest_first.sort_by_cached_key(|group| {
+            let size = group
+                .frees
+                .dominant_share(self.shortage)
+                .map(|(_, share)| share);
+            (group.cost.non_revocable, Reverse(size))
+        });
+        let greedy = [cheapest_first, &largest_first].map(|order| self.choose_greedily(order));
+        let mut best = greedy.into_iter().flatten().min_by_key(|set| cost(set));
+        if best.as_ref().is_none_or(|best| cost(best).count > 1) {
+            self.improve(&largest_first, &mut Vec::new(), &mut best, &mut 0);
+        }
+        best
+    }
+
+    fn is_enough(&self, set: &[&VictimGroup<'a>]) -> bool {
+        sum_scalars(set.iter().map(|group| &group.frees)).contains(self.shortage)
+            && (self.suffices)(set)
+    }
+
+    /// Adds victims in the given order until they are enough. Then drops the victims that are not
+    /// needed after all, starting with the most expensive.
+    fn choose_greedily<'g>(&self, order: &[&'g VictimGroup<'a>]) -> Option<VictimSet<'g, 'a>> {
+        let (mut chosen, mut order) = (Vec::new(), order.iter());
+        while !self.is_enough(&chosen) {
+            chosen.push(*order.next()?);
+            if !(self.is_allowed)(&chosen) {
+                chosen.pop();
+            }
         }
         chosen.sort_by_key(|group| Reverse(group.cost));
         let mut index = 0;
         while index < chosen.len() {
             let group = chosen.remove(index);
-            if !self.fits(&chosen) {
+            if !self.is_enough(&chosen) {
                 chosen.insert(index, group);
                 index += 1;
             }
         }
-        let tasks = chosen.iter().flat_map(|group| group.tasks.iter().copied());
-        let victims = tasks
-            .clone()
-            .filter_map(|task| Some((task, self.search.eviction_cause(task)?)));
-        Some(PreemptionCandidate {
-            victims: victims.collect(),
-            cost: EvictionCost::from_tasks(tasks),
-        })
+        Some(chosen)
     }
 
-    fn may_stop(&self, chosen: &[&VictimGroup<'a>]) -> bool {
-        let tasks = chosen.iter().flat_map(|group| group.tasks.iter().copied());
-        self.search.may_stop(tasks)
+    /// Extends `chosen` with groups from `rest` in search of a set with fewer tasks than `best`.
+    fn improve<'g>(
+        &self,
+        rest: &[&'g VictimGroup<'a>],
+        chosen: &mut VictimSet<'g, 'a>,
+        best: &mut Option<VictimSet<'g, 'a>>,
+        tried: &mut usize,
+    ) {
+        for (at, group) in rest.iter().enumerate() {
+            // Of like groups that are next to each other, only the first starts a set.
+            let is_repeat = at
+                .checked_sub(1)
+                .and_then(|before| rest.get(before))
+                .is_some_and(|before| {
+                    before.pool == group.pool
+                        && before.total == group.total
+                        && before.frees == group.frees
+                        && before.tasks.len() == group.tasks.len()
+                        && before
+                            .tasks
+                            .iter()
+                            .zip(&group.tasks)
+                            .all(|(a, b)| a.labels == b.labels)
+                });
+            *tried += 1;
+            if is_repeat || *tried > SETS_MAX {
+                continue;
+            }
+            chosen.push(group);
+            let size = |set: &[&VictimGroup<'a>]| (cost(set).non_revocable, cost(set).count);
+            if best.as_ref().is_none_or(|best| size(chosen) < size(best)) {
+                if !self.is_enough(chosen) {
+                    self.improve(rest.get(at + 1..).unwrap_or_default(), chosen, best, tried);
+                } else if (self.is_allowed)(chosen) {
+                    *best = Some(chosen.clone());
+                }
+            }
+            chosen.pop();
+        }
     }
+}
+
+fn cost(set: &[&VictimGroup<'_>]) -> EvictionCost {
+    EvictionCost::from_groups(set.iter().copied())
 }

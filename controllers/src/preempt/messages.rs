@@ -30,6 +30,9 @@ pub(super) fn eviction_message(
         EvictionCause::Reclaimed => {
             format!("stopped for {preemptor}, whose pool reclaims its guarantee")
         }
+        EvictionCause::FairShare => {
+            format!("stopped for {preemptor}, whose pool is below its fair share")
+        }
         EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved if is_foreign => {
             format!("stopped for {preemptor}")
         }
@@ -50,9 +53,9 @@ pub(super) fn victim_event(task: &CachedTask, cause: EvictionCause, message: &st
 
 /// Returns the Event for the preempting task.
 pub(super) fn preemptor_event(unit: &SchedulingUnit, plan: &PreemptionPlan) -> Option<EventRecord> {
-    let task = unit.tasks.first()?;
-    let victims = plan.victims.iter().take(NAMED_MAX);
-    let victims = victims.map(|(victim, _)| {
+    let task = unit.tasks.first().filter(|_| !plan.victims.is_empty())?;
+    let all = || plan.victims.iter().flat_map(|(tasks, _)| tasks);
+    let victims = all().take(NAMED_MAX).map(|victim| {
         if victim.key.namespace == task.key.namespace {
             format!("{} (priority {})", victim.key, victim.priority)
         } else {
@@ -60,7 +63,7 @@ pub(super) fn preemptor_event(unit: &SchedulingUnit, plan: &PreemptionPlan) -> O
         }
     });
     let mut named = victims.collect::<Vec<_>>().join(", ");
-    let more = plan.victims.len().saturating_sub(NAMED_MAX);
+    let more = all().count().saturating_sub(NAMED_MAX);
     if more > 0 {
         named.push_str(&format!(" and {more} more"));
     }

@@ -2,15 +2,17 @@
 //! terminate.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use manifests::resources::Resources;
 
 use super::ReadyNomination;
 use super::victim_search::PreemptionPlan;
+use crate::fairness::Shares;
 use crate::ledger::Ledger;
-use crate::model::{ObjectKey, ObjectName, ReservationHold, saturating_add};
+use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold};
 use crate::object_cache::ObjectCache;
-use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::queue::SchedulingUnit;
 
 /// Maximum time to wait for the victims to terminate. A victim may use its full grace period, but
 /// after this long its agent is probably broken, and another agent should be tried.
@@ -34,84 +36,76 @@ pub(super) enum NominationState {
 /// Capacity held for a unit, and the victims that must terminate first.
 #[derive(Debug)]
 pub(super) struct Nomination {
-    framework: ObjectKey,
-    class: TaskClass,
-    /// The scheduling unit that gets the capacity, even if other units of its class are ahead of it
-    /// in the queue by then.
-    unit: SchedulingUnit,
-    /// The pool that will be charged.
-    pub(super) pool: ObjectName,
+    /// The unit that gets the capacity, even if others of its class are ahead of it by then.
+    pub(super) target: ReadyNomination,
     /// The resources held on each agent.
     needed: BTreeMap<ObjectName, Resources>,
-    /// The run of each victim: its uid and attempt.
-    victims: BTreeMap<ObjectKey, (String, u32)>,
+    victims: Vec<Arc<CachedTask>>,
+    /// Tasks that were terminating already, and whose capacity the unit may need too.
+    awaited: Vec<Arc<CachedTask>>,
     until_ms: u64,
-    /// Whether all victims have terminated.
-    victims_gone: bool,
+    /// Whether the victims and the awaited tasks have terminated.
+    all_gone: bool,
     /// Whether a victim's eviction was rejected.
     eviction_rejected: bool,
 }
 
 impl Nomination {
     pub(super) fn new(
-        (framework, class): &(ObjectKey, TaskClass),
-        pool: &ObjectName,
-        unit: &SchedulingUnit,
+        framework: &ObjectKey,
+        unit: SchedulingUnit,
         plan: PreemptionPlan,
         now_ms: u64,
     ) -> Self {
-        let victims = plan.victims.iter();
-        let victims = victims.map(|(task, _)| {
-            let run = (task.meta.uid.clone(), task.attempt);
-            (task.key.clone(), run)
-        });
+        let is_free = plan.victims.is_empty() && plan.awaited.is_empty();
         Self {
-            framework: framework.clone(),
-            class: class.clone(),
-            unit: unit.clone(),
-            pool: pool.clone(),
-            victims: victims.collect(),
+            target: ReadyNomination {
+                framework: framework.clone(),
+                pool: plan.pool,
+                unit,
+                agents: plan.agents,
+            },
             needed: plan.needed,
-            until_ms: now_ms + VICTIM_TIMEOUT_MS,
-            victims_gone: false,
+            victims: plan
+                .victims
+                .into_iter()
+                .flat_map(|(tasks, _)| tasks)
+                .collect(),
+            awaited: plan.awaited,
+            until_ms: if is_free {
+                now_ms
+            } else {
+                now_ms + VICTIM_TIMEOUT_MS
+            },
+            all_gone: false,
             eviction_rejected: false,
         }
     }
 
-    pub(super) fn is_for(&self, (framework, class): &(ObjectKey, TaskClass)) -> bool {
-        self.is_for_class(framework, class)
-    }
-
-    pub(super) fn is_for_class(&self, framework: &ObjectKey, class: &TaskClass) -> bool {
-        self.framework == *framework && self.class == *class
+    pub(super) fn is_for(&self, unit: &SchedulingUnit) -> bool {
+        let mut tasks = unit.tasks.iter();
+        tasks.any(|task| self.target.agents.contains_key(&task.key))
     }
 
     pub(super) fn victims(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.victims.keys()
-    }
-
-    /// Returns the total held resources.
-    pub(super) fn amount(&self) -> Resources {
-        let needed = self.needed.values();
-        needed.fold(Resources::default(), |sum, amount| {
-            saturating_add(&sum, &amount.without_ports())
-        })
+        self.victims.iter().map(|task| &task.key)
     }
 
     pub(super) fn next_ms(&self) -> u64 {
         self.until_ms
     }
 
-    /// Whether the class still has a pending task.
-    pub(super) fn has_pending_task(&self, cache: &ObjectCache, queue: &SchedulingQueue) -> bool {
-        queue
-            .peek_unit(cache, &self.framework, &self.class)
-            .is_some()
+    /// Whether all tasks of the unit are still pending, with the same request.
+    pub(super) fn is_wanted(&self, cache: &ObjectCache) -> bool {
+        self.target.unit.tasks.iter().all(|task| {
+            let now = cache.tasks.get(&task.key);
+            now.is_some_and(|now| now.is_pending() && now.shape.id == task.shape.id)
+        })
     }
 
-    /// Adds the nomination's holds to the ledger. The holds have an empty pool name, so that no
-    /// pool can use them as its own reservation.
-    pub(super) fn add_holds(&self, hold: &ObjectKey, ledger: &mut Ledger) {
+    /// Holds the capacity on the agents and under the pool's limits. The ledger holds have an empty
+    /// pool name, so that no pool can use them as its own reservation.
+    pub(super) fn add_holds(&self, hold: &ObjectKey, ledger: &mut Ledger, shares: &mut Shares) {
         for (agent, resources) in &self.needed {
             let held = ReservationHold {
                 pool: "".into(),
@@ -120,20 +114,21 @@ impl Nomination {
             };
             ledger.set_hold(agent, hold, Some(held));
         }
+        shares.nominate(&self.target.pool, &self.target.unit.total(), true);
     }
 
-    /// Removes the holds from the ledger.
-    pub(super) fn release(&self, hold: &ObjectKey, ledger: &mut Ledger) {
+    /// Removes the holds.
+    pub(super) fn release(&self, hold: &ObjectKey, ledger: &mut Ledger, shares: &mut Shares) {
         for agent in self.needed.keys() {
             ledger.set_hold(agent, hold, None);
         }
+        shares.nominate(&self.target.pool, &self.target.unit.total(), false);
     }
 
     /// Records that the eviction of this task was rejected.
     pub(super) fn record_rejection(&mut self, victim: &ObjectKey) {
-        self.eviction_rejected |= self.victims.contains_key(victim);
-        if self.eviction_rejected {
-            self.until_ms = 0;
+        if self.victims().any(|own| own == victim) {
+            (self.eviction_rejected, self.until_ms) = (true, 0);
         }
     }
 
@@ -142,16 +137,21 @@ impl Nomination {
         hold: &ObjectKey,
         cache: &ObjectCache,
         ledger: &Ledger,
+        shares: &Shares,
         now_ms: u64,
     ) -> NominationState {
-        let runs = |(key, (uid, attempt)): (&ObjectKey, &(String, u32))| {
-            let task = cache.tasks.get(key);
+        if self.eviction_rejected {
+            return NominationState::Failed;
+        }
+        let runs = |run: &Arc<CachedTask>| {
+            let task = cache.tasks.get(&run.key);
             task.is_some_and(|task| {
-                task.is_active() && task.meta.uid == *uid && task.attempt == *attempt
+                task.is_active() && task.meta.uid == run.meta.uid && task.attempt == run.attempt
             })
         };
-        if !self.eviction_rejected && !self.victims_gone && !self.victims.iter().any(runs) {
-            self.victims_gone = true;
+        let victims_gone = !self.victims.iter().any(runs);
+        if victims_gone && !self.all_gone && !self.awaited.iter().any(runs) {
+            self.all_gone = true;
             self.until_ms = now_ms + CAPACITY_TIMEOUT_MS;
         }
         let free = |(agent, capacity): (&ObjectName, &Resources)| {
@@ -160,20 +160,14 @@ impl Nomination {
                 .map(|account| account.with_hold(hold, None));
             account.is_some_and(|account| account.free(&None).contains(capacity))
         };
-        if self.victims_gone && self.needed.iter().all(free) {
+        let within_limits =
+            || shares.is_nominated_within_limits(&self.target.pool, &self.target.unit.total());
+        if victims_gone && self.needed.iter().all(free) && within_limits() {
             NominationState::Ready
         } else if now_ms >= self.until_ms {
             NominationState::Failed
         } else {
             NominationState::Waiting
-        }
-    }
-
-    pub(super) fn to_ready(&self) -> ReadyNomination {
-        ReadyNomination {
-            framework: self.framework.clone(),
-            unit: self.unit.clone(),
-            agents: self.needed.keys().cloned().collect(),
         }
     }
 }

@@ -3,189 +3,354 @@
 //! | victim | condition |
 //! |---|---|
 //! | revocable | always |
-//! | in the unit's pool or a descendant | the pool's `preemption` is `LowerPriority`, and the victim's priority is lower. If the pool lists no namespaces, the victim must be in the unit's namespace |
-//! | in another pool | the unit's pool is below its guarantee, and the victim's pool has borrowed resources |
+//! | of lower priority, in the unit's pool or a descendant | the pool's `preemption` is `LowerPriority`. If the pool lists no namespaces, the victim must be in the unit's namespace |
+//! | borrows a resource that the unit lacks | the unit fits within the guarantee of a pool that does not contain the victim |
+//! | in a pool above its fair share | the unit's pool has `fairSharePreemption`, and the victim's pool keeps at least as large a share |
 //!
-//! A task is never preempted by one of equal priority, and no pool drops below its guarantee. So a
-//! victim cannot preempt in return, and preemption does not cascade.
+//! A task *borrows* a resource if each of its pools is above its guarantee of that resource,
+//! counting the task. Pools that also contain the unit are not considered.
+//!
+//! Three exceptions keep tasks from preempting each other by turns:
+//! - A task within a guarantee is evicted for another pool only to return a guarantee of another
+//!   resource, and then may not do the same in return.
+//! - No task is evicted for a fair share if it could preempt the unit by priority.
+//! - A task that was itself preempted evicts only tasks that have had fewer runs, have run for an
+//!   hour, or cannot preempt in return. Such evictions never raise the highest number of runs, so
+//!   any cycle comes to an end.
 
 use std::collections::BTreeMap;
 
 use manifests::kinds::Preemption;
-use manifests::lifecycle::TaskState;
-use manifests::resources::Resources;
+use manifests::resources::{Milli, Ratio, Resources};
 
-use crate::evict::{EvictionCause, is_stopping};
+use super::candidate::VictimGroup;
+use crate::evict::EvictionCause;
 use crate::fairness::Shares;
-use crate::ledger::{Ledger, is_within, self_and_ancestors};
-use crate::model::{CachedPool, CachedTask, ObjectName, saturating_add};
+use crate::ledger::{is_within, self_and_ancestors};
+use crate::model::{CachedPool, ObjectName, RequeueCause, saturating_add, sum_scalars};
 use crate::object_cache::{ObjectCache, VictimRank};
 use crate::queue::SchedulingUnit;
+
+/// A task that has run this long is no longer taken for part of a cycle of preemptions.
+const SETTLED_MS: u64 = 3_600_000;
+
+/// What each pool is about to lose to evictions.
+pub(super) type LostByPool<'a> = BTreeMap<&'a ObjectName, Resources>;
 
 /// Decides which tasks may be evicted for a unit.
 #[derive(Debug)]
 pub(super) struct VictimPolicy<'a> {
     cache: &'a ObjectCache,
-    pub(super) shares: &'a Shares,
+    shares: &'a Shares,
     pub(super) pool: &'a CachedPool,
-    /// The unit's priority: the lowest of its tasks, since all of them benefit.
-    priority: i32,
-    /// Whether the pool allows preemption by priority.
-    by_priority: bool,
+    /// The scalars that the unit requests.
+    pub(super) total: Resources,
     /// If set, only tasks in this namespace may be preempted by priority. Set when the pool is open
     /// to all namespaces.
     confined_to: Option<ObjectName>,
-    /// Whether the pool is below its guarantee.
-    under_guarantee: bool,
-    nominated: NominatedByPool,
+    /// The pools within whose guarantee the unit fits.
+    covering: Vec<&'a CachedPool>,
+    /// Whether the unit's last run was itself evicted for a guarantee.
+    was_reclaimed: bool,
+    /// The number of the unit's earlier runs, if the last was preempted for whatever reason.
+    preempted_attempt: Option<u32>,
+    now_ms: u64,
+    /// The unit's rank: the lowest of its tasks, since all of them benefit.
+    rank: VictimRank,
+    /// Whether the unit may preempt down to fair shares.
+    for_share: bool,
 }
 
-/// Resources that are already nominated, by the pool that will be charged.
-pub(super) type NominatedByPool = BTreeMap<ObjectName, Resources>;
+/// Whether the pool's settings can ever cause preemption.
+pub(super) fn enables_preemption(pool: &CachedPool) -> bool {
+    pool.preemption != Preemption::Never || pool.preempts_for_share || !pool.guarantees.is_zero()
+}
+
+/// Whether the settings of the pool or its ancestors can let its tasks preempt others.
+pub(crate) fn may_preempt(cache: &ObjectCache, pool: &str) -> bool {
+    let mut levels = self_and_ancestors(pool).filter_map(|level| cache.pools.get(level));
+    levels.any(|level| enables_preemption(level))
+}
+
+/// Returns how much of a resource the frameworks of `pool` have borrowed, as seen from `lender`.
+pub(crate) fn borrowed_by(
+    cache: &ObjectCache,
+    shares: &Shares,
+    pool: &str,
+    lender: &str,
+    resource: &str,
+) -> Milli {
+    let above = separate_levels(cache, pool, lender).map(|level| {
+        let used = shares.subtree_allocation(&level.name).get(resource);
+        used.saturating_sub(level.guarantees.get(resource))
+    });
+    above.fold(shares.direct_allocation(pool).get(resource), Ord::min)
+}
+
+/// Returns `pool` and those of its ancestors that do not contain `other`.
+fn separate_levels<'a>(
+    cache: &'a ObjectCache,
+    pool: &'a str,
+    other: &'a str,
+) -> impl Iterator<Item = &'a CachedPool> {
+    let levels = self_and_ancestors(pool).take_while(move |level| !is_within(other, level));
+    levels.filter_map(|level| cache.pools.get(level).map(|level| &**level))
+}
 
 impl<'a> VictimPolicy<'a> {
-    /// Creates the policy for a scheduling unit. Returns `None` if the unit contains a revocable
-    /// task, because such a unit may not preempt.
+    /// Creates the policy for a scheduling unit. Returns `None` if the unit may not evict any task.
+    /// That is always so if it contains a revocable task.
     pub(super) fn new(
         cache: &'a ObjectCache,
         shares: &'a Shares,
         pool: &'a CachedPool,
         unit: &SchedulingUnit,
-        nominated: NominatedByPool,
+        now_ms: u64,
     ) -> Option<Self> {
-        let ranks = unit.tasks.iter().map(|task| VictimRank::from_task(task));
-        let lowest = ranks.min()?;
+        let lowest = unit
+            .tasks
+            .iter()
+            .map(|task| VictimRank::from_task(task))
+            .min()?;
         let namespace = &unit.tasks.first()?.key.namespace;
-        let is_open = cache.namespaces_of(&pool.name).is_none();
-        lowest.non_revocable.then(|| Self {
-            confined_to: is_open.then(|| namespace.clone()),
+        let total = unit.total();
+        let covering = shares.covering_pools(&pool.name, &total).into_iter();
+        let mut levels = self_and_ancestors(&pool.name).filter_map(|level| cache.pools.get(level));
+        let was = |cause| {
+            unit.tasks
+                .iter()
+                .any(|task| task.requeued_by == Some(cause))
+        };
+        let policy = Self {
             cache,
             shares,
             pool,
-            priority: lowest.priority,
-            by_priority: pool.preemption == Preemption::LowerPriority,
-            under_guarantee: is_under_guarantee(cache, shares, &pool.name, &nominated),
-            nominated,
-        })
+            rank: lowest,
+            confined_to: cache
+                .namespaces_of(&pool.name)
+                .is_none()
+                .then(|| namespace.clone()),
+            covering: covering
+                .filter_map(|level| cache.pools.get(level).map(|level| &**level))
+                .collect(),
+            was_reclaimed: was(RequeueCause::Reclaim),
+            preempted_attempt: unit
+                .tasks
+                .iter()
+                .map(|task| task.attempt)
+                .min()
+                .filter(|_| was(RequeueCause::Reclaim) || was(RequeueCause::Preemption)),
+            now_ms,
+            for_share: levels.any(|level| level.preempts_for_share),
+            total,
+        };
+        let any_victim = cache
+            .by_rank()
+            .next()
+            .is_some_and(|(rank, _)| policy.is_eligible_rank(rank));
+        (lowest.non_revocable && (any_victim || policy.is_guaranteed())).then_some(policy)
     }
 
-    /// Whether the limits allow `amount` on top of the nominated resources.
-    pub(super) fn within_limits(&self, amount: &Resources) -> bool {
-        let all = self.with_nominated(amount);
-        self.shares.within_limits(&self.pool.name, &all).is_ok()
-    }
-
-    /// Like `within_limits`, but also counts unused reservations against the limits. `amount` must
-    /// consist of unreserved resources.
-    pub(super) fn within_limits_with_reserved(&self, ledger: &Ledger, amount: &Resources) -> bool {
-        let (pool, all) = (&self.pool.name, self.with_nominated(amount));
-        let within = self
-            .shares
-            .within_limits_with_reserved(ledger, pool, None, &all);
-        amount.is_zero() || within.is_ok()
-    }
-
-    fn with_nominated(&self, amount: &Resources) -> Resources {
-        let nominated = self.nominated.get(&self.pool.name);
-        nominated.map_or_else(
-            || amount.clone(),
-            |nominated| saturating_add(amount, nominated),
-        )
+    /// Whether the unit fits within a guarantee.
+    pub(super) fn is_guaranteed(&self) -> bool {
+        !self.covering.is_empty()
     }
 
     /// Whether tasks of this rank can be victims at all.
     pub(super) fn is_eligible_rank(&self, rank: VictimRank) -> bool {
-        !rank.non_revocable
-            || self.under_guarantee
-            || self.by_priority && rank.priority < self.priority
+        !rank.non_revocable || self.is_guaranteed() || self.for_share || self.outranks(rank)
     }
 
-    /// Returns the eviction cause if the task is an eligible victim.
-    pub(super) fn eviction_cause(&self, task: &CachedTask) -> Option<EvictionCause> {
-        // In any other state, the task is already terminating or its agent may be unreachable.
-        let runs = matches!(
-            task.state,
-            TaskState::Staging | TaskState::Starting | TaskState::Running
-        );
-        if !runs || is_stopping(task) {
-            return None;
-        }
-        let rank = VictimRank::from_task(task);
-        let pool = self.charged_pool(task)?;
-        let inside = is_within(pool, &self.pool.name);
-        let confined_to = self.confined_to.as_ref();
-        let comparable = inside && confined_to.is_none_or(|own| *own == task.key.namespace);
-        if !rank.non_revocable || self.by_priority && comparable && rank.priority < self.priority {
+    fn outranks(&self, rank: VictimRank) -> bool {
+        self.pool.preemption == Preemption::LowerPriority && rank < self.rank
+    }
+
+    /// Returns why the group may be evicted after the evictions in `lost`, or `None` if it may not.
+    /// `shortage` is what the unit lacks.
+    pub(super) fn cause(
+        &self,
+        group: &VictimGroup<'_>,
+        shortage: &Resources,
+        lost: &LostByPool<'_>,
+    ) -> Option<EvictionCause> {
+        if !group.cost.rank.non_revocable {
             return Some(EvictionCause::Preempted);
         }
-        let borrows = || !self.shares.borrowed(pool).is_zero();
-        (self.under_guarantee && !inside && borrows()).then_some(EvictionCause::Reclaimed)
+        if self.preempted_attempt.is_some() && self.may_cycle(group) {
+            return None;
+        }
+        let guaranteed = separate_levels(self.cache, group.pool, &self.pool.name)
+            .filter(|level| !level.guarantees.is_zero());
+        let used = guaranteed.map(|level| (&level.guarantees, self.remaining(&level.name, lost)));
+        let used: Vec<(&Resources, Resources)> = used.collect();
+        let is_protected = used
+            .iter()
+            .any(|(guarantee, used)| is_covered(&group.total, guarantee, used));
+        let borrowed = shortage.scalars().map(|(name, _)| name).filter(|name| {
+            !group.total.get(name).is_zero()
+                && used
+                    .iter()
+                    .all(|(guarantee, used)| used.get(name) > guarantee.get(name))
+        });
+        let borrowed: Vec<&str> = borrowed.collect();
+        let is_borrowing = !is_protected && (shortage.is_zero() || !borrowed.is_empty());
+        if is_borrowing && self.outranks(group.cost.rank) && self.is_comparable(group) {
+            return Some(EvictionCause::Preempted);
+        }
+        let reclaims = self.covering.iter().any(|level| {
+            let is_owed = |name: &&str| !level.guarantees.get(name).is_zero();
+            !is_within(group.pool, &level.name)
+                && (is_borrowing || !self.was_reclaimed && borrowed.iter().any(is_owed))
+        });
+        if reclaims {
+            return Some(EvictionCause::Reclaimed);
+        }
+        (self.for_share
+            && is_borrowing
+            && !self.is_outranked_by(group)
+            && self.is_fairer(group, shortage, lost))
+        .then_some(EvictionCause::FairShare)
     }
 
-    /// Whether all these tasks may be evicted together without taking any pool below its guarantee.
-    pub(super) fn allows_evicting(&self, tasks: &[&CachedTask]) -> bool {
-        let mut lost: BTreeMap<&ObjectName, Resources> = BTreeMap::new();
-        for task in tasks
+    /// Whether evicting the group could continue a cycle of preemptions.
+    fn may_cycle(&self, group: &VictimGroup<'_>) -> bool {
+        let is_recent = |attempt: u32| {
+            let mut tasks = group.tasks.iter();
+            tasks.any(|task| {
+                task.attempt >= attempt && self.now_ms < task.started_ms.saturating_add(SETTLED_MS)
+            })
+        };
+        let above = self_and_ancestors(group.pool).filter_map(|level| self.cache.pools.get(level));
+        let below = self
+            .cache
+            .pools
+            .iter_from(group.pool)
+            .take_while(|pool| pool.name.starts_with(&**group.pool));
+        let mut related = above.chain(below.filter(|pool| is_within(&pool.name, group.pool)));
+        self.preempted_attempt.is_some_and(is_recent)
+            && related.any(|pool| pool.preempts_for_share || !pool.guarantees.is_zero())
+    }
+
+    /// Whether the group could preempt the unit by priority.
+    fn is_outranked_by(&self, group: &VictimGroup<'_>) -> bool {
+        let pool = self.cache.pools.get(group.pool);
+        pool.is_some_and(|pool| pool.preemption == Preemption::LowerPriority)
+            && is_within(&self.pool.name, group.pool)
+            && self.rank < group.cost.rank
+    }
+
+    /// Whether the group's priority counts against the unit's.
+    fn is_comparable(&self, group: &VictimGroup<'_>) -> bool {
+        let in_namespace =
+            |own: &ObjectName| group.tasks.iter().all(|task| task.key.namespace == *own);
+        is_within(group.pool, &self.pool.name) && self.confined_to.as_ref().is_none_or(in_namespace)
+    }
+
+    /// Whether the group's pool would keep at least the share that the unit's pool would reach.
+    fn is_fairer(
+        &self,
+        group: &VictimGroup<'_>,
+        shortage: &Resources,
+        lost: &LostByPool<'_>,
+    ) -> bool {
+        let (own, theirs) = (&self.pool.name, group.pool);
+        let gains = |level: &str, has: Resources| {
+            sum_scalars([&has, &self.shares.nominated(level), &self.total])
+        };
+        let loses = |_: &str, has: Resources| has.saturating_sub(&group.total);
+        own != theirs
+            && self.share_against(own, theirs, shortage, lost, gains)
+                <= self.share_against(theirs, own, shortage, lost, loses)
+    }
+
+    /// Returns the weighted share with which `pool` competes against `other`, after `change`. As in
+    /// the DRF order, its siblings count only in the contested resources.
+    fn share_against(
+        &self,
+        pool: &ObjectName,
+        other: &str,
+        contested: &Resources,
+        lost: &LostByPool<'_>,
+        change: impl Fn(&str, Resources) -> Resources,
+    ) -> Ratio {
+        let direct = self
+            .shares
+            .direct_allocation(pool)
+            .saturating_sub(&sum_scalars(lost.get(pool)));
+        let mut counted = change(pool, direct);
+        let top = self_and_ancestors(pool)
+            .take_while(|level| !is_within(other, level))
+            .last();
+        if let Some(top) = top {
+            let all = change(top, self.remaining(top, lost));
+            contested
+                .scalars()
+                .for_each(|(name, _)| counted.set(name, all.get(name)));
+        }
+        let weight = top
+            .and_then(|top| self.cache.pools.get(top))
+            .map_or(1_000, |top| top.weight_milli);
+        self.shares.share_of(&counted).per_weight(weight)
+    }
+
+    /// Returns the allocation of a pool and its descendants after the evictions in `lost`.
+    fn remaining(&self, level: &str, lost: &LostByPool<'_>) -> Resources {
+        let inside = lost.iter().filter(|(pool, _)| is_within(pool, level));
+        inside.fold(self.shares.subtree_allocation(level), |left, (_, part)| {
+            left.saturating_sub(part)
+        })
+    }
+
+    /// Returns the cause for each group if there is an order in which all may be evicted.
+    ///
+    /// Each eviction brings a pool closer to its guarantee. So if a group may go last, the others
+    /// may go in whatever order they could without it.
+    pub(super) fn causes<'g>(
+        &self,
+        groups: &[&VictimGroup<'g>],
+        shortage: &Resources,
+        lost: &LostByPool<'g>,
+    ) -> Option<Vec<EvictionCause>> {
+        let mut lost = lost.clone();
+        groups
             .iter()
-            .filter(|task| VictimRank::from_task(task).non_revocable)
-        {
-            if let Some(pool) = self.charged_pool(task) {
-                let sum = lost.entry(pool).or_default();
-                *sum = saturating_add(sum, &task.charged_resources().without_ports());
+            .for_each(|group| add_lost(&mut lost, group.pool, &group.total));
+        let mut causes: Vec<Option<EvictionCause>> = vec![None; groups.len()];
+        while causes.contains(&None) {
+            let mut is_stuck = true;
+            for (group, cause) in groups
+                .iter()
+                .zip(&mut causes)
+                .filter(|(_, cause)| cause.is_none())
+            {
+                let sum = lost.get_mut(group.pool)?;
+                *sum = sum.saturating_sub(&group.total);
+                *cause = self.cause(group, shortage, &lost);
+                match cause {
+                    Some(_) => is_stuck = false,
+                    None => add_lost(&mut lost, group.pool, &group.total),
+                }
+            }
+            if is_stuck {
+                return None;
             }
         }
-        lost.iter().all(|(pool, sum)| {
-            if is_within(pool, &self.pool.name) {
-                self.keeps_guarantees(pool, &lost)
-            } else {
-                self.shares.borrowed(pool).contains(sum)
-            }
-        })
-    }
-
-    /// Whether `pool` keeps its guarantee after the resources in `lost` are taken away. Also checks
-    /// each ancestor of `pool` up to, but excluding, the preempting pool.
-    fn keeps_guarantees(&self, pool: &str, lost: &BTreeMap<&ObjectName, Resources>) -> bool {
-        let mut below = self_and_ancestors(pool).take_while(|above| **above != *self.pool.name);
-        below.all(|above| {
-            let known = self.cache.pools.get(above);
-            let guaranteed = known.filter(|known| !known.guarantees.is_zero());
-            guaranteed.is_none_or(|known| {
-                let parts = lost.iter().filter(|(pool, _)| is_within(pool, above));
-                let all = parts.fold(Resources::default(), |sum, (_, part)| {
-                    saturating_add(&sum, part)
-                });
-                let left = self.shares.subtree_allocation(above).saturating_sub(&all);
-                left.contains(&known.guarantees)
-            })
-        })
-    }
-
-    /// Returns the pool that is charged for the task.
-    fn charged_pool<'t>(&'t self, task: &'t CachedTask) -> Option<&'t ObjectName> {
-        let framework = self.cache.frameworks.get(&task.framework);
-        task.pool
-            .as_ref()
-            .or(framework.map(|framework| &framework.pool))
+        causes.into_iter().collect()
     }
 }
 
-/// Whether the pool or an ancestor is still below its guarantee after counting all nominations.
-fn is_under_guarantee(
-    cache: &ObjectCache,
-    shares: &Shares,
-    pool: &str,
-    nominated: &NominatedByPool,
-) -> bool {
-    let shortages = |above: &str| {
-        let known = cache.pools.get(above);
-        known.is_some_and(|known| {
-            let coming = nominated.iter().filter(|(pool, _)| is_within(pool, above));
-            let has = coming.fold(shares.subtree_allocation(above), |sum, (_, part)| {
-                saturating_add(&sum, part)
-            });
-            !has.contains(&known.guarantees)
-        })
-    };
-    shares.is_under_guarantee(pool) && self_and_ancestors(pool).any(shortages)
+/// Whether `amount` includes a guaranteed resource, and `used`, of which it is a part, exceeds the
+/// guarantee in none of those.
+fn is_covered(amount: &Resources, guarantee: &Resources, used: &Resources) -> bool {
+    let mut own = guarantee
+        .scalars()
+        .filter(|(name, _)| !amount.get(name).is_zero())
+        .peekable();
+    own.peek().is_some() && own.all(|(name, guaranteed)| used.get(name) <= guaranteed)
+}
+
+/// Records that the pool loses `amount`.
+pub(super) fn add_lost<'a>(lost: &mut LostByPool<'a>, pool: &'a ObjectName, amount: &Resources) {
+    let sum = lost.entry(pool).or_default();
+    *sum = saturating_add(sum, &amount.without_ports());
 }

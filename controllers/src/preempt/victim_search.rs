@@ -1,42 +1,43 @@
-//! `VictimSearch`: finds the tasks to evict so that a unit fits. For a gang, every task must fit or
-//! nothing is evicted.
+//! `VictimSearch`: finds the tasks to evict so that a unit fits, on the agents and within its
+//! pool's quota. For a gang, every task must fit or nothing is evicted.
 
+mod agents;
+
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::ports::HostPortRequest;
+use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 
-use super::candidate::{AgentSearchResult, PreemptionCandidate, search_agent};
-use super::victim_policy::VictimPolicy;
+use super::PreemptionContext;
+use super::candidate::{EvictionCost, VictimGroup, VictimSelector};
+use super::victim_policy::{LostByPool, VictimPolicy, add_lost};
 use crate::budgets::DisruptionBudgets;
-use crate::evict::{EvictionCause, is_stopping};
-use crate::ledger::{AgentAccount, Ledger, ResourceSource};
-use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectName, saturating_add};
+use crate::evict::{EvictionCause, evicted_together};
+use crate::fairness::Shares;
+use crate::ledger::{AgentAccount, Ledger, is_within};
+use crate::model::{CachedTask, ObjectKey, ObjectName, saturating_add, sum_scalars};
 use crate::object_cache::ObjectCache;
-use crate::placement::{PlacementRequest, check_fit};
+use crate::placement::{ColocatedRequest, HoldBypass};
 use crate::queue::SchedulingUnit;
 
-/// Tasks to evict, each with its cause.
-type Victims<'a> = Vec<(&'a Arc<CachedTask>, EvictionCause)>;
-
-/// Maximum number of agents visited per search. Agents are ordered by the lowest priority among
-/// their tasks, so the most promising agents come first.
-const AGENTS_MAX: usize = 256;
-
-/// Maximum number of candidates to compare.
-const CANDIDATES_MAX: usize = 16;
-
-/// Number of least-loaded agents on which each task of a gang is tried before victims are chosen
-/// for that task.
-const LEAST_LOADED_MAX: usize = 64;
+/// Tasks to evict together, and why.
+type Victim<'a> = (VictimGroup<'a>, EvictionCause);
 
 /// The victims to evict, and the capacity to nominate.
 #[derive(Debug)]
 pub(super) struct PreemptionPlan {
+    /// The pool that will be charged.
+    pub(super) pool: ObjectName,
+    /// The agent of each task of the unit.
+    pub(super) agents: BTreeMap<ObjectKey, ObjectName>,
     /// The unreserved resources that the unit needs on each agent.
     pub(super) needed: BTreeMap<ObjectName, Resources>,
-    pub(super) victims: Vec<(Arc<CachedTask>, EvictionCause)>,
+    /// Tasks that are evicted together, and why.
+    pub(super) victims: Vec<(Vec<Arc<CachedTask>>, EvictionCause)>,
+    /// Tasks that are terminating already, and that the plan counts on.
+    pub(super) awaited: Vec<Arc<CachedTask>>,
 }
 
 /// The result of a victim search.
@@ -47,284 +48,334 @@ pub(super) enum VictimSearchResult {
     /// The unit fits already, or will once the terminating tasks are gone.
     FitsSoon,
     /// No eligible set of victims makes the unit fit.
-    NoVictims,
+    Failed(NoVictims),
+}
+
+/// Why no task is preempted for a unit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NoVictims {
+    /// The unit may not evict any running task.
+    NotEnabled,
+    /// No running task that is in its way is one that it may evict.
+    NoneEligible,
+    /// The tasks that it may evict do not free enough.
+    NotEnough,
+    /// It did not fit after the last preemption for it.
+    DidNotFit,
+    /// This disruption budget forbids an eviction.
+    Budget(ObjectKey),
 }
 
 /// A search for victims for one unit.
 #[derive(Debug)]
 pub(super) struct VictimSearch<'a> {
-    pub(super) cache: &'a ObjectCache,
-    pub(super) now_ms: u64,
+    cache: &'a ObjectCache,
     ledger: &'a Ledger,
+    shares: &'a Shares,
+    now_ms: u64,
     budgets: &'a DisruptionBudgets,
-    policy: VictimPolicy<'a>,
+    policy: &'a VictimPolicy<'a>,
+    unit: &'a SchedulingUnit,
+    bypass: HoldBypass,
     /// Victims of other nominations.
-    other_victims: &'a BTreeSet<ObjectKey>,
-    /// What-if accounts of the agents already chosen for tasks of the unit.
+    other_victims: BTreeSet<&'a ObjectKey>,
+    /// The reason to give if the search fails: the most specific obstacle so far.
+    obstacle: RefCell<NoVictims>,
+}
+
+/// The choices of one attempt at a plan.
+#[derive(Clone, Debug, Default)]
+struct PlanDraft<'a> {
+    victims: Vec<Victim<'a>>,
+    /// The tasks that are terminating or are victims, by the pool that loses them.
+    lost: LostByPool<'a>,
+    /// What-if accounts with the tasks of the unit that have an agent so far.
     accounts: BTreeMap<ObjectName, AgentAccount>,
+    agents: BTreeMap<ObjectKey, ObjectName>,
     needed: BTreeMap<ObjectName, Resources>,
-    victims: Vec<(&'a Arc<CachedTask>, EvictionCause)>,
 }
 
-/// Tasks that must share an agent, and their total request.
-struct ColocatedRequest<'u> {
-    tasks: Vec<&'u Arc<CachedTask>>,
-    resources: Resources,
-    ports: HostPortRequest,
-}
-
-impl<'u> ColocatedRequest<'u> {
-    /// Returns `None` if the tasks can never share an agent.
-    fn new(tasks: Vec<&'u Arc<CachedTask>>) -> Option<Self> {
-        let (mut resources, mut ports) = (Resources::default(), HostPortRequest::default());
-        for task in &tasks {
-            resources = resources.checked_add(&task.shape.resources).ok()?;
-            let twice = ports.fixed.intersection(&task.shape.ports.fixed);
-            ports = twice.is_empty().then(|| ports.combine(&task.shape.ports))?;
-        }
-        Some(Self {
-            tasks,
-            resources,
-            ports,
-        })
+impl<'a> PlanDraft<'a> {
+    fn tasks(&self) -> impl Iterator<Item = &'a Arc<CachedTask>> {
+        self.victims
+            .iter()
+            .flat_map(|(group, _)| group.tasks.iter().copied())
     }
 
-    /// Returns the resources to hold. Static ports are included; dynamic ports are assigned later.
-    fn to_hold(&self) -> Resources {
-        let mut capacity = self.resources.clone();
-        capacity.set_ports(capacity.ports().union(&self.ports.fixed));
-        capacity
+    fn evict(&mut self, victims: Vec<Victim<'a>>) {
+        for (group, _) in &victims {
+            add_lost(&mut self.lost, group.pool, &group.total);
+        }
+        self.victims.extend(victims);
     }
 }
 
 impl<'a> VictimSearch<'a> {
     pub(super) fn new(
-        cache: &'a ObjectCache,
-        ledger: &'a Ledger,
+        context: &'a PreemptionContext<'a>,
         budgets: &'a DisruptionBudgets,
-        policy: VictimPolicy<'a>,
-        other_victims: &'a BTreeSet<ObjectKey>,
-        now_ms: u64,
+        policy: &'a VictimPolicy<'a>,
+        unit: &'a SchedulingUnit,
+        other_victims: BTreeSet<&'a ObjectKey>,
     ) -> Self {
         Self {
-            cache,
-            now_ms,
-            ledger,
+            cache: context.cache,
+            ledger: context.ledger,
+            shares: context.shares,
+            now_ms: context.now_ms,
             budgets,
             policy,
+            unit,
+            bypass: context.starvation.bypass(
+                context.shares,
+                context.queue,
+                policy.pool,
+                unit,
+                context.now_ms,
+            ),
             other_victims,
-            accounts: BTreeMap::new(),
-            needed: BTreeMap::new(),
-            victims: Vec::new(),
+            obstacle: RefCell::new(NoVictims::NoneEligible),
         }
     }
 
     /// Searches for victims for the whole unit.
-    pub(super) fn run(mut self, unit: &SchedulingUnit) -> VictimSearchResult {
-        let requests: Vec<Vec<&Arc<CachedTask>>> = if unit.colocated {
-            vec![unit.tasks.iter().collect()]
-        } else {
-            unit.tasks.iter().map(|task| vec![task]).collect()
+    pub(super) fn run(mut self) -> VictimSearchResult {
+        let Some(members) = self.unit.members(self.ledger.total()) else {
+            return VictimSearchResult::Failed(NoVictims::NotEnough);
         };
-        let requests: Option<Vec<ColocatedRequest<'_>>> =
-            requests.into_iter().map(ColocatedRequest::new).collect();
-        let Some(requests) = requests else {
-            return VictimSearchResult::NoVictims;
+        let terminating = self.terminating_tasks();
+        let mut start = PlanDraft::default();
+        for (task, pool) in terminating
+            .iter()
+            .filter_map(|task| Some((task, self.cache.charged_pool(task)?)))
+        {
+            add_lost(&mut start.lost, pool, task.charged_resources());
+        }
+        let mut found = self.cheapest_draft(&start, &members);
+        // A guarantee that is needed goes before one that is kept free.
+        if found.is_none() && self.policy.is_guaranteed() {
+            self.bypass.guarantees = true;
+            found = self.cheapest_draft(&start, &members);
+        }
+        let Some(draft) = found else {
+            return VictimSearchResult::Failed(self.obstacle.borrow().clone());
         };
-        let needs = requests.iter().map(|colocated| &colocated.resources);
-        let all = needs.fold(Resources::default(), |sum, part| saturating_add(&sum, part));
-        let (shares, pool) = (self.policy.shares, &self.policy.pool.name);
-        if !self.policy.within_limits(&all) {
-            return VictimSearchResult::NoVictims;
-        }
-        for colocated in &requests {
-            if !self.choose_agent(colocated, unit) {
-                return VictimSearchResult::NoVictims;
-            }
-        }
-        if self.victims.is_empty() {
+        let is_limited = !self
+            .shares
+            .limit_excess(&self.policy.pool.name, &self.policy.total)
+            .is_empty();
+        let on_needed = |task: &CachedTask| {
+            task.agent
+                .as_ref()
+                .is_some_and(|agent| draft.needed.contains_key(agent))
+        };
+        let awaited = terminating
+            .into_iter()
+            .filter(|task| is_limited || on_needed(task));
+        let awaited: Vec<Arc<CachedTask>> = awaited.cloned().collect();
+        // Capacity that frees up anyway goes by the DRF order, unless it is guaranteed to the unit.
+        if draft.victims.is_empty() && !self.policy.is_guaranteed() {
             return VictimSearchResult::FitsSoon;
         }
-        let needed = self.needed.iter();
+        let victims = draft.victims.into_iter();
+        VictimSearchResult::Plan(PreemptionPlan {
+            pool: self.policy.pool.name.clone(),
+            agents: draft.agents,
+            needed: draft.needed,
+            victims: victims
+                .map(|(group, cause)| (group.tasks.into_iter().cloned().collect(), cause))
+                .collect(),
+            awaited,
+        })
+    }
+
+    /// Returns the tasks that are terminating on an agent that can report it.
+    fn terminating_tasks(&self) -> Vec<&'a Arc<CachedTask>> {
+        let victims = self
+            .other_victims
+            .iter()
+            .filter_map(|key| self.cache.tasks.get(*key));
+        let victims = victims.filter(|task| task.is_active() && !task.is_stopping());
+        let all = self.cache.stopping_tasks().chain(victims);
+        all.filter(|task| task.state != TaskState::Unreachable)
+            .collect()
+    }
+
+    /// Frees capacity on the agents and within the quota. Victims of one step may make those of the
+    /// other unnecessary, so both orders are tried.
+    fn cheapest_draft(
+        &self,
+        start: &PlanDraft<'a>,
+        members: &[ColocatedRequest<'_>],
+    ) -> Option<PlanDraft<'a>> {
+        let agents_first = self
+            .free_agents(start, members)
+            .and_then(|draft| self.free_quota(draft));
+        let quota_first = self
+            .free_limits(start.clone())
+            .filter(|draft| !draft.victims.is_empty());
+        let quota_first =
+            quota_first.and_then(|draft| self.free_quota(self.free_agents(&draft, members)?));
+        let both = agents_first.into_iter().chain(quota_first);
+        both.min_by_key(|draft| EvictionCost::from_tasks(draft.tasks()))
+    }
+
+    /// Adds the victims that bring the unit within the limits of its pool and its ancestors.
+    fn free_limits(&self, mut draft: PlanDraft<'a>) -> Option<PlanDraft<'a>> {
+        for (level, excess) in self
+            .shares
+            .limit_excess(&self.policy.pool.name, &self.policy.total)
+        {
+            let inside = draft
+                .lost
+                .iter()
+                .filter(|(pool, _)| is_within(pool, &level));
+            let shortage = excess.saturating_sub(&sum_scalars(inside.map(|(_, lost)| lost)));
+            draft.evict(self.select_anywhere(&draft, &shortage, |pool| is_within(pool, &level))?);
+        }
+        Some(draft)
+    }
+
+    /// Adds the victims that limits require, and those that keep other pools' guarantees free.
+    fn free_quota(&self, draft: PlanDraft<'a>) -> Option<PlanDraft<'a>> {
+        let (pool, mut draft) = (&self.policy.pool.name, self.free_limits(draft)?);
+        let needed = draft.needed.iter();
         let common =
             needed.filter(|(agent, _)| self.ledger.account(agent).reserved_for(&None).is_none());
-        let common = common.fold(Resources::default(), |sum, (_, amount)| {
-            saturating_add(&sum, &amount.without_ports())
-        });
-        if !self
-            .policy
-            .within_limits_with_reserved(self.ledger, &common)
-        {
-            return VictimSearchResult::NoVictims;
+        let common = sum_scalars(common.map(|(_, amount)| amount));
+        if common.is_zero() {
+            return Some(draft);
         }
-        // The freed capacity may be guaranteed to another pool, which would get it first.
-        let freed = self
-            .victims
+        let own = draft
+            .lost
             .iter()
-            .map(|(task, _)| task.charged_resources().without_ports());
-        let free = freed.fold(self.ledger.free().clone(), |sum, part| {
-            saturating_add(&sum, &part)
-        });
-        if shares.withholder(pool, &free, &all).is_some() {
-            return VictimSearchResult::NoVictims;
-        }
-        let victims = self.victims.into_iter();
-        VictimSearchResult::Plan(PreemptionPlan {
-            needed: self.needed,
-            victims: victims
-                .map(|(task, cause)| (Arc::clone(task), cause))
-                .collect(),
-        })
-    }
-
-    /// Chooses an agent for these tasks, with as few victims as possible. Returns false if there is
-    /// none.
-    fn choose_agent(&mut self, colocated: &ColocatedRequest<'_>, unit: &SchedulingUnit) -> bool {
-        let durations = colocated.tasks.iter().map(|task| task.expected_ms);
-        let pool = self.policy.pool;
-        let request = PlacementRequest {
-            shapes: colocated.tasks.iter().map(|task| &*task.shape).collect(),
-            resources: &colocated.resources,
-            ports: &colocated.ports,
-            pool: &pool.name,
-            pinned_agent: unit.pinned_agent.as_ref(),
-            strategy: pool.placement,
-            expected_ms: durations.max().flatten(),
-        };
-        // The unit as a whole did not fit, but some of its tasks may.
-        if unit.tasks.len() > 1
-            && let Some((agent, source)) = self.find_without_eviction(&request)
+            .filter(|(loser, _)| is_within(loser, pool));
+        let more = common.saturating_sub(&sum_scalars(own.map(|(_, lost)| lost)));
+        let is_limited = self.shares.within_limits(pool, &more).is_err();
+        if !is_limited
+            && self
+                .shares
+                .within_limits_with_reserved(self.ledger, pool, None, &more)
+                .is_err()
         {
-            self.assume(&agent, colocated, &source, &[]);
-            return true;
+            return None;
         }
-        let Some((agent, victims)) = self.cheapest_victims(&request) else {
-            return false;
-        };
-        let Some(account) = self.account(&agent.name) else {
-            return false;
-        };
-        let trial_account = account.without_tasks(
-            self.terminating_tasks(agent)
-                .chain(victims.iter().map(|(task, _)| &***task)),
-        );
-        let Ok(source) = check_fit(self.cache, agent, &trial_account, &request, self.now_ms) else {
-            return false;
-        };
-        self.assume(&agent.name, colocated, &source, &victims);
-        self.victims.extend(victims);
-        true
+        let free = saturating_add(self.ledger.free(), &sum_scalars(draft.lost.values()));
+        let shortage = self.shares.withheld_excess(pool, &free, &self.policy.total);
+        draft.evict(self.select_anywhere(&draft, &shortage, |_| true)?);
+        Some(draft)
     }
 
-    /// Returns an agent that fits without evictions: one already chosen for the unit, or one of the
-    /// least loaded.
-    fn find_without_eviction(
+    /// Chooses victims on any agents, among the tasks of the pools for which `counts` is true.
+    fn select_anywhere(
         &self,
-        request: &PlacementRequest<'_>,
-    ) -> Option<(ObjectName, ResourceSource)> {
-        let min = self
-            .ledger
-            .by_load()
+        draft: &PlanDraft<'a>,
+        shortage: &Resources,
+        counts: impl Fn(&str) -> bool,
+    ) -> Option<Vec<Victim<'a>>> {
+        if shortage.is_zero() {
+            return Some(Vec::new());
+        }
+        let tasks = self
+            .agents_with_victims()
+            .flat_map(|agent| self.cache.tasks_on(agent));
+        let tasks = tasks.filter(|task| {
+            self.cache
+                .charged_pool(task)
+                .is_some_and(|pool| counts(pool))
+        });
+        let groups = self.victim_groups(draft, tasks, shortage, |_| true);
+        self.select(draft, &groups, shortage, &|_| true)
+    }
+
+    /// Returns the agents that may have victims, those with the least important task first.
+    fn agents_with_victims(&self) -> impl Iterator<Item = &'a ObjectName> {
+        let (policy, mut seen) = (self.policy, BTreeSet::new());
+        let ranked = self
+            .cache
+            .by_rank()
+            .take_while(move |(rank, _)| policy.is_eligible_rank(*rank));
+        ranked
             .map(|(_, agent)| agent)
-            .take(LEAST_LOADED_MAX);
-        let mut agents = self.accounts.keys().chain(min);
-        agents.find_map(|name| {
-            let (agent, account) = (self.cache.agents.get(name)?, self.account(name)?);
-            let source = check_fit(self.cache, agent, account, request, self.now_ms).ok()?;
-            Some((name.clone(), source))
-        })
+            .filter(move |agent| seen.insert(*agent))
     }
 
-    /// Returns the agent with the cheapest victims, and those victims. The victim list is empty if
-    /// tasks that are already terminating will free enough capacity.
-    fn cheapest_victims(
+    /// Returns the groups of these tasks that could each be evicted for the shortage. `counts`
+    /// selects the members whose resources count towards it.
+    fn victim_groups(
         &self,
-        request: &PlacementRequest<'_>,
-    ) -> Option<(&'a CachedAgent, Victims<'a>)> {
+        draft: &PlanDraft<'a>,
+        tasks: impl Iterator<Item = &'a Arc<CachedTask>>,
+        shortage: &Resources,
+        counts: impl Fn(&CachedTask) -> bool,
+    ) -> Vec<VictimGroup<'a>> {
         let mut seen = BTreeSet::new();
-        let mut candidates: Vec<(&'a CachedAgent, PreemptionCandidate<'a>)> = Vec::new();
-        let ranked = self.cache.by_rank();
-        let ranked = ranked.take_while(|(rank, _)| self.policy.is_eligible_rank(*rank));
-        let ranked = ranked.map(|(_, agent)| agent);
-        let pinned = ranked.filter(|agent| request.pinned_agent.is_none_or(|pin| pin == *agent));
-        let fresh = pinned.filter(|agent| seen.insert(*agent));
-        for name in fresh.take(AGENTS_MAX) {
-            let agent = self.cache.agents.get(name).map(|agent| &**agent);
-            let Some((agent, account)) = agent.zip(self.account(name)) else {
-                continue;
+        let tasks = tasks.filter(|task| !self.is_leaving(draft, task));
+        let groups = tasks.filter_map(|task| {
+            if self
+                .cache
+                .group_of(task)
+                .is_some_and(|group| !seen.insert(&group.key))
+            {
+                return None;
+            }
+            let tasks = evicted_together(self.cache, task);
+            // In any other state, a task is already terminating or its agent may be unreachable.
+            let runs = |task: &&Arc<CachedTask>| {
+                matches!(
+                    task.state,
+                    TaskState::Staging | TaskState::Starting | TaskState::Running
+                )
             };
-            match search_agent(self, agent, account, request) {
-                AgentSearchResult::FitsSoon => return Some((agent, Vec::new())),
-                AgentSearchResult::Candidate(candidate) => candidates.push((agent, candidate)),
-                AgentSearchResult::NoFit => {}
-            }
-            if candidates.len() == CANDIDATES_MAX {
-                break;
-            }
-        }
-        let best = candidates
-            .into_iter()
-            .min_by_key(|(_, candidate)| candidate.cost);
-        best.map(|(agent, candidate)| (agent, candidate.victims))
+            let counted = tasks.iter().filter(|task| counts(task));
+            let group = VictimGroup {
+                pool: self.cache.charged_pool(task)?,
+                total: sum_scalars(tasks.iter().map(|task| task.charged_resources())),
+                frees: sum_scalars(counted.map(|task| task.charged_resources())),
+                cost: EvictionCost::from_tasks(tasks.iter().copied()),
+                tasks,
+            };
+            (group.tasks.iter().all(runs)
+                && self.policy.cause(&group, shortage, &draft.lost).is_some())
+            .then_some(group)
+        });
+        groups.collect()
     }
 
-    /// Records the tasks on the agent's what-if account, with the victims removed.
-    fn assume(
-        &mut self,
-        agent: &ObjectName,
-        colocated: &ColocatedRequest<'_>,
-        source: &ResourceSource,
-        victims: &[(&'a Arc<CachedTask>, EvictionCause)],
-    ) {
-        let Some(account) = self.account(agent) else {
-            return;
+    /// Chooses the cheapest of the groups that cover the shortage and satisfy `suffices`.
+    fn select(
+        &self,
+        draft: &PlanDraft<'a>,
+        groups: &[VictimGroup<'a>],
+        shortage: &Resources,
+        suffices: &dyn Fn(&[&VictimGroup<'a>]) -> bool,
+    ) -> Option<Vec<Victim<'a>>> {
+        if !groups.is_empty() && *self.obstacle.borrow() == NoVictims::NoneEligible {
+            self.obstacle.replace(NoVictims::NotEnough);
+        }
+        let is_allowed = |set: &[&VictimGroup<'a>]| {
+            let tasks = draft
+                .tasks()
+                .chain(set.iter().flat_map(|group| group.tasks.iter().copied()));
+            let tasks: Vec<&CachedTask> = tasks.map(|task| &**task).collect();
+            let refuse = |budget| *self.obstacle.borrow_mut() = NoVictims::Budget(budget);
+            self.policy.causes(set, shortage, &draft.lost).is_some()
+                && self.budgets.may_stop_all(&tasks).map_err(refuse).is_ok()
         };
-        let mut trial_account = account.without_tasks(victims.iter().map(|(task, _)| &***task));
-        for task in &colocated.tasks {
-            trial_account = trial_account.with_task(task, source);
-        }
-        self.accounts.insert(agent.clone(), trial_account);
-        let capacity = self.needed.entry(agent.clone()).or_default();
-        // Resources from the pool's reservation are already held.
-        if source.is_none() {
-            *capacity = saturating_add(capacity, &colocated.to_hold());
-        }
+        let selector = VictimSelector {
+            shortage,
+            suffices,
+            is_allowed: &is_allowed,
+        };
+        let chosen = selector.select(groups)?;
+        let causes = self.policy.causes(&chosen, shortage, &draft.lost)?;
+        Some(chosen.into_iter().cloned().zip(causes).collect())
     }
 
-    fn account(&self, agent: &ObjectName) -> Option<&AgentAccount> {
-        self.accounts.get(agent).or_else(|| self.ledger.get(agent))
-    }
-
-    fn terminating_tasks(&self, agent: &CachedAgent) -> impl Iterator<Item = &'a CachedTask> {
-        let here = self.cache.tasks_on(&agent.name).map(|task| &**task);
-        here.filter(move |task| self.is_terminating(task))
-    }
-
-    /// Whether the task is already terminating. Returns false for this search's own victims,
-    /// because they were already removed from the what-if accounts.
-    pub(super) fn is_terminating(&self, task: &CachedTask) -> bool {
-        let ours = self
-            .victims
-            .iter()
-            .any(|(victim, _)| victim.key == task.key);
-        !ours && (is_stopping(task) || self.other_victims.contains(&task.key))
-    }
-
-    /// Returns the eviction cause if the task is an eligible victim.
-    pub(super) fn eviction_cause(&self, task: &CachedTask) -> Option<EvictionCause> {
-        let known = self
-            .victims
-            .iter()
-            .any(|(victim, _)| victim.key == task.key);
-        let free = !known && !self.other_victims.contains(&task.key);
-        self.policy.eviction_cause(task).filter(|_| free)
-    }
-
-    /// Whether guarantees and disruption budgets allow evicting these tasks in addition to the
-    /// victims chosen so far.
-    pub(super) fn may_stop(&self, more: impl Iterator<Item = &'a Arc<CachedTask>>) -> bool {
-        let chosen = self.victims.iter().map(|(task, _)| *task);
-        let all: Vec<&CachedTask> = chosen.chain(more).map(|task| &**task).collect();
-        self.policy.allows_evicting(&all) && self.budgets.may_stop_all(&all).is_ok()
+    /// Whether the task is terminating already, or is a victim of this or another search.
+    fn is_leaving(&self, draft: &PlanDraft<'a>, task: &CachedTask) -> bool {
+        task.is_stopping()
+            || self.other_victims.contains(&task.key)
+            || draft.tasks().any(|victim| victim.key == task.key)
     }
 }

@@ -31,6 +31,9 @@ impl SchedulingQueue {
             if let Some(unit) =
                 unit.filter(|unit| !awaits_member_binding(cache, &self.entries, unit))
             {
+                if self.forming.is_any_before(framework, &unit) {
+                    break;
+                }
                 return Some(unit);
             }
             queue.block(&class_key.class, None);

@@ -253,15 +253,31 @@ impl FrameworkQueue {
         }
     }
 
-    /// Returns the classes that are blocked by capacity, in order, each with the time of its last
-    /// progress.
-    pub(super) fn blocked_by_capacity(&self) -> impl Iterator<Item = (&TaskClass, u64)> {
-        self.blocked.values().filter_map(|class_key| {
-            let class_queue = self.class_queues.get(&class_key.class)?;
-            class_queue
-                .failed_at_stamp
-                .map(|_| (&class_key.class, class_queue.since_ms))
-        })
+    /// Returns the blocked classes, in order.
+    pub(super) fn blocked(&self) -> impl Iterator<Item = &TaskClass> {
+        self.blocked.values().map(|class_key| &class_key.class)
+    }
+
+    /// Returns the first `count` classes, blocked or not, each with the time of its last progress.
+    pub(super) fn first_classes(&self, count: usize) -> Vec<(&TaskClass, u64)> {
+        let sides = [&self.active, &self.blocked].into_iter();
+        let mut first: Vec<_> = sides.flat_map(|side| side.iter().take(count)).collect();
+        first.sort_unstable_by_key(|(rank, _)| **rank);
+        let first = first
+            .into_iter()
+            .take(count)
+            .map(|(_, class_key)| &class_key.class);
+        first
+            .filter_map(|class| Some((class, self.class_queues.get(class)?.since_ms)))
+            .collect()
+    }
+
+    /// Whether the first task of `class` is ahead of the first task of `other`.
+    pub(super) fn is_ahead(&self, class: &TaskClass, other: &TaskClass) -> bool {
+        let rank = |class| self.class_queues.get(class)?.rank_key;
+        rank(class)
+            .zip(rank(other))
+            .is_some_and(|(own, theirs)| own < theirs)
     }
 
     /// Returns the number of tasks ahead of the class's first task, capped at `max`.
@@ -361,7 +377,18 @@ impl FrameworkQueue {
             }
             TaskClass::Gang(group) => {
                 let group = cache.groups.get(group)?;
-                let complete = self.tasks(class).count() >= group.gang_size();
+                // An evicted gang waits for the members that are still stopping.
+                let returns = |member: &&Arc<CachedTask>| {
+                    member.is_pending()
+                        || member.retry_at_ms.is_some()
+                        || member.is_active() && member.is_evicting()
+                };
+                let size = if group.has_started() {
+                    cache.members_of(&group.key).filter(returns).count()
+                } else {
+                    group.gang_size()
+                };
+                let complete = self.tasks(class).count() >= size;
                 let together = group.placement == GroupPlacement::SameAgent;
                 let members = || self.tasks(class).filter_map(found).collect();
                 complete.then(|| unit(members(), together, None)).flatten()
@@ -376,5 +403,6 @@ fn first_rank(tasks: &BTreeMap<(u64, TaskRank), ObjectKey>, number: u64) -> Opti
 }
 
 fn pinned_classes(group: &ObjectKey) -> RangeInclusive<TaskClass> {
-    TaskClass::Pinned(group.clone(), 0)..=TaskClass::Pinned(group.clone(), u64::MAX)
+    TaskClass::Pinned(group.clone(), (0, i32::MIN))
+        ..=TaskClass::Pinned(group.clone(), (u64::MAX, i32::MAX))
 }

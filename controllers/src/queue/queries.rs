@@ -1,8 +1,11 @@
 //! Read-only queries on the queue: a task's position, which classes are blocked, and how many tasks
 //! are ahead.
 
-use super::{QueueEntryState, SchedulingQueue, SchedulingUnit, TaskClass};
-use crate::model::ObjectKey;
+use std::sync::Arc;
+
+use super::{FrameworkQueue, QueueEntryState, SchedulingQueue, SchedulingUnit, TaskClass};
+use crate::fairness::{Contender, NextRequest, Shares};
+use crate::model::{ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 
 /// The position of a pending task in the queue.
@@ -41,18 +44,102 @@ impl SchedulingQueue {
         queue.is_some_and(|queue| queue.is_blocked(class))
     }
 
-    /// Returns the framework's classes that are blocked by capacity, in order, each with its task
-    /// count capped at `max`.
-    pub(crate) fn blocked_by_capacity(
+    /// Whether the class has queued tasks.
+    #[must_use]
+    pub(crate) fn has_class(&self, framework: &ObjectKey, class: &TaskClass) -> bool {
+        let queue = self.frameworks.get(framework);
+        queue.is_some_and(|queue| queue.tasks(class).next().is_some())
+    }
+
+    /// Returns the frameworks that have queued tasks.
+    pub(crate) fn frameworks(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.frameworks.keys()
+    }
+
+    /// Returns the framework's blocked classes, in order.
+    pub(crate) fn blocked_classes(
         &self,
         framework: &ObjectKey,
-        max: usize,
-    ) -> impl Iterator<Item = (&TaskClass, usize)> {
+    ) -> impl Iterator<Item = &TaskClass> {
         let queue = self.frameworks.get(framework).into_iter();
-        queue.flat_map(move |queue| {
-            let classes = queue.blocked_by_capacity();
-            classes.map(move |(class, _)| (class, queue.tasks(class).take(max).count()))
-        })
+        queue.flat_map(FrameworkQueue::blocked)
+    }
+
+    /// Returns the framework's first `count` classes, each with the time at which a task last left
+    /// it.
+    #[must_use]
+    pub(crate) fn first_classes(
+        &self,
+        framework: &ObjectKey,
+        count: usize,
+    ) -> Vec<(&TaskClass, u64)> {
+        let queue = self.frameworks.get(framework);
+        queue
+            .map(|queue| queue.first_classes(count))
+            .unwrap_or_default()
+    }
+
+    /// Whether the first task of `class` is ahead of the first task of `other`.
+    #[must_use]
+    pub(crate) fn is_ahead(
+        &self,
+        framework: &ObjectKey,
+        class: &TaskClass,
+        other: &TaskClass,
+    ) -> bool {
+        let queue = self.frameworks.get(framework);
+        queue.is_some_and(|queue| queue.is_ahead(class, other))
+    }
+
+    /// Returns the units of a class in order, without dequeuing them.
+    pub(crate) fn peek_units<'a>(
+        &'a self,
+        cache: &'a ObjectCache,
+        framework: &ObjectKey,
+        class: &'a TaskClass,
+    ) -> impl Iterator<Item = SchedulingUnit> + 'a {
+        let queue = self.frameworks.get(framework);
+        let queue = queue.filter(|_| matches!(class, TaskClass::Shape(_)));
+        let later = queue
+            .into_iter()
+            .flat_map(|queue| queue.tasks(class).skip(1));
+        let later = later
+            .filter_map(|key| cache.tasks.get(key))
+            .map(|task| SchedulingUnit {
+                class: class.clone(),
+                tasks: vec![Arc::clone(task)],
+                colocated: false,
+                pinned_agent: None,
+            });
+        self.peek_unit(cache, framework, class)
+            .into_iter()
+            .chain(later)
+    }
+
+    /// Describes a queued unit for the DRF order.
+    #[must_use]
+    pub(crate) fn next_request(&self, shares: &Shares, unit: &SchedulingUnit) -> Arc<NextRequest> {
+        let queued = unit
+            .tasks
+            .first()
+            .and_then(|task| Some((task.queued_us, self.entries.get(&task.key)?.arrival)));
+        shares.task_request(&unit.total(), queued.unwrap_or_default())
+    }
+
+    /// Describes a queued unit for a comparison with another in DRF order.
+    #[must_use]
+    pub(crate) fn contender(
+        &self,
+        shares: &Shares,
+        framework: &ObjectKey,
+        pool: &ObjectName,
+        unit: &SchedulingUnit,
+    ) -> Contender {
+        Contender {
+            framework: framework.clone(),
+            pool: pool.clone(),
+            next: self.next_request(shares, unit),
+        }
     }
 
     /// Returns every class with its framework, whether it is blocked, and its tasks in order.

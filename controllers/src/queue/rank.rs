@@ -21,10 +21,12 @@
 //! where P is the priority and the denominator is the target pool's headroom. Tasks of one
 //! framework share the same pools, so the higher P wins.
 
-use manifests::kinds::QueuePolicy;
+use std::sync::Arc;
+
+use manifests::kinds::{Preemption, QueuePolicy};
 use manifests::resources::{Ratio, Resources};
 
-use crate::model::{CachedTask, ObjectKey, TaskShape};
+use crate::model::{CachedPool, CachedTask, ObjectKey, TaskShape};
 use crate::object_cache::ObjectCache;
 
 /// The ordering policy of a framework's queue.
@@ -32,6 +34,8 @@ use crate::object_cache::ObjectCache;
 pub(super) struct QueueOrder {
     policy: QueuePolicy,
     ageing_ms: Option<u64>,
+    /// Whether one of the framework's pools preempts by priority.
+    preempts: bool,
 }
 
 /// A task's sort key within its class.
@@ -71,7 +75,12 @@ impl QueueOrder {
         let framework = cache.frameworks.get(framework);
         let pool = framework.and_then(|framework| cache.pools.get(&framework.pool));
         let own = framework.and_then(|framework| framework.policy);
+        let mut pools = framework
+            .into_iter()
+            .flat_map(|framework| framework.all_pools());
+        let preempts = |pool: &Arc<CachedPool>| pool.preemption == Preemption::LowerPriority;
         Self {
+            preempts: pools.any(|pool| cache.pools.get(pool).is_some_and(preempts)),
             policy: own.or(pool.map(|pool| pool.policy)).unwrap_or_default(),
             ageing_ms: pool
                 .and_then(|pool| pool.ageing_ms)
@@ -84,9 +93,9 @@ impl QueueOrder {
         self.policy == QueuePolicy::LimitedPrice
     }
 
-    /// Returns the ageing period.
-    pub(super) fn ageing_ms(self) -> Option<u64> {
-        self.ageing_ms
+    /// Whether tasks may preempt those of lower priority.
+    pub(super) fn preempts(self) -> bool {
+        self.preempts
     }
 
     /// Returns the task's rank within its class. The arithmetic saturates; if that makes two ranks
@@ -211,7 +220,11 @@ mod tests {
             (QueuePolicy::ShortestJobFirst, ever, durations().to_vec()),
             (QueuePolicy::LimitedPrice, None, bids.to_vec()),
         ] {
-            let order = QueueOrder { policy, ageing_ms };
+            let order = QueueOrder {
+                policy,
+                ageing_ms,
+                preempts: false,
+            };
             let half = Ratio::new(1, 2).unwrap();
             let places = tasks.iter().zip(1..);
             let places = places.map(|(task, arrival)| order.rank(task, arrival));
@@ -232,7 +245,7 @@ mod tests {
     fn amounts_of_different_resources_are_compared_as_shares() {
         let order = QueueOrder {
             policy: QueuePolicy::LimitedPrice,
-            ageing_ms: None,
+            ..QueueOrder::default()
         };
         let all = |cpus, gpus| {
             let amounts = [("cpus", cpus), ("gpus", gpus)];

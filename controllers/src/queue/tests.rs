@@ -181,15 +181,15 @@ fn queries_report_blocked_classes_and_task_positions() {
         class: &class,
     };
     assert_eq!(fixture.queue.position(&task), Some(in_line));
-    for (capacity, short) in [(false, None), (true, Some((&class, 2)))] {
+    for capacity in [false, true] {
         fixture.queue.unblock(false);
         assert!(!fixture.queue.is_blocked(&f, &class));
         fixture.block_all(1, capacity);
         assert!(fixture.queue.is_blocked(&f, &class));
+        assert!(fixture.queue.blocked_classes(&f).eq([&class]));
         assert_eq!(
-            fixture.queue.blocked_by_capacity(&f, 2).next(),
-            short,
-            "capacity {capacity}"
+            fixture.queue.failed_at_stamp(&f, &class),
+            capacity.then_some(1)
         );
     }
     let a = fixture.cache.tasks.get(&task).unwrap();
@@ -299,32 +299,6 @@ fn counts_the_tasks_ahead_of_a_class() {
             fixture.queue.tasks_ahead(&framework(), &class, max),
             expected
         );
-    }
-}
-
-#[test]
-fn capacity_is_held_for_a_starved_class_that_can_fit() {
-    let vast = json!({ "resources": { "cpus": "11" } });
-    let large = json!({ "resources": { "cpus": "8" } });
-    for (pool, waited_ms, capacity, expected) in [
-        (json!({}), 599_999, true, None),
-        (json!({}), 600_000, true, Some("large")),
-        (json!({}), 600_000, false, None),
-        (json!({ "ageing": "1m" }), 60_000, true, Some("large")),
-        (json!({ "ageing": "1h" }), 600_000, true, Some("large")),
-    ] {
-        let mut fixture = QueueFixture::new(&pool);
-        fixture.task("vast", &vast);
-        fixture.task("large", &large);
-        fixture.block_all(1, capacity);
-        let patient = fixture.queue.starved_classes(&fixture.cache, waited_ms);
-        let names = patient.iter().map(|patient| {
-            let (framework, class) = (&patient.framework, &patient.class);
-            let unit = fixture.queue.peek_unit(&fixture.cache, framework, class);
-            unit.unwrap().tasks[0].key.name.to_string()
-        });
-        let expected: Vec<&str> = expected.into_iter().collect();
-        assert_eq!(names.collect::<Vec<_>>(), expected, "{pool} {waited_ms}");
     }
 }
 

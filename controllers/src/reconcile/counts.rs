@@ -3,14 +3,16 @@
 //! the stored status. A task change affects only the task's framework, its pool and that pool's
 //! ancestors.
 
+mod guaranteed;
 mod offer_checks;
 mod task_counts;
 
 use manifests::condition::{self, Condition};
 use manifests::kinds::ResourcePoolStatus;
-use manifests::resources::{ResourceList, Resources};
+use manifests::resources::ResourceList;
 use serde_json::{Value, json};
 
+use guaranteed::UnmetGuarantees;
 use offer_checks::OfferCheckQueue;
 use task_counts::{TaskCountIndex, TaskCounts};
 
@@ -29,8 +31,9 @@ const WRITE_INTERVAL_MS: u64 = 1_000;
 /// the share of every pool.
 const OBJECTS_MAX: usize = 1_000;
 
-/// Pool condition that is False while the pool has pending tasks and is below its guarantee.
-const GUARANTEED: &str = "Guaranteed";
+/// A pool's past usage is written with every other change of its status, and by itself at most this
+/// often.
+const USAGE_INTERVAL_MS: u64 = 60_000;
 
 /// An object whose status may be outdated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,6 +128,7 @@ impl Reconciler for CountsReconciler {
             self.work_queue
                 .mark(StatusTarget::Framework(framework.clone()));
         }
+        let unmet = UnmetGuarantees::default();
         for (visited, mark) in self.work_queue.take_due(now_ms).into_iter().enumerate() {
             if visited >= OBJECTS_MAX {
                 self.mark(mark);
@@ -137,7 +141,7 @@ impl Reconciler for CountsReconciler {
                 }),
                 StatusTarget::Pool(name) => {
                     let pool = cache.pools.get(name);
-                    pool.and_then(|pool| self.pool_status_write(&cluster, pool, now_ms))
+                    pool.and_then(|pool| self.pool_status_write(&cluster, &unmet, pool, now_ms))
                 }
             };
             if let Some(write) = write {
@@ -254,6 +258,7 @@ impl CountsReconciler {
     fn pool_status_write(
         &self,
         cluster: &ReconcileContext<'_>,
+        unmet: &UnmetGuarantees,
         pool: &CachedPool,
         now_ms: u64,
     ) -> Option<ReconcileWrite> {
@@ -261,16 +266,21 @@ impl CountsReconciler {
         let share = cluster.shares.share(&pool.name).to_string();
         let counts = self.task_counts.pool(&pool.name);
         let mut conditions = pool.status.conditions.clone();
-        let guaranteed = guaranteed_condition(pool, &allocated, counts.waiting, now_ms);
+        let guaranteed = unmet.condition(cluster, pool, counts.waiting, now_ms);
         let changed = guaranteed.is_some_and(|it| condition::set(&mut conditions, it));
         let status = ResourcePoolStatus {
             allocated: allocated.to_list(),
             dominant_share: Some(share),
             running: counts.running,
             waiting: counts.waiting,
+            past_usage: pool.status.past_usage.clone(),
             conditions,
         };
-        if status == pool.status {
+        let stored = status.past_usage.as_ref();
+        let is_recent = stored.is_none_or(|usage| {
+            usage.at.0 > ops::timestamp(now_ms.saturating_sub(USAGE_INTERVAL_MS))
+        });
+        if status == pool.status && is_recent {
             return None;
         }
         let mut patch = json!({
@@ -278,6 +288,7 @@ impl CountsReconciler {
             "dominantShare": status.dominant_share,
             "running": status.running,
             "waiting": status.waiting,
+            "pastUsage": cluster.shares.past_usage(&pool.name),
         });
         if changed {
             patch["conditions"] = json!(status.conditions);
@@ -326,71 +337,5 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
         reason: Some(reason.to_owned()),
         message,
         last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
-    }
-}
-
-/// Returns the pool's `Guaranteed` condition, or `None` if it has no guarantee and never had one.
-fn guaranteed_condition(
-    pool: &CachedPool,
-    has: &Resources,
-    waiting: i64,
-    now_ms: u64,
-) -> Option<Condition> {
-    let mut known = pool.status.conditions.iter();
-    if pool.guarantees.is_zero() && !known.any(|condition| condition.kind == GUARANTEED) {
-        return None;
-    }
-    let missing = pool.guarantees.saturating_sub(has);
-    // The guarantee counts as met once the pool has the full amount of any one guaranteed resource.
-    // For example, a pool that has all its guaranteed CPU is waiting for more than its guarantee,
-    // even if guaranteed memory is unused.
-    let mut promised = pool.guarantees.scalars();
-    let shortages_all = promised.all(|(name, _)| !missing.get(name).is_zero());
-    let is_short = waiting > 0 && !missing.is_zero() && shortages_all;
-    let (status, reason) = if is_short {
-        ("False", "Unmet")
-    } else {
-        ("True", "Met")
-    };
-    let message = is_short.then(|| {
-        let promised = &pool.guarantees;
-        format!("it is guaranteed {promised}, and lacks {missing} of that while {waiting} of its tasks wait")
-    });
-    Some(Condition {
-        kind: GUARANTEED.to_owned(),
-        status: status.to_owned(),
-        reason: Some(reason.to_owned()),
-        message,
-        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::from_value;
-
-    use super::*;
-    use crate::model::Cacheable;
-
-    #[test]
-    fn guarantee_is_unmet_only_if_it_would_help_pending_tasks() {
-        let pool = json!({
-            "apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": { "name": "p" },
-            "spec": { "quota": { "guarantees": { "cpus": "2", "mem": "8Gi" } } },
-        });
-        let pool = CachedPool::parse(from_value(pool).unwrap(), 0);
-        for (has, waiting, expected) in [
-            ("cpus=1", 1, "Unmet"),
-            ("cpus=1", 0, "Met"),
-            ("cpus=2;mem=1Gi", 1, "Met"),
-        ] {
-            let list: ResourceList = has.parse().unwrap();
-            let reported = guaranteed_condition(&pool, &list.exact().unwrap(), waiting, 0).unwrap();
-            assert_eq!(
-                reported.reason.as_deref(),
-                Some(expected),
-                "{has}, {waiting} wait"
-            );
-        }
     }
 }

@@ -147,11 +147,13 @@ impl DefragReconciler {
         for one in &plan.moves {
             let task = waiting.key.describe("task", &one.task.key.namespace);
             let message = format!("it moves so that {task} fits on agent {}", plan.agent);
-            let eviction =
-                self.evictions
-                    .request_eviction(&one.task, EvictionCause::Moved, message, now_ms);
-            result.writes.push(eviction.0);
-            result.records.push(eviction.1);
+            self.evictions.request_eviction(
+                &[&one.task],
+                EvictionCause::Moved,
+                &message,
+                now_ms,
+                result,
+            );
         }
         let moved = plan.moves.iter();
         let active = ActiveDefragPlan {

@@ -9,7 +9,7 @@
 //!
 //! As in Kubernetes, a drain evicts as many tasks at once as disruption budgets allow. A task that
 //! would not restart is left to finish. After the drain's deadline, all tasks are evicted. Taint
-//! evictions ignore budgets.
+//! evictions ignore budgets. A group is evicted as a whole, also from other agents.
 //!
 //! `transitions.rs` implements the table, `decision.rs` decides about each task, and `progress.rs`
 //! reports progress.
@@ -33,7 +33,7 @@ use super::pending_evictions::PendingEvictions;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
-use crate::evict::EvictionCause;
+use crate::evict::{EvictionCause, evicted_together};
 use crate::model::{CachedAgent, CachedTask, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
 
@@ -123,11 +123,13 @@ impl DrainReconciler {
         let mut next_ms = vec![transitions::next_ms(agent, now_ms)];
         let mut left: Vec<(DrainBlocker, &ObjectKey)> = Vec::new();
         for task in cache.tasks_on(&agent.name) {
-            let may_stop = |task: &CachedTask| ensure_budgets(budgets, cache).may_stop(task);
+            let together = evicted_together(cache, task);
+            let group: Vec<&CachedTask> = together.iter().map(|task| &***task).collect();
+            let may_stop = || ensure_budgets(budgets, cache).may_stop_all(&group);
             let decision = if self.evictions.contains(&task.key) {
                 DrainDecision::Blocked(DrainBlocker::Stopping(None))
             } else {
-                decide(task, agent, may_stop, now_ms)
+                decide(task, &group, agent, may_stop, now_ms)
             };
             let blocker = match decision {
                 DrainDecision::Keep(until_ms) => {
@@ -137,12 +139,16 @@ impl DrainReconciler {
                 DrainDecision::Blocked(blocker) => blocker,
                 DrainDecision::Evict(_) if self.evictions.is_full() => DrainBlocker::Throttled,
                 DrainDecision::Evict(why) => {
-                    ensure_budgets(budgets, cache).record_eviction(task);
-                    let (write, record) =
-                        self.evictions
-                            .request_eviction(task, EvictionCause::Drained, why, now_ms);
-                    result.writes.push(write);
-                    result.records.push(record);
+                    group
+                        .iter()
+                        .for_each(|task| ensure_budgets(budgets, cache).record_eviction(task));
+                    self.evictions.request_eviction(
+                        &together,
+                        EvictionCause::Drained,
+                        &why,
+                        now_ms,
+                        result,
+                    );
                     DrainBlocker::Stopping(None)
                 }
             };

@@ -25,8 +25,8 @@ use super::pending_evictions::{PendingEvictions, restarts_elsewhere};
 use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
-use crate::evict::{EvictionCause, is_stopping};
-use crate::model::{CachedReservation, ObjectRef};
+use crate::evict::{EvictionCause, evicted_together};
+use crate::model::{CachedReservation, CachedTask, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
 
 /// Maximum passes per second while a reservation waits for capacity. Each pass checks every agent,
@@ -157,16 +157,20 @@ impl ReservationReconciler {
             let agents = reservation.status.agents.iter();
             let there =
                 agents.flat_map(|agent| agent_fit::foreign_tasks(cache, reservation, agent));
-            for task in there.filter(|task| restarts_elsewhere(task) && !is_stopping(task)) {
-                if self.evictions.contains(&task.key) {
+            for task in there.filter(|task| restarts_elsewhere(task) && !task.is_stopping()) {
+                let together = evicted_together(cache, task);
+                let group: Vec<&CachedTask> = together.iter().map(|task| &***task).collect();
+                if self.evictions.contains(&task.key)
+                    || !group.iter().all(|task| restarts_elsewhere(task))
+                {
                     continue;
                 }
                 let budgets = budgets.get_or_insert_with(|| DisruptionBudgets::from_cache(cache));
-                if self.evictions.is_full() || budgets.may_stop(task).is_err() {
+                if self.evictions.is_full() || budgets.may_stop_all(&group).is_err() {
                     is_blocked = true;
                     continue;
                 }
-                budgets.record_eviction(task);
+                group.iter().for_each(|task| budgets.record_eviction(task));
                 let agent = task.agent.as_deref().unwrap_or_default();
                 let reason = if reservation.key.namespace == task.key.namespace {
                     format!(
@@ -176,11 +180,13 @@ impl ReservationReconciler {
                 } else {
                     format!("agent {agent} is held by a reservation of another namespace")
                 };
-                let (write, record) =
-                    self.evictions
-                        .request_eviction(task, EvictionCause::Moved, reason, now_ms);
-                result.writes.push(write);
-                result.records.push(record);
+                self.evictions.request_eviction(
+                    &together,
+                    EvictionCause::Moved,
+                    &reason,
+                    now_ms,
+                    result,
+                );
             }
         }
         if is_blocked {

@@ -114,6 +114,7 @@ impl RestoreGate {
                 ops::format_time(until_ms)
             )),
             refusals: vec![refused],
+            ..Explanation::default()
         })
     }
 }

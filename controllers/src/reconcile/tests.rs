@@ -48,6 +48,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),
             filters: &DeclineFilters::default(),
+            queue: &crate::queue::SchedulingQueue::default(),
         };
         self.reconciler.reconcile(cluster, self.now_ms)
     }

@@ -103,6 +103,7 @@ const TABLES: &[LayerTable] = &[
             ],
             &["fairness", "placement", "budgets"],
             &["queue"],
+            &["soft_holds"],
             &["preempt", "defrag"],
             &["offers"],
             &["explain", "reconcile"],

@@ -1,5 +1,6 @@
 //! `ResourcePool`: a node in the fair-share hierarchy, equivalent to a Mesos role.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -58,7 +59,8 @@ pub struct ResourcePoolSpec {
     /// Moves waiting tasks up the queue so that none starves. With `Priority`, a task gains one
     /// priority level per this interval. With `ShortestJobFirst`, a task that has waited this long
     /// goes before all later ones; until then, each second of waiting is subtracted from its
-    /// expected duration. If unset, waiting time is ignored.
+    /// expected duration. If unset, waiting does not change the order. Capacity is held for the
+    /// first task in the queue once it has waited this long, or ten minutes if that is shorter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ageing: Option<Span>,
     /// With the LimitedPrice policy: the minimum bid. Tasks that bid less are not placed in this
@@ -72,6 +74,14 @@ pub struct ResourcePoolSpec {
     /// Which tasks may be preempted for a waiting task. Default Never.
     #[serde(default)]
     pub preemption: Preemption,
+    /// If true, a waiting task of this pool or a descendant may preempt tasks of other pools, as
+    /// long as those keep at least as large a weighted share. Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fair_share_preemption: bool,
+    /// How fast the pool's past usage is forgotten. Of two pools whose shares differ by less than
+    /// one task, the one that has used less goes first. `0s` forgets at once. Default 24h.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage_half_life: Option<Span>,
     /// If true, tasks of this pool and its descendants may be restarted on other agents so that a
     /// larger task of any pool fits. Disruption budgets are respected, and tasks that would not
     /// restart are not moved. Default false.
@@ -164,8 +174,32 @@ pub struct ResourcePoolStatus {
     /// Number of tasks waiting for resources.
     #[serde(default)]
     pub waiting: i64,
-    /// `Guaranteed` is False while the pool needs its guaranteed resources but cannot get them.
+    /// What the pool and its children have used, weighted by `spec.usageHalfLife`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub past_usage: Option<PastUsage>,
+    /// `Guaranteed` is False while a task that fits within the pool's guarantee is waiting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+/// A pool's exponentially decayed usage.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PastUsage {
+    /// When the averages were computed.
+    pub at: MicroTime,
+    /// The average of each resource that the pool has used.
+    #[serde(default)]
+    pub resources: Vec<AverageUsage>,
+}
+
+/// The decayed average usage of one resource.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AverageUsage {
+    /// The resource, e.g. `cpus`.
+    pub name: String,
+    /// The average amount, in the resource's unit: CPUs, bytes or devices.
+    pub average: f64,
 }

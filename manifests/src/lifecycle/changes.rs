@@ -220,6 +220,8 @@ pub const CHANGES: &[SpecChangeRule] = &[
     future_only("ResourcePool", "reservePrice", ""),
     future_only("ResourcePool", "placement", ""),
     future_only("ResourcePool", "preemption", ""),
+    future_only("ResourcePool", "fairSharePreemption", ""),
+    future_only("ResourcePool", "usageHalfLife", ""),
     future_only("ResourcePool", "defragment", ""),
     future_only("ResourcePool", "namespaces", ""),
     future_only(

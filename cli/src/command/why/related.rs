@@ -1,7 +1,6 @@
 //! Context for `stoa why` from related objects: pools, the queue and the agent. Omits what the user
 //! may not read.
 
-use manifests::explain::Cause;
 use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
@@ -58,11 +57,6 @@ impl<'a> RelatedObjects<'a> {
             lines.extend(self.explain_bid(task, &framework, &total).await);
         }
         lines.extend(levels.iter().map(pool::usage_line));
-        let waiting = status.and_then(|status| status.waiting.as_ref());
-        let mut refusals = waiting.into_iter().flat_map(|waiting| &waiting.refusals);
-        if refusals.any(|refused| refused.cause == Cause::Insufficient) {
-            lines.push(pool::preemption(primary_pool));
-        }
         lines
     }
 
@@ -117,12 +111,10 @@ impl<'a> RelatedObjects<'a> {
                 "{running} of its tasks are placed, {waiting} pending"
             ));
         }
+        let total = self.total_resources().await;
+        lines.extend(pool::past_usage_line(resource_pool, &total));
         if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
-            lines.extend(pool::siblings_ahead(
-                resource_pool,
-                &all,
-                &self.total_resources().await,
-            ));
+            lines.extend(pool::siblings_ahead(resource_pool, &all, &total));
         }
         lines
     }

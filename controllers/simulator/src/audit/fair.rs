@@ -72,6 +72,7 @@ fn only_shares_decide(core: &ControllerCore) -> bool {
     let cache = &core.cache;
     let plain_pool = |pool: &CachedPool| {
         pool.preemption == Preemption::Never
+&& !pool.preempts_for_share
             && pool.policy != QueuePolicy::LimitedPrice
             && !pool.lends
             && pool.guarantees.scalars().count() < 2

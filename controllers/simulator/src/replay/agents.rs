@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use controllers::evict::is_stopping;
 use controllers::model::{CachedTask, ObjectKey, ObjectName};
 use controllers::object_cache::ObjectCache;
 use controllers::ops;
@@ -97,7 +96,7 @@ impl ReplayAgents {
         if !task.is_active() {
             return None;
         }
-        if is_stopping(task) {
+        if task.is_stopping() {
             return Some(self.stop(task, now_ms));
         }
         if task.state != TaskState::Staging {
@@ -151,7 +150,7 @@ impl ReplayAgents {
         {
             let ((_, key), end) = due.remove_entry();
             let task = cache.tasks.get(&key);
-            if let Some(task) = task.filter(|task| task.is_active() && !is_stopping(task)) {
+            if let Some(task) = task.filter(|task| task.is_active() && !task.is_stopping()) {
                 ended.insert(key, (end, self.end_run(task, end, now_ms)));
             }
         }

@@ -376,6 +376,42 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "ResourcePool",
+        "fairSharePreemption",
+        "pool p
+         pool q
+         agent n1 cpus=2
+         framework f pool=p
+         framework g pool=q
+         task a count=2 framework=g cpus=1
+         pass 1000
+         task b framework=f cpus=1
+         pass 1000
+         show why
+         pool p fair
+         pass 12000
+         show why",
+        "b: the only agent cannot take it now: needs 1 cpus, 0 free
+         b: preempting task default/a-1",
+    ),
+    (
+        "ResourcePool",
+        "usageHalfLife",
+        "pool p
+         pool q
+         agent n1 cpus=1
+         framework f pool=p
+         framework g pool=q
+         task a count=2 framework=f cpus=1
+         pass 1000
+         task b framework=g cpus=1
+         pool p halflife=0s
+         pass 1000
+         finish a-1
+         show shares",
+        "f 1",
+    ),
+    (
+        "ResourcePool",
         "defragment",
         "pool p
          agent n1 cpus=4

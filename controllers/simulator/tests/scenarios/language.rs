@@ -12,7 +12,7 @@ fn assert_error(script: &str, expected: &str) {
 fn an_invalid_line_is_reported_with_the_valid_alternatives() {
     assert_error(
         "pool p\n\nshow taks",
-        "line 3: unknown word `taks`; expected one of tasks, offers, shares, why, events, status",
+        "line 3: unknown word `taks`; expected one of tasks, offers, shares, why, details, events, status",
     );
     assert_error(
         "reservation r pool=p cpu=4",

@@ -21,6 +21,7 @@ mod random;
 mod refusals;
 mod reservations;
 mod rules;
+mod sharing;
 mod stories;
 mod tenants;
 mod topology;

@@ -107,7 +107,7 @@ fn the_fewest_are_evicted_and_the_capacity_is_held_for_the_preemptor() {
          agent n1 cpus=4 rack=r1
          agent n2 cpus=4 rack=r2
          task small count=4 framework=f cpus=1 constraint=rack:r1 restart=Always
-         task large framework=f cpus=4 priority=1 constraint=rack:r2 restart=Always",
+         task large framework=f cpus=4 constraint=rack:r2 restart=Always",
         URGENT,
         "large",
     );
@@ -142,9 +142,12 @@ fn nothing_is_evicted_if_that_would_not_help() {
     for (pool, urgent) in [
         // The pool does not allow preemption.
         ("pool p", URGENT),
-        // The task is blocked by its pool's limit, needs an agent that does not exist, or is too
-        // large for any.
-        ("pool p preempts limits=cpus:4", URGENT),
+        // The task exceeds its pool's limit, needs an agent that does not exist, or is too large for
+        // any.
+        (
+            "pool p preempts limits=cpus:4\nagent n2 cpus=8",
+            "task urgent framework=f cpus=5 priority=9",
+        ),
         (
             "pool p preempts",
             "task urgent framework=f cpus=2 priority=9 constraint=rack:r9",

@@ -70,8 +70,8 @@ fn a_limit_holds_for_the_children_together() {
          show shares",
         "a 2
          b 1
-         a 2
-         b 1",
+         a 1
+         b 2",
     );
 }
 
@@ -193,8 +193,8 @@ fn constraints_are_met_or_explained() {
          nowhere Pending -
          vast Pending -
          homeless: framework g does not exist
-         nowhere: none of 2 agents can take it now: requires rack In [r9]
-         vast: none of 2 agents can take it now: needs 1000 cpus, 4 in total",
+         nowhere: it can never start on any of 2 agents: requires rack In [r9] (closest: n1)
+         vast: it can never start on any of 2 agents: needs 1000 cpus, 4 in total (closest: n1)",
     );
 }
 

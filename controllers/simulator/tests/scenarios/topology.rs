@@ -159,6 +159,6 @@ fn a_topology_key_that_no_agent_has_is_named() {
          task a framework=f cpus=1 label=app:db spread=zone:1
          pass 1000
          show why",
-        "a: the only agent cannot take it now: no agent has the attribute zone, which is used as a topology key",
+        "a: it can never start on the only agent: no agent has the attribute zone, which is used as a topology key",
     );
 }

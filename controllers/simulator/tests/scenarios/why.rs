@@ -15,7 +15,7 @@ fn the_best_of_the_full_agents_is_reported() {
          task c framework=f cpus=4
          pass 1000
          show why",
-        "c: none of 2 agents can take it now: needs 4 cpus, at most 3 free",
+        "c: none of 2 agents can take it now: needs 4 cpus, at most 3 free (closest: n1)",
     );
 }
 
@@ -31,7 +31,7 @@ fn a_task_larger_than_the_limit_is_explained_by_the_limit() {
          pass 4000
          show events",
         "one Scheduled x1: run 1 bound to agent n1
-         big Waiting x1: pool p uses 1 of at most 2 cpus, and this requests 3 more; waits for the limit of pool p to be raised: nothing else can help
+         big Waiting x1: it can never start: it requests 3 cpus, and pool p may use at most 2; waits for the limit of pool p to be raised: nothing else can help
          two Waiting x1: pool p uses 1 of at most 2 cpus, and this requests 2 more; waits for tasks of pool p to end, or its limit to be raised",
     );
 }
@@ -47,14 +47,14 @@ fn the_reason_changes_with_the_cluster() {
          agent n1 cpus=1
          pass 3000
          show why
-         agent n1 cpus=1 cordoned
+         agent n1 cpus=2 cordoned
          pass 3000
          show why
          agent n1 cpus=2
          pass 1000
          show tasks",
         "t: there is no agent
-         t: the only agent cannot take it now: needs 2 cpus, 1 in total
+         t: it can never start on the only agent: needs 2 cpus, 1 in total
          t: the only agent cannot take it now: is cordoned
          t Staging n1",
     );
@@ -146,7 +146,7 @@ fn the_victims_are_named() {
          task high framework=f cpus=2 priority=5
          pass 2000
          show why",
-        "high: agents are full; preempting task default/low",
+        "high: preempting task default/low",
     );
 }
 
@@ -159,7 +159,7 @@ fn a_group_larger_than_the_cluster_shows_the_sum() {
          group g framework=f size=2 cpus=3
          pass 2000
          show why",
-        "g-1: the 2 tasks of its group need 6 cpus at the same time, and all agents together have 4
-         g-2: the 2 tasks of its group need 6 cpus at the same time, and all agents together have 4",
+        "g-1: it can never start: the 2 tasks of its group need 6 cpus at the same time, and all agents together have 4
+         g-2: it can never start: the 2 tasks of its group need 6 cpus at the same time, and all agents together have 4",
     );
 }

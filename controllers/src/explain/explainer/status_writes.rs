@@ -121,6 +121,8 @@ fn explanation_write(task: &CachedTask, explanation: &Explanation) -> QueuedWrit
         "summary": explanation.summary,
         "waitsFor": explanation.waits_for,
         "refusals": explanation.refusals,
+        "notes": explanation.notes,
+        "earliestStart": explanation.earliest_start,
     });
     let body =
         json!({ "metadata": ops::task_preconditions(task), "status": { "waiting": waiting } });

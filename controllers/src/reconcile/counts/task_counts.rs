@@ -156,7 +156,7 @@ impl TaskCountIndex {
         if !task.is_pending() {
             return;
         }
-        let one = (wait_start_ms(task), task.key.clone());
+        let one = (task.wait_start_ms(), task.key.clone());
         let waits = self.pending.entry(task.framework.clone()).or_default();
         if add {
             waits.insert(one);
@@ -215,18 +215,13 @@ fn add<K: Ord + Clone>(task_counts: &mut BTreeMap<K, TaskCounts>, at: &K, by: Ta
     }
 }
 
-/// Returns the time at which the task started to wait: its creation, or the end of its backoff.
-fn wait_start_ms(task: &CachedTask) -> u64 {
-    task.not_before_ms.max(task.meta.created_ms)
-}
-
 /// Whether a task change leaves all counts unchanged, as most status updates do.
 fn has_same_counts(old: &CachedTask, new: &CachedTask) -> bool {
     TaskCounts::from_task(old) == TaskCounts::from_task(new)
         && old.framework == new.framework
         && old.pool == new.pool
         && old.charged_resources() == new.charged_resources()
-        && wait_start_ms(old) == wait_start_ms(new)
+        && old.wait_start_ms() == new.wait_start_ms()
 }
 
 #[cfg(test)]

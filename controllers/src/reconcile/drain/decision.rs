@@ -4,7 +4,6 @@ use k8s_openapi::api::core::v1::Taint;
 use manifests::kinds::AgentPhase;
 
 use super::{taints, transitions};
-use crate::evict::is_stopping;
 use crate::model::{CachedAgent, CachedTask, ObjectKey};
 use crate::reconcile::pending_evictions::restarts_elsewhere;
 
@@ -68,12 +67,13 @@ impl DrainBlocker {
     }
 }
 
-/// Decides what to do with the task now. `may_stop` returns the disruption budget that forbids its
-/// eviction, if any.
+/// Decides what to do with the task now. `group` lists the tasks that would be evicted with it,
+/// itself included. `may_stop` returns the disruption budget that forbids that, if any.
 pub(super) fn decide(
     task: &CachedTask,
+    group: &[&CachedTask],
     agent: &CachedAgent,
-    may_stop: impl FnOnce(&CachedTask) -> Result<(), ObjectKey>,
+    may_stop: impl FnOnce() -> Result<(), ObjectKey>,
     now_ms: u64,
 ) -> DrainDecision {
     let (drain, taint) = (
@@ -84,7 +84,7 @@ pub(super) fn decide(
     if drain.is_none() && tainted.is_none() {
         return DrainDecision::Keep(taint.map(|(at_ms, _)| at_ms));
     }
-    if is_stopping(task) {
+    if task.is_stopping() {
         return DrainDecision::Blocked(DrainBlocker::Stopping(evicted_at_ms(task)));
     }
     if agent.phase == AgentPhase::Unreachable {
@@ -98,10 +98,10 @@ pub(super) fn decide(
         ));
     }
     let is_late = drain.is_some_and(|drain| transitions::is_past_deadline(drain, now_ms));
-    if !is_late && !restarts_elsewhere(task) {
+    if !is_late && !group.iter().all(|task| restarts_elsewhere(task)) {
         return DrainDecision::Blocked(DrainBlocker::RunsToCompletion);
     }
-    if !is_late && let Err(budget) = may_stop(task) {
+    if !is_late && let Err(budget) = may_stop() {
         return DrainDecision::Blocked(DrainBlocker::Budget(budget));
     }
     let reason = drain.and_then(|drain| drain.reason.as_deref());

@@ -139,8 +139,9 @@ fn task_is_evicted_when_unblocked_or_after_the_deadline() {
             DrainDecision::Blocked(DrainBlocker::Stopping(None)),
         ),
     ] {
-        let may_stop = |_: &CachedTask| if is_kept { Err(budget.clone()) } else { Ok(()) };
-        let reported = decide(&task(restart, killed), &drained(deadline), may_stop, NOW_MS);
+        let task = task(restart, killed);
+        let may_stop = || if is_kept { Err(budget.clone()) } else { Ok(()) };
+        let reported = decide(&task, &[&task], &drained(deadline), may_stop, NOW_MS);
         assert_eq!(
             reported, expected,
             "{restart} {killed} {is_kept} {deadline}"

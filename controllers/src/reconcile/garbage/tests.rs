@@ -85,6 +85,7 @@ impl GarbageFixture {
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),
             filters: &DeclineFilters::default(),
+            queue: &crate::queue::SchedulingQueue::default(),
         };
         let result = self.garbage.reconcile(cluster, self.now_ms);
         for effect in result.effects {

@@ -19,9 +19,9 @@ const MUTANTS: [AllocatorMutant; 10] = [
     ),
     (
         "guaranteed resources are lent to any pool",
-        "fairness/quota.rs",
-        "            if withheld > 0 {",
-        "            if withheld == u128::MAX {",
+        "fairness/node.rs",
+        "let withheld = if self.lends() {",
+        "let withheld = if self.lends() || self.pool.is_some() {",
     ),
     (
         "shares are released twice",
@@ -44,8 +44,8 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "a gang that does not fit keeps its partial placement",
         "offers/binding.rs",
-        "unit.tasks.iter().take(index)",
-        "unit.tasks.iter().take(index).skip(1)",
+        "for placed in &context.unit.tasks {",
+        "for placed in context.unit.tasks.iter().skip(1) {",
     ),
     (
         "pool weights are ignored",
@@ -68,8 +68,8 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "more tasks are preempted than necessary",
         "preempt/candidate.rs",
-        "if !self.fits(&chosen) {",
-        "if index < chosen.len() + 1 {",
+        "(self.suffices)(set)",
+        "(self.suffices)(set) && set.len() > 1",
     ),
 ];
 

@@ -1,0 +1,252 @@
+//! Adds to an explanation how a waiting unit fares in sharing: who borrowed its guarantee, who is
+//! served first, why no task is preempted for it, and when it can start.
+//!
+//! All tasks of a class get the same notes, so the notes contain nothing that differs among them.
+
+use std::collections::BTreeMap;
+
+use manifests::explain::{Cause, Explanation};
+use manifests::kinds::Preemption;
+use manifests::resources::{Resources, amount_text};
+
+use super::agent_scan::ScanRequest;
+use super::explainer::ExplainContext;
+use super::obstacle_text::describe_pool;
+use crate::fairness::Precedence;
+use crate::ledger::{is_within, self_and_ancestors};
+use crate::model::ObjectKey;
+use crate::object_cache::VictimRank;
+use crate::offers::Allocator;
+use crate::ops;
+use crate::preempt::{NoVictims, borrowed_by, may_preempt};
+use crate::queue::TaskClass;
+use crate::soft_holds::{ForecastInput, StartEstimate};
+
+/// Maximum number of names in a list.
+const NAMES_MAX: usize = 3;
+
+/// Maximum number of other waiting frameworks that a unit is compared with.
+const FRAMEWORKS_MAX: usize = 64;
+
+/// Adds the notes and the earliest start. `work` is increased by the number of objects examined.
+pub(super) fn add(
+    view: ExplainContext<'_>,
+    class: &(ObjectKey, TaskClass),
+    request: &ScanRequest,
+    explanation: &mut Explanation,
+    work: &mut usize,
+) {
+    let total = request.unit.total();
+    explanation.notes.extend(guarantee(view, request, &total));
+    explanation
+        .notes
+        .extend(served_first(view, &class.0, request, work));
+    explanation.notes.extend(preemption(view, class, request));
+    explanation.notes.extend(own_hold(view, class));
+    add_start(view, request, explanation, work);
+}
+
+/// Formats a list as `a, b, c and 2 more`.
+pub(super) fn list(mut names: Vec<String>) -> String {
+    let more = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    let more = (more > 0).then(|| format!(" and {more} more"));
+    names.join(", ") + &more.unwrap_or_default()
+}
+
+/// Says who borrowed the guarantee within which the unit fits, or that it fits within none.
+fn guarantee(view: ExplainContext<'_>, request: &ScanRequest, total: &Resources) -> Option<String> {
+    let (cache, shares, pool) = (view.cache, &view.allocator.shares, &request.pool.name);
+    let covering = shares.covering_pools(pool, total);
+    let levels = self_and_ancestors(pool).filter_map(|level| cache.pools.get(level));
+    let guaranteed = levels.filter(|level| !level.guarantees.is_zero());
+    let level = guaranteed.min_by_key(|level| !covering.contains(&&level.name))?;
+    let (name, promised) = (&level.name, &level.guarantees);
+    if covering.is_empty() {
+        let unused = promised.saturating_sub(&shares.subtree_allocation(name));
+        let unused = if unused.is_zero() {
+            "nothing".to_owned()
+        } else {
+            unused.to_string()
+        };
+        return Some(format!(
+            "it does not fit within the guarantee of pool {name} ({promised}), of which {unused} is unused"
+        ));
+    }
+    let others = cache
+        .pools
+        .iter()
+        .filter(|other| !is_within(&other.name, name));
+    let borrowers = others.flat_map(|other| {
+        let owed = promised
+            .scalars()
+            .filter(|(resource, _)| !total.get(resource).is_zero());
+        owed.filter_map(move |(resource, _)| {
+            let amount = borrowed_by(cache, shares, &other.name, pool, resource);
+            let borrower = || describe_pool(cache, request.namespace(), &other.name);
+            (!amount.is_zero()).then(|| {
+                format!(
+                    "{} ({} {resource})",
+                    borrower(),
+                    amount_text(resource, amount)
+                )
+            })
+        })
+    });
+    let borrowers: Vec<String> = borrowers.collect();
+    let borrowed = (!borrowers.is_empty()).then(|| format!("; borrowed by {}", list(borrowers)));
+    Some(format!(
+        "it fits within the guarantee of pool {name} ({promised}){}",
+        borrowed.unwrap_or_default()
+    ))
+}
+
+/// Names the pools and frameworks whose first waiting task is served before the unit, and why.
+fn served_first(
+    view: ExplainContext<'_>,
+    framework: &ObjectKey,
+    request: &ScanRequest,
+    work: &mut usize,
+) -> Option<String> {
+    let ExplainContext { cache, queue, .. } = view;
+    let (shares, namespace) = (&view.allocator.shares, request.namespace());
+    let own = queue.contender(shares, framework, &request.pool.name, &request.unit);
+    let others = queue
+        .frameworks()
+        .filter(|other| *other != framework)
+        .take(FRAMEWORKS_MAX);
+    let ahead = others.inspect(|_| *work += 4).filter_map(|other| {
+        let pool = cache.scheduling_pool(cache.frameworks.get(other)?)?;
+        let unit = queue.peek_unit(cache, other, queue.first_classes(other, 1).first()?.0)?;
+        let why = shares.precedence(&queue.contender(shares, other, &pool.name, &unit), &own)?;
+        let who = if pool.name == own.pool {
+            other.describe("framework", namespace)
+        } else {
+            describe_pool(cache, namespace, &pool.name)
+        };
+        Some((who, why))
+    });
+    let ahead: BTreeMap<String, Precedence> = ahead.collect();
+    let described = ahead.into_iter().map(|(who, why)| {
+        let why = match why {
+            Precedence::Guarantee => "within its guarantee",
+            Precedence::Share => "smaller weighted share",
+            Precedence::Priority => "equal share, higher priority",
+            Precedence::PastUsage => "similar share, less past usage",
+            Precedence::Age => "equal share, older task",
+        };
+        format!("{who} ({why})")
+    });
+    let described: Vec<String> = described.collect();
+    (!described.is_empty()).then(|| format!("served first: {}", list(described)))
+}
+
+/// Says why no task is preempted for the unit.
+fn preemption(
+    view: ExplainContext<'_>,
+    class: &(ObjectKey, TaskClass),
+    request: &ScanRequest,
+) -> Option<String> {
+    let pool = &request.pool;
+    let is_revocable = request
+        .unit
+        .tasks
+        .iter()
+        .any(|task| !VictimRank::from_task(task).non_revocable);
+    let reason = match view.preemptor.failure_of(class) {
+        _ if is_revocable => "it is revocable".to_owned(),
+        Some(NoVictims::Budget(budget)) => {
+            format!(
+                "{} does not allow as many evictions as are needed",
+                budget.describe("disruption budget", request.namespace())
+            )
+        }
+        Some(NoVictims::DidNotFit) => "it did not fit after the last preemption".to_owned(),
+        Some(NoVictims::NoneEligible) => {
+            "it may preempt none of the tasks that are in its way".to_owned()
+        }
+        Some(NoVictims::NotEnough) => {
+            "the tasks that it may preempt would not free enough".to_owned()
+        }
+        Some(NoVictims::NotEnabled) if pool.preemption == Preemption::LowerPriority => {
+            "no running task has a lower priority".to_owned()
+        }
+        None if may_preempt(view.cache, &pool.name) => return None,
+        Some(NoVictims::NotEnabled) | None => format!(
+            "it fits within no guarantee, and pool {} has `preemption: Never` and no `fairSharePreemption`",
+            pool.name
+        ),
+    };
+    Some(format!("no task is preempted for it: {reason}"))
+}
+
+/// Says where capacity is held for the first unit of the class.
+fn own_hold(
+    view: ExplainContext<'_>,
+    (framework, class): &(ObjectKey, TaskClass),
+) -> Option<String> {
+    let mut units = view.allocator.starvation.units().iter();
+    let starved = units.find(|starved| {
+        starved.contender.framework == *framework && starved.unit.class == *class
+    })?;
+    let agents: Vec<String> = starved.agents.iter().map(ToString::to_string).collect();
+    let place = if agents.is_empty() {
+        "under its pool's limit".to_owned()
+    } else {
+        format!("on {}", list(agents))
+    };
+    Some(format!(
+        "capacity {place} is held for task {} as it frees up",
+        starved.task()?
+    ))
+}
+
+/// Adds when running tasks will have freed enough, or why that is not known.
+fn add_start(
+    view: ExplainContext<'_>,
+    request: &ScanRequest,
+    explanation: &mut Explanation,
+    work: &mut usize,
+) {
+    let Allocator {
+        ledger,
+        shares,
+        starvation,
+        ..
+    } = view.allocator;
+    let Some(members) = request.unit.members(ledger.total()) else {
+        return;
+    };
+    let input = ForecastInput {
+        cache: view.cache,
+        ledger,
+        shares,
+        pool: &request.pool,
+        members: &members,
+        bypass: &starvation.full_bypass(),
+        now_ms: view.now_ms,
+    };
+    let describe = |task: &ObjectKey| task.describe("task", request.namespace());
+    match input.earliest(work).map(|forecast| forecast.start) {
+        Some(StartEstimate::At(at_ms)) => {
+            explanation.earliest_start = (at_ms > view.now_ms).then(|| ops::format_time(at_ms));
+        }
+        Some(StartEstimate::After(_, task)) => explanation.notes.push(format!(
+            "its start time is unknown: {} has no `expectedDuration` or `maxRunTime`, or has overrun",
+            describe(&task)
+        )),
+        Some(StartEstimate::AfterService(task)) => explanation.notes.push(format!(
+            "its start time is unknown: {} has `restartPolicy: Always`, and does not end by itself",
+            describe(&task)
+        )),
+        None if input.sees_all_agents() => {
+            let remedy = "more agents, or for cordons, reservations or guarantees to be lifted: it would not fit if all tasks ended";
+            // A limit stays in the way on further agents.
+            let is_limited = explanation.refusals.first().is_some_and(|first| first.cause == Cause::QuotaLimit);
+            let waits_for = explanation.waits_for.as_deref().filter(|_| is_limited);
+            let limit = waits_for.and_then(|all| all.split("; then ").next());
+            explanation.waits_for = Some(limit.map_or(remedy.to_owned(), |limit| format!("{limit}; then {remedy}")));
+        }
+        None => {}
+    }
+}

@@ -1,0 +1,269 @@
+//! Explains what does not depend on any one agent: limits, guarantees and the size of the cluster.
+
+use std::sync::Arc;
+
+use manifests::explain::{Cause, Explanation};
+use manifests::resources::{Milli, Resources, amount_text};
+
+use super::agent_scan::ScanRequest;
+use super::explainer::ExplainContext;
+use super::obstacle_text::describe_starved;
+use super::summary::{never, single_cause};
+use crate::ledger::{is_within, self_and_ancestors};
+use crate::model::{CachedPool, sum_scalars};
+use crate::object_cache::ObjectCache;
+use crate::offers::Allocator;
+use crate::placement::{HoldBypass, PackingResult, PackingSlot, check_suitability, pack};
+use crate::queue::SchedulingUnit;
+use crate::soft_holds::can_ever_fit;
+
+/// With this many suitable agents, guarantees are not expected to keep a unit off all of them.
+const AGENTS_MAX: usize = 256;
+
+/// Explains a unit that is larger than a limit of its pool or an ancestor.
+pub(super) fn exceeds_limit(
+    cache: &ObjectCache,
+    pool: &CachedPool,
+    unit: &SchedulingUnit,
+) -> Option<Explanation> {
+    let total = unit.total();
+    let mut levels = self_and_ancestors(&pool.name).filter_map(|level| cache.pools.get(level));
+    levels.find_map(|level| {
+        let mut limits = level.limits.iter();
+        let (resource, limit) =
+            limits.find(|(resource, limit)| total.get(resource).get() > **limit)?;
+        let text = format!(
+            "{} requests {} {resource}, and pool {} may use at most {}",
+            requester(unit),
+            amount_text(resource, total.get(resource)),
+            level.name,
+            amount_text(resource, Milli::new(*limit).unwrap_or_default()),
+        );
+        Some(never(
+            Cause::QuotaLimit,
+            &text,
+            format!(
+                "the limit of pool {} to be raised: nothing else can help",
+                level.name
+            ),
+        ))
+    })
+}
+
+/// Explains a gang whose tasks fit individually, but not together even on empty agents.
+pub(super) fn exceeds_cluster(
+    view: ExplainContext<'_>,
+    request: &ScanRequest,
+    total: &Resources,
+) -> Option<Explanation> {
+    let (ledger, count) = (&view.allocator.ledger, request.unit.tasks.len());
+    let text = match total
+        .scalars()
+        .find(|(resource, need)| *need > ledger.total().get(resource))
+    {
+        Some((resource, need)) => format!(
+            "the {count} tasks of its group need {} {resource} at the same time, and all agents together have {}",
+            amount_text(resource, need),
+            amount_text(resource, ledger.total().get(resource)),
+        ),
+        None if can_ever_fit(
+            view.cache,
+            ledger,
+            &request.pool,
+            &request.unit.members(ledger.total())?,
+        ) =>
+        {
+            return None;
+        }
+        None => format!(
+            "the {count} tasks of its group do not fit on the agents together, even when those are empty"
+        ),
+    };
+    Some(never(
+        Cause::TooLarge,
+        &text,
+        "more agents, or a smaller group".to_owned(),
+    ))
+}
+
+/// Explains a unit that is larger than what other pools' guarantees leave of the cluster.
+pub(super) fn exceeds_unguaranteed(
+    view: ExplainContext<'_>,
+    request: &ScanRequest,
+    total: &Resources,
+) -> Option<Explanation> {
+    let (cache, pool) = (view.cache, &request.pool);
+    let levels = || self_and_ancestors(&pool.name).filter_map(|level| cache.pools.get(level));
+    let has_reservation = self_and_ancestors(&pool.name).any(|level| {
+        view.allocator
+            .ledger
+            .reserved_agents(level, true)
+            .next()
+            .is_some()
+    });
+    if has_reservation
+        || levels().any(|level| {
+            total
+                .scalars()
+                .any(|(name, need)| need <= level.guarantees.get(name))
+        })
+    {
+        return None;
+    }
+    let kept = sum_scalars(&kept_by_others(cache, pool));
+    total.scalars().find_map(|(resource, need)| {
+        let all = view.allocator.ledger.total().get(resource);
+        let left = all.saturating_sub(kept.get(resource));
+        (need > left && left < all).then(|| {
+            let (need, left) = (amount_text(resource, need), amount_text(resource, left));
+            let text = format!(
+                "{} requests {need} {resource}, and the guarantees of other pools leave {left}",
+                requester(&request.unit)
+            );
+            never(
+                Cause::Guaranteed,
+                &text,
+                "those guarantees to be lowered or lent, or more agents".to_owned(),
+            )
+        })
+    })
+}
+
+/// Returns what each other pool keeps free while it is idle. A guarantee within another that is not
+/// lent either counts once.
+fn kept_by_others(cache: &ObjectCache, pool: &CachedPool) -> Vec<Resources> {
+    let keeps = |other: &&Arc<CachedPool>| {
+        !other.lends && !other.guarantees.is_zero() && !is_within(&pool.name, &other.name)
+    };
+    let parts = cache.pools.iter().filter(keeps).map(|other| {
+        let above = self_and_ancestors(&other.name)
+            .skip(1)
+            .filter_map(|above| cache.pools.get(above));
+        above
+            .filter(keeps)
+            .fold(other.guarantees.clone(), |left, above| {
+                left.saturating_sub(&above.guarantees)
+            })
+    });
+    parts.collect()
+}
+
+/// Whether guarantees that are not lent may still block the unit after other obstacles are gone.
+/// `all_end` says that the running tasks are among those obstacles.
+pub(super) fn guarantees_may_block(
+    view: ExplainContext<'_>,
+    request: &ScanRequest,
+    total: &Resources,
+    all_end: bool,
+) -> bool {
+    let (cache, ledger) = (view.cache, &view.allocator.ledger);
+    let kept = kept_by_others(cache, &request.pool);
+    if Resources::min(&sum_scalars(&kept), total).is_zero() {
+        return false;
+    }
+    let Some(members) = request.unit.members(ledger.total()).filter(|_| all_end) else {
+        return true;
+    };
+    // Assume the worst: the guarantees are kept on the agents that suit the unit, together or apart.
+    [vec![sum_scalars(&kept)], kept]
+        .into_iter()
+        .any(|mut kept| {
+            let slots = ledger.by_load().filter_map(|(_, name)| {
+                let (agent, account) = (cache.agents.get(name)?, ledger.account(name));
+                let here = kept.last().cloned().unwrap_or_default();
+                let slot = PackingSlot::new(
+                    name,
+                    account.total().saturating_sub(&here),
+                    &members,
+                    |member| {
+                        check_suitability(
+                            agent,
+                            account,
+                            &member.placement(&request.pool, HoldBypass::NONE),
+                        )
+                        .is_ok()
+                    },
+                )?;
+                kept.pop();
+                kept.extend(
+                    Some(here.saturating_sub(account.total())).filter(|left| !left.is_zero()),
+                );
+                Some(slot)
+            });
+            let slots: Vec<PackingSlot<'_>> = slots.take(AGENTS_MAX).collect();
+            slots.len() < AGENTS_MAX && !matches!(pack(&members, &slots), PackingResult::Packed(_))
+        })
+}
+
+/// Explains that the pool or an ancestor has reached its limit, or that the rest of the limit is
+/// held. Unused reservations are blamed only if some agent `fits`.
+pub(super) fn explain_limit(
+    view: ExplainContext<'_>,
+    request: &ScanRequest,
+    total: &Resources,
+    fits: bool,
+) -> Option<Explanation> {
+    let Allocator {
+        shares,
+        ledger,
+        starvation,
+        ..
+    } = view.allocator;
+    let pool = &request.pool.name;
+    let reserved = || {
+        shares
+            .within_limits_with_reserved(ledger, pool, None, total)
+            .err()
+            .filter(|_| fits)
+    };
+    let (hit, uses, beyond, ending) = if let Err(hit) = shares.within_limits(pool, total) {
+        (hit, "uses", "", "tasks")
+    } else if let Some(hit) = reserved() {
+        (
+            hit,
+            "uses or reserves",
+            " than its reservations can provide",
+            "tasks or reservations",
+        )
+    } else {
+        let starved = starvation.limit_holder(shares, pool, total, &request.bypass)?;
+        let detail = format!(
+            "the rest of its pool's limit is held {}",
+            describe_starved(Some(starved), request.namespace())
+        );
+        let remedy = "that task to start and tasks of the pool to end, or the limit to be raised";
+        return Some(single_cause(
+            Cause::QuotaLimit,
+            detail,
+            Some(remedy.to_owned()),
+        ));
+    };
+    let (pool, resource) = (&hit.pool, &hit.resource);
+    let this = if request.unit.tasks.len() > 1 {
+        "its group"
+    } else {
+        "this"
+    };
+    let [used, limit, more] =
+        [hit.used, hit.limit, hit.requested].map(|amount| amount_text(resource, amount));
+    let detail = format!(
+        "pool {pool} {uses} {used} of at most {limit} {resource}, and {this} requests {more} more{beyond}"
+    );
+    let exceeded = shares.limit_excess(&request.pool.name, total);
+    let remedy = match exceeded.as_slice() {
+        [_, .., (top, _)] => format!(
+            "{ending} of pool {top} to end, or the limits from pool {pool} up to it to be raised"
+        ),
+        [] | [_] => format!("{ending} of pool {pool} to end, or its limit to be raised"),
+    };
+    Some(single_cause(Cause::QuotaLimit, detail, Some(remedy)))
+}
+
+/// Returns the subject of a sentence about the unit's total request.
+fn requester(unit: &SchedulingUnit) -> &'static str {
+    if unit.tasks.len() > 1 {
+        "its group"
+    } else {
+        "it"
+    }
+}

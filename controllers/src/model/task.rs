@@ -1,0 +1,164 @@
+//! `CachedTask`: a parsed Task.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use manifests::kinds::Eviction;
+use manifests::lifecycle::{TaskState, UnreachableTimeout};
+use manifests::resources::Resources;
+
+use super::{CachedMeta, ObjectKey, ObjectName, TaskShape};
+
+/// A parsed Task.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CachedTask {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Object metadata.
+    pub meta: CachedMeta,
+    /// The framework that the task belongs to.
+    pub framework: ObjectKey,
+    /// The task's inputs to placement. The cache shares one instance among tasks with equal inputs.
+    pub shape: Arc<TaskShape>,
+    /// The resources charged for the current or last run, if the spec has changed since.
+    pub bound_resources: Option<Resources>,
+    /// When the task was submitted, in Unix microseconds.
+    pub queued_us: i64,
+    /// Higher values go first in a `Priority` queue.
+    pub priority: i32,
+    /// The price that the task bids for its resources.
+    pub bid: f64,
+    /// Expected duration of a run, if specified.
+    pub expected_ms: Option<u64>,
+    /// `spec.maxRunTime`, if specified.
+    pub max_run_ms: Option<u64>,
+    /// When the current run started, or else when it was bound, in Unix milliseconds.
+    pub started_ms: u64,
+    /// Whether the restart policy is `Always`, so that the task never ends by itself.
+    pub is_service: bool,
+    /// Why the last run was evicted, if the task is pending for that reason.
+    pub requeued_by: Option<RequeueCause>,
+    /// Labels, matched by disruption budgets and inter-task affinity.
+    pub labels: Arc<BTreeMap<String, String>>,
+    /// Whether the task restarts when its run is stopped for a reason other than its own failure,
+    /// such as an eviction.
+    pub restarts: bool,
+    /// Whether the status records the spec digest and charged resources of the current or last run.
+    pub has_process_status: bool,
+    /// Readiness. True unless reported as false.
+    pub ready: bool,
+    /// The current or last eviction.
+    pub eviction: Option<Eviction>,
+    /// The task group that the task starts together with, if any.
+    pub group: Option<ObjectKey>,
+    /// The agent that the task is bound to, if any.
+    pub agent: Option<ObjectName>,
+    /// The reservation that the task uses, if any.
+    pub reservation: Option<ObjectKey>,
+    /// The pool that is charged. `None` means the framework's default pool. It is `None` while the
+    /// task is pending, or if a Stoa release up to cc235a3 bound the task to its agent.
+    pub pool: Option<ObjectName>,
+    /// Lifecycle state.
+    pub state: TaskState,
+    /// Number of earlier attempts.
+    pub attempt: u32,
+    /// Earliest time at which the task may be placed.
+    pub not_before_ms: u64,
+    /// The time at which the current retry backoff should end. Set only if that backoff is longer
+    /// than the spec allows.
+    pub capped_backoff_end_ms: Option<u64>,
+    /// Whether the last run was started from an older spec.
+    pub outdated: bool,
+    /// Whether `spec.killed` is set.
+    pub killed: bool,
+    /// When to retry, if the run has ended and another follows.
+    pub retry_at_ms: Option<u64>,
+    /// How long the task tolerates an unreachable agent.
+    pub unreachable_timeout: UnreachableTimeout,
+    /// The attempt number from which the `retry` policy starts counting. Set only if the last run
+    /// was lost together with its agent.
+    pub retry_base_attempt: Option<u32>,
+    /// Whether the run just ended and is retried immediately. If so, the task's resources stay
+    /// charged until it is pending again.
+    pub retries_now: bool,
+    /// Hash of the explanation in `status.waiting`.
+    pub explanation_hash: Option<u64>,
+    /// The error message, if the task's resource request is invalid.
+    pub request_error: Option<String>,
+    /// The status message of the current or last run, or else its reason.
+    pub status_text: Option<String>,
+    /// Exit code of the last run.
+    pub exit_code: Option<i32>,
+    /// The acknowledgement state, which determines when the task can be removed. Set only for a
+    /// task of a Mesos framework.
+    pub mesos: Option<MesosAckState>,
+}
+
+/// The eviction after which a task is pending again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequeueCause {
+    /// Preemption by priority or for a fair share.
+    Preemption,
+    /// Preemption for a guarantee.
+    Reclaim,
+    /// A drain, a reservation or defragmentation.
+    Move,
+}
+
+/// Whether a Mesos framework has acknowledged a task's status updates, and when the task finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MesosAckState {
+    /// Whether the framework has acknowledged every status update.
+    pub all_acked: bool,
+    /// When the task finished, in Unix milliseconds, or 0 if unknown.
+    pub finished_ms: u64,
+}
+
+impl CachedTask {
+    /// Whether the task holds resources on an agent.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.agent.is_some() && self.state.is_active()
+    }
+
+    /// Returns the resources that the task holds on its agent. A spec change only affects the next
+    /// run.
+    #[must_use]
+    pub fn charged_resources(&self) -> &Resources {
+        self.bound_resources
+            .as_ref()
+            .unwrap_or(&self.shape.resources)
+    }
+
+    /// Returns how long the task is expected to hold its resources, if that is known.
+    #[must_use]
+    pub(crate) fn run_ms(&self) -> Option<u64> {
+        let limits = self.expected_ms.into_iter().chain(self.max_run_ms);
+        limits.min().filter(|_| !self.is_service)
+    }
+
+    /// Returns the time at which the task started to wait: its creation, or the end of its backoff.
+    #[must_use]
+    pub(crate) fn wait_start_ms(&self) -> u64 {
+        self.not_before_ms.max(self.meta.created_ms)
+    }
+
+    /// Whether the current run is being killed, deleted or evicted.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.killed || self.meta.deleting || self.is_evicting()
+    }
+
+    /// Whether the current or last run was evicted.
+    #[must_use]
+    pub(crate) fn is_evicting(&self) -> bool {
+        let eviction = self.eviction.as_ref();
+        eviction.is_some_and(|eviction| eviction.attempt == self.attempt)
+    }
+
+    /// Whether the task is pending and eligible for placement.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        self.state == TaskState::Pending && !self.meta.deleting && !self.killed
+    }
+}

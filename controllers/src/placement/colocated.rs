@@ -1,0 +1,106 @@
+//! `ColocatedRequest`: tasks that must share an agent, and what they request together.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use manifests::ports::HostPortRequest;
+use manifests::resources::Resources;
+
+use super::{HoldBypass, PlacementRequest};
+use crate::model::{CachedPool, CachedTask, ObjectName, TaskShape};
+use crate::select::repels;
+
+/// Tasks that must share an agent, usually one.
+#[derive(Clone, Debug)]
+pub(crate) struct ColocatedRequest<'a> {
+    /// The tasks. There is at least one.
+    pub tasks: Vec<&'a Arc<CachedTask>>,
+    /// Their total resources.
+    pub resources: Cow<'a, Resources>,
+    ports: Cow<'a, HostPortRequest>,
+    pinned_agent: Option<&'a ObjectName>,
+}
+
+impl<'a> ColocatedRequest<'a> {
+    /// Returns `None` if the tasks can never share an agent, because they need the same port.
+    pub(crate) fn new(
+        tasks: Vec<&'a Arc<CachedTask>>,
+        pinned_agent: Option<&'a ObjectName>,
+    ) -> Option<Self> {
+        let first: &'a TaskShape = &tasks.first()?.shape;
+        let (mut resources, mut ports) =
+            (Cow::Borrowed(&first.resources), Cow::Borrowed(&first.ports));
+        for task in tasks.iter().skip(1) {
+            resources = Cow::Owned(resources.checked_add(&task.shape.resources).ok()?);
+            let twice = ports.fixed.intersection(&task.shape.ports.fixed);
+            ports = Cow::Owned(twice.is_empty().then(|| ports.combine(&task.shape.ports))?);
+        }
+        Some(Self {
+            tasks,
+            resources,
+            ports,
+            pinned_agent,
+        })
+    }
+
+    /// Returns the request to place these tasks for a pool.
+    pub(crate) fn placement<'p>(
+        &'p self,
+        pool: &'p CachedPool,
+        bypass: &'p HoldBypass,
+    ) -> PlacementRequest<'p> {
+        PlacementRequest {
+            shapes: self.shapes().collect(),
+            resources: &self.resources,
+            ports: &self.ports,
+            pool: &pool.name,
+            pinned_agent: self.pinned_agent,
+            strategy: pool.placement,
+            expected_ms: self.tasks.iter().filter_map(|task| task.expected_ms).max(),
+            bypass,
+        }
+    }
+
+    /// Returns the resources with the static ports. Dynamic ports are assigned later.
+    pub(crate) fn with_static_ports(&self) -> Resources {
+        let mut capacity = self.resources.clone().into_owned();
+        capacity.set_ports(capacity.ports().union(&self.ports.fixed));
+        capacity
+    }
+
+    /// Whether the two requests are interchangeable in placement.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        self.shapes()
+            .map(|shape| shape.id)
+            .eq(other.shapes().map(|shape| shape.id))
+    }
+
+    /// Whether a static port or an anti-affinity keeps the two requests on different agents.
+    pub(crate) fn excludes(&self, other: &Self) -> bool {
+        let (own, theirs) = (self.with_static_ports(), other.with_static_ports());
+        !own.ports().intersection(theirs.ports()).is_empty()
+            || self.tasks.iter().any(|own| {
+                let mut theirs = other.tasks.iter();
+                theirs.any(|theirs| repels(own, theirs) || repels(theirs, own))
+            })
+    }
+
+    /// Formats the request, e.g. `cpus 1, 2 free ports`.
+    pub(crate) fn describe(&self) -> String {
+        let resources = self.with_static_ports();
+        let any = match self.ports.dynamic {
+            0 => return resources.to_string(),
+            1 => "a free port".to_owned(),
+            any => format!("{any} free ports"),
+        };
+        if resources.is_zero() {
+            any
+        } else {
+            format!("{resources}, {any}")
+        }
+    }
+
+    fn shapes(&self) -> impl Iterator<Item = &TaskShape> {
+        self.tasks.iter().map(|task| &*task.shape)
+    }
+}

@@ -1,0 +1,72 @@
+//! `SchedulingUnit`: the tasks that are placed together or not at all.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use manifests::resources::Resources;
+
+use super::TaskClass;
+use crate::model::{CachedTask, ObjectName, sum_scalars};
+use crate::placement::ColocatedRequest;
+
+/// The unit of scheduling: one task, or all tasks of a gang.
+#[derive(Clone, Debug)]
+pub struct SchedulingUnit {
+    /// The class that the unit's tasks belong to.
+    pub class: TaskClass,
+    /// The tasks.
+    pub tasks: Vec<Arc<CachedTask>>,
+    /// Whether all tasks must share one agent.
+    pub colocated: bool,
+    /// The agent that runs the rest of the group, if the unit must go there.
+    pub pinned_agent: Option<ObjectName>,
+}
+
+impl SchedulingUnit {
+    /// Returns the scalars that all tasks request together.
+    #[must_use]
+    pub(crate) fn total(&self) -> Resources {
+        sum_scalars(self.tasks.iter().map(|task| &task.shape.resources))
+    }
+
+    /// Returns what needs an agent each, largest share of `cluster` first. Returns `None` if a
+    /// request is invalid, or tasks that must share an agent need the same port.
+    #[must_use]
+    pub(crate) fn members(&self, cluster: &Resources) -> Option<Vec<ColocatedRequest<'_>>> {
+        if self.tasks.iter().any(|task| task.request_error.is_some()) {
+            return None;
+        }
+        let pinned = self.pinned_agent.as_ref();
+        let mut tasks: Vec<&Arc<CachedTask>> = self.tasks.iter().collect();
+        if self.colocated || tasks.len() == 1 {
+            return Some(vec![ColocatedRequest::new(tasks, pinned)?]);
+        }
+        tasks.sort_by_cached_key(|task| {
+            let share = task.shape.resources.dominant_share(cluster);
+            (Reverse(share.map(|(_, share)| share)), task.shape.id)
+        });
+        tasks
+            .into_iter()
+            .map(|task| ColocatedRequest::new(vec![task], pinned))
+            .collect()
+    }
+
+    /// Returns when all tasks would have ended if they started now, if that is known.
+    #[must_use]
+    pub(crate) fn ends_ms(&self, now_ms: u64) -> Option<u64> {
+        let mut tasks = self.tasks.iter();
+        tasks.try_fold(now_ms, |latest, task| {
+            Some(latest.max(now_ms.saturating_add(task.run_ms()?)))
+        })
+    }
+
+    /// Returns the lowest priority among the tasks.
+    #[must_use]
+    pub(crate) fn priority(&self) -> i32 {
+        self.tasks
+            .iter()
+            .map(|task| task.priority)
+            .min()
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,269 @@
+//! Forecasts when and where a waiting task or gang will fit, as running tasks end.
+//!
+//! A task ends after its `expectedDuration`, or else its `maxRunTime`. A task with neither is
+//! assumed to run as long again as it has run so far. Such an estimate serves to choose agents, but
+//! is never reported and lets nothing backfill.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::resources::Resources;
+
+use crate::fairness::Shares;
+use crate::ledger::{Ledger, is_within};
+use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, saturating_add, sum_scalars};
+use crate::object_cache::ObjectCache;
+use crate::placement::{
+    ColocatedRequest, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
+};
+
+/// Number of suitable agents that a forecast considers, least loaded first, besides one for each
+/// member of a gang.
+const AGENTS_MAX: usize = 64;
+
+/// Maximum number of agents on which a gang is packed to find out whether it can ever fit.
+const EMPTY_AGENTS_MAX: usize = 1_024;
+
+/// The least that a task of unknown duration is assumed to run on.
+const UNKNOWN_MIN_MS: u64 = 600_000;
+
+/// When a unit can start.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StartEstimate {
+    /// At this time, going by the declared durations of running tasks.
+    At(u64),
+    /// After this task, which has no duration or has overrun it. The time is a guess.
+    After(u64, ObjectKey),
+    /// After this task, which restarts whenever it ends.
+    AfterService(ObjectKey),
+}
+
+impl StartEstimate {
+    /// Returns the time, known or guessed.
+    pub(crate) fn ms(&self) -> u64 {
+        match self {
+            Self::At(at_ms) | Self::After(at_ms, _) => *at_ms,
+            Self::AfterService(_) => u64::MAX,
+        }
+    }
+
+    /// Returns the time, if it is known.
+    pub(crate) fn known_ms(&self) -> Option<u64> {
+        matches!(self, Self::At(_)).then(|| self.ms())
+    }
+
+    fn of(task: &CachedTask, now_ms: u64) -> Self {
+        if task.is_stopping() {
+            return Self::At(now_ms);
+        }
+        if task.is_service {
+            return Self::AfterService(task.key.clone());
+        }
+        let lengths = task.expected_ms.into_iter().chain(task.max_run_ms);
+        let ends = lengths.map(|ms| task.started_ms.saturating_add(ms));
+        let age_ms = now_ms.saturating_sub(task.started_ms).max(UNKNOWN_MIN_MS);
+        let guess = || Self::After(now_ms.saturating_add(age_ms), task.key.clone());
+        ends.filter(|at_ms| *at_ms >= now_ms)
+            .min()
+            .map_or_else(guess, Self::At)
+    }
+
+    /// Returns the estimate for waiting until both have ended.
+    fn and(self, other: Self) -> Self {
+        let latest_ms = self.ms().max(other.ms());
+        match self.max(other) {
+            Self::After(_, task) => Self::After(latest_ms, task),
+            known @ (Self::At(_) | Self::AfterService(_)) => known,
+        }
+    }
+}
+
+/// When and where a unit will fit.
+#[derive(Clone, Debug)]
+pub(crate) struct Forecast {
+    /// The scalars that it needs on each agent.
+    pub agents: BTreeMap<ObjectName, Resources>,
+    /// When the agents have them free and the pool's limits allow it.
+    pub start: StartEstimate,
+    /// Whether a limit is in the way.
+    pub is_limited: bool,
+}
+
+/// A waiting unit, and the state that its forecast reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ForecastInput<'a> {
+    pub cache: &'a ObjectCache,
+    pub ledger: &'a Ledger,
+    pub shares: &'a Shares,
+    pub pool: &'a CachedPool,
+    pub members: &'a [ColocatedRequest<'a>],
+    pub bypass: &'a HoldBypass,
+    pub now_ms: u64,
+}
+
+impl<'a> ForecastInput<'a> {
+    /// Returns the earliest fit on the least loaded agents, or `None` if the unit would not fit on
+    /// them even if all tasks ended. `work` is increased by the number of tasks examined.
+    pub(crate) fn earliest(&self, work: &mut usize) -> Option<Forecast> {
+        self.earliest_on(self.ledger.by_load().map(|(_, agent)| agent), work)
+    }
+
+    /// Whether [`Self::earliest`] considers every agent.
+    pub(crate) fn sees_all_agents(&self) -> bool {
+        self.cache.agents.len() <= AGENTS_MAX
+    }
+
+    /// Like [`Self::earliest`], on the given agents.
+    pub(super) fn earliest_on(
+        &self,
+        agents: impl Iterator<Item = &'a ObjectName>,
+        work: &mut usize,
+    ) -> Option<Forecast> {
+        let slots = agents.filter_map(|agent| self.empty_slot(agent));
+        let empty: Vec<PackingSlot<'a>> = slots.take(AGENTS_MAX + self.members.len()).collect();
+        let running = empty.iter().enumerate().flat_map(|(at, slot)| {
+            let tasks = self
+                .cache
+                .tasks_on(slot.agent)
+                .filter(|task| self.competes(task));
+            tasks.map(move |task| {
+                (
+                    StartEstimate::of(task, self.now_ms),
+                    at,
+                    task.charged_resources(),
+                )
+            })
+        });
+        let mut running: Vec<(StartEstimate, usize, &Resources)> = running.collect();
+        running.sort_by_key(|(end, ..)| end.ms());
+        *work += empty.len() + running.len();
+        let pack_after = |ended: usize| {
+            let mut slots = empty.clone();
+            for (_, at, taken) in running.iter().skip(ended) {
+                slots[*at].free = slots[*at].free.saturating_sub(taken);
+            }
+            match pack(self.members, &slots) {
+                PackingResult::Packed(agents) => Some(agents),
+                PackingResult::Impossible | PackingResult::Undecided => None,
+            }
+        };
+        let counts: Vec<usize> = (0..running.len()).collect();
+        let ended = counts.partition_point(|ended| pack_after(*ended).is_none());
+        let mut agents: BTreeMap<ObjectName, Resources> = BTreeMap::new();
+        for (agent, member) in pack_after(ended)?.into_iter().zip(self.members) {
+            let sum = agents.entry(agent.clone()).or_default();
+            *sum = saturating_add(sum, &member.resources.without_ports());
+        }
+        // Of the tasks that end by then, those that the unit fits beside need not be waited for.
+        let mut spare: Vec<Resources> = empty.iter().map(|slot| slot.free.clone()).collect();
+        let mut start = StartEstimate::At(self.now_ms);
+        for (index, (end, at, taken)) in running.into_iter().enumerate().rev() {
+            let Some(needed) = agents.get(empty[at].agent) else {
+                continue;
+            };
+            let less = spare[at].saturating_sub(taken);
+            if index >= ended || less.contains(needed) {
+                spare[at] = less;
+            } else {
+                start = start.and(end);
+            }
+        }
+        let excess = self
+            .shares
+            .limit_excess(&self.pool.name, &sum_scalars(agents.values()));
+        let mut limits = excess
+            .iter()
+            .map(|(level, excess)| self.limit_clears(level, excess, work));
+        let start = limits.try_fold(start, |start, clears| Some(start.and(clears?)))?;
+        Some(Forecast {
+            agents,
+            start,
+            is_limited: !excess.is_empty(),
+        })
+    }
+
+    /// Returns what the agent would have for the unit if it were empty.
+    fn empty_slot(&self, name: &'a ObjectName) -> Option<PackingSlot<'a>> {
+        let (agent, account) = (self.cache.agents.get(name)?, self.ledger.get(name)?);
+        let pool = &self.pool.name;
+        if !account.is_open() || account.excluding_reservation(pool).is_some() {
+            return None;
+        }
+        let others = account
+            .holds()
+            .values()
+            .filter(|held| !held.pool.is_empty() && !is_within(pool, &held.pool));
+        let capacity = account
+            .total()
+            .saturating_sub(&sum_scalars(others.map(|held| &held.resources)));
+        let capacity = self.bypass.leave(account, pool, &capacity);
+        PackingSlot::new(name, capacity, self.members, |member| {
+            check_suitability(agent, account, &member.placement(self.pool, self.bypass)).is_ok()
+        })
+    }
+
+    /// Whether the task's resources would be available to the unit once it ends.
+    fn competes(&self, task: &CachedTask) -> bool {
+        let account = task.agent.as_ref().map(|agent| self.ledger.account(agent));
+        let held = task
+            .reservation
+            .as_ref()
+            .and_then(|key| account?.holds().get(key));
+        held.is_none_or(|held| is_within(&self.pool.name, &held.pool))
+    }
+
+    /// Returns when tasks of the pool `level` will have released `excess`.
+    fn limit_clears(
+        &self,
+        level: &str,
+        excess: &Resources,
+        work: &mut usize,
+    ) -> Option<StartEstimate> {
+        let agents: BTreeSet<&ObjectName> = self.cache.by_rank().map(|(_, agent)| agent).collect();
+        let tasks = agents
+            .into_iter()
+            .flat_map(|agent| self.cache.tasks_on(agent));
+        let tasks = tasks.inspect(|_| *work += 1);
+        let inside = tasks.filter(|task| {
+            self.cache
+                .charged_pool(task)
+                .is_some_and(|pool| is_within(pool, level))
+        });
+        let ends = inside.map(|task| {
+            (
+                StartEstimate::of(task, self.now_ms),
+                task.charged_resources(),
+            )
+        });
+        let mut ends: Vec<(StartEstimate, &Resources)> = ends.collect();
+        ends.sort_by_key(|(end, _)| end.ms());
+        let (mut left, mut start) = (excess.clone(), StartEstimate::At(self.now_ms));
+        for (end, released) in ends {
+            let less = left.saturating_sub(released);
+            if less != left {
+                (left, start) = (less, start.and(end));
+            }
+            if left.is_zero() {
+                return Some(start);
+            }
+        }
+        None
+    }
+}
+
+/// Returns false if the gang would not fit even if all agents were open and empty.
+#[must_use]
+pub(crate) fn can_ever_fit(
+    cache: &ObjectCache,
+    ledger: &Ledger,
+    pool: &CachedPool,
+    members: &[ColocatedRequest<'_>],
+) -> bool {
+    let slots = cache.agents.iter().filter_map(|agent| {
+        let account = ledger.account(&agent.name);
+        PackingSlot::new(&agent.name, account.total().clone(), members, |member| {
+            check_suitability(agent, account, &member.placement(pool, HoldBypass::NONE)).is_ok()
+        })
+    });
+    let slots: Vec<PackingSlot<'_>> = slots.take(EMPTY_AGENTS_MAX).collect();
+    slots.len() == EMPTY_AGENTS_MAX || pack(members, &slots) != PackingResult::Impossible
+}
