@@ -28,6 +28,7 @@ mod mesos;
 mod placement_rules;
 mod pools;
 mod problem;
+pub mod promises;
 pub mod random;
 pub mod replay;
 mod rng;

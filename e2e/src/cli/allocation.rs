@@ -21,6 +21,9 @@ pub(crate) struct Args {
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     threads: usize,
+    /// Check the promises of fair sharing instead of the accounting.
+    #[arg(long, conflicts_with = "mutants")]
+    promises: bool,
     /// Mutation testing: inject bugs into a copy of the sources, one at a time, and check that the
     /// tests catch each. Needs cargo.
     #[arg(long)]
@@ -36,7 +39,12 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         return mutants::run();
     }
     let (from, to) = parse_range(&args.seeds)?;
-    match first_failure(from, to, args.threads.max(1)) {
+    let (run_seed, flag): (SeedRun, _) = if args.promises {
+        (check_promise, " --promises")
+    } else {
+        (audit_seed, "")
+    };
+    match first_failure(from, to, args.threads.max(1), run_seed) {
         None => {
             println!("{} scenarios passed every audit", to - from);
             Ok(ExitCode::SUCCESS)
@@ -44,13 +52,16 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         Some((seed, message)) => {
             println!("seed {seed} FAILED: {message}");
             println!(
-                "to reproduce: stoa-e2e allocation --seeds {seed}..{}",
+                "to reproduce: stoa-e2e allocation{flag} --seeds {seed}..{}",
                 seed + 1
             );
             Ok(ExitCode::FAILURE)
         }
     }
 }
+
+/// Runs one seed, and describes its failure.
+type SeedRun = fn(u64) -> Option<String>;
 
 fn parse_range(text: &str) -> TestResult<(u64, u64)> {
     let pair = text.split_once("..");
@@ -60,7 +71,7 @@ fn parse_range(text: &str) -> TestResult<(u64, u64)> {
 }
 
 /// Returns the lowest failing seed found, with the error and the minimised script.
-fn first_failure(from: u64, to: u64, threads: usize) -> Option<(u64, String)> {
+fn first_failure(from: u64, to: u64, threads: usize, run_seed: SeedRun) -> Option<(u64, String)> {
     let (next, stop) = (AtomicU64::new(from), AtomicBool::new(false));
     let found: Mutex<Vec<(u64, String)>> = Mutex::new(Vec::new());
     thread::scope(|scope| {
@@ -85,8 +96,13 @@ fn first_failure(from: u64, to: u64, threads: usize) -> Option<(u64, String)> {
     found.into_iter().min()
 }
 
+fn check_promise(seed: u64) -> Option<String> {
+    let checked = catch_unwind(|| simulator::promises::check(seed).err());
+    checked.unwrap_or_else(|_| Some("it panicked".to_owned()))
+}
+
 /// Runs one seed. On failure, returns the error and the minimised script.
-fn run_seed(seed: u64) -> Option<String> {
+fn audit_seed(seed: u64) -> Option<String> {
     let script = script(seed);
     match catch_unwind(|| run_script(&script)) {
         Ok(Ok(())) => None,

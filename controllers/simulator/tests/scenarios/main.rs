@@ -16,6 +16,7 @@ mod placement;
 mod policies;
 mod ports;
 mod preemption;
+mod promises;
 mod quota;
 mod random;
 mod refusals;
