@@ -5,7 +5,7 @@
 //! weights. Each starts at its previous allocation or its guarantee, and is capped by its demand or
 //! limit. A pool's total is redistributed this way over its children and compared with their actual
 //! allocations. The smallest share is served first, so an excess of more than one task is a
-//! violation. Shortfalls need no check, because the total is the same.
+//! violation. The exception is if no sibling lacks a whole task, since past usage then decides.
 //!
 //! The rule applies only if all tasks are identical, so that they can be counted, and only shares
 //! decide: no external frameworks, reservations, groups, ports, constraints, taints, bids or
@@ -280,6 +280,16 @@ impl FairnessChecker<'_> {
             })
             .collect();
         let height = water_level(&participants, total);
+        let dues = participants
+            .iter()
+            .map(|(weight, min, max)| allocation_at(*weight, *min, *max, height));
+        if level
+            .iter()
+            .zip(dues)
+            .all(|(participant, due)| participant.after > due - 0.999)
+        {
+            return;
+        }
         for (participant, (weight, min, max)) in level.iter().zip(participants) {
             let due = allocation_at(weight, min, max, height);
             if participant.after > participant.before && participant.after > due + 1.001 {
