@@ -200,12 +200,26 @@ impl NaiveShares {
         zip_with(if lends { [0, 0] } else { missing }, below, u32::max)
     }
 
-    /// Returns the capacity withheld from `pool` by pools that are not its ancestors.
-    fn withheld_from(&self, pool: &str) -> CpuAndMem {
-        let levels = self_and_ancestors(pool).chain([""]);
-        let others = levels.flat_map(|level| self.children(level));
+    /// Returns the capacity withheld from `pool` by the pools in `level` that are not its ancestors.
+    fn withheld_in(&self, level: &str, pool: &str) -> CpuAndMem {
+        let parents = self_and_ancestors(pool).chain([""]);
+        let parents = parents.filter(|parent| level.is_empty() || is_within(parent, level));
+        let others = parents.flat_map(|parent| self.children(parent));
         let others = others.filter(|other| !is_within(pool, other));
         others.fold([0, 0], |sum, other| add(sum, self.withheld(&other)))
+    }
+
+    /// Whether other guarantees keep `wanted` from `pool`. A request that fits within a guarantee
+    /// yields only to the guarantees inside that pool.
+    fn is_withheld(&self, pool: &str, free: CpuAndMem, wanted: CpuAndMem) -> bool {
+        let covers = |level: &&str| {
+            let used = add(self.subtree(level), self.withheld_in(level, pool));
+            let mut pairs = self.guarantee(level).into_iter().zip(add(used, wanted));
+            self.guarantee(level) != [0, 0] && pairs.all(|(max, has)| max == 0 || has <= max)
+        };
+        let level = self_and_ancestors(pool).find(covers).unwrap_or("");
+        let kept = self.withheld_in(level, pool);
+        (0..2).any(|at| kept[at] > 0 && kept[at] + wanted[at] > free[at])
     }
 }
 
@@ -294,7 +308,8 @@ fn compare(naive: &NaiveShares, shares: &Shares) {
     for pool in POOLS {
         let has = naive.subtree(pool);
         assert_eq!(shares.subtree_allocation(pool), resources(has), "{pool}");
-        let kept = naive.withheld_from(pool);
+        let kept = naive.withheld_in("", pool);
+        let is_withheld = naive.is_withheld(pool, free, wanted);
         let spare = zip_with(zip_with(free, kept, u32::saturating_sub), wanted, u32::min);
         let (free, wanted) = (resources(free), resources(wanted));
         assert_eq!(
@@ -303,7 +318,7 @@ fn compare(naive: &NaiveShares, shares: &Shares) {
             "{pool}"
         );
         let withholder = shares.withholder(pool, &free, &wanted);
-        assert_eq!(withholder.is_some(), resources(spare) != wanted, "{pool}");
+        assert_eq!(withholder.is_some(), is_withheld, "{pool}");
         if let Some(withholder) = withholder {
             assert!(
                 !is_within(pool, &withholder),
