@@ -57,8 +57,8 @@ pub use reservation::AgentSelector;
 pub use reservation::{Reservation, ReservationSpec, ReservationStatus};
 pub use revocation::{Revocation, RevocationSpec};
 pub use task::{
-    Eviction, KillPolicy, Process, RestartPolicy, Retry, Task, TaskSpec, TaskStatus, Unreachable,
-    Uri,
+    DebugContainer, Eviction, KillPolicy, PodSettings, Process, RestartPolicy, Retry, Task,
+    TaskSpec, TaskStatus, Unreachable, Uri,
 };
 
 /// The API group of Stoa's kinds.

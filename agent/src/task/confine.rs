@@ -164,6 +164,7 @@ impl HostFeatures {
             (self.seccomp, Ability::Seccomp),
             (images && self.user_namespaces, Ability::UserNamespaces),
             (self.has_namespace_users(), Ability::NamespaceUser),
+            (true, Ability::Pods),
         ];
         let able = table.into_iter().filter(|(features, _)| *features);
         able.map(|(_, ability)| ability.name()).collect()

@@ -22,16 +22,19 @@ pub enum Ability {
     UserNamespaces,
     /// Runs commands as the unprivileged user of their namespace (`spec.namespaceUser`).
     NamespaceUser,
+    /// Runs the tasks of Pods (`spec.pod`).
+    Pods,
 }
 
 impl Ability {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
         Self::Seccomp,
         Self::UserNamespaces,
         Self::NamespaceUser,
+        Self::Pods,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -44,6 +47,7 @@ impl Ability {
             Self::Seccomp => "Seccomp",
             Self::UserNamespaces => "UserNamespaces",
             Self::NamespaceUser => "NamespaceUser",
+            Self::Pods => "Pods",
         }
     }
 }
@@ -58,6 +62,7 @@ impl fmt::Display for Ability {
             Self::Seccomp => "filter system calls",
             Self::UserNamespaces => "give a task a user namespace",
             Self::NamespaceUser => "run a command as the unprivileged user of its namespace",
+            Self::Pods => "run Pods",
         })
     }
 }
@@ -79,7 +84,10 @@ impl AbilitySet {
     pub fn from_reported(names: Option<&[String]>) -> Self {
         let can = |one: &Ability| match names {
             Some(names) => names.iter().any(|name| name == one.name()),
-            None => !matches!(one, Ability::UserNamespaces | Ability::NamespaceUser),
+            None => !matches!(
+                one,
+                Ability::UserNamespaces | Ability::NamespaceUser | Ability::Pods
+            ),
         };
         Ability::ALL.into_iter().filter(can).collect()
     }
@@ -98,6 +106,7 @@ impl AbilitySet {
             has_seccomp_filter(task_context.and_then(|of| of.seccomp_profile.as_ref())),
             spec.host_users == Some(false),
             spec.runs_as_namespace_user(),
+            spec.pod.is_some(),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
         own.chain(containers.flat_map(required_by_container))
@@ -123,11 +132,12 @@ fn required_by_container(container: &Container) -> impl Iterator<Item = Ability>
         has_seccomp_filter(context.and_then(|of| of.seccomp_profile.as_ref())),
         false,
         false,
+        false,
     ])
 }
 
 /// `wanted` is in the order of [`Ability::ALL`].
-fn from_flags(wanted: [bool; 6]) -> impl Iterator<Item = Ability> {
+fn from_flags(wanted: [bool; 7]) -> impl Iterator<Item = Ability> {
     let all = Ability::ALL.into_iter().zip(wanted);
     all.filter_map(|(one, is_wanted)| is_wanted.then_some(one))
 }

@@ -9,9 +9,9 @@ use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, ConfigMapVolumeSource, Container, ContainerPort, ContainerStatus,
-    DownwardAPIVolumeSource, EmptyDirVolumeSource, EnvFromSource, HostPathVolumeSource, Lifecycle,
-    Probe, ProjectedVolumeSource, SeccompProfile, SecretVolumeSource, Taint, Toleration,
-    TopologySpreadConstraint, VolumeMount,
+    DownwardAPIVolumeSource, EmptyDirVolumeSource, EnvFromSource, HostAlias, HostPathVolumeSource,
+    Lifecycle, PodDNSConfig, Probe, ProjectedVolumeSource, SeccompProfile, SecretVolumeSource,
+    Sysctl, Taint, Toleration, TopologySpreadConstraint, VolumeMount,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray,
@@ -32,12 +32,15 @@ static ALL: LazyLock<BTreeMap<String, JSONSchemaProps>> = LazyLock::new(|| {
         schema::<DownwardAPIVolumeSource>(),
         schema::<EmptyDirVolumeSource>(),
         schema::<EnvFromSource>(),
+        schema::<HostAlias>(),
         schema::<HostPathVolumeSource>(),
         schema::<Lifecycle>(),
+        schema::<PodDNSConfig>(),
         schema::<Probe>(),
         schema::<ProjectedVolumeSource>(),
         schema::<SeccompProfile>(),
         schema::<SecretVolumeSource>(),
+        schema::<Sysctl>(),
         schema::<Taint>(),
         schema::<Toleration>(),
         schema::<TopologySpreadConstraint>(),

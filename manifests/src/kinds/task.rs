@@ -1,5 +1,6 @@
 //! `Task`: a command or a set of containers to run on one agent.
 
+mod pod;
 mod status;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::pod::{DebugContainer, PodSettings};
 pub use self::status::{Eviction, Process, TaskStatus};
 use super::constraint::Constraint;
 use super::container::{Network, Security, Volume};
@@ -223,6 +225,9 @@ pub struct TaskSpec {
     /// For a task of a Mesos framework: its Mesos description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesos: Option<MesosTask>,
+    /// For the task of a Pod: the Pod's own settings. Only the server writes such a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<Box<PodSettings>>,
     /// Set to true to stop the task. Deleting the task also stops it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub killed: bool,

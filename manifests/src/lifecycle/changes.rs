@@ -195,6 +195,10 @@ pub const CHANGES: &[SpecChangeRule] = &[
         ..immutable("Task", "mesos")
     },
     SpecChangeRule {
+        note: "Only the server sets it. Change the Pod instead.",
+        ..immutable("Task", "pod")
+    },
+    SpecChangeRule {
         kind: "TaskGroup",
         running: Effect::Replaced,
         ended: Effect::RunsAgain,

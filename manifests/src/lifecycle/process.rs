@@ -51,6 +51,10 @@ pub fn is_outdated(spec: &TaskSpec, status: &TaskStatus) -> bool {
 /// A new field must not change the digest of tasks that lack it, or an upgrade would restart them
 /// all.
 fn digest(spec: &TaskSpec) -> String {
+    // The agent applies a change of a Pod to the containers that it concerns.
+    if let Some(pod) = &spec.pod {
+        return pod.uid.clone();
+    }
     let mut hash = Fnv::default();
     spec.command.iter().for_each(|word| hash.write_str(word));
     hash.end_list();

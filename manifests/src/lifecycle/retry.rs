@@ -24,8 +24,9 @@ pub fn should_retry(spec: &TaskSpec, status: &TaskStatus, now_ms: u64) -> Option
     if spec.killed || !status.state.is_terminal() {
         return None;
     }
-    // A Mesos framework is notified of the end, and launches a replacement itself.
-    if spec.mesos.is_some() {
+    // A Mesos framework is notified of the end, and launches a replacement itself. So does the
+    // controller of a Pod.
+    if spec.mesos.is_some() || spec.pod.is_some() {
         return None;
     }
     if ended_by_eviction(status) {

@@ -1,0 +1,93 @@
+//! The settings that a Task has only because it runs a Pod.
+
+use k8s_openapi::api::core::v1::{Container, HostAlias, PodDNSConfig, Sysctl};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::RestartPolicy;
+use crate::duration::Span;
+use crate::kinds::kubernetes;
+
+/// The Pod that a task runs. The Pod has the task's name, labels and annotations.
+///
+/// Such a task has one attempt and never moves. Its containers restart in place and independently,
+/// each has its own limits, and each image's program is process 1.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PodSettings {
+    /// The Pod's uid.
+    pub uid: String,
+    /// The restart policy of containers that have none of their own.
+    #[serde(default)]
+    pub restart_policy: RestartPolicy,
+    /// The ServiceAccount whose tokens the Pod's projected volumes hold.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub service_account_name: String,
+    /// If true, the Pod has scheduling gates and is not placed yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gated: bool,
+    /// If true, the Pod never preempts other tasks (`preemptionPolicy: Never`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_preempts: bool,
+    /// The agent that the Pod names in `spec.nodeName`. Cordons and `NoSchedule` taints do not keep
+    /// the Pod from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_name: Option<String>,
+    /// How long the Pod may be active on its agent, including pulls. It can be shortened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub active_deadline: Option<Span>,
+    /// Containers that were added to the running Pod. They are never restarted or removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ephemeral_containers: Vec<DebugContainer>,
+    /// If true, the containers share the host's PID namespace.
+    #[serde(
+        default,
+        rename = "hostPID",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub host_pid: bool,
+    /// If true, the containers share the host's IPC namespace.
+    #[serde(
+        default,
+        rename = "hostIPC",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub host_ipc: bool,
+    /// If true, the containers share one PID namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub share_process_namespace: bool,
+    /// The Pod's fully qualified domain name, if it has a subdomain. It is added to `/etc/hosts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fqdn: Option<String>,
+    /// Additional entries of `/etc/hosts`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "kubernetes::list::<HostAlias>")]
+    pub host_aliases: Vec<HostAlias>,
+    /// `ClusterFirst`, `ClusterFirstWithHostNet`, `Default` or `None`, as in a Kubernetes Pod.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub dns_policy: String,
+    /// Name servers, search domains and options that are merged into `/etc/resolv.conf`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "kubernetes::one::<PodDNSConfig>")]
+    pub dns_config: Option<PodDNSConfig>,
+    /// Kernel parameters of the Pod's namespaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "kubernetes::list::<Sysctl>")]
+    pub sysctls: Vec<Sysctl>,
+    /// If true, the groups that the image's `/etc/group` gives the user are left out
+    /// (`supplementalGroupsPolicy: Strict`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict_groups: bool,
+}
+
+/// An ephemeral container of a Pod.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DebugContainer {
+    /// The container.
+    #[schemars(schema_with = "kubernetes::one::<Container>")]
+    pub container: Container,
+    /// The container whose PID namespace it joins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+}
