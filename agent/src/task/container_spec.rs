@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
-use manifests::kinds::{Security, Volume};
+use manifests::kinds::{PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
 
 use super::confine::IsolationStep;
@@ -55,6 +55,9 @@ pub struct RunContainers {
     /// The run's `maxRunTime`, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_max_ms: Option<u64>,
+    /// The Pod's own settings, if the task runs a Pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<Box<PodSettings>>,
 }
 
 impl RunContainers {

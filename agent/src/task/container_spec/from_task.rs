@@ -46,6 +46,7 @@ impl RunContainers {
             volume_group: None,
             pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
             run_max_ms: spec.max_run_time.map(|span| span.ms()),
+            pod: spec.pod.clone(),
         })
     }
 }
