@@ -161,6 +161,7 @@ struct LogQuery {
     since_time: Option<String>,
     container: Option<String>,
     timestamps: Option<String>,
+    previous: Option<String>,
 }
 
 /// Returns true if a boolean query parameter is set. As in Kubernetes, a parameter without a value
@@ -170,13 +171,16 @@ fn is_flag_set(flag: Option<&String>) -> bool {
 }
 
 impl LogQuery {
-    /// Returns the requested start time, in Unix seconds.
-    fn since_s(&self) -> Result<Option<i64>, String> {
+    /// Returns the requested start time, in Unix microseconds.
+    fn since_us(&self) -> Result<Option<i64>, String> {
         match (self.since_seconds, &self.since_time) {
             (None, None) => Ok(None),
-            (Some(ago_s), None) => Ok(Some((clock::now_us() / 1_000_000).saturating_sub(ago_s))),
+            (Some(ago_s), None) => {
+                let ago_us = ago_s.saturating_mul(1_000_000);
+                Ok(Some(clock::now_us().saturating_sub(ago_us)))
+            }
             (None, Some(text)) => match text.parse::<Timestamp>() {
-                Ok(time) => Ok(Some(time.as_second())),
+                Ok(time) => Ok(Some(time.as_microsecond())),
                 Err(_not_rfc_3339) => Err(format!(
                     "sinceTime: {text:?} is not an RFC 3339 time such as \"2027-01-15T08:00:00Z\""
                 )),
@@ -196,8 +200,8 @@ async fn get_log(
     let Some(id) = RunId::new(&uid, attempt) else {
         return (StatusCode::BAD_REQUEST, "invalid task uid\n").into_response();
     };
-    let since_s = match query.since_s() {
-        Ok(since_s) => since_s,
+    let since_us = match query.since_us() {
+        Ok(since_us) => since_us,
         Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
     };
     let Ok(permit) = state.slots.clone().try_acquire_owned() else {
@@ -212,8 +216,10 @@ async fn get_log(
         let message = format!("this agent has no run {id}; its files may have been collected\n");
         return (StatusCode::NOT_FOUND, message).into_response();
     }
-    let process = match container::resolve_name(&dir, query.container.as_deref()) {
-        Ok(process) => process,
+    let previous = is_flag_set(query.previous.as_ref());
+    let found = container::resolve_log(&dir, query.container.as_deref(), previous);
+    let (process, instance) = match found {
+        Ok(found) => found,
         Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
     };
     let wanted = LogReadOptions {
@@ -221,7 +227,8 @@ async fn get_log(
         follow: is_flag_set(query.follow.as_ref()),
         timestamps: is_flag_set(query.timestamps.as_ref()),
         tail_lines: query.tail_lines,
-        since_s,
+        since_us,
+        instance,
         limit_bytes: query.limit_bytes,
     };
     // Open the log on a blocking thread, because finding its last lines may require scanning 50 MB.
@@ -251,6 +258,7 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
+    use crate::edge::files::output::instances::LogInstances;
     use crate::task::RunSpec;
 
     async fn request(router: &Router, query: &str) -> (StatusCode, String) {
@@ -306,6 +314,41 @@ mod tests {
             let (status, text) = request(&router, query).await;
             assert_eq!(status, StatusCode::BAD_REQUEST, "{query}");
             assert!(text.contains(words), "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pod_serves_the_current_or_the_previous_instance() {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let id = RunId::new("u", 0).unwrap();
+        let pod = serde_json::json!({
+            "members": [{"role": "main", "container": {"name": "app"}}],
+            "pod": {"uid": "p", "ephemeralContainers": [{"container": {"name": "debug"}}]},
+        });
+        let spec = RunSpec {
+            name: "web".to_owned(),
+            container_spec: serde_json::from_value(pod).unwrap(),
+            ..RunSpec::default()
+        };
+        data_dir.run(&id).create(&spec).unwrap();
+        std::fs::create_dir_all(data_dir.sandbox(&id)).unwrap();
+        std::fs::write(data_dir.sandbox(&id).join("app.stdout"), "old\nnew\n").unwrap();
+        let instances = LogInstances::new(data_dir.run(&id).path(), "app");
+        let router = router(data_dir);
+        instances.record_start([(1, 0); 2]).unwrap();
+        let refused = |text: &str| (StatusCode::BAD_REQUEST, format!("{text}\n"));
+        assert_eq!(
+            request(&router, "container=app&previous=true").await,
+            refused(r#"previous terminated container "app" in pod "web" not found"#)
+        );
+        assert_eq!(
+            request(&router, "container=debug").await,
+            refused(r#"container "debug" in pod "web" is waiting to start"#)
+        );
+        instances.record_start([(1, 4), (1, 0)]).unwrap();
+        for (query, expected) in [("previous=false", "new\n"), ("previous=true", "old\n")] {
+            assert_eq!(request(&router, query).await.1, expected);
         }
     }
 }

@@ -5,6 +5,7 @@
 //! down. If the disk is full, the command keeps running and the log records how many bytes were
 //! dropped.
 
+pub(crate) mod instances;
 pub(crate) mod pump;
 
 use std::fs::{self, File, OpenOptions};
@@ -15,7 +16,7 @@ use std::path::Path;
 use rustix::io::Errno;
 
 use super::open_regular;
-use super::segments::LogSegments;
+use super::segments::{LogPosition, LogSegments};
 use super::time_index::LogTimeIndex;
 use crate::task::LogRotation;
 
@@ -59,7 +60,7 @@ impl LogWriter {
         let number = segments.numbers()?.last().copied().unwrap_or(1);
         Ok(Self {
             limits: clamp_to_file_system(limits, &path),
-            time_index: LogTimeIndex::create(&segments.time_index_path(number)).ok(),
+            time_index: LogTimeIndex::open(&segments.time_index_path(number)).ok(),
             segments,
             file,
             number,
@@ -70,22 +71,36 @@ impl LogWriter {
     }
 
     /// Appends the command's output, rotating as needed.
-    pub(crate) fn append(&mut self, mut bytes: &[u8], now_s: u32) {
-        self.report_dropped(now_s);
+    pub(crate) fn append(&mut self, mut bytes: &[u8], now_us: i64) {
+        self.report_dropped(now_us);
         while !bytes.is_empty() {
             let remaining = self.limits.file_bytes.saturating_sub(self.size);
             let (now, later) = bytes.split_at(split_point(bytes, remaining, self.size == 0));
             if now.is_empty() {
                 self.rotate();
             }
-            self.write(now, now_s);
+            self.write(now, now_us);
             bytes = later;
         }
     }
 
+    /// Gives the next output its own time index entry, because another stream was written or the
+    /// process was restarted in between.
+    const fn end_time_entry(&mut self) {
+        if let Some(index) = &mut self.time_index {
+            index.end_entry();
+        }
+    }
+
+    /// Returns the position of the next byte.
+    fn position(&self) -> LogPosition {
+        let length = self.file.metadata().map_or(self.size, |file| file.len());
+        (self.number, length)
+    }
+
     /// If output was dropped, writes a marker line with the number of lost bytes to the log,
     /// provided that there is now disk space for it.
-    pub(crate) fn report_dropped(&mut self, now_s: u32) {
+    pub(crate) fn report_dropped(&mut self, now_us: i64) {
         let Some(DroppedOutput { bytes, error }) = self.dropped.take() else {
             return;
         };
@@ -95,7 +110,7 @@ impl LogWriter {
             return;
         };
         let was_at_line = self.ends_with_newline;
-        self.write(note.as_bytes(), now_s);
+        self.write(note.as_bytes(), now_us);
         if self.dropped.take().is_some() {
             // Remove a partially written marker.
             let _best_effort = self.file.set_len(before);
@@ -104,13 +119,17 @@ impl LogWriter {
         }
     }
 
-    fn write(&mut self, mut bytes: &[u8], now_s: u32) {
+    fn write(&mut self, mut bytes: &[u8], now_us: i64) {
         if bytes.is_empty() {
             return;
         }
-        if let Some(times) = self.time_index.as_mut().filter(|times| times.is_due(now_s)) {
+        if let Some(times) = self
+            .time_index
+            .as_mut()
+            .filter(|times| times.is_due(now_us))
+        {
             let offset = self.file.metadata().map_or(self.size, |file| file.len());
-            self.size += times.record(now_s, offset);
+            self.size += times.record(now_us, offset);
         }
         while !bytes.is_empty() {
             match self.file.write(bytes) {
@@ -161,7 +180,7 @@ impl LogWriter {
         }
         fs::rename(&staging, &active)?;
         self.number += 1;
-        self.time_index = LogTimeIndex::create(&self.segments.time_index_path(self.number)).ok();
+        self.time_index = LogTimeIndex::open(&self.segments.time_index_path(self.number)).ok();
         let last = self.number.saturating_sub(self.limits.files);
         let numbers = self.segments.numbers().unwrap_or_default().into_iter();
         for old in numbers.take_while(|number| *number <= last) {

@@ -23,6 +23,9 @@ pub(crate) const STREAM_NAMES: [&str; 2] = ["stdout", "stderr"];
 /// The process name used for a task with a single command.
 pub(crate) const MAIN_PROCESS: &str = "main";
 
+/// A position in a rotated log: a segment number, and an offset in that segment.
+pub(crate) type LogPosition = (u32, u64);
+
 /// Returns the name of the log to which the segment `file` belongs: `web.stdout.3` yields
 /// `web.stdout`. Returns `None` if `file` is not a log segment.
 pub(crate) fn log_name_of(file: &str) -> Option<&str> {

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::edge::files::output::instances::{LogInstance, LogInstances};
 use crate::edge::files::run::RunDir;
 use crate::edge::files::segments::MAIN_PROCESS;
 use crate::task::container_spec::{ContainerRole, RunContainer};
@@ -13,7 +14,41 @@ use crate::task::container_spec::{ContainerRole, RunContainer};
 /// The run has no such container, or its records cannot be read.
 pub(crate) fn resolve_name(dir: &RunDir, named: Option<&str>) -> io::Result<String> {
     let pod = dir.spec()?.and_then(|spec| spec.container_spec);
-    choose(&pod.unwrap_or_default().containers, named).map_err(io::Error::other)
+    let pod = pod.unwrap_or_default();
+    let mut ephemeral = pod.pod.iter().flat_map(|pod| &pod.ephemeral_containers);
+    match ephemeral.find(|one| Some(one.container.name.as_str()) == named) {
+        Some(one) => Ok(one.container.name.clone()),
+        None => choose(&pod.containers, named).map_err(io::Error::other),
+    }
+}
+
+/// Returns the name of the container whose log is requested and, in a Pod, its current or
+/// `previous` instance. A Task's previous log is that of another run, which the servers select.
+///
+/// # Errors
+/// The run has no such container or instance, or its records cannot be read.
+pub(crate) fn resolve_log(
+    dir: &RunDir,
+    named: Option<&str>,
+    previous: bool,
+) -> io::Result<(String, Option<LogInstance>)> {
+    let name = resolve_name(dir, named)?;
+    let spec = dir.spec()?.unwrap_or_default();
+    if spec.container_spec.is_none_or(|run| run.pod.is_none()) {
+        return Ok((name, None));
+    }
+    let instances = LogInstances::new(dir.path(), &name).read()?;
+    let pod = spec.name;
+    // The messages are the kubelet's, because scripts match them.
+    match instances.iter().rev().nth(usize::from(previous)) {
+        Some(instance) => Ok((name, Some(*instance))),
+        None if previous => Err(io::Error::other(format!(
+            "previous terminated container {name:?} in pod {pod:?} not found"
+        ))),
+        None => Err(io::Error::other(format!(
+            "container {name:?} in pod {pod:?} is waiting to start"
+        ))),
+    }
 }
 
 fn choose(containers: &[RunContainer], named: Option<&str>) -> Result<String, String> {

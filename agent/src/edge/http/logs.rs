@@ -1,9 +1,8 @@
 //! Streams a run's log, with support for the `tail`, `since` and `follow` options.
 
+mod merge;
 mod reader;
-mod timestamps;
 
-use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -12,9 +11,10 @@ use futures::Stream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 
+use crate::edge::files::output::instances::{LogInstance, LogInstances};
 use crate::edge::files::segments::LogSegments;
 use crate::edge::kernel::inotify::FileWatcher;
-use reader::SegmentReader;
+use merge::LogMerger;
 
 /// Selects the output streams of a log request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
@@ -23,7 +23,7 @@ pub(crate) enum LogStreamSelector {
     Stdout,
     /// Only standard error.
     Stderr,
-    /// Both streams: one after the other, or interleaved when following the log.
+    /// Both streams: interleaved in the order in which they were written.
     #[default]
     All,
 }
@@ -32,12 +32,14 @@ pub(crate) enum LogStreamSelector {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogReadOptions {
     pub(crate) stream: LogStreamSelector,
-    /// Keep streaming until the run has exited and all output is sent.
+    /// Only the output of this instance of a Pod's container.
+    pub(crate) instance: Option<LogInstance>,
+    /// Keep streaming until the run or the instance has exited and all output is sent.
     pub(crate) follow: bool,
-    /// Only the last N lines of each output stream.
+    /// Only the last N lines.
     pub(crate) tail_lines: Option<u64>,
-    /// Send only the output written at or after this Unix time, in seconds.
-    pub(crate) since_s: Option<i64>,
+    /// Send only the output written at or after this Unix time, in microseconds.
+    pub(crate) since_us: Option<i64>,
     /// Maximum number of bytes to send.
     pub(crate) limit_bytes: Option<u64>,
     /// Prefix each line with its timestamp.
@@ -50,9 +52,7 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// An open log stream.
 #[derive(Debug)]
 pub(crate) struct LogStream {
-    outputs: VecDeque<SegmentReader>,
-    bytes_left: u64,
-    timestamps: bool,
+    merger: LogMerger,
     /// Set only when following the log: the file watcher and the run's record directory. That
     /// directory shows whether the run has exited.
     watcher: Option<(FileWatcher, PathBuf)>,
@@ -68,16 +68,8 @@ impl LogStream {
         process: &str,
         options: LogReadOptions,
     ) -> io::Result<Self> {
-        let [stdout, stderr] = LogSegments::for_process(sandbox, run_dir, process);
-        let outputs = match options.stream {
-            LogStreamSelector::Stdout => vec![stdout],
-            LogStreamSelector::Stderr => vec![stderr],
-            LogStreamSelector::All => vec![stdout, stderr],
-        };
-        let outputs = outputs
-            .into_iter()
-            .map(|segments| SegmentReader::open(segments, options));
-        let outputs: VecDeque<SegmentReader> = outputs.collect::<io::Result<_>>()?;
+        let outputs = LogSegments::for_process(sandbox, run_dir, process);
+        let merger = LogMerger::open(&outputs, LogInstances::new(run_dir, process), options)?;
         let watcher = if options.follow {
             let watcher = FileWatcher::new();
             watcher.add_dir(run_dir)?;
@@ -86,9 +78,7 @@ impl LogStream {
             None
         };
         Ok(Self {
-            outputs,
-            bytes_left: options.limit_bytes.unwrap_or(u64::MAX),
-            timestamps: options.timestamps,
+            merger,
             watcher,
             _permit: None,
         })
@@ -104,28 +94,34 @@ impl LogStream {
 
     /// Converts the log into a stream of chunks.
     pub(crate) fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> {
-        futures::stream::try_unfold(self, |mut log| async move {
-            Ok(log.next().await?.map(|chunk| (chunk, log)))
-        })
+        futures::stream::try_unfold(self, Self::next)
     }
 
-    async fn next(&mut self) -> io::Result<Option<Bytes>> {
+    async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         loop {
-            // Check whether the run has exited before reading, so that the last read comes after
-            // the run's last write.
-            let is_over = self.watcher.as_ref().is_none_or(|(_, run)| has_exited(run));
-            if let Some(chunk) = self.read().await? {
-                return Ok(Some(chunk));
+            let read = spawn_blocking(move || self.read().map(|read| (read, self))).await;
+            let ((chunk, is_over), mut log) = read.map_err(io::Error::other)??;
+            if !chunk.is_empty() {
+                return Ok(Some((chunk, log)));
             }
             // After adding a watch, read again: the log segment may have grown between the last
             // read and the start of the watch.
-            let has_new_watch = self.watch()?;
-            match &self.watcher {
+            let has_new_watch = log.watch()?;
+            match &log.watcher {
                 Some(_) if has_new_watch => {}
-                Some((changes, _)) if !is_over && self.bytes_left > 0 => changes.wait().await,
+                Some((changes, _)) if !is_over => changes.wait().await,
                 Some(_) | None => return Ok(None),
             }
+            self = log;
         }
+    }
+
+    /// Returns the next chunk, and whether the log ends if that chunk is empty.
+    fn read(&mut self) -> io::Result<(Bytes, bool)> {
+        // Check for the exit before reading, so that the last read comes after the last write.
+        let has_exited = self.watcher.as_ref().is_none_or(|(_, run)| has_exited(run));
+        let is_over = has_exited || self.merger.is_complete()?;
+        Ok((self.merger.read()?, is_over))
     }
 
     /// Watches the active segment of each output stream for changes. Returns true if a watch was
@@ -135,7 +131,7 @@ impl LogStream {
             return Ok(false);
         };
         let mut is_new = false;
-        for output in &mut self.outputs {
+        for output in &mut self.merger.readers {
             if output.is_watched {
                 continue;
             }
@@ -148,43 +144,6 @@ impl LogStream {
             is_new = true;
         }
         Ok(is_new)
-    }
-
-    /// Reads the next available chunk. When following, alternates between the output streams.
-    async fn read(&mut self) -> io::Result<Option<Bytes>> {
-        for _ in 0..self.outputs.len() {
-            let Some(mut output) = self.outputs.pop_front() else {
-                break;
-            };
-            let max = usize::try_from(self.bytes_left)
-                .unwrap_or(CHUNK_BYTES)
-                .min(CHUNK_BYTES);
-            let timestamps = self.timestamps;
-            let (output, read) = spawn_blocking(move || {
-                let read = output.read(max).and_then(|chunk| {
-                    let length = chunk.len() as u64;
-                    let timed = match timestamps {
-                        true => output.with_timestamps(&chunk)?,
-                        false => chunk,
-                    };
-                    Ok((timed, length))
-                });
-                (output, read)
-            })
-            .await
-            .map_err(io::Error::other)?;
-            let (chunk, length) = read?;
-            if chunk.is_empty() || self.watcher.is_some() {
-                self.outputs.push_back(output);
-            } else {
-                self.outputs.push_front(output);
-            }
-            if !chunk.is_empty() {
-                self.bytes_left -= length;
-                return Ok(Some(chunk));
-            }
-        }
-        Ok(None)
     }
 }
 

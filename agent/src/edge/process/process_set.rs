@@ -3,6 +3,7 @@
 
 mod exits;
 mod hooks;
+mod log_instances;
 
 use std::fs::File;
 use std::io;
@@ -181,6 +182,7 @@ impl<'a> SupervisedRun<'a> {
     /// Forks a container's process. In the child, no operation between the fork and the return may
     /// fail.
     fn start(&mut self, index: usize) -> io::Result<Option<LaunchStage>> {
+        self.mark_log_start(index);
         let container = &mut self.containers[index];
         let (failure, failure_writer) = io::pipe()?;
         ioctl_fionbio(&failure, true)?;

@@ -1,5 +1,9 @@
 //! Copies the output of a run's processes from pipes to log files. The copying happens whenever the
 //! supervisor waits for an event.
+//!
+//! Pipes are read in the order in which they became readable, which epoll reports and poll does
+//! not. That is the order of the writes, unless a process writes to the same pipe again before the
+//! supervisor has read it.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::mem::MaybeUninit;
@@ -7,18 +11,19 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::thread;
 use std::time::Duration;
 
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::LogWriter;
-use crate::edge::files::segments::LogSegments;
+use crate::edge::files::segments::{LogPosition, LogSegments};
 use crate::edge::kernel::clock;
 use crate::task::LogRotation;
 
 /// Read buffer size: the default pipe capacity.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Maximum number of reads after the run's last process has exited. This is enough to drain the
+/// Maximum number of reads after a process has exited. This is enough to drain the
 /// largest pipe. Any further data must come from a process outside the run that was given the
 /// pipe's write end.
 const DRAIN_READS_MAX: usize = 64;
@@ -26,9 +31,21 @@ const DRAIN_READS_MAX: usize = 64;
 /// Delay before polling again after ENOMEM.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// A pipe is rearmed after each read. It thereby leaves epoll's ready list, and its next write puts
+/// it at the end of that list.
+const PIPE_EVENTS: EventFlags = EventFlags::IN.union(EventFlags::ONESHOT);
+
+/// Maximum number of pipes that are read before other events are handled.
+const READY_PIPES_MAX: usize = 16;
+
 /// The output streams of a run: stdout and stderr of each process.
 #[derive(Debug, Default)]
-pub(crate) struct LogPump(Vec<LogPipe>);
+pub(crate) struct LogPump {
+    /// Each process's stdout, followed by its stderr.
+    pipes: Vec<LogPipe>,
+    /// Watches all pipes. Each is registered with its index.
+    epoll: Option<OwnedFd>,
+}
 
 /// The pipe of one output stream and its log writer.
 #[derive(Debug)]
@@ -50,14 +67,23 @@ impl LogPump {
         outputs: [LogSegments; 2],
         limits: LogRotation,
     ) -> io::Result<()> {
-        for segments in outputs {
+        let epoll = match &self.epoll {
+            Some(epoll) => epoll,
+            None => &*self.epoll.insert(epoll::create(CreateFlags::CLOEXEC)?),
+        };
+        let [stdout, stderr] = outputs.map(|segments| {
             let output = LogWriter::open(segments, limits)?;
             let (pipe, writer) = io::pipe()?;
-            self.0.push(LogPipe {
+            io::Result::Ok(LogPipe {
                 pipe,
                 writer,
                 output,
-            });
+            })
+        });
+        for source in [stdout?, stderr?] {
+            let index = EventData::new_u64(self.pipes.len() as u64);
+            epoll::add(epoll, &source.pipe, index, PIPE_EVENTS)?;
+            self.pipes.push(source);
         }
         Ok(())
     }
@@ -66,7 +92,7 @@ impl LogPump {
     /// position in the order of [`Self::open`] calls.
     pub(crate) fn write_ends(&self, index: usize) -> io::Result<[OwnedFd; 2]> {
         let end = |number: usize| {
-            let source = self.0.get(number);
+            let source = self.pipes.get(number);
             let source =
                 source.ok_or_else(|| io::Error::other("the process has no output pipes"))?;
             source.writer.as_fd().try_clone_to_owned()
@@ -83,17 +109,33 @@ impl LogPump {
         }
     }
 
+    /// Copies all pending output, and returns the ends of a process's stdout and stderr logs. Call
+    /// it while the process is not running.
+    pub(crate) fn flush(&mut self, index: usize) -> [LogPosition; 2] {
+        self.drain();
+        [2 * index, 2 * index + 1].map(|number| {
+            self.pipes.get_mut(number).map_or((0, 0), |source| {
+                source.output.end_time_entry();
+                source.output.position()
+            })
+        })
+    }
+
     /// Drains the pipes into the log files. Call it after all processes of the run have exited.
     pub(crate) fn finish(mut self) {
+        self.drain();
+        for source in &mut self.pipes {
+            source.output.report_dropped(clock::now_us());
+        }
+    }
+
+    fn drain(&mut self) {
         for _ in 0..DRAIN_READS_MAX {
-            match self.poll_once(&[], Some(Duration::ZERO)) {
+            match self.copy_ready() {
                 Ok(0) => break,
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(_no_memory) => thread::sleep(RETRY_DELAY),
             }
-        }
-        for source in &mut self.0 {
-            source.output.report_dropped(now_s());
         }
     }
 
@@ -107,20 +149,32 @@ impl LogPump {
             tv_sec: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: time.subsec_nanos().into(),
         });
-        let pipes = self.0.iter().map(|source| source.pipe.as_fd());
-        let all = pipes.chain(others.iter().copied());
+        let all = self.epoll.iter().map(AsFd::as_fd);
         let mut all: Vec<PollFd<'_>> = all
+            .chain(others.iter().copied())
             .map(|one| PollFd::from_borrowed_fd(one, PollFlags::IN))
             .collect();
         poll(&mut all, timeout.as_ref())?;
-        let ready: Vec<bool> = all.iter().map(|one| !one.revents().is_empty()).collect();
         drop(all);
-        let mut count = 0;
-        for (source, _) in self.0.iter_mut().zip(ready).filter(|both| both.1) {
-            source.copy_chunk();
-            count += 1;
+        self.copy_ready()
+    }
+
+    /// Copies one chunk from each readable pipe. Returns the number of those pipes.
+    fn copy_ready(&mut self) -> rustix::io::Result<usize> {
+        let Some(epoll) = &self.epoll else {
+            return Ok(0);
+        };
+        let mut events = [const { MaybeUninit::<epoll::Event>::uninit() }; READY_PIPES_MAX];
+        let (ready, _rest) = epoll::wait(epoll, &mut events, Some(&Timespec::default()))?;
+        for event in &*ready {
+            let data = event.data;
+            let number = usize::try_from(data.u64()).unwrap_or_default();
+            self.pipes[number].copy_chunk();
+            // The process's other stream.
+            self.pipes[number ^ 1].output.end_time_entry();
+            epoll::modify(epoll, &self.pipes[number].pipe, data, PIPE_EVENTS)?;
         }
-        Ok(count)
+        Ok(ready.len())
     }
 }
 
@@ -130,11 +184,7 @@ impl LogPipe {
         let mut buffer = [const { MaybeUninit::<u8>::uninit() }; CHUNK_BYTES];
         // If a signal interrupts the read, the next poll retries it.
         if let Ok((bytes, _rest)) = rustix::io::read(&self.pipe, buffer.as_mut_slice()) {
-            self.output.append(bytes, now_s());
+            self.output.append(bytes, clock::now_us());
         }
     }
-}
-
-fn now_s() -> u32 {
-    u32::try_from(clock::now_us() / 1_000_000).unwrap_or(0)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::pump::LogPump;
 use super::*;
 
-const NOW_S: u32 = 1_000;
+const NOW_US: i64 = 1_000_000_000;
 
 fn segments(dir: &Path) -> LogSegments {
     LogSegments::new(dir, dir, "stdout")
@@ -51,7 +51,7 @@ fn segments_end_at_line_boundaries_if_possible() {
         let mut output = output(dir.path(), 40, 99);
         written
             .iter()
-            .for_each(|text| output.append(text.as_bytes(), NOW_S));
+            .for_each(|text| output.append(text.as_bytes(), NOW_US));
         let found = contents(dir.path());
         assert_eq!(found.concat(), written.concat());
         assert_eq!(found, expected);
@@ -63,7 +63,7 @@ fn old_segments_are_deleted_to_keep_the_size_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 100, 3);
     for n in 0..1_000 {
-        output.append(format!("line {n}\n").as_bytes(), NOW_S + n);
+        output.append(format!("line {n}\n").as_bytes(), NOW_US + n * 1_000_000);
     }
     let found = contents(dir.path());
     assert_eq!(found.len(), 3);
@@ -77,9 +77,9 @@ fn old_segments_are_deleted_to_keep_the_size_limit() {
 fn a_command_may_remove_its_own_output() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 40, 3);
-    output.append(b"lost with its file\n", NOW_S);
+    output.append(b"lost with its file\n", NOW_US);
     fs::remove_file(dir.path().join("stdout")).unwrap();
-    output.append(b"the next piece is there\n", NOW_S);
+    output.append(b"the next piece is there\n", NOW_US);
     let found = fs::read_to_string(dir.path().join("stdout")).unwrap();
     assert_eq!(found, "the next piece is there\n");
 }
@@ -88,13 +88,13 @@ fn a_command_may_remove_its_own_output() {
 fn output_dropped_on_full_disk_is_counted_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path(), 1_000, 3);
-    output.append(b"before", NOW_S);
+    output.append(b"before", NOW_US);
     let reason = || io::Error::from_raw_os_error(Errno::NOSPC.raw_os_error());
     output.dropped = Some(DroppedOutput {
         bytes: 7,
         error: reason(),
     });
-    output.append(b"after\n", NOW_S);
+    output.append(b"after\n", NOW_US);
     let expected = format!(
         "before\n[stoa: 7 bytes of output are missing here: {}]\nafter\n",
         reason()

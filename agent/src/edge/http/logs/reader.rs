@@ -1,14 +1,15 @@
 //! Reads the segments of one rotated log as a single file.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::mem;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 
-use super::{CHUNK_BYTES, LogReadOptions, timestamps};
-use crate::edge::files::segments::LogSegments;
+use super::{CHUNK_BYTES, LogReadOptions};
+use crate::edge::files::segments::{LogPosition, LogSegments};
 use crate::edge::files::time_index;
 
 /// A read position in one rotated log.
@@ -17,51 +18,156 @@ pub(super) struct SegmentReader {
     pub(super) segments: LogSegments,
     /// Whether the current segment is being watched for changes.
     pub(super) is_watched: bool,
+    /// The position at which the log ends for this reader, if it does.
+    pub(super) end: Option<LogPosition>,
     number: u32,
     file: Option<File>,
     offset: u64,
     has_gap: bool,
-    /// Whether the next byte starts a line.
-    at_line_start: bool,
+    /// Output that was read but not yet taken.
+    pending: VecDeque<LogSpan>,
+    /// Whether the last read found no output.
+    is_idle: bool,
+}
+
+/// Consecutive bytes of a log that have the same time.
+#[derive(Debug)]
+struct LogSpan {
+    start: LogPosition,
+    time_us: i64,
+    bytes: Bytes,
 }
 
 /// Text sent in place of log segments that were deleted before a slow client read them.
 const GAP_MARKER: &[u8] = b"[stoa: a part of the output was removed before it could be sent]\n";
 
+/// Maximum number of spans that are read at once.
+const SPANS_MAX: usize = 256;
+
 impl SegmentReader {
-    /// Opens a log at the requested start position.
-    pub(super) fn open(segments: LogSegments, options: LogReadOptions) -> io::Result<Self> {
+    /// Opens a log at the requested start position, within the range from `start` to `end`.
+    pub(super) fn open(
+        segments: LogSegments,
+        options: LogReadOptions,
+        (start, end): (LogPosition, Option<LogPosition>),
+    ) -> io::Result<Self> {
         let first = segments.numbers()?.first().copied().unwrap_or(1);
         let tail = options
             .tail_lines
-            .map(|lines| tail_position(&segments, lines));
+            .map(|lines| tail_position(&segments, lines, end));
         let since = options
-            .since_s
-            .map(|from_s| time_index::position_since(&segments, from_s));
+            .since_us
+            .map(|from_us| time_index::position_since(&segments, from_us));
         let mut begins = [tail, since].into_iter().flatten();
-        let latest = |latest: (u32, u64), begin: io::Result<_>| begin.map(|at| latest.max(at));
-        let (number, offset) = begins.try_fold((first, 0), latest)?;
-        Ok(Self {
+        let latest = |latest: LogPosition, begin: io::Result<_>| begin.map(|at| latest.max(at));
+        let start = begins.try_fold(start.max((first, 0)), latest)?;
+        Ok(Self::at(segments, start, end))
+    }
+
+    fn at(segments: LogSegments, (number, offset): LogPosition, end: Option<LogPosition>) -> Self {
+        Self {
             segments,
             is_watched: false,
+            end,
             number,
             file: None,
             offset,
             has_gap: false,
-            at_line_start: true,
-        })
+            pending: VecDeque::new(),
+            is_idle: false,
+        }
     }
 
-    /// Returns the next bytes, or an empty buffer if there are none yet.
-    pub(super) fn read(&mut self, max: usize) -> io::Result<Bytes> {
-        if max == 0 {
-            return Ok(Bytes::new());
+    /// Returns another reader at the position of this one, which has not read anything yet.
+    pub(super) fn duplicate(&self) -> Self {
+        Self::at(self.segments.clone(), (self.number, self.offset), self.end)
+    }
+
+    /// Returns the time of the next pending byte, or `None` if there is none before the end.
+    pub(super) fn next_time_us(&self) -> Option<i64> {
+        let span = self.pending.front()?;
+        let is_inside = self.end.is_none_or(|end| span.start < end);
+        is_inside.then_some(span.time_us)
+    }
+
+    /// Takes the pending bytes up to the end of their line. The line may continue in the next span.
+    pub(super) fn take_line(&mut self) -> Bytes {
+        let Some(span) = self.pending.front_mut() else {
+            return Bytes::new();
+        };
+        let newline = span.bytes.iter().position(|byte| *byte == b'\n');
+        let mut length = newline.map_or(span.bytes.len(), |at| at + 1);
+        if let Some((_, end)) = self.end.filter(|end| end.0 == span.start.0) {
+            let left = usize::try_from(end.saturating_sub(span.start.1));
+            length = length.min(left.unwrap_or(length));
         }
-        let mut buffer = vec![0; max];
+        let line = span.bytes.split_to(length);
+        span.start.1 += length as u64;
+        if span.bytes.is_empty() {
+            self.pending.pop_front();
+        }
+        line
+    }
+
+    /// Returns true if all pending output is taken, and the log may have more.
+    pub(super) fn ran_out(&self) -> bool {
+        self.pending.is_empty() && !self.is_idle
+    }
+
+    /// Reads more output if none is pending. Returns true if it read any.
+    pub(super) fn fill(&mut self) -> io::Result<bool> {
+        if !self.pending.is_empty() {
+            return Ok(false);
+        }
+        let chunk = self.read()?;
+        self.is_idle = chunk.is_empty();
+        let Some(file) = self.file.as_ref().filter(|_| !chunk.is_empty()) else {
+            return Ok(false);
+        };
+        // The index is read after the chunk, because it is written before it.
+        let index = self.segments.time_index_path(self.number);
+        let entries = time_index::read_entries(&index, self.offset, SPANS_MAX)?;
+        let mut time_us = match entries.first() {
+            Some(entry) => entry.time_us,
+            None => time_index::modified_us(file)?,
+        };
+        if mem::take(&mut self.has_gap) {
+            self.pending.push_back(LogSpan {
+                start: (0, 0),
+                time_us,
+                bytes: Bytes::from_static(GAP_MARKER),
+            });
+        }
+        let (mut rest, spans_before) = (chunk, self.pending.len());
+        for next in entries.iter().skip(1) {
+            let length = usize::try_from(next.offset.saturating_sub(self.offset));
+            let bytes = rest.split_to(length.unwrap_or(usize::MAX).min(rest.len()));
+            self.push_span(time_us, bytes);
+            time_us = next.time_us;
+        }
+        // If there are more entries than were read, the rest of the chunk is read again later.
+        if entries.len() < SPANS_MAX || self.pending.len() == spans_before {
+            self.push_span(time_us, rest);
+        }
+        Ok(true)
+    }
+
+    fn push_span(&mut self, time_us: i64, bytes: Bytes) {
+        if !bytes.is_empty() {
+            let start = (self.number, self.offset);
+            self.offset += bytes.len() as u64;
+            self.pending.push_back(LogSpan {
+                start,
+                time_us,
+                bytes,
+            });
+        }
+    }
+
+    /// Moves to the next bytes and returns them, or an empty buffer if there are none yet.
+    fn read(&mut self) -> io::Result<Bytes> {
+        let mut buffer = vec![0; CHUNK_BYTES];
         loop {
-            if mem::take(&mut self.has_gap) {
-                return Ok(Bytes::from_static(&GAP_MARKER[..GAP_MARKER.len().min(max)]));
-            }
             let Some(file) = &self.file else {
                 if self.open_segment()? {
                     continue;
@@ -84,33 +190,11 @@ impl SegmentReader {
             }
             if count > 0 {
                 buffer.truncate(count);
-                self.offset += count as u64;
                 return Ok(Bytes::from(buffer));
             }
             (self.file, self.offset) = (None, 0);
             self.number += 1;
         }
-    }
-
-    /// Prefixes each line of `chunk` with the line's timestamp. `chunk` must be the chunk that was
-    /// just read.
-    pub(super) fn with_timestamps(&mut self, chunk: &Bytes) -> io::Result<Bytes> {
-        if chunk.is_empty() {
-            return Ok(Bytes::new());
-        }
-        let mut marks = time_index::read_index(&self.segments.time_index_path(self.number))?;
-        if let (true, Some(file)) = (marks.is_empty(), &self.file) {
-            // Runs started by release 59ace76 have no time index. Use the file's mtime instead.
-            let second = u32::try_from(file.metadata()?.mtime()).unwrap_or(0);
-            marks.push((second, 0));
-        }
-        let from = self.offset.saturating_sub(chunk.len() as u64);
-        Ok(timestamps::prefix_lines(
-            chunk,
-            from,
-            &marks,
-            &mut self.at_line_start,
-        ))
     }
 
     /// Opens the current segment, or the next one that still exists. Returns false if there is none
@@ -132,16 +216,22 @@ impl SegmentReader {
     }
 }
 
-/// Returns the segment number and offset where the last `lines` lines start. Trailing text without
-/// a newline counts as a line.
-fn tail_position(segments: &LogSegments, lines: u64) -> io::Result<(u32, u64)> {
+/// Returns the position where the last `lines` lines before `end` start. Trailing text without a
+/// newline counts as a line.
+fn tail_position(
+    segments: &LogSegments,
+    lines: u64,
+    end: Option<LogPosition>,
+) -> io::Result<LogPosition> {
+    let end = end.unwrap_or((u32::MAX, 0));
     let mut begin = (0, 0);
     let (mut left, mut is_last_byte) = (lines, true);
-    for number in segments.numbers()?.into_iter().rev() {
+    let numbers = segments.numbers()?.into_iter().rev();
+    for number in numbers.filter(|number| *number <= end.0) {
         let Some(file) = segments.open(number)? else {
             continue;
         };
-        let length = file.metadata()?.len();
+        let (_, length) = end.min((number, file.metadata()?.len()));
         if left == 0 {
             // Zero lines were requested, so start at the end.
             return Ok((number, length));

@@ -7,8 +7,11 @@ use futures::StreamExt;
 
 use super::*;
 use crate::edge::files::output::LogWriter;
+use crate::edge::files::output::pump::LogPump;
 use crate::edge::files::segments::MAIN_PROCESS;
 use crate::task::LogRotation;
+
+const SECOND_US: i64 = 1_000_000;
 
 async fn text(log: LogStream) -> String {
     let chunks: Vec<_> = log
@@ -34,7 +37,7 @@ fn read_options(
 
 fn stdout(tail_lines: Option<u64>, since_s: Option<i64>) -> LogReadOptions {
     LogReadOptions {
-        since_s,
+        since_us: since_s.map(|second| second * SECOND_US),
         ..read_options(LogStreamSelector::Stdout, tail_lines, None)
     }
 }
@@ -106,7 +109,7 @@ async fn segments_are_read_as_one_log() {
     let mut output = output(dir.path());
     let line = |n: u32| format!("{n:03}\n");
     for n in 0..20 {
-        output.append(line(n).as_bytes(), 1_000 + n);
+        output.append(line(n).as_bytes(), (1_000 + i64::from(n)) * SECOND_US);
     }
     assert!(dir.path().join("stdout.9").exists());
     let from = |n: u32| (n..20).map(line).collect::<String>();
@@ -139,7 +142,7 @@ async fn since_handles_a_backward_clock_step() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path());
     for (second, line) in [(8_000, "aaa\n"), (1_000, "bbb\n"), (1_060, "ccc\n")] {
-        output.append(line.as_bytes(), second);
+        output.append(line.as_bytes(), second * SECOND_US);
     }
     for (since_s, expected) in [(1_050, "ccc\n"), (1_000, "aaa\nbbb\nccc\n")] {
         let log = LogStream::open(
@@ -263,7 +266,7 @@ async fn slow_follower_gets_a_gap_marker() {
 async fn lines_are_prefixed_with_timestamps() {
     let dir = tempfile::tempdir().unwrap();
     let mut output = output(dir.path());
-    output.append(b"one\ntwo\n", 1_800_000_000);
+    output.append(b"one\ntwo\n", 1_800_000_000 * SECOND_US + 7);
     let wanted = LogReadOptions {
         timestamps: true,
         limit_bytes: Some(6),
@@ -275,4 +278,148 @@ async fn lines_are_prefixed_with_timestamps() {
         text(log).await,
         "2027-01-15T08:00:00Z one\n2027-01-15T08:00:00Z tw"
     );
+}
+
+/// The supervisor's side of one container's log.
+struct PumpedLog {
+    dir: tempfile::TempDir,
+    pump: LogPump,
+    pipes: [fs::File; 2],
+}
+
+impl PumpedLog {
+    fn new(file_bytes: u64) -> Self {
+        let (dir, mut pump) = (tempfile::tempdir().unwrap(), LogPump::default());
+        let outputs = LogSegments::for_process(dir.path(), dir.path(), "app");
+        let files = 1_000;
+        pump.open(outputs, LogRotation { file_bytes, files })
+            .unwrap();
+        let pipes = pump.write_ends(0).unwrap().map(fs::File::from);
+        Self { dir, pump, pipes }
+    }
+
+    /// Writes texts without waking the supervisor. Those that start with `!` go to stderr.
+    fn write(&mut self, texts: &[&str]) {
+        for text in texts {
+            let pipe = &mut self.pipes[usize::from(text.starts_with('!'))];
+            pipe.write_all(text.as_bytes()).unwrap();
+        }
+    }
+
+    fn write_and_copy(&mut self, texts: &[&str]) {
+        self.write(texts);
+        self.pump.wait(&[], None);
+    }
+
+    fn instances(&self) -> LogInstances {
+        LogInstances::new(self.dir.path(), "app")
+    }
+
+    fn start(&mut self) -> Option<LogInstance> {
+        let start = self.pump.flush(0);
+        self.instances().record_start(start).unwrap();
+        self.instances().read().unwrap().pop()
+    }
+
+    fn exit(&mut self) -> Option<LogInstance> {
+        let end = self.pump.flush(0);
+        self.instances().record_end(end).unwrap();
+        self.instances().read().unwrap().pop()
+    }
+
+    fn open(&self, options: LogReadOptions) -> LogStream {
+        LogStream::open(self.dir.path(), self.dir.path(), "app", options).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn streams_are_interleaved_in_the_order_written() {
+    for file_bytes in [30, 1 << 20] {
+        let mut log = PumpedLog::new(file_bytes);
+        log.write_and_copy(&["!1\n", "2\n"]);
+        log.write_and_copy(&["3\n", "!4\n"]);
+        log.write_and_copy(&["5 starts", "!6\n"]);
+        log.write_and_copy(&[" and ends\n", "7\n"]);
+        let lines = ["!1", "2", "3", "!4", "5 starts and ends", "!6", "7"];
+        for tail in [None, Some(0), Some(1), Some(2), Some(4), Some(6), Some(99)] {
+            let first = lines.len().saturating_sub(tail.unwrap_or(99));
+            let expected: String = lines[first..].iter().flat_map(|l| [*l, "\n"]).collect();
+            let tail = tail.map(|lines| lines as u64);
+            let found = text(log.open(read_options(LogStreamSelector::All, tail, None))).await;
+            assert_eq!(found, expected, "{tail:?} of segments of {file_bytes}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn order_is_kept_across_many_index_entries() {
+    let (mut log, mut expected) = (PumpedLog::new(1 << 20), String::new());
+    for n in 0..1_000 {
+        let pair = [format!("{n}\n"), format!("!{n}\n")];
+        log.write_and_copy(&[&pair[0], &pair[1]]);
+        expected.extend(pair);
+    }
+    assert!(text(log.open(LogReadOptions::default())).await == expected);
+}
+
+#[tokio::test]
+async fn each_instance_of_a_container_has_its_own_log() {
+    let mut log = PumpedLog::new(40);
+    log.start();
+    log.write(&["first\n", "!crash"]);
+    let first = log.exit();
+    log.start();
+    let silent = log.exit();
+    let running = log.start();
+    log.write_and_copy(&["!third\n", "still running\n"]);
+    for (instance, tail_lines, expected) in [
+        (first, None, "first\n!crash"),
+        (first, Some(1), "!crash"),
+        (silent, Some(5), ""),
+        (running, None, "!third\nstill running\n"),
+        (running, Some(5), "!third\nstill running\n"),
+    ] {
+        let options = LogReadOptions {
+            instance,
+            tail_lines,
+            ..LogReadOptions::default()
+        };
+        assert_eq!(text(log.open(options)).await, expected, "{options:?}");
+    }
+}
+
+#[tokio::test]
+async fn following_an_instance_ends_when_it_exits() {
+    let mut log = PumpedLog::new(1 << 20);
+    let options = LogReadOptions {
+        instance: log.start(),
+        follow: true,
+        ..LogReadOptions::default()
+    };
+    let (mut stream, slow) = (Box::pin(log.open(options).into_stream()), log.open(options));
+    log.write_and_copy(&["one\n"]);
+    assert_eq!(stream.next().await.unwrap().unwrap(), "one\n");
+    let rest = tokio::spawn(stream.map(Result::unwrap).collect::<Vec<_>>());
+    log.write(&["!last\n"]);
+    log.exit();
+    assert_eq!(rest.await.unwrap(), ["!last\n"]);
+    log.start();
+    log.write_and_copy(&["next instance\n"]);
+    assert_eq!(text(slow).await, "one\n!last\n");
+}
+
+#[tokio::test]
+async fn a_pod_has_the_kubelets_timestamps_and_they_count_towards_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    output(dir.path()).append(b"one\ntwo\n", 1_800_000_000 * SECOND_US + 70);
+    let instances = LogInstances::new(dir.path(), MAIN_PROCESS);
+    instances.record_start([(1, 0); 2]).unwrap();
+    let wanted = LogReadOptions {
+        instance: instances.read().unwrap().pop(),
+        timestamps: true,
+        limit_bytes: Some(39),
+        ..LogReadOptions::default()
+    };
+    let log = LogStream::open(dir.path(), dir.path(), MAIN_PROCESS, wanted).unwrap();
+    assert_eq!(text(log).await, "2027-01-15T08:00:00.000070000Z one\n2027");
 }

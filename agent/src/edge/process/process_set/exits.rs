@@ -42,6 +42,7 @@ impl SupervisedRun<'_> {
 
     /// Records a container's termination and passes it to the state machine.
     pub(super) fn record_termination(&mut self, index: usize, termination: ContainerTermination) {
+        self.mark_log_end(index);
         let container = &mut self.containers[index];
         container.record.running = None;
         container.record.ended = Some((termination.code(), clock::now_us()));

@@ -1,0 +1,186 @@
+//! Merges the output streams of a process line by line, in the order of their times.
+
+use std::io;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+
+use super::reader::SegmentReader;
+use super::{CHUNK_BYTES, LogReadOptions, LogStreamSelector};
+use crate::edge::files::output::instances::{LogInstance, LogInstances};
+use crate::edge::files::segments::LogSegments;
+
+/// Reads the selected output streams of one process as a single log. All methods block.
+#[derive(Debug)]
+pub(super) struct LogMerger {
+    pub(super) readers: Vec<SegmentReader>,
+    options: LogReadOptions,
+    instances: LogInstances,
+    /// The reader whose last line is incomplete.
+    in_line: Option<usize>,
+    /// Lines to skip, because each reader starts at its own last `tailLines` lines.
+    surplus_lines: u64,
+    bytes_left: u64,
+}
+
+impl LogMerger {
+    pub(super) fn open(
+        outputs: &[LogSegments; 2],
+        instances: LogInstances,
+        options: LogReadOptions,
+    ) -> io::Result<Self> {
+        let readers = streams(options.stream).iter().map(|&stream| {
+            let range = options.instance.map_or(((0, 0), None), |instance| {
+                (instance.start[stream], instance.end.map(|end| end[stream]))
+            });
+            SegmentReader::open(outputs[stream].clone(), options, range)
+        });
+        let mut merger = Self {
+            readers: readers.collect::<io::Result<_>>()?,
+            options,
+            instances,
+            in_line: None,
+            surplus_lines: 0,
+            bytes_left: options.limit_bytes.unwrap_or(u64::MAX),
+        };
+        let is_merged = options.stream == LogStreamSelector::All;
+        if let Some(wanted) = options.tail_lines.filter(|lines| is_merged && *lines > 0) {
+            merger.surplus_lines = merger.count_lines()?.saturating_sub(wanted);
+        }
+        Ok(merger)
+    }
+
+    /// Counts the lines from the start position on.
+    fn count_lines(&self) -> io::Result<u64> {
+        let mut copy = Self {
+            readers: self.readers.iter().map(SegmentReader::duplicate).collect(),
+            instances: self.instances.clone(),
+            ..*self
+        };
+        // The bound ends the count even if the process writes faster than this reads.
+        let max = self.options.tail_lines.unwrap_or(0).saturating_mul(2);
+        let mut count = 0;
+        while count < max
+            && let Some((line_time_us, _)) = copy.next_text()?
+        {
+            count += u64::from(line_time_us.is_some());
+        }
+        Ok(count)
+    }
+
+    /// Returns true if the log has no more than what [`Self::read`] returns from now on.
+    pub(super) fn is_complete(&mut self) -> io::Result<bool> {
+        self.update_end()?;
+        Ok(self.is_at_limit() || self.readers.iter().all(|reader| reader.end.is_some()))
+    }
+
+    const fn is_at_limit(&self) -> bool {
+        self.bytes_left == 0
+    }
+
+    /// Returns the next chunk of the response. It is empty if there is no more output yet.
+    pub(super) fn read(&mut self) -> io::Result<Bytes> {
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES && !self.is_at_limit() {
+            let Some((line_time_us, text)) = self.next_text()? else {
+                break;
+            };
+            if self.surplus_lines > 0 {
+                self.surplus_lines -= u64::from(text.ends_with(b"\n"));
+                continue;
+            }
+            match line_time_us.filter(|_| self.options.timestamps) {
+                // A Pod's log has the kubelet's format, and its limit counts the timestamps.
+                Some(time_us) if self.options.instance.is_some() => {
+                    let time = Timestamp::from_microsecond(time_us).unwrap_or_default();
+                    self.append(&mut chunk, format!("{time:.9} ").as_bytes());
+                }
+                Some(time_us) => {
+                    let time = Timestamp::from_second(time_us / 1_000_000).unwrap_or_default();
+                    chunk.extend_from_slice(format!("{time} ").as_bytes());
+                }
+                None => {}
+            }
+            self.append(&mut chunk, &text);
+        }
+        Ok(chunk.into())
+    }
+
+    /// Appends as much of `text` as the byte limit allows.
+    fn append(&mut self, chunk: &mut Vec<u8>, text: &[u8]) {
+        let length = usize::try_from(self.bytes_left).map_or(text.len(), |max| max.min(text.len()));
+        chunk.extend_from_slice(&text[..length]);
+        self.bytes_left -= length as u64;
+    }
+
+    /// Returns the next line or part of a line, with its time if it starts a line. A line is
+    /// completed before the other stream continues, if its rest has been written.
+    fn next_text(&mut self) -> io::Result<Option<(Option<i64>, Bytes)>> {
+        self.fill()?;
+        let pending = self.readers.iter().enumerate();
+        let pending = pending.filter_map(|(index, reader)| Some((reader.next_time_us()?, index)));
+        let next = pending.min_by_key(|&(time_us, index)| (Some(index) != self.in_line, time_us));
+        let Some((time_us, index)) = next else {
+            return Ok(None);
+        };
+        let text = self.readers[index].take_line();
+        let line_time_us = self.in_line.is_none().then_some(time_us);
+        self.in_line = (!text.ends_with(b"\n")).then_some(index);
+        Ok(Some((line_time_us, text)))
+    }
+
+    /// Reads more output if a reader has run out. An idle stream is only read after the other one
+    /// was, and not for every line.
+    fn fill(&mut self) -> io::Result<()> {
+        let has_output = |reader: &SegmentReader| reader.next_time_us().is_some();
+        if self.readers.iter().any(has_output) && !self.readers.iter().any(SegmentReader::ran_out) {
+            return Ok(());
+        }
+        // Repeat until no reader finds more. Otherwise one could have output that is newer than
+        // output which the other has just missed.
+        let mut has_read = false;
+        while self
+            .readers
+            .iter_mut()
+            .try_fold(false, |any, reader| reader.fill().map(|read| any || read))?
+        {
+            has_read = true;
+        }
+        if has_read {
+            // What was read may already belong to the container's next instance.
+            self.update_end()?;
+        }
+        Ok(())
+    }
+
+    /// Sets the end of each reader once the selected instance has exited.
+    fn update_end(&mut self) -> io::Result<()> {
+        let Some(own) = self
+            .options
+            .instance
+            .as_mut()
+            .filter(|own| own.end.is_none())
+        else {
+            return Ok(());
+        };
+        let all = self.instances.read()?;
+        let is_own = |instance: &&LogInstance| instance.number == own.number;
+        own.end = all
+            .iter()
+            .find(is_own)
+            .map_or(Some(own.start), |now| now.end);
+        for (reader, &stream) in self.readers.iter_mut().zip(streams(self.options.stream)) {
+            reader.end = own.end.map(|end| end[stream]);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the indexes of the selected streams in a pair of stdout and stderr.
+const fn streams(selector: LogStreamSelector) -> &'static [usize] {
+    match selector {
+        LogStreamSelector::Stdout => &[0],
+        LogStreamSelector::Stderr => &[1],
+        LogStreamSelector::All => &[0, 1],
+    }
+}
