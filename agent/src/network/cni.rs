@@ -17,15 +17,23 @@ use super::port::PublishedPort;
 pub(crate) struct CniConfigList {
     /// The name by which tasks select the network.
     pub(crate) name: String,
-    /// The configuration's CNI version.
+    /// The version in which the plugins are called.
     #[serde(default = "oldest")]
     pub(crate) cni_version: String,
+    /// Further versions that the configuration supports.
+    #[serde(default, skip_serializing)]
+    cni_versions: Vec<String>,
     /// Whether CHECK must not be called for this network.
     #[serde(default)]
     pub(crate) disable_check: bool,
     /// The configuration of each plugin.
     pub(crate) plugins: Vec<Map<String, Value>>,
 }
+
+/// The versions of the specification that the agent supports, oldest first.
+const VERSIONS: [&str; 7] = [
+    "0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0",
+];
 
 fn oldest() -> String {
     "0.2.0".to_owned()
@@ -65,13 +73,16 @@ impl CniConfigList {
         let chain = if is_list {
             value
         } else {
-            let common = ["name", "cniVersion"].map(|key| (key.to_owned(), value[key].clone()));
+            let common = ["name", "cniVersion", "cniVersions"]
+                .map(|key| (key.to_owned(), value[key].clone()));
             let given = common.into_iter().filter(|(_, value)| !value.is_null());
             let mut chain: Map<String, Value> = given.collect();
             chain.insert("plugins".to_owned(), json!([value]));
             Value::Object(chain)
         };
-        let chain: Self = serde_json::from_value(chain).map_err(|e| format!("is invalid: {e}"))?;
+        let mut chain: Self =
+            serde_json::from_value(chain).map_err(|e| format!("is invalid: {e}"))?;
+        chain.select_version();
         if chain.name.is_empty() || chain.plugins.is_empty() {
             return Err("needs a name and at least one plugin".to_owned());
         }
@@ -81,6 +92,16 @@ impl CniConfigList {
             Ok(chain)
         } else {
             Err("has a plugin whose type is not the name of a program".to_owned())
+        }
+    }
+
+    /// Selects the highest of `cniVersion` and `cniVersions` that the agent supports.
+    fn select_version(&mut self) {
+        let mut offered = std::mem::take(&mut self.cni_versions);
+        offered.push(self.cni_version.clone());
+        let is_offered = |version: &&str| offered.iter().any(|one| one == version);
+        if let Some(highest) = VERSIONS.into_iter().rfind(is_offered) {
+            highest.clone_into(&mut self.cni_version);
         }
     }
 
@@ -274,6 +295,23 @@ mod tests {
         ];
         for (output, complaints, wanted) in table {
             assert_eq!(error_message(output, complaints, "exit status: 1"), wanted);
+        }
+    }
+
+    #[test]
+    fn plugins_are_called_in_the_highest_supported_version() {
+        for (one, several, expected) in [
+            ("0.3.1", &["0.3.1", "1.0.0"][..], "1.0.0"),
+            ("1.0.0", &["0.4.0"], "1.0.0"),
+            ("0.3.1", &["9.0.0", "1.1.0", "0.4.0"], "1.1.0"),
+            ("9.0.0", &[], "9.0.0"),
+        ] {
+            let list = json!({
+                "name": "n", "cniVersion": one, "cniVersions": several, "plugins": [{"type": "p"}],
+            });
+            let chain = CniConfigList::parse(&list.to_string()).unwrap();
+            let request = chain.request(&chain.plugins[0], &[], None);
+            assert_eq!(request["cniVersion"], expected, "{list}");
         }
     }
 }
