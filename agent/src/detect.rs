@@ -10,6 +10,17 @@ pub(crate) struct DetectedResources {
     pub(crate) disk_bytes: u64,
 }
 
+impl DetectedResources {
+    /// Returns the amounts without a system reserve subtracted.
+    pub(crate) fn capacity(self) -> Resources {
+        Resources::new([
+            (CPUS, to_milli(self.cores)),
+            (MEM, to_milli(self.memory_bytes)),
+            (DISK, to_milli(self.disk_bytes)),
+        ])
+    }
+}
+
 const GIB: u64 = 1 << 30;
 
 /// Mesos's default port range.

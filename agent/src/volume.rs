@@ -2,13 +2,14 @@
 //! Kubernetes' rules.
 //!
 //! `sources.rs` holds the data from the servers and the host. From that data, `env.rs` builds a
-//! container's environment and `files.rs` builds a volume's files. `edge/volume.rs` queries the
-//! servers and writes the files to disk.
+//! container's environment and `files.rs` builds a volume's files. `tokens.rs` decides on a Pod's
+//! ServiceAccount tokens. `edge/volume.rs` queries the servers and writes the files to disk.
 
 mod env;
 mod files;
 mod mounts;
 mod sources;
+mod tokens;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,7 @@ pub(crate) use env::{environment, fill_addresses};
 pub(crate) use files::{VolumeFile, VolumeFiles, files, is_generated, is_secret};
 pub(crate) use mounts::mounts_below;
 pub(crate) use sources::{ConfigSources, DownwardIdentity};
+pub(crate) use tokens::{IssuedTokens, due_tokens};
 
 /// Why an environment or volume cannot be built. The text is shown to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,11 +61,18 @@ pub(crate) fn references(pod: &RunContainers) -> TaskReferences {
     found
 }
 
-/// Whether any volume must be updated when its ConfigMaps or Secrets change.
+/// Whether any volume must be updated when its sources change or its tokens expire.
 pub(crate) fn needs_refresh(pod: &RunContainers) -> bool {
     let mut found = TaskReferences::default();
     found.add_volumes(&pod.volumes);
-    !found.is_empty()
+    !found.is_empty() || !tokens::projected_tokens(pod).is_empty()
+}
+
+/// Whether any volume shows the task's labels or annotations.
+pub(crate) fn shows_metadata(pod: &RunContainers) -> bool {
+    let mut found = TaskReferences::default();
+    found.add_volumes(&pod.volumes);
+    found.metadata
 }
 
 /// Resolves a run's environments, files and pull secrets. `base_env` holds the variables from the

@@ -6,6 +6,7 @@
 //! published ports outlive the agent.
 
 mod bridge;
+mod etc_files;
 mod flows;
 mod mac;
 mod namespace;
@@ -17,8 +18,7 @@ mod socket;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,18 +30,17 @@ use tracing::warn;
 use super::files::data_dir::AgentDataDir;
 use super::keyed_mutex::KeyedMutex;
 use crate::network::cni;
+use crate::network::dns::Dns;
 use crate::network::port::{PublishedPort, published_ports};
 use crate::network::subnet::Subnet;
-use crate::network::{NetworkOptions, NetworkRecord, dns};
+use crate::network::{NetworkOptions, NetworkRecord};
 use crate::task::RunId;
 use crate::task::container_spec::{NetworkMode, RunContainers, RunNetwork};
 use bridge::{BridgeEndpoint, BridgeManager};
+use etc_files::EtcFiles;
 use mac::bridge_mac;
 use network_dir::NetworkDir;
 use plugins::CniAttachment;
-
-/// The upstream DNS servers of systemd-resolved, if the host runs it.
-const UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
 /// Interval between scans for leaked networks of finished runs.
 const GC_INTERVAL: Duration = Duration::from_secs(600);
@@ -108,6 +107,23 @@ impl NetworkManager {
         });
         let created = created.await;
         created.map_err(|panic| format!("the agent cannot create the task's network: {panic}"))?
+    }
+
+    /// Writes the `/etc` files of a run on the host network, and returns them by their path in the
+    /// run. Returns none if the run uses the host's files. [`Self::release`] removes them.
+    pub(crate) async fn write_host_network_files(
+        &self,
+        id: &RunId,
+        run: &RunContainers,
+    ) -> Result<BTreeMap<String, PathBuf>, String> {
+        let Some(pod) = etc_files::host_network_pod(run).cloned() else {
+            return Ok(BTreeMap::new());
+        };
+        let dir = self.inner.network_dir(id);
+        let written = self.blocking(move |_| etc_files::write_for_host_network(&dir, &pod));
+        written
+            .await
+            .map_err(|e| format!("cannot write the Pod's /etc/hosts and /etc/resolv.conf: {e}"))
     }
 
     async fn set_up(
@@ -226,11 +242,11 @@ impl NetworkManager {
     }
 
     async fn attach_isolated(&self, id: &RunId, pod: &RunContainers) -> Result<RunNetwork, String> {
-        let (dir, hostname) = (self.inner.network_dir(id), hostname(id, pod));
+        let (dir, files) = (self.inner.network_dir(id), EtcFiles::new(id, pod));
         let created = self.blocking(move |_| {
             dir.write(&NetworkRecord::LoopbackOnly)?;
             namespace::create(&dir.namespace(), |_handles| Ok(()))?;
-            write_etc_files(&dir, &hostname, None)
+            files.write(&dir, None, &Dns::default())
         });
         created
             .await
@@ -244,7 +260,7 @@ impl NetworkManager {
         ports: Vec<PublishedPort>,
     ) -> Result<RunNetwork, String> {
         let held = ports::reserve(&ports).await?;
-        let (id, hostname) = (id.clone(), hostname(id, pod));
+        let (id, files) = (id.clone(), EtcFiles::new(id, pod));
         let created = self.blocking(move |inner| {
             let dir = inner.network_dir(&id);
             let lease = inner.bridge().allocate(&id, ports.clone(), held)?;
@@ -258,7 +274,7 @@ impl NetworkManager {
             inner.bridge().publish(&id)?;
             Ok(RunNetwork {
                 gateway: Some(lease.subnet.gateway().into()),
-                ..write_etc_files(&dir, &hostname, Some(lease.address.into()))?
+                ..files.write(&dir, Some(lease.address.into()), &Dns::default())?
             })
         });
         created
@@ -303,16 +319,10 @@ impl NetworkManager {
             dir: &dir,
         };
         let result = attachment.add().await?;
-        let (hostname, done) = (hostname(id, pod), record(Some(result.clone())));
+        let (files, done) = (EtcFiles::new(id, pod), record(Some(result.clone())));
         let written = self.blocking(move |_| {
             dir.write(&done)?;
-            let mut attached = write_etc_files(&dir, &hostname, cni::address(&result))?;
-            if let Some(text) = cni::dns(&result).resolv_conf() {
-                attached
-                    .files
-                    .extend(dir.write_files(&[("/etc/resolv.conf", text)])?);
-            }
-            Ok(attached)
+            files.write(&dir, cni::address(&result), &cni::dns(&result))
         });
         written
             .await
@@ -391,35 +401,6 @@ impl Inner {
         self.bridge().release(id)?;
         Ok(record)
     }
-}
-
-/// Writes the `/etc` files of a run that has its own network namespace. Returns a description of
-/// the run's network.
-fn write_etc_files(
-    dir: &NetworkDir,
-    hostname: &str,
-    address: Option<IpAddr>,
-) -> io::Result<RunNetwork> {
-    let host_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let upstream = fs::read_to_string(UPSTREAM_RESOLV_CONF).ok();
-    let files = [
-        ("/etc/hosts", dns::hosts(hostname, address)),
-        ("/etc/hostname", format!("{hostname}\n")),
-        (
-            "/etc/resolv.conf",
-            dns::resolv_conf(&host_conf, upstream.as_deref()),
-        ),
-    ];
-    Ok(RunNetwork {
-        namespace: dir.namespace(),
-        address,
-        gateway: None,
-        files: dir.write_files(&files)?,
-    })
-}
-
-fn hostname(id: &RunId, pod: &RunContainers) -> String {
-    pod.hostname.clone().unwrap_or_else(|| id.uid().to_owned())
 }
 
 /// Formats a network setup error, with a hint for common causes.

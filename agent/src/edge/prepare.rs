@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use manifests::resources::Resources;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -63,8 +63,8 @@ pub(crate) struct RunPreparer {
     volumes: Arc<VolumeManager>,
     networks: NetworkManager,
     gpus: Arc<GpuAllocator>,
-    /// The host's IP address.
-    address: Option<IpAddr>,
+    /// The host part of the agent's address.
+    address: String,
     min_free: DiskThreshold,
     events: mpsc::Sender<Event>,
     /// Serializes preparation and release per run ID.
@@ -80,9 +80,10 @@ pub(crate) struct PreparerConfig {
     pub(crate) insecure_registries: Vec<String>,
     /// Settings for runs that have their own network namespace.
     pub(crate) networks: NetworkOptions,
-    /// The host's IP address. `None` unless the address was configured as an IP address rather than
-    /// a host name.
-    pub(crate) address: Option<IpAddr>,
+    /// The host part of the agent's address.
+    pub(crate) address: String,
+    /// The resources that the agent offers.
+    pub(crate) allocatable: Resources,
     /// The API server client.
     pub(crate) client: LazyClient,
 }
@@ -99,7 +100,8 @@ impl Default for PreparerConfig {
             min_free: DiskThreshold::from_bytes(0),
             insecure_registries: Vec::new(),
             networks: NetworkOptions::default(),
-            address: None,
+            address: String::new(),
+            allocatable: Resources::default(),
             client: LazyClient::default(),
         }
     }
@@ -116,8 +118,9 @@ impl RunPreparer {
         config: PreparerConfig,
     ) -> io::Result<Self> {
         let images = ImageManager::open(data_dir.clone())?;
-        let volumes =
-            VolumeManager::new(data_dir.clone(), config.client).with_events(events.clone());
+        let volumes = VolumeManager::new(data_dir.clone(), config.client)
+            .with_events(events.clone())
+            .with_allocatable(config.allocatable);
         Ok(Self {
             fetcher: Fetcher::new(
                 data_dir.clone(),
@@ -234,9 +237,13 @@ impl RunPreparer {
                 all.for_each(|env| rewrite_agent_endpoint(env, gateway));
             }
             resources.network = Some(attached);
+        } else {
+            let files = self.networks.write_host_network_files(id, pod).await;
+            resources.host_network_files =
+                files.map_err(|message| prepare_failure(StartBlocker::HostSetup, message))?;
         }
         let own = resources.network.as_ref().and_then(|own| own.address);
-        fill_addresses(&mut resources.env, self.address, own);
+        fill_addresses(&mut resources.env, &self.address, own);
         let wrong = |message| prepare_failure(StartBlocker::HostSetup, message);
         let plans = plans(spec, &resources, &host::features()).map_err(wrong)?;
         let dir = self.data_dir.run(id);

@@ -2,15 +2,16 @@
 //! the downward API.
 //!
 //! `config_client.rs` fetches ConfigMaps and Secrets from the servers, `crate::volume` computes
-//! each volume's content, and `provisioner.rs` writes it to disk. `atomic_writer.rs` updates files
-//! atomically, `empty_dir.rs` and `host_path.rs` implement the emptyDir and hostPath volume types,
-//! and `volume_dirs.rs` removes the volumes.
+//! each volume's content, and `provisioner.rs` writes it to disk. `refresh.rs` polls for changes,
+//! `atomic_writer.rs` updates files atomically, `empty_dir.rs` and `host_path.rs` implement the
+//! emptyDir and hostPath volume types, and `volume_dirs.rs` removes the volumes.
 
 mod atomic_writer;
 mod config_client;
 mod empty_dir;
 mod host_path;
 mod provisioner;
+mod refresh;
 mod volume_dirs;
 
 use std::collections::BTreeMap;
@@ -20,20 +21,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::Backoff;
-use manifests::wire::TaskConfigResult;
+use manifests::resources::Resources;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::files::data_dir::AgentDataDir;
 use super::kernel::host;
-use crate::detect::DetectedResources;
 use crate::task::container_spec::RunContainers;
 use crate::task::{Event, RunFailure, RunId, RunSpec, StopReason};
-use crate::volume::{self, ConfigSources, DownwardIdentity, ResolvedContent, VolumeConfigError};
-use config_client::{ConfigClient, TASKS_MAX, TaskConfigSnapshot, request_entry, task_config};
+use crate::volume::{
+    self, ConfigSources, DownwardIdentity, IssuedTokens, ResolvedContent, VolumeConfigError,
+};
+use config_client::{ConfigClient, TaskConfigSnapshot};
 use provisioner::{MeasuredVolume, VolumeProvisioner};
 
 pub(crate) use config_client::LazyClient;
@@ -45,6 +47,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of size checks between two polls for changed ConfigMaps and Secrets. With this value, a
 /// change reaches the volume's files within a minute.
 const CHECKS_PER_REFRESH: u32 = 3;
+
+/// Interval between polls for the few runs whose volumes show their labels or annotations.
+const METADATA_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of size checks between two scans for leftover volumes of finished runs.
 const CHECKS_PER_SWEEP: u32 = 60;
@@ -68,7 +73,10 @@ pub(crate) struct VolumeManager {
     data_dir: Arc<AgentDataDir>,
     provisioner: Arc<VolumeProvisioner>,
     config_client: ConfigClient,
-    host: DetectedResources,
+    /// The host's resources.
+    capacity: Resources,
+    /// The resources that the agent offers.
+    allocatable: Resources,
     tracked: Mutex<BTreeMap<RunId, TrackedVolumes>>,
     events: Option<mpsc::Sender<Event>>,
 }
@@ -81,6 +89,8 @@ struct TrackedVolumes {
     /// The version of the ConfigMaps and Secrets from which the run's volume files were generated.
     /// Empty after an agent restart.
     version: String,
+    /// The tokens in the volume files. Empty after an agent restart, until they are renewed.
+    tokens: IssuedTokens,
     measured: Vec<MeasuredVolume>,
 }
 
@@ -89,7 +99,8 @@ impl VolumeManager {
         Self {
             provisioner: Arc::new(VolumeProvisioner::new(Arc::clone(&data_dir))),
             config_client: ConfigClient::new(client),
-            host: host::measure(data_dir.root()),
+            capacity: host::measure(data_dir.root()).capacity(),
+            allocatable: Resources::default(),
             tracked: Mutex::default(),
             events: None,
             data_dir,
@@ -101,6 +112,14 @@ impl VolumeManager {
     pub(crate) fn with_events(self, events: mpsc::Sender<Event>) -> Self {
         Self {
             events: Some(events),
+            ..self
+        }
+    }
+
+    /// Sets the resources that the agent offers.
+    pub(crate) fn with_allocatable(self, allocatable: Resources) -> Self {
+        Self {
+            allocatable,
             ..self
         }
     }
@@ -119,10 +138,12 @@ impl VolumeManager {
         stop: &CancellationToken,
     ) -> Result<PreparedVolumes, String> {
         let me = task_ref(id, spec);
+        let known = self.tracked().get(id).map(|known| known.tokens.clone());
+        let mut tokens = known.unwrap_or_default();
         let (content, version) = tokio::select! {
             biased;
             () = stop.cancelled() => return Err("cancelled before its volumes were ready".to_owned()),
-            content = self.resolve_content(&me, spec, pod, report) => content?,
+            content = self.resolve_content(&me, spec, pod, &mut tokens, report) => content?,
         };
         let ResolvedContent {
             env,
@@ -143,6 +164,7 @@ impl VolumeManager {
             task_ref: me,
             pod,
             version,
+            tokens,
             measured,
         };
         self.track(id, tracked);
@@ -158,19 +180,23 @@ impl VolumeManager {
         task_ref: &DownwardIdentity,
         spec: &RunSpec,
         pod: &RunContainers,
+        tokens: &mut IssuedTokens,
         report: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(ResolvedContent, String), String> {
         let has_no_references = volume::references(pod).is_empty();
         let mut backoff = Backoff::exponential(MISSING_BACKOFF_MS.0, MISSING_BACKOFF_MS.1);
         loop {
-            let response = if has_no_references {
-                Ok(TaskConfigSnapshot::default())
-            } else {
+            let config = async {
+                if has_no_references {
+                    return Ok(TaskConfigSnapshot::default());
+                }
                 self.config_client.fetch(task_ref).await
             };
-            let created = response.and_then(|config| {
+            let issued = self.config_client.ensure_tokens(task_ref, pod, tokens);
+            let (config, issued) = Box::pin(futures::future::join(config, issued)).await;
+            let created = issued.and(config).and_then(|config| {
                 let version = config.version.clone();
-                let sources = self.config_sources(task_ref, config);
+                let sources = self.config_sources(task_ref, config, tokens);
                 Ok((volume::resolve_content(pod, &sources, &spec.env)?, version))
             });
             match created {
@@ -186,13 +212,19 @@ impl VolumeManager {
         &self,
         task_ref: &DownwardIdentity,
         config: TaskConfigSnapshot,
+        tokens: &IssuedTokens,
     ) -> ConfigSources {
+        let default_limits = match task_ref.pod_uid {
+            Some(_) => &self.allocatable,
+            None => &self.capacity,
+        };
         ConfigSources {
             identity: task_ref.clone(),
             labels: config.labels,
             annotations: config.annotations,
             objects: config.objects,
-            host: self.host,
+            tokens: tokens.clone(),
+            default_limits: default_limits.clone(),
         }
     }
 
@@ -217,9 +249,18 @@ impl VolumeManager {
     pub(crate) async fn run_maintenance(self: Arc<Self>) {
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut metadata_ticks = interval(METADATA_INTERVAL);
+        metadata_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut checks = 0_u32;
         loop {
-            ticks.tick().await;
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {}
+                _ = metadata_ticks.tick() => {
+                    self.refresh(volume::shows_metadata).await;
+                    continue;
+                }
+            }
             if checks.is_multiple_of(CHECKS_PER_SWEEP) {
                 let all = Arc::clone(&self);
                 let swept = spawn_blocking(move || all.sweep()).await;
@@ -228,7 +269,8 @@ impl VolumeManager {
                 }
             }
             if checks.is_multiple_of(CHECKS_PER_REFRESH) {
-                self.refresh().await;
+                self.renew_tokens().await;
+                self.refresh(volume::needs_refresh).await;
             }
             self.enforce_size_limits().await;
             checks = checks.wrapping_add(1);
@@ -266,6 +308,7 @@ impl VolumeManager {
             task_ref: task_ref(id, spec),
             pod: Arc::new(pod.clone()),
             version: String::new(),
+            tokens: IssuedTokens::new(),
             measured: self.provisioner.measured_volumes(id, pod),
         };
         // If the run is already tracked, keep that entry. It comes from a `prepare` call that
@@ -273,74 +316,6 @@ impl VolumeManager {
         if volume::needs_refresh(pod) || !tracked.measured.is_empty() {
             self.tracked().entry(id.clone()).or_insert(tracked);
         }
-    }
-
-    /// Polls for changed ConfigMaps and Secrets and updates the affected runs' files.
-    async fn refresh(&self) {
-        let all: Vec<(RunId, TrackedVolumes)> = {
-            let tracked = self.tracked();
-            let followed = tracked
-                .iter()
-                .filter(|(_, one)| volume::needs_refresh(&one.pod));
-            followed
-                .map(|(id, one)| (id.clone(), one.clone()))
-                .collect()
-        };
-        for part in all.chunks(TASKS_MAX) {
-            let tasks = part
-                .iter()
-                .map(|(_, one)| request_entry(&one.task_ref, &one.version));
-            let agent = part
-                .first()
-                .map_or("", |(_, one)| one.task_ref.agent.as_str());
-            let response = match self.config_client.send(agent, tasks.collect()).await {
-                Ok(response) => response,
-                Err(error) => {
-                    debug!(%error, "cannot poll for changes to ConfigMaps and Secrets");
-                    return;
-                }
-            };
-            let objects = Arc::new(response.objects);
-            for ((id, tracked), change) in part.iter().zip(response.tasks) {
-                if matches!(change, TaskConfigResult::Changed { .. })
-                    && let Ok(config) = task_config(change, &objects)
-                {
-                    self.update(id, tracked, config).await;
-                }
-            }
-        }
-    }
-
-    async fn update(&self, id: &RunId, tracked: &TrackedVolumes, config: TaskConfigSnapshot) {
-        let version = config.version.clone();
-        let sources = self.config_sources(&tracked.task_ref, config);
-        let (provisioner, run, pod) = (
-            Arc::clone(&self.provisioner),
-            id.clone(),
-            Arc::clone(&tracked.pod),
-        );
-        let done = spawn_blocking(move || provisioner.update(&run, &pod, &sources)).await;
-        match done.map_err(|error| error.to_string()).flatten() {
-            Ok(()) if self.set_version(id, &version) => {}
-            Ok(()) => {
-                // The run finished during the update, so remove the files that were just written.
-                let (provisioner, run) = (Arc::clone(&self.provisioner), id.clone());
-                let _swept_later = spawn_blocking(move || provisioner.dirs.remove(&run)).await;
-            }
-            // The files are left unchanged, and the next poll retries.
-            Err(error) => warn!(run = %id, %error, "cannot update the run's volumes"),
-        }
-    }
-
-    /// Records the configuration version of a run's volume files. Returns false if the run's
-    /// volumes have been released.
-    fn set_version(&self, id: &RunId, version: &str) -> bool {
-        let mut all = self.tracked();
-        let Some(tracked) = all.get_mut(id) else {
-            return false;
-        };
-        version.clone_into(&mut tracked.version);
-        true
     }
 
     /// Evicts runs whose emptyDir exceeds its `sizeLimit`.
@@ -391,12 +366,18 @@ impl VolumeManager {
 }
 
 fn task_ref(id: &RunId, spec: &RunSpec) -> DownwardIdentity {
+    let run = spec.container_spec.as_ref();
+    let pod = run.and_then(|run| run.pod.as_deref());
+    let account = pod.map(|pod| pod.service_account_name.as_str());
+    let account = account.filter(|name| !name.is_empty());
     DownwardIdentity {
         namespace: spec.namespace.clone(),
         name: spec.name.clone(),
         uid: id.uid().to_owned(),
         // The agent sets this variable for every command, and tasks cannot override it.
         agent: spec.env.get("STOA_AGENT").cloned().unwrap_or_default(),
+        pod_uid: pod.map(|pod| pod.uid.clone()),
+        service_account: account.unwrap_or("default").to_owned(),
     }
 }
 

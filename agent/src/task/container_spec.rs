@@ -150,6 +150,9 @@ pub struct PreparedResources {
     /// The run's network, unless it uses the host's.
     #[serde(default)]
     pub network: Option<RunNetwork>,
+    /// For a Pod on the host network: the files to mount over the host's `/etc` files.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub host_network_files: BTreeMap<String, PathBuf>,
     /// The task's ports, as allocated.
     #[serde(default)]
     pub ports: Vec<ContainerPort>,

@@ -47,16 +47,13 @@ pub(crate) fn environment(
 /// the host network has the host's address.
 pub(crate) fn fill_addresses(
     env: &mut BTreeMap<String, BTreeMap<String, String>>,
-    host: Option<IpAddr>,
+    host: &str,
     own: Option<IpAddr>,
 ) {
-    let text = |address: Option<IpAddr>| address.map_or_else(String::new, |one| one.to_string());
-    let (own, host) = (text(own.or(host)), text(host));
+    let own = own.map_or_else(|| host.to_owned(), |own| own.to_string());
     for value in env.values_mut().flat_map(BTreeMap::values_mut) {
         if value.contains('\0') {
-            *value = value
-                .replace(RUN_ADDRESS, &own)
-                .replace(HOST_ADDRESS, &host);
+            *value = value.replace(RUN_ADDRESS, &own).replace(HOST_ADDRESS, host);
         }
     }
 }

@@ -5,12 +5,13 @@ use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::{
     ConfigMapProjection, Container, DownwardAPIProjection, DownwardAPIVolumeFile, KeyToPath,
-    SecretProjection, VolumeProjection,
+    SecretProjection, ServiceAccountTokenProjection, VolumeProjection,
 };
 use manifests::kinds::Volume;
 
 use super::VolumeConfigError;
 use super::sources::{ConfigObjectKind, ConfigSources};
+use super::tokens::{ProjectedToken, token_owner};
 use crate::task::container_spec::RunContainers;
 
 /// The default file mode.
@@ -21,6 +22,8 @@ const DEFAULT_MODE: i32 = 0o644;
 pub(crate) struct VolumeFile {
     /// The file's permission bits.
     pub(crate) mode: u32,
+    /// The file's owner, unless it is the agent's user.
+    pub(crate) owner: Option<u32>,
     /// The file's content.
     pub(crate) bytes: Vec<u8>,
 }
@@ -43,13 +46,14 @@ pub(crate) fn is_generated(volume: &Volume) -> bool {
         || volume.projected.is_some()
 }
 
-/// Whether any of the volume's sources is a Secret.
+/// Whether any of the volume's sources is a Secret or a token.
 pub(crate) fn is_secret(volume: &Volume) -> bool {
     let projected = volume.projected.as_ref();
     let mut parts = projected
         .into_iter()
         .flat_map(|all| all.sources.iter().flatten());
-    volume.secret.is_some() || parts.any(|part| part.secret.is_some())
+    volume.secret.is_some()
+        || parts.any(|part| part.secret.is_some() || part.service_account_token.is_some())
 }
 
 /// Builds the files of a volume.
@@ -119,10 +123,14 @@ impl VolumeFilesBuilder<'_> {
     fn add(&mut self, part: &VolumeProjection) -> Result<(), VolumeConfigError> {
         let unsupported = part.cluster_trust_bundle.is_some()
             || part.pod_certificate.is_some()
-            || part.service_account_token.is_some();
+            || (part.service_account_token.is_some() && self.pod.pod.is_none());
         if unsupported {
-            let text = "only configMap, secret and downwardAPI can be projected";
+            let text = "only configMap, secret, downwardAPI and, in a Pod, serviceAccountToken can \
+                        be projected";
             return Err(VolumeConfigError::Invalid(text.to_owned()));
+        }
+        if let Some(one) = &part.service_account_token {
+            self.add_token(one)?;
         }
         if let Some(one) = &part.config_map {
             self.add_object(
@@ -145,6 +153,25 @@ impl VolumeFilesBuilder<'_> {
             let text = self.downward_value(one)?;
             self.add_file(&one.path, one.mode, text.as_bytes())?;
         }
+        Ok(())
+    }
+
+    /// Adds a token. As with the kubelet, only its user or the `fsGroup` may read it, if the Pod
+    /// names either.
+    fn add_token(
+        &mut self,
+        projection: &ServiceAccountTokenProjection,
+    ) -> Result<(), VolumeConfigError> {
+        let issued = self.sources.tokens.get(&ProjectedToken::new(projection));
+        let missing = || VolumeConfigError::Missing("a token of its ServiceAccount".to_owned());
+        let token = issued.ok_or_else(missing)?.token.as_bytes();
+        let owner = token_owner(self.pod);
+        let is_private = owner.is_some() || self.pod.security.fs_group.is_some();
+        let file = VolumeFile {
+            owner,
+            ..self.file(is_private.then_some(0o600), token)
+        };
+        self.files.insert(validate_path(&projection.path)?, file);
         Ok(())
     }
 
@@ -218,14 +245,18 @@ impl VolumeFilesBuilder<'_> {
         mode: Option<i32>,
         bytes: &[u8],
     ) -> Result<(), VolumeConfigError> {
-        let path = validate_path(path)?;
-        let mode = u32::try_from(mode.unwrap_or(self.mode)).unwrap_or_default();
-        let file = VolumeFile {
-            mode: mode & 0o777,
-            bytes: bytes.to_vec(),
-        };
-        self.files.insert(path, file);
+        let file = self.file(mode, bytes);
+        self.files.insert(validate_path(path)?, file);
         Ok(())
+    }
+
+    fn file(&self, mode: Option<i32>, bytes: &[u8]) -> VolumeFile {
+        let mode = u32::try_from(mode.unwrap_or(self.mode)).unwrap_or_default();
+        VolumeFile {
+            mode: mode & 0o777,
+            owner: None,
+            bytes: bytes.to_vec(),
+        }
     }
 }
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
-use manifests::resources::Milli;
+use manifests::resources::{CPUS, DISK, MEM, Milli, Resources};
 use manifests::wire::{ConfigData, config_key};
 
 use super::VolumeConfigError;
 use super::env::{HOST_ADDRESS, RUN_ADDRESS};
-use crate::detect::DetectedResources;
+use super::tokens::IssuedTokens;
 
 /// The identity of a run's task and agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +23,10 @@ pub(crate) struct DownwardIdentity {
     pub(crate) uid: String,
     /// Name of the agent.
     pub(crate) agent: String,
+    /// Uid of the Pod, if the task runs one.
+    pub(crate) pod_uid: Option<String>,
+    /// Name of the Pod's ServiceAccount, or `default`.
+    pub(crate) service_account: String,
 }
 
 /// The inputs from which environments and volume files are built.
@@ -37,8 +41,10 @@ pub(crate) struct ConfigSources {
     /// The referenced ConfigMaps and Secrets that exist, under the same keys as in the servers'
     /// response.
     pub(crate) objects: Arc<BTreeMap<String, ConfigData>>,
-    /// The host's resources. They serve as the default limits for a container that sets no limits.
-    pub(crate) host: DetectedResources,
+    /// The Pod's ServiceAccount tokens.
+    pub(crate) tokens: IssuedTokens,
+    /// The limits that the downward API gives for a container that sets none.
+    pub(crate) default_limits: Resources,
 }
 
 /// A ConfigMap or a Secret.
@@ -119,17 +125,21 @@ impl ConfigSources {
         let unknown = || {
             VolumeConfigError::Invalid(format!(
                 "fieldPath \"{path}\" is not known: use metadata.name, metadata.namespace, metadata.uid, \
-                 metadata.labels['KEY'], metadata.annotations['KEY'], spec.nodeName, status.hostIP or status.podIP"
+                 metadata.labels['KEY'], metadata.annotations['KEY'], spec.nodeName, spec.serviceAccountName, \
+                 status.hostIP or status.podIP"
             ))
         };
         Ok(match path {
             "metadata.name" => self.identity.name.clone(),
             "metadata.namespace" => self.identity.namespace.clone(),
-            "metadata.uid" => self.identity.uid.clone(),
+            "metadata.uid" => {
+                let DownwardIdentity { pod_uid, uid, .. } = &self.identity;
+                pod_uid.as_ref().unwrap_or(uid).clone()
+            }
             "metadata.labels" => format_map(&self.labels),
             "metadata.annotations" => format_map(&self.annotations),
             "spec.nodeName" => self.identity.agent.clone(),
-            "spec.serviceAccountName" => "default".to_owned(),
+            "spec.serviceAccountName" => self.identity.service_account.clone(),
             "status.hostIP" | "status.hostIPs" => HOST_ADDRESS.to_owned(),
             "status.podIP" | "status.podIPs" => RUN_ADDRESS.to_owned(),
             _ => {
@@ -145,7 +155,7 @@ impl ConfigSources {
     }
 
     /// Resolves a `resourceFieldRef`: a container's request or limit in units of the divisor,
-    /// rounded up. A missing limit defaults to the host's capacity.
+    /// rounded up. A limit of zero counts as missing.
     pub(super) fn resource_value(
         &self,
         container: &Container,
@@ -164,7 +174,7 @@ impl ConfigSources {
         let requests = resources.and_then(|all| all.requests.as_ref());
         let request = requests.and_then(|all| all.get(name));
         let (found, otherwise) = match list {
-            "limits" => (limit, host_capacity(self.host, name)),
+            "limits" => (limit, self.default_limit(name)),
             "requests" => (request.or(limit), 0),
             _ => return Err(invalid("begins with neither limits. nor requests.")),
         };
@@ -172,24 +182,24 @@ impl ConfigSources {
             text.parse::<Milli>()
                 .map_err(|error| invalid(&error.to_string()))
         };
-        let amount = match found {
-            Some(quantity) => exact(&quantity.0)?.as_u128(),
-            None => u128::from(otherwise) * 1_000,
-        };
+        let amount = found.map(|quantity| exact(&quantity.0)).transpose()?;
+        let amount = amount.filter(|amount| !amount.is_zero());
+        let amount = amount.map_or(otherwise, Milli::as_u128);
         let divisor = selector.divisor.as_ref().map(|divisor| exact(&divisor.0));
         let divisor = divisor.transpose()?.map_or(0, Milli::as_u128);
         let divisor = if divisor == 0 { 1_000 } else { divisor };
         Ok(amount.div_ceil(divisor).to_string())
     }
-}
 
-/// Returns the host's capacity of a resource.
-fn host_capacity(host: DetectedResources, resource: &str) -> u64 {
-    match resource {
-        "cpu" => host.cores,
-        "memory" => host.memory_bytes,
-        "ephemeral-storage" => host.disk_bytes,
-        _ => 0,
+    /// Returns the default limit of a resource, in thousandths.
+    fn default_limit(&self, resource: &str) -> u128 {
+        let name = match resource {
+            "cpu" => CPUS,
+            "memory" => MEM,
+            "ephemeral-storage" => DISK,
+            _ => return 0,
+        };
+        self.default_limits.get(name).as_u128()
     }
 }
 

@@ -44,6 +44,8 @@ fn sources() -> ConfigSources {
             name: "t".into(),
             uid: "u".into(),
             agent: "a1".into(),
+            pod_uid: None,
+            service_account: "robot".into(),
         },
         labels: [
             (word("app"), word("web")),
@@ -52,11 +54,13 @@ fn sources() -> ConfigSources {
         .into(),
         annotations: BTreeMap::new(),
         objects: Arc::new(objects.into()),
-        host: DetectedResources {
+        tokens: IssuedTokens::new(),
+        default_limits: DetectedResources {
             cores: 4,
             memory_bytes: 1 << 30,
             disk_bytes: 0,
-        },
+        }
+        .capacity(),
     }
 }
 
@@ -128,6 +132,7 @@ fn variables_by_kubernetes_rules() {
         (field("metadata.name"), "X=t"),
         (field("metadata.uid"), "X=u"),
         (field("spec.nodeName"), "X=a1"),
+        (field("spec.serviceAccountName"), "X=robot"),
         (field("metadata.labels['app']"), "X=web"),
         (field("metadata.annotations['none']"), "X="),
         (
@@ -220,10 +225,7 @@ fn address_placeholders_are_filled_in_later() {
     let container: Container = serde_json::from_value(container).unwrap();
     let env = environment(&container, &sources(), &BTreeMap::new());
     let env = env.unwrap_or_else(|problem| panic!("{problem:?}"));
-    let (host, own) = (
-        Some(IpAddr::from([10, 0, 0, 1])),
-        Some(IpAddr::from([10, 9, 0, 2])),
-    );
+    let (host, own) = ("10.0.0.1", Some(IpAddr::from([10, 9, 0, 2])));
     for (host, own, expected) in [
         (
             host,
@@ -235,7 +237,7 @@ fn address_placeholders_are_filled_in_later() {
             None,
             "HOST=10.0.0.1 IP=10.0.0.1 URL=http://10.0.0.1:80",
         ),
-        (None, None, "HOST= IP= URL=http://:80"),
+        ("h", None, "HOST=h IP=h URL=http://h:80"),
     ] {
         let mut all = [("main".to_owned(), env.clone())].into();
         fill_addresses(&mut all, host, own);
@@ -343,5 +345,64 @@ fn credentials_of_both_types() {
         let made = made.unwrap_or_else(|problem| panic!("{problem:?}"));
         assert_eq!(made.pull_secrets, [expected.as_bytes()]);
         assert!(references(&pod).secrets.contains(name) && !needs_refresh(&pod));
+    }
+}
+
+/// A Pod whose volume holds one token, with these security contexts for it and its two containers.
+fn pod_with_token(security: [Value; 3]) -> RunContainers {
+    let [pod, first, second] = security;
+    let container =
+        |own| json!({"role": "main", "container": {"name": "c", "securityContext": own}});
+    let token = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": 1_000}});
+    let run = json!({
+        "members": [container(first), container(second)], "security": pod, "pod": {"uid": "p"},
+        "volumes": [{"name": "v", "projected": {"sources": [token]}}],
+    });
+    serde_json::from_value(run).unwrap()
+}
+
+/// Issues the Pod's token at time 0, with this expiry.
+fn issue(pod: &RunContainers, expiry: &str) -> IssuedTokens {
+    let wanted = due_tokens(pod, &IssuedTokens::new(), 0)
+        .pop_first()
+        .unwrap();
+    let response = json!({"status": {"token": "T", "expirationTimestamp": expiry}});
+    let issued = wanted.issued(serde_json::from_value(response).unwrap(), 0);
+    [(wanted, issued.unwrap())].into()
+}
+
+#[test]
+fn a_token_is_renewed_after_four_fifths_of_its_lifetime() {
+    let pod = pod_with_token([json!({}), json!({}), json!({})]);
+    assert!(needs_refresh(&pod) && is_secret(&pod.volumes[0]));
+    for (expiry, renew_at_s) in [
+        ("1970-01-01T00:16:40Z", 800),
+        ("1970-01-01T00:10:00Z", 480),
+        ("1971-01-01T00:00:00Z", 800),
+    ] {
+        let tokens = issue(&pod, expiry);
+        let due = [renew_at_s - 1, renew_at_s].map(|now_s| due_tokens(&pod, &tokens, now_s).len());
+        assert_eq!(due, [0, 1], "{expiry}");
+    }
+}
+
+#[test]
+fn a_token_is_private_if_the_pod_names_its_user_or_group() {
+    let (none, user) = (|| json!({}), |id: u32| json!({"runAsUser": id}));
+    for (security, expected) in [
+        ([none(), none(), none()], (0o644, None)),
+        ([user(7), none(), user(7)], (0o600, Some(7))),
+        ([none(), user(7), user(8)], (0o644, None)),
+        ([none(), user(7), none()], (0o644, None)),
+        ([json!({"fsGroup": 9}), none(), none()], (0o600, None)),
+    ] {
+        let pod = pod_with_token(security.clone());
+        let sources = ConfigSources {
+            tokens: issue(&pod, "1971-01-01T00:00:00Z"),
+            ..sources()
+        };
+        let file = &files(&pod.volumes[0], &pod, &sources).unwrap()["token"];
+        assert_eq!((file.mode, file.owner), expected, "{security:?}");
+        assert_eq!(file.bytes, b"T");
     }
 }

@@ -27,14 +27,17 @@ impl NetworkDir {
         self.0.join("record.json")
     }
 
+    /// Creates the directory if it is missing.
+    pub(super) fn create(&self) -> io::Result<()> {
+        let mut builder = DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(&self.0)
+    }
+
     /// Records the network that is about to be created. CNI records are fsynced, because the
     /// plugins' own files survive a power loss. Other records are not, because those networks are
     /// lost on reboot anyway.
     pub(super) fn write(&self, record: &NetworkRecord) -> io::Result<()> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.0)?;
+        self.create()?;
         let bytes = serde_json::to_vec(record)?;
         match record {
             NetworkRecord::Cni { .. } => write_atomic(&self.record_path(), &bytes),

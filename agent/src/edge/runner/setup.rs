@@ -31,7 +31,8 @@ impl Service {
                 executor_port: Some(self.endpoint.port),
                 ..self.options.networks.clone()
             },
-            address: host.trim_matches(['[', ']']).parse().ok(),
+            address: host.trim_matches(['[', ']']).to_owned(),
+            allocatable: self.resources.clone(),
             client: client.clone(),
         };
         RunPreparer::open(self.data_dir.clone(), events.clone(), config)

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustix::fs::{
-    AtFlags, Dir, Gid, Mode, OFlags, fchmod, fchown, mkdirat, open, openat, readlinkat, renameat,
-    symlinkat, unlinkat,
+    AtFlags, Dir, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, open, openat, readlinkat,
+    renameat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
@@ -117,6 +117,9 @@ fn write_file(data: &OwnedFd, path: &str, file: &VolumeFile, group: Option<u32>)
     let mut output = Handle::from(openat(&here, name, flags, Mode::RUSR | Mode::WUSR)?);
     output.write_all(&file.bytes)?;
     let mut mode = Mode::from_raw_mode(file.mode);
+    if let Some(owner) = file.owner {
+        fchown(&output, Some(Uid::from_raw(owner)), None)?;
+    }
     if let Some(group) = group {
         fchown(&output, None, Some(Gid::from_raw(group)))?;
         mode |= Mode::RUSR | Mode::RGRP;
@@ -181,7 +184,14 @@ mod tests {
     fn files(all: &[(&str, u32, &str)]) -> VolumeFiles {
         let one = |(path, mode, text): &(&str, u32, &str)| {
             let bytes = text.as_bytes().to_vec();
-            ((*path).to_owned(), VolumeFile { mode: *mode, bytes })
+            (
+                (*path).to_owned(),
+                VolumeFile {
+                    mode: *mode,
+                    owner: None,
+                    bytes,
+                },
+            )
         };
         all.iter().map(one).collect()
     }

@@ -1,5 +1,5 @@
-//! Fetches ConfigMaps and Secrets from the servers. Runs that start at the same time share one
-//! request.
+//! Fetches ConfigMaps, Secrets and ServiceAccount tokens from the servers. Runs that start at the
+//! same time share one request for their ConfigMaps and Secrets.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,11 +9,15 @@ use client::error_chain;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::timeout;
 
-use crate::volume::{DownwardIdentity, VolumeConfigError};
+use crate::edge::kernel::clock;
+use crate::task::container_spec::RunContainers;
+use crate::volume::{DownwardIdentity, IssuedTokens, VolumeConfigError, due_tokens};
 
 /// Maximum tasks per request. The servers accept twice as many.
 pub(super) const TASKS_MAX: usize = 256;
@@ -127,8 +131,44 @@ impl ConfigClient {
         agent: &str,
         tasks: Vec<ConfigTask>,
     ) -> Result<ConfigResponse, String> {
-        let body = serde_json::to_vec(&ConfigRequest { tasks });
-        let request = Request::post(format!("/apis/stoa.dev/v1/agents/{agent}/config"))
+        let path = format!("/apis/stoa.dev/v1/agents/{agent}/config");
+        self.post(&path, &ConfigRequest { tasks }).await
+    }
+
+    /// Requests those tokens of a Pod that are missing from `tokens` or must be renewed, and adds
+    /// them.
+    ///
+    /// # Errors
+    /// The servers did not issue one of the tokens.
+    pub(super) async fn ensure_tokens(
+        &self,
+        identity: &DownwardIdentity,
+        run: &RunContainers,
+        tokens: &mut IssuedTokens,
+    ) -> Result<(), VolumeConfigError> {
+        let (namespace, account) = (&identity.namespace, &identity.service_account);
+        let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
+        let missing = |reason: &str| {
+            let text = format!("a token of the ServiceAccount \"{account}\" ({reason})");
+            VolumeConfigError::Missing(text)
+        };
+        let now_s = clock::now_us() / 1_000_000;
+        for wanted in due_tokens(run, tokens, now_s) {
+            let response = self.post(&path, &wanted.request(identity)).await;
+            let issued = wanted.issued(response.map_err(|error| missing(&error))?, now_s);
+            let issued = issued.ok_or_else(|| missing("the response was empty"))?;
+            tokens.insert(wanted, issued);
+        }
+        Ok(())
+    }
+
+    async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &(impl Serialize + Sync),
+    ) -> Result<T, String> {
+        let body = serde_json::to_vec(body);
+        let request = Request::post(path)
             .header(CONTENT_TYPE, "application/json")
             .body(body.map_err(|error| error.to_string())?)
             .map_err(|error| error.to_string())?;

@@ -9,7 +9,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::api::core::v1::Container;
 use kube::client::Body;
-use manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, config_key};
+use manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, TaskConfigResult, config_key};
 use serde_json::{Value, json};
 
 use super::*;
@@ -125,10 +125,10 @@ async fn run_waits_for_missing_objects_and_receives_updates() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "1");
 
     put(&store, "c", "2");
-    volumes.refresh().await;
+    volumes.refresh(volume::needs_refresh).await;
     assert_eq!(fs::read_to_string(&file).unwrap(), "2");
     store.lock().unwrap().clear();
-    volumes.refresh().await;
+    volumes.refresh(volume::needs_refresh).await;
     assert_eq!(
         fs::read_to_string(&file).unwrap(),
         "2",
@@ -238,6 +238,92 @@ async fn restart_removes_leftover_volumes_and_recovers_live_ones() {
     let there: Vec<bool> = paths.iter().map(|(_, file)| file.exists()).collect();
     assert_eq!(there, [true, false, false]);
     put(&store, "c", "2");
-    next.refresh().await;
+    next.refresh(volume::needs_refresh).await;
     assert_eq!(fs::read_to_string(&paths[0].1).unwrap(), "2");
+}
+
+/// The servers as a Pod's agent sees them: the Pod's label, and the token requests so far.
+#[derive(Default)]
+struct FakePodServer {
+    label: &'static str,
+    token_requests: Vec<Value>,
+}
+
+impl FakePodServer {
+    fn respond(&mut self, path: &str, body: &[u8]) -> Value {
+        if path.ends_with("/config") {
+            let labels = json!({"app": self.label});
+            let task =
+                json!({"type": "changed", "version": "v", "labels": labels, "annotations": {}});
+            return json!({"tasks": [task], "objects": {}});
+        }
+        assert_eq!(
+            path,
+            "/api/v1/namespaces/default/serviceaccounts/robot/token"
+        );
+        let request: Value = serde_json::from_slice(body).unwrap();
+        self.token_requests.push(request["spec"].clone());
+        // The first token has already expired.
+        let (count, years) = (self.token_requests.len(), ["1999", "2999"]);
+        let expiry = format!("{}-01-01T00:00:00Z", years[usize::from(count > 1)]);
+        json!({"status": {"token": format!("T{count}"), "expirationTimestamp": expiry}})
+    }
+
+    fn client(server: &Arc<Mutex<Self>>) -> LazyClient {
+        let server = Arc::clone(server);
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let server = Arc::clone(&server);
+            async move {
+                let (head, body) = request.into_parts();
+                let body = body.collect().await.unwrap().to_bytes();
+                let response = server.lock().unwrap().respond(head.uri.path(), &body);
+                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(response.to_string()))))
+            }
+        });
+        LazyClient::new(OnceLock::from(kube::Client::new(service, "default")))
+    }
+}
+
+#[tokio::test]
+async fn a_pod_gets_renewed_tokens_and_its_own_downward_api() {
+    let root = tempfile::tempdir().unwrap();
+    let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+    let server = Arc::<Mutex<FakePodServer>>::default();
+    let allocatable = Resources::new([("cpus", "1.5".parse().unwrap())]);
+    let volumes = VolumeManager::new(Arc::clone(&data_dir), FakePodServer::client(&server))
+        .with_allocatable(allocatable);
+    let cpu = json!({"containerName": "main", "resource": "limits.cpu", "divisor": "1m"});
+    let sources = json!([
+        {"serviceAccountToken": {"path": "token", "audience": "vault", "expirationSeconds": 600}},
+        {"downwardAPI": {"items": [
+            {"path": "uid", "fieldRef": {"fieldPath": "metadata.uid"}},
+            {"path": "app", "fieldRef": {"fieldPath": "metadata.labels['app']"}},
+            {"path": "cpu", "resourceFieldRef": cpu},
+        ]}},
+    ]);
+    let volume = json!([{"name": "v", "projected": {"sources": sources}}]);
+    let (id, mut spec, mut pod) = run(&data_dir, "u", volume, json!([]));
+    pod.pod = serde_json::from_value(json!({"uid": "p", "serviceAccountName": "robot"})).unwrap();
+    spec.container_spec = Some(pod.clone());
+    let stop = CancellationToken::new();
+    let report = |text: String| panic!("{text}");
+    let prepared = volumes.prepare(&id, &spec, &pod, &report, &stop).await;
+    let dir = prepared.unwrap_or_else(|text| panic!("{text}")).volumes["v"].clone();
+    let read =
+        || ["token", "uid", "app", "cpu"].map(|name| fs::read_to_string(dir.join(name)).ok());
+    let expected = |token: &str, app: &str| [token, "p", app, "1500"].map(|s| Some(s.to_owned()));
+    let first = read();
+
+    server.lock().unwrap().label = "new";
+    for _ in 0..2 {
+        volumes.renew_tokens().await;
+    }
+    volumes.refresh(volume::shows_metadata).await;
+    let second = read();
+    volumes.release(&id).unwrap();
+    assert_eq!([first, second], [expected("T1", ""), expected("T2", "new")]);
+    let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "u", "uid": "p"});
+    let request =
+        json!({"audiences": ["vault"], "expirationSeconds": 600, "boundObjectRef": bound});
+    assert_eq!(server.lock().unwrap().token_requests, vec![request; 2]);
 }

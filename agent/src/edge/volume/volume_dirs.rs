@@ -61,9 +61,13 @@ impl VolumeDirs {
         create_dir(&root, 0o700)?;
         if !is_tmpfs(&root)? {
             let flags = MountFlags::NOSUID | MountFlags::NODEV;
-            if let Err(error) = mount("stoa", &root, "tmpfs", flags, c"mode=0700") {
-                let path = root.display();
-                warn!(%error, "cannot mount a tmpfs at {path}; Secrets are stored on disk");
+            match mount("stoa", &root, "tmpfs", flags, c"mode=0700") {
+                // The agent's status already reports the missing permission.
+                Ok(()) | Err(Errno::PERM | Errno::ACCESS) => {}
+                Err(error) => {
+                    let path = root.display();
+                    warn!(%error, "cannot mount a tmpfs at {path}; Secrets are stored on disk");
+                }
             }
         }
         let own = root.join(id.to_string());

@@ -49,7 +49,10 @@ impl PlanContext<'_> {
         let entry = entry.iter().map(|word| (word, !command.is_empty()));
         let rest = rest.iter().map(|word| (word, !args.is_empty()));
         let (mut words, mut bytes) = (Vec::new(), 0);
-        let value = |name: &str| env.get(name).map(String::as_str);
+        let value = |name: &str| {
+            let value = env.get(name).filter(|_| self.is_expandable(name));
+            value.map(String::as_str)
+        };
         for (word, is_own) in entry.chain(rest) {
             // Variables are not expanded in the image's own entrypoint and cmd.
             let word = if is_own {
@@ -78,6 +81,18 @@ impl PlanContext<'_> {
             });
         }
         Ok(words)
+    }
+
+    /// Whether `$(name)` in the command refers to a variable. In a Pod, the variables of the image
+    /// and `HOSTNAME` do not count, because the kubelet does not know them.
+    fn is_expandable(&self, name: &str) -> bool {
+        let Some(image) = self.image.filter(|_| self.pod.pod.is_some()) else {
+            return true;
+        };
+        let declared = self.prepared.env.get(&self.container.spec.name);
+        let is_from_runtime = matches!(name, "PATH" | "HOSTNAME")
+            || image.config.env.iter().any(|(own, _)| own == name);
+        !is_from_runtime || declared.is_some_and(|env| env.contains_key(name))
     }
 
     /// Returns the whole environment. Later sources override earlier ones: the image, the ports,

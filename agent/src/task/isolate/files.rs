@@ -141,8 +141,10 @@ impl PlanContext<'_> {
             };
             mount(at, MountSource::Bind(source))
         };
-        if let Some(network) = &self.prepared.network {
-            let files = network.files.iter();
+        let network = self.prepared.network.as_ref();
+        let files = network.map_or(&self.prepared.host_network_files, |own| &own.files);
+        if network.is_some() || !files.is_empty() {
+            let files = files.iter();
             let files = files.map(|(at, path)| bind(&Path::new("/etc").join(at), path, false));
             return files.collect();
         }
