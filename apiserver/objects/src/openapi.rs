@@ -7,8 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use serde_json::{Map, Value, json};
 
 use crate::discovery;
-use crate::managed::lists;
-use crate::registry::{ResourceDescriptor, ResourceOrigin, ResourceRegistry};
+use crate::managed::lists::MergeRules;
+use crate::registry::{ResourceDescriptor, ResourceRegistry};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
@@ -49,7 +49,7 @@ fn document(registry: &ResourceRegistry, group: &str, version: &str) -> OpenApiD
     let mut paths = Map::new();
     let mut schemas = Map::new();
     let mut head = object_meta();
-    lists::publish("", "metadata", &mut head);
+    MergeRules::of_object_meta().publish(&mut head);
     schemas.insert(OBJECT_META.into(), head);
     schemas.insert(LIST_META.into(), list_meta());
     let fits = |d: &&ResourceDescriptor| d.group == group && d.version == version;
@@ -192,9 +192,7 @@ fn schema(resource: &ResourceDescriptor) -> Value {
         "default": {}, "allOf": [{"$ref": format!("#/components/schemas/{OBJECT_META}")}],
     });
     let mut schema = Value::from(schema);
-    if resource.origin == ResourceOrigin::BuiltIn {
-        lists::publish(&resource.kind, "", &mut schema);
-    }
+    resource.merge_rules().publish(&mut schema);
     schema
 }
 

@@ -6,20 +6,28 @@
 //! skipped, as in Go. Depth and the number of fields are bounded.
 
 mod message;
-mod tables;
-mod wire;
+pub(crate) mod tables;
 
+use proto_codec::cursor::{ProtoFieldReader, ProtoWireValue};
+use proto_codec::error::ProtoDecodeError;
+use proto_codec::read::{self, ProtoDecodeRules, text};
 use serde_json::{Map, Value};
 
 use crate::object::{DEPTH_MAX, depth};
 use crate::status::StatusError;
-use wire::{KubeProtoError, KubeWireReader, KubeWireValue};
 
 /// The first bytes of every body.
 const MAGIC: &[u8] = b"k8s\0";
 
 /// Formats that clients may use for a kind that is not in the tables.
 const ACCEPTED: &[&str] = &["application/json", "application/yaml"];
+
+const RULES: ProtoDecodeRules = ProtoDecodeRules {
+    values_max: 1 << 19,
+    too_many_values: "the message has too many fields",
+    depth_max: DEPTH_MAX - 1,
+    rejects_wrong_wire_type: true,
+};
 
 /// The fields of the envelope.
 #[derive(Debug, Default)]
@@ -41,50 +49,52 @@ pub fn decode(bytes: &[u8]) -> Result<Value, StatusError> {
         return Err(StatusError::bad_request(TEXT));
     };
     let envelope = parse_envelope(rest).map_err(|error| malformed(&error))?;
-    let tables = tables::tables();
-    let found = tables.kind(envelope.api_version, envelope.kind);
-    let Some(message) = found.filter(|_| envelope.encoding.is_empty()) else {
+    let found = tables::kind(envelope.api_version, envelope.kind);
+    let Some(layout) = found.filter(|_| envelope.encoding.is_empty()) else {
         return Err(StatusError::unsupported_media(ACCEPTED));
     };
     let mut object = Map::new();
     object.insert("apiVersion".into(), envelope.api_version.into());
     object.insert("kind".into(), envelope.kind.into());
-    message::read(tables, message, envelope.raw, &mut object).map_err(|error| malformed(&error))?;
+    read::read(tables::table(), layout, envelope.raw, RULES)
+        .and_then(|decoded| message::convert(layout, decoded.object, &mut object))
+        .map_err(|error| malformed(&error))?;
     let object = Value::Object(object);
     if depth(&object) > DEPTH_MAX {
-        return Err(malformed(&KubeProtoError::TooDeep));
+        return Err(malformed(&ProtoDecodeError::new(
+            "the message is nested too deeply",
+        )));
     }
     Ok(object)
 }
 
-fn malformed(error: &KubeProtoError) -> StatusError {
+fn malformed(error: &ProtoDecodeError) -> StatusError {
     StatusError::bad_request(format!("the protobuf body does not decode: {error}"))
 }
 
-fn parse_envelope(bytes: &[u8]) -> Result<Envelope<'_>, KubeProtoError> {
+fn parse_envelope(bytes: &[u8]) -> Result<Envelope<'_>, ProtoDecodeError> {
     let mut envelope = Envelope::default();
-    let mut reader = KubeWireReader::new(bytes);
-    while let Some((number, wire)) = reader.next()? {
+    let mut reader = ProtoFieldReader::new(bytes);
+    while let Some((number, wire)) = reader.next_field()? {
         match (number, wire) {
-            (1, KubeWireValue::Bytes(type_)) => parse_type_meta(type_, &mut envelope)?,
-            (2, KubeWireValue::Bytes(raw)) => envelope.raw = raw,
-            (3, KubeWireValue::Bytes(text)) => {
-                envelope.encoding = wire::text(text, "contentEncoding")?
-            }
+            (1, ProtoWireValue::Bytes(type_)) => parse_type_meta(type_, &mut envelope)?,
+            (2, ProtoWireValue::Bytes(raw)) => envelope.raw = raw,
+            (3, ProtoWireValue::Bytes(bytes)) => envelope.encoding = text(bytes)?,
             _ => {}
         }
     }
     Ok(envelope)
 }
 
-fn parse_type_meta<'a>(bytes: &'a [u8], envelope: &mut Envelope<'a>) -> Result<(), KubeProtoError> {
-    let mut reader = KubeWireReader::new(bytes);
-    while let Some((number, wire)) = reader.next()? {
+fn parse_type_meta<'a>(
+    bytes: &'a [u8],
+    envelope: &mut Envelope<'a>,
+) -> Result<(), ProtoDecodeError> {
+    let mut reader = ProtoFieldReader::new(bytes);
+    while let Some((number, wire)) = reader.next_field()? {
         match (number, wire) {
-            (1, KubeWireValue::Bytes(text)) => {
-                envelope.api_version = wire::text(text, "apiVersion")?
-            }
-            (2, KubeWireValue::Bytes(text)) => envelope.kind = wire::text(text, "kind")?,
+            (1, ProtoWireValue::Bytes(bytes)) => envelope.api_version = text(bytes)?,
+            (2, ProtoWireValue::Bytes(bytes)) => envelope.kind = text(bytes)?,
             _ => {}
         }
     }

@@ -18,6 +18,7 @@ use manifests::jsonpath::JsonPathExpr;
 use manifests::names;
 use serde_json::Value;
 
+use crate::managed::lists::MergeRules;
 use crate::managed::scope::WriteScope;
 use crate::managed::types::{MergeType, compile};
 use crate::rules::ValidationRules;
@@ -251,15 +252,17 @@ impl ResourceDescriptor {
     /// on first use.
     #[must_use]
     pub fn merge_type(&self) -> &MergeType {
-        self.merge_type.get_or_init(|| {
-            // The merge rules belong to the built-in kinds, not to a user's kind of the same name.
-            let kind = if self.origin == ResourceOrigin::BuiltIn {
-                &self.kind
-            } else {
-                ""
-            };
-            Arc::new(compile::object(kind, self.schema.as_deref()))
-        })
+        self.merge_type
+            .get_or_init(|| Arc::new(compile::object(self.merge_rules(), self.schema.as_deref())))
+    }
+
+    /// Returns the merge rules that Kubernetes declares for a built-in kind. A custom resource has
+    /// none, even with the same name.
+    pub(crate) fn merge_rules(&self) -> MergeRules {
+        match self.origin {
+            ResourceOrigin::BuiltIn => MergeRules::of_kind(&self.api_version(), &self.kind),
+            ResourceOrigin::Definition => MergeRules::default(),
+        }
     }
 
     /// Returns the part of an object that a request to the resource, or to a subresource, can

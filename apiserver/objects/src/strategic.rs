@@ -10,7 +10,7 @@ use std::cell::RefCell;
 
 use serde_json::{Map, Value};
 
-use crate::managed::lists::{self, ListMergeType};
+use crate::managed::lists::{ListMergeType, MergeRules};
 use crate::status::StatusError;
 
 /// Directive that replaces, merges or deletes a whole map or list entry.
@@ -30,13 +30,18 @@ const ORDER_PREFIX: &str = "$setElementOrder/";
 ///
 /// # Errors
 /// 400 for an unknown or contradictory directive.
-pub fn merge(kind: &str, object: &mut Value, patch: &Value) -> Result<Vec<String>, StatusError> {
+pub fn merge(
+    api_version: &str,
+    kind: &str,
+    object: &mut Value,
+    patch: &Value,
+) -> Result<Vec<String>, StatusError> {
     let Some(patch) = patch.as_object() else {
         return Err(StatusError::bad_request("a merge patch must be an object"));
     };
     let warnings = RefCell::default();
     let context = PatchContext {
-        kind,
+        rules: MergeRules::of_kind(api_version, kind),
         path: String::new(),
         warnings: &warnings,
     };
@@ -44,10 +49,10 @@ pub fn merge(kind: &str, object: &mut Value, patch: &Value) -> Result<Vec<String
     Ok(warnings.take())
 }
 
-/// The current position in the object: its kind and the field path.
+/// The current position in the object: the field path and its merge rules.
 #[derive(Clone, Debug)]
 struct PatchContext<'a> {
-    kind: &'a str,
+    rules: MergeRules,
     path: String,
     warnings: &'a RefCell<Vec<String>>,
 }
@@ -56,7 +61,7 @@ impl PatchContext<'_> {
     fn child(&self, field: &str) -> Self {
         let dot = if self.path.is_empty() { "" } else { "." };
         Self {
-            kind: self.kind,
+            rules: self.rules.field(field),
             path: format!("{}{dot}{field}", self.path),
             warnings: self.warnings,
         }
@@ -65,16 +70,19 @@ impl PatchContext<'_> {
     /// Returns the merge key of the list at this path. It is empty for a list of primitives, which
     /// is merged as a set.
     fn merge_key(&self) -> Option<&'static str> {
-        lists::rule_for(self.kind, &self.path)?.merge_key
+        self.rules.merge_key()
     }
 
     /// Returns the fields that, in addition to the merge key, identify an entry of the list at this
     /// path.
-    fn secondary_keys(&self) -> &'static [&'static str] {
-        match lists::rule_for(self.kind, &self.path).and_then(|fact| fact.list) {
-            Some(ListMergeType::Keyed([_, further @ ..])) => further,
-            Some(ListMergeType::Keyed([]) | ListMergeType::Set) | None => &[],
-        }
+    fn secondary_keys(&self) -> Vec<&'static str> {
+        let Some(ListMergeType::Keyed(keys)) = self.rules.list_type() else {
+            return Vec::new();
+        };
+        let names = keys.into_iter().map(|(name, _default)| name);
+        names
+            .filter(|name| Some(*name) != self.merge_key())
+            .collect()
     }
 }
 
@@ -175,6 +183,8 @@ fn merge_field(
         Value::Object(inner) => {
             if directive(inner)? == Some("delete") {
                 map.remove(key);
+            } else if below.rules.is_replaced_by_patches() {
+                map.insert(key.to_owned(), without_directives(inner));
             } else {
                 merge_map(&below, map.entry(key).or_insert(Value::Null), inner)?;
             }

@@ -98,9 +98,12 @@ pub fn apply_to(
             json_patch::merge(object, patch);
             Ok(Vec::new())
         }
-        BodyMediaType::StrategicMerge if patch.is_object() => {
-            strategic::merge(&write.resource.kind, object, patch)
-        }
+        BodyMediaType::StrategicMerge if patch.is_object() => strategic::merge(
+            &write.resource.api_version(),
+            &write.resource.kind,
+            object,
+            patch,
+        ),
         BodyMediaType::MergePatch | BodyMediaType::StrategicMerge => {
             Err(StatusError::bad_request("a merge patch must be an object"))
         }

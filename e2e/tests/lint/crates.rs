@@ -7,7 +7,8 @@ use super::{members, read, report, root};
 /// The workspace crates that each crate may depend on.
 const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-manifests", &[]),
-    ("stoa-mesos", &["stoa-manifests"]),
+    ("stoa-proto-codec", &[]),
+    ("stoa-mesos", &["stoa-manifests", "stoa-proto-codec"]),
     ("stoa-libmesos", &[]),
     ("stoa-log-throttle", &[]),
     ("stoa-store", &["stoa-log-throttle"]),
@@ -16,7 +17,12 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-http2", &[]),
     (
         "stoa-objects",
-        &["stoa-manifests", "stoa-store", "stoa-cel"],
+        &[
+            "stoa-manifests",
+            "stoa-proto-codec",
+            "stoa-store",
+            "stoa-cel",
+        ],
     ),
     (
         "stoa-apiserver",

@@ -4,20 +4,21 @@
 //! always written as doubles, bytes as padded Base64, and empty lists are omitted. Unset fields
 //! stay unset: callers apply Mesos's defaults themselves.
 //!
-//! Start with `messages.txt`, the schema of all messages, and `table.rs`, which parses it. The
-//! decoders (`json.rs`, `read.rs`) and the encoder (`write.rs`) are driven by that table and have
-//! no per-message code.
+//! Start with `messages.txt`, the schema of all messages, in the format of `proto_codec::table`.
+//! The decoders (`json.rs`, `proto_codec::read`) and the encoder (`write.rs`) are driven by that
+//! table and have no per-message code.
 
-mod cursor;
-mod error;
 mod json;
 mod octets;
-mod read;
 mod records;
 mod required;
-mod table;
 mod write;
 
+use std::sync::LazyLock;
+
+use proto_codec::error::ProtoDecodeError;
+use proto_codec::read::{self, ProtoDecodeRules};
+use proto_codec::table::{self, ProtoSchemaTable};
 use serde_json::Value;
 
 pub use records::{RecordIoDecoder, record};
@@ -156,9 +157,10 @@ impl MesosMessageType {
     }
 }
 
-/// Maximum values in one call, enough for 25,000 small tasks. Four bytes of protobuf can decode to
-/// a 700-byte object, so a body size limit does not bound memory.
+/// Maximum values in one call, enough for 25,000 small tasks.
 const VALUES_MAX: usize = 1 << 19;
+
+const TOO_MANY_VALUES: &str = "too many values for one call; split it into several calls";
 
 /// Maximum nesting depth of a message. Only container ids can nest arbitrarily deep. The limit
 /// ensures that a message stored as JSON stays within the JSON parser's limit of 127 levels.
@@ -168,6 +170,12 @@ const DEPTH_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct MalformedMesosMessage(pub String);
+
+impl From<ProtoDecodeError> for MalformedMesosMessage {
+    fn from(error: ProtoDecodeError) -> Self {
+        Self(error.to_string())
+    }
+}
 
 /// Decodes a message. Unknown fields and nulls are dropped. Numbers and booleans may be given as
 /// strings.
@@ -179,10 +187,10 @@ pub fn decode(
     format: MesosWireFormat,
     body: &[u8],
 ) -> Result<Value, MalformedMesosMessage> {
-    let layout = table::table().layout_by_name(message.name());
+    let layout = table().layout_by_name(message.name());
     let read = match format {
         MesosWireFormat::Json => json::read(layout, body, message.values_max()),
-        MesosWireFormat::Protobuf => read::read(layout, body, message.values_max()),
+        MesosWireFormat::Protobuf => read::read(table(), layout, body, rules(message.values_max())),
     }?;
     if !read.is_complete {
         required::check(layout, &read.object)?;
@@ -197,27 +205,26 @@ pub fn encode(message: MesosMessageType, format: MesosWireFormat, value: &Value)
     match format {
         // Serializing a `Value` cannot fail, because its keys are strings.
         MesosWireFormat::Json => serde_json::to_vec(value).unwrap_or_default(),
-        MesosWireFormat::Protobuf => {
-            write::write(table::table().layout_by_name(message.name()), value)
-        }
+        MesosWireFormat::Protobuf => write::write(table().layout_by_name(message.name()), value),
     }
 }
 
-/// The result of decoding a body.
-#[derive(Debug)]
-struct DecodedMessage {
-    object: serde_json::Map<String, Value>,
-    /// False if a required field was still missing when the decoder reached the end of a message. A
-    /// later fragment of the same message may have supplied the field, so `required.rs` then checks
-    /// again.
-    is_complete: bool,
+/// Returns the parsed `messages.txt`.
+fn table() -> &'static ProtoSchemaTable {
+    static TABLE: LazyLock<ProtoSchemaTable> = LazyLock::new(|| {
+        let table = table::parse(include_str!("wire/messages.txt"));
+        table.expect("the table is constant, and a test reads it")
+    });
+    &TABLE
 }
 
-/// Converts a double to JSON. Infinities are clamped to the largest finite values, and NaN gives
-/// `None`.
-fn double_to_json(number: f64) -> Option<Value> {
-    let number = number.clamp(f64::MIN, f64::MAX);
-    serde_json::Number::from_f64(number).map(Value::Number)
+const fn rules(values_max: usize) -> ProtoDecodeRules {
+    ProtoDecodeRules {
+        values_max,
+        too_many_values: TOO_MANY_VALUES,
+        depth_max: DEPTH_MAX,
+        rejects_wrong_wire_type: false,
+    }
 }
 
 #[cfg(test)]

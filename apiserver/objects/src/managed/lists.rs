@@ -1,202 +1,159 @@
 //! Merge rules for lists and maps of the built-in kinds. Kubernetes declares them as markers on its
-//! Go types (`+listType`, `+mapType`, `patchMergeKey`), which the k8s-openapi schemas lack.
+//! Go types (`+listType`, `+mapType`, `patchMergeKey`), which the k8s-openapi schemas lack. They
+//! are options in `protobuf/kinds.txt`.
 //!
-//! A path consists of field names joined by dots. A list and its entries have the same path, such
-//! as `secrets` in a ServiceAccount. Paths that are not listed here use the defaults: lists are
-//! atomic, and maps are granular.
+//! A rule belongs to a type or to a field of a type, so `PodSpec.containers` is merged alike in
+//! every kind that has a `PodSpec`. Without a rule, lists are atomic and maps are granular.
 
-use serde_json::{Map, Value, json};
+use proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout, ProtoOptions};
+use serde_json::{Value, json};
 
-/// How a list is merged. A list without an entry here is replaced as a whole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use crate::protobuf::tables;
+
+/// How server-side apply merges a list that is not atomic.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ListMergeType {
     /// A set of unique scalars.
     Set,
-    /// A list of maps, identified by these key fields.
-    Keyed(&'static [&'static str]),
+    /// A list of maps, identified by these key fields. A key may have a default.
+    Keyed(Vec<(&'static str, Option<Value>)>),
 }
 
-/// The rules for one path in a kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MergeRule {
-    kind: &'static str,
-    path: &'static str,
-    /// The rule for the list at this path. None: it is atomic, or there is no list.
-    pub list: Option<ListMergeType>,
-    /// Whether the map at this path, or each map in the list, is atomic.
-    pub is_atomic_map: bool,
-    /// The merge key for strategic merge patches. Empty for a set of scalars. `None` if a patch
-    /// replaces the list.
-    pub merge_key: Option<&'static str>,
+/// The rules for one value in an object, and a cursor to those of the values within it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MergeRules {
+    /// The field that holds the value. `None` for an object, and for an entry of a list or map.
+    holder: Option<&'static ProtoField>,
+    /// The type of the value, or of its entries.
+    type_: Option<&'static ProtoMessageLayout>,
 }
 
-const fn default_rule(kind: &'static str, path: &'static str) -> MergeRule {
-    MergeRule {
-        kind,
-        path,
-        list: None,
-        is_atomic_map: false,
-        merge_key: None,
-    }
-}
-
-/// A list of maps that apply merges by all keys, and a strategic merge patch by the first.
-const fn keyed(kind: &'static str, path: &'static str, key: &'static [&'static str]) -> MergeRule {
-    MergeRule {
-        list: Some(ListMergeType::Keyed(key)),
-        merge_key: Some(key[0]),
-        ..default_rule(kind, path)
-    }
-}
-
-/// A list of maps that apply merges by key, but a strategic merge patch replaces.
-const fn keyed_for_apply(
-    kind: &'static str,
-    path: &'static str,
-    key: &'static [&'static str],
-) -> MergeRule {
-    MergeRule {
-        list: Some(ListMergeType::Keyed(key)),
-        ..default_rule(kind, path)
-    }
-}
-
-const fn atomic(kind: &'static str, path: &'static str) -> MergeRule {
-    MergeRule {
-        is_atomic_map: true,
-        ..default_rule(kind, path)
-    }
-}
-
-const NAME: &[&str] = &["name"];
-const TYPE: &[&str] = &["type"];
-
-/// Server-side apply identifies a port by both fields. A strategic merge patch uses only the
-/// number.
-const PORT: &[&str] = &["port", "protocol"];
-
-/// The rules for every kind.
-const METADATA: [MergeRule; 2] = [
-    MergeRule {
-        list: Some(ListMergeType::Set),
-        merge_key: Some(""),
-        ..default_rule("", "metadata.finalizers")
-    },
-    MergeRule {
-        is_atomic_map: true,
-        ..keyed("", "metadata.ownerReferences", &["uid"])
-    },
-];
-
-const RULES: [MergeRule; 30] = [
-    keyed("Namespace", "status.conditions", TYPE),
-    MergeRule {
-        is_atomic_map: true,
-        ..keyed("ServiceAccount", "secrets", NAME)
-    },
-    keyed("Service", "spec.ports", PORT),
-    atomic("Service", "spec.selector"),
-    keyed("Service", "status.conditions", TYPE),
-    atomic("ResourceQuota", "spec.scopeSelector"),
-    atomic("Event", "involvedObject"),
-    atomic("Event", "related"),
-    atomic("Event", "regarding"),
-    keyed_for_apply("CustomResourceDefinition", "status.conditions", TYPE),
-    keyed_for_apply("CertificateSigningRequest", "status.conditions", TYPE),
-    atomic("RoleBinding", "roleRef"),
-    atomic("ClusterRoleBinding", "roleRef"),
-    keyed("ValidatingWebhookConfiguration", "webhooks", NAME),
-    keyed(
-        "ValidatingWebhookConfiguration",
-        "webhooks.matchConditions",
-        NAME,
-    ),
-    atomic(
-        "ValidatingWebhookConfiguration",
-        "webhooks.namespaceSelector",
-    ),
-    atomic("ValidatingWebhookConfiguration", "webhooks.objectSelector"),
-    keyed("MutatingWebhookConfiguration", "webhooks", NAME),
-    keyed(
-        "MutatingWebhookConfiguration",
-        "webhooks.matchConditions",
-        NAME,
-    ),
-    atomic("MutatingWebhookConfiguration", "webhooks.namespaceSelector"),
-    atomic("MutatingWebhookConfiguration", "webhooks.objectSelector"),
-    keyed("ValidatingAdmissionPolicy", "spec.matchConditions", NAME),
-    keyed("ValidatingAdmissionPolicy", "spec.variables", NAME),
-    atomic("ValidatingAdmissionPolicy", "spec.paramKind"),
-    atomic("ValidatingAdmissionPolicy", "spec.matchConstraints"),
-    atomic("ValidatingAdmissionPolicy", "spec.variables"),
-    keyed_for_apply("ValidatingAdmissionPolicy", "status.conditions", TYPE),
-    atomic("ValidatingAdmissionPolicyBinding", "spec.paramRef"),
-    atomic("ValidatingAdmissionPolicyBinding", "spec.matchResources"),
-    MergeRule {
-        list: Some(ListMergeType::Set),
-        ..default_rule("ValidatingAdmissionPolicyBinding", "spec.validationActions")
-    },
-];
-
-/// Returns the rules for a path in a kind, or `None` for the defaults.
-#[must_use]
-pub(crate) fn rule_for(kind: &str, path: &str) -> Option<MergeRule> {
-    let common = METADATA.iter().find(|rule| rule.path == path);
-    let mut own = RULES
-        .iter()
-        .filter(|rule| rule.kind == kind && rule.path == path);
-    let first = common.or_else(|| own.next()).copied()?;
-    // The list and its entries may have separate rules.
-    Some(own.fold(first, |known, rule| MergeRule {
-        list: known.list.or(rule.list),
-        is_atomic_map: known.is_atomic_map || rule.is_atomic_map,
-        merge_key: known.merge_key.or(rule.merge_key),
-        ..known
-    }))
-}
-
-/// Adds the rules to a published OpenAPI schema. `path` is the schema's path in the kind.
-///
-/// Clients use them to decide which lists a patch merges. A client that assumed replacement would
-/// send the whole list, the server would merge it, and no entry could ever be removed.
-pub(crate) fn publish(kind: &str, path: &str, schema: &mut Value) {
-    let Some(node) = schema.as_object_mut() else {
-        return;
-    };
-    let found = rule_for(kind, path).unwrap_or(default_rule("", ""));
-    if node.contains_key("items") {
-        node.extend(extensions(&found));
-    } else if found.is_atomic_map {
-        node.insert("x-kubernetes-map-type".into(), "atomic".into());
-    }
-    for part in ["items", "additionalProperties"] {
-        if let Some(below) = node.get_mut(part) {
-            publish(kind, path, below);
+impl MergeRules {
+    /// Returns the rules for an object of a kind.
+    pub(crate) fn of_kind(api_version: &str, kind: &str) -> Self {
+        Self {
+            holder: None,
+            type_: tables::kind(api_version, kind),
         }
     }
-    let fields = node.get_mut("properties").and_then(Value::as_object_mut);
-    for (name, below) in fields.into_iter().flatten() {
-        let dot = if path.is_empty() { "" } else { "." };
-        publish(kind, &format!("{path}{dot}{name}"), below);
-    }
-}
 
-/// Returns a list's rules as `x-kubernetes-*` schema extensions.
-fn extensions(rule: &MergeRule) -> Map<String, Value> {
-    let mut words = match rule.list {
-        Some(ListMergeType::Set) => json!({"x-kubernetes-list-type": "set"}),
-        Some(ListMergeType::Keyed(keys)) => {
-            json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys})
-        }
-        None => json!({"x-kubernetes-list-type": "atomic"}),
-    };
-    if let Some(key) = rule.merge_key {
-        words["x-kubernetes-patch-strategy"] = "merge".into();
-        if !key.is_empty() {
-            words["x-kubernetes-patch-merge-key"] = key.into();
+    /// Returns the rules for the metadata of any object.
+    pub(crate) fn of_object_meta() -> Self {
+        Self {
+            holder: None,
+            type_: Some(tables::table().layout_by_name("meta.ObjectMeta")),
         }
     }
-    words.as_object().cloned().unwrap_or_default()
+
+    /// Moves to a field of this value, or of an entry of this list.
+    pub(crate) fn field(self, name: &str) -> Self {
+        if self.is_map_field() {
+            return self.entry();
+        }
+        let holder = self.type_.and_then(|type_| tables::json_field(type_, name));
+        Self {
+            holder,
+            type_: holder.and_then(tables::message_of),
+        }
+    }
+
+    /// Moves to an entry of this list or map.
+    pub(crate) const fn entry(self) -> Self {
+        Self {
+            holder: None,
+            ..self
+        }
+    }
+
+    /// Returns how server-side apply merges this list, or `None` if it is atomic.
+    pub(crate) fn list_type(self) -> Option<ListMergeType> {
+        let Some(keys) = self.options().get("keys") else {
+            return self.options().has("set").then_some(ListMergeType::Set);
+        };
+        let keys = keys.split('+').map(|key| {
+            let (name, default) = key.split_once(':').unwrap_or((key, ""));
+            (name, serde_json::from_str(default).ok())
+        });
+        Some(ListMergeType::Keyed(keys.collect()))
+    }
+
+    /// Returns true if this map has a single owner.
+    pub(crate) fn is_atomic_map(self) -> bool {
+        let is_atomic_type = self.type_.is_some_and(|type_| type_.options.has("atomic"));
+        self.options().has("atomic") || is_atomic_type && !self.is_map_field()
+    }
+
+    /// Returns the key by which a strategic merge patch merges this list. It is empty for a set of
+    /// scalars, and `None` if a patch replaces the list.
+    pub(crate) fn merge_key(self) -> Option<&'static str> {
+        let mut strategies = self.options().get("patch")?.split(',');
+        let key = self.options().get("merge-key").unwrap_or_default();
+        strategies.any(|one| one == "merge").then_some(key)
+    }
+
+    /// Returns true if a strategic merge patch replaces this map.
+    pub(crate) fn is_replaced_by_patches(self) -> bool {
+        self.options().get("patch") == Some("replace")
+    }
+
+    /// Adds the rules to this value's published OpenAPI schema.
+    ///
+    /// Clients use them to decide which lists a patch merges. A client that assumed replacement
+    /// would send the whole list, the server would merge it, and no entry could ever be removed.
+    pub(crate) fn publish(self, schema: &mut Value) {
+        if !schema.is_object() || self.holder.is_none() && self.type_.is_none() {
+            return;
+        }
+        if schema.get("items").is_some() {
+            self.publish_list_type(schema);
+        } else if self.is_atomic_map() {
+            schema["x-kubernetes-map-type"] = "atomic".into();
+        }
+        for (option, extension) in [
+            ("patch", "x-kubernetes-patch-strategy"),
+            ("merge-key", "x-kubernetes-patch-merge-key"),
+        ] {
+            if let Some(value) = self.options().get(option) {
+                schema[extension] = value.into();
+            }
+        }
+        for part in ["items", "additionalProperties"] {
+            if let Some(below) = schema.get_mut(part) {
+                self.entry().publish(below);
+            }
+        }
+        let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
+        for (name, below) in fields.into_iter().flatten() {
+            self.field(name).publish(below);
+        }
+    }
+
+    fn publish_list_type(self, schema: &mut Value) {
+        schema["x-kubernetes-list-type"] = match self.list_type() {
+            None => "atomic".into(),
+            Some(ListMergeType::Set) => "set".into(),
+            Some(ListMergeType::Keyed(keys)) => {
+                let names: Vec<&str> = keys.iter().map(|(name, _default)| *name).collect();
+                schema["x-kubernetes-list-map-keys"] = json!(names);
+                for (name, default) in keys {
+                    let key = schema.pointer_mut(&format!("/items/properties/{name}"));
+                    if let (Some(key), Some(default)) = (key, default) {
+                        key["default"] = default;
+                    }
+                }
+                "map".into()
+            }
+        };
+    }
+
+    fn options(self) -> ProtoOptions {
+        self.holder.map(|field| field.options).unwrap_or_default()
+    }
+
+    fn is_map_field(self) -> bool {
+        self.holder
+            .is_some_and(|field| field.cardinality == ProtoCardinality::Map)
+    }
 }
 
 #[cfg(test)]
@@ -208,7 +165,7 @@ mod tests {
     use crate::openapi;
     use crate::registry::{ResourceRegistry, builtin};
 
-    /// What Kubernetes 1.36 publishes for the kinds served here, except within values that are atomic
+    /// What Kubernetes 1.36 publishes for these kinds, except within values that are atomic
     /// anyway. All other lists are atomic, and patches replace them. All other maps are granular.
     const PUBLISHED: &str = "\
         CertificateSigningRequest status.conditions: map by type
@@ -225,6 +182,8 @@ mod tests {
         ObjectMeta finalizers: set, patched
         ObjectMeta ownerReferences: atomic map
         ObjectMeta ownerReferences: map by uid, patched by uid
+        PodDisruptionBudget spec.selector: atomic map
+        PodDisruptionBudget status.conditions: map by type, patched by type
         ResourceQuota spec.scopeSelector: atomic map
         RoleBinding roleRef: atomic map
         Service spec.ports: map by port+protocol, patched by port
@@ -276,6 +235,11 @@ mod tests {
         if let Some(rule) = rule(schema) {
             found.insert(format!("{place} {path}: {rule}"));
         }
+        if schema["x-kubernetes-map-type"] == "atomic"
+            || schema["x-kubernetes-list-type"] == "atomic"
+        {
+            return;
+        }
         for part in ["items", "additionalProperties"] {
             if let Some(below) = schema.get(part) {
                 rules(place, path, below, found);
@@ -294,11 +258,31 @@ mod tests {
         for document in openapi::documents(&registry) {
             let document: Value = serde_json::from_str(&document.text).unwrap();
             for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
-                rules(name.rsplit('.').next().unwrap(), "", schema, &mut found);
+                let kind = name.rsplit('.').next().unwrap();
+                if PUBLISHED.contains(&format!(" {kind} ")) || PUBLISHED.starts_with(kind) {
+                    rules(kind, "", schema, &mut found);
+                }
             }
         }
         let expected: BTreeSet<String> = PUBLISHED.lines().map(|l| l.trim().to_owned()).collect();
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn the_rules_of_a_pod_are_found_through_inlined_types() {
+        let spec = MergeRules::of_kind("v1", "Pod").field("spec");
+        let ports = spec.field("ephemeralContainers").entry().field("ports");
+        let keys = vec![("containerPort", None), ("protocol", Some(json!("TCP")))];
+        assert_eq!(ports.list_type(), Some(ListMergeType::Keyed(keys)));
+        assert_eq!(ports.merge_key(), Some("containerPort"));
+        assert_eq!(spec.field("tolerations").list_type(), None);
+        assert!(spec.field("nodeSelector").is_atomic_map());
+        assert!(spec.field("imagePullSecrets").entry().is_atomic_map());
+        assert!(!spec.field("securityContext").is_atomic_map());
+
+        let mut volumes = json!({"type": "array", "items": {"type": "object"}});
+        spec.field("volumes").publish(&mut volumes);
+        assert_eq!(volumes["x-kubernetes-patch-strategy"], "merge,retainKeys");
     }
 
     #[test]

@@ -351,7 +351,7 @@ fn invalid_bodies_are_rejected() {
             "v1",
             "ConfigMap",
             vec![0x0a],
-            "400 the protobuf body does not decode: the data ends",
+            "400 the protobuf body does not decode: the message is truncated",
         ),
         ("v1", "ConfigMap", vec![0x0a, 0x05, 0x00], "400"),
         ("v1", "ConfigMap", vec![0xff; 11], "400"),
@@ -367,12 +367,18 @@ fn invalid_bodies_are_rejected() {
         ),
         ("v1", "ConfigMap", fields("{"), "400"),
         ("v1", "ConfigMap", fields(&deep), "400"),
-        ("v1", "Namespace", field(1, "").repeat(1 << 20), "400"),
+        (
+            "v1",
+            "Namespace",
+            field(2, field(1, "").repeat(1 << 20)),
+            "400",
+        ),
         (
             "apiextensions.k8s.io/v1",
             "CustomResourceDefinition",
             field(2, field(7, field(4, field(1, field(30, field(1, "")))))),
-            "400 the protobuf body does not decode: additionalProperties",
+            "400 the protobuf body does not decode: spec.versions[0].schema.openAPIV3Schema.\
+             additionalProperties.allows: wrong wire type",
         ),
     ] {
         let refused = read(api_version, kind, &raw).unwrap_err();
@@ -427,4 +433,60 @@ fn random_bytes_never_panic() {
         drop(read("v1", "Event", &noise));
         drop(decode(&[MAGIC, &noise].concat()));
     }
+}
+
+#[test]
+fn a_pod_has_inlined_types_and_no_zero_values() {
+    let reference = [field(1, field(1, "settings")), field(2, "mode")].concat();
+    let env = [field(1, "A"), field(2, ""), field(3, field(3, reference))].concat();
+    let get = [
+        field(1, ""),
+        field(2, [number(1, 0), number(2, 80)].concat()),
+    ]
+    .concat();
+    let probe = [field(1, field(2, get)), number(2, 0), number(3, 5)].concat();
+    let limits = field(1, [field(1, "cpu"), field(2, field(1, "500m"))].concat());
+    let container = [
+        field(1, "web"),
+        field(5, ""),
+        field(7, env),
+        field(8, limits),
+        field(10, probe),
+        field(15, number(4, 0)),
+        number(16, 0),
+    ];
+    let spec = [
+        field(
+            1,
+            [field(1, "tmp"), field(2, field(2, field(1, "")))].concat(),
+        ),
+        field(2, container.concat()),
+        number(4, 0),
+        number(11, 0),
+        field(34, [field(1, field(1, "debug")), field(2, "web")].concat()),
+    ];
+    let expected = json!({
+        "volumes": [{"name": "tmp", "emptyDir": {}}],
+        "containers": [{
+            "name": "web", "resources": {"limits": {"cpu": "500m"}},
+            "env": [{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "settings", "key": "mode"}}}],
+            "livenessProbe": {"httpGet": {"port": 80}, "timeoutSeconds": 5},
+            "securityContext": {"runAsUser": 0},
+        }],
+        "terminationGracePeriodSeconds": 0,
+        "ephemeralContainers": [{"name": "debug", "targetContainerName": "web"}],
+    });
+    let found = read("v1", "Pod", &field(2, spec.concat())).unwrap();
+    assert_eq!(found["spec"], expected);
+}
+
+#[test]
+fn a_disruption_budget_decodes() {
+    let spec = [
+        field(1, [number(1, 1), field(3, "50%")].concat()),
+        field(2, ""),
+    ];
+    let found = read("policy/v1", "PodDisruptionBudget", &field(2, spec.concat()));
+    let expected = json!({"minAvailable": "50%", "selector": {}});
+    assert_eq!(found.unwrap()["spec"], expected);
 }

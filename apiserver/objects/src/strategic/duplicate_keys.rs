@@ -61,7 +61,7 @@ pub(super) fn merge(
         let deletes = own.iter().any(|(entries, _)| *entries == Some("delete"));
         let plan = match wanted.filter(|wanted| *wanted > 0 || deletes) {
             Some(wanted) => plan_by_pairs(present, &duplicates, &own, key, wanted),
-            None => plan_by_keys(present, &duplicates, &own, context.secondary_keys()),
+            None => plan_by_keys(present, &duplicates, &own, &context.secondary_keys()),
         };
         if let Some(taken) = plan.ambiguous {
             warn_ambiguous(context, &present[taken], key, duplicates.len());
@@ -82,9 +82,9 @@ pub(super) fn merge(
 }
 
 fn warn_ambiguous(context: &PatchContext<'_>, taken: &Value, key: &str, count: usize) {
-    let secondary = context.secondary_keys().iter();
+    let secondary = context.secondary_keys().into_iter();
     let words: Vec<String> = secondary
-        .map(|key| format!("{key} {}", taken[*key]))
+        .map(|key| format!("{key} {}", taken[key]))
         .collect();
     let text = format!(
         "{}: {count} entries have {key} {}, and the patch does not say which one it means; it changed the one \

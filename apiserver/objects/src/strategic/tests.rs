@@ -6,7 +6,16 @@ use super::*;
 
 fn merged(kind: &str, object: &Value, patch: &Value) -> Result<Value, String> {
     let mut object = object.clone();
-    let done = merge(kind, &mut object, patch);
+    let done = merge(
+        if kind == "Role" {
+            "rbac.authorization.k8s.io/v1"
+        } else {
+            "v1"
+        },
+        kind,
+        &mut object,
+        patch,
+    );
     done.map(|_doubts| object)
         .map_err(|failure| format!("{} {}", failure.code(), failure.message()))
 }
@@ -119,6 +128,49 @@ fn entries_are_found_by_key() {
         patch,
         "replaced, as Go's types say"
     );
+}
+
+#[test]
+fn a_pod_spec_has_the_same_rules_in_every_kind() {
+    let spec = json!({
+        "containers": [
+            {"name": "a", "image": "a:1", "env": [{"name": "X", "value": "1"}], "args": ["old"]},
+            {"name": "b", "image": "b:1"},
+        ],
+        "ephemeralContainers": [{"name": "e", "env": [{"name": "X"}]}],
+        "volumes": [{"name": "v", "emptyDir": {}}, {"name": "w", "emptyDir": {}}],
+        "tolerations": [{"key": "old"}],
+    });
+    let patch = json!({
+        "$setElementOrder/containers": [{"name": "b"}, {"name": "a"}],
+        "containers": [{"name": "a", "image": "a:2", "env": [{"name": "Y"}], "args": ["new"]}],
+        "ephemeralContainers": [{"name": "e", "env": [{"name": "Y"}]}],
+        "volumes": [{"name": "v", "$retainKeys": ["name", "secret"], "secret": {"secretName": "s"}}],
+        "tolerations": [{"key": "new"}],
+    });
+    let expected = json!({
+        "containers": [
+            {"name": "b", "image": "b:1"},
+            {"name": "a", "image": "a:2", "env": [{"name": "X", "value": "1"}, {"name": "Y"}],
+             "args": ["new"]},
+        ],
+        "ephemeralContainers": [{"name": "e", "env": [{"name": "X"}, {"name": "Y"}]}],
+        "volumes": [{"name": "v", "secret": {"secretName": "s"}}, {"name": "w", "emptyDir": {}}],
+        "tolerations": [{"key": "new"}],
+    });
+    let pod = |spec: &Value| json!({"spec": spec});
+    assert_eq!(merged("Pod", &pod(&spec), &pod(&patch)), Ok(pod(&expected)));
+    let template = |spec: &Value| json!({"template": {"spec": spec}});
+    let found = merged("PodTemplate", &template(&spec), &template(&patch));
+    assert_eq!(found, Ok(template(&expected)));
+}
+
+#[test]
+fn the_selector_of_a_budget_is_replaced() {
+    let mut budget = json!({"spec": {"selector": {"matchLabels": {"a": "1"}}}});
+    let patch = json!({"spec": {"selector": {"matchLabels": {"b": "2"}}}});
+    merge("policy/v1", "PodDisruptionBudget", &mut budget, &patch).unwrap();
+    assert_eq!(budget, patch);
 }
 
 #[test]
@@ -353,7 +405,7 @@ fn ports_with_the_same_number_are_distinguished() {
             patch["spec"]["$setElementOrder/ports"] = ordered;
         }
         let mut found = service(before);
-        let doubts = merge("Service", &mut found, &patch).unwrap();
+        let doubts = merge("v1", "Service", &mut found, &patch).unwrap();
         let word = |port: &Value, field: &str| port[field].as_str().unwrap_or_default().to_owned();
         let ports = found["spec"]["ports"].as_array().unwrap().iter();
         let ports: Vec<String> = ports

@@ -5,20 +5,21 @@
 
 use std::fmt;
 
+use proto_codec::error::{ProtoDecodeError, ProtoErrorPath};
+use proto_codec::read::{DecodedMessage, double_to_json};
+use proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde_json::{Map, Value};
 
-use super::error::{ProtoDecodeError, ProtoErrorPath};
-use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
-use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double_to_json, octets};
+use super::{DEPTH_MAX, TOO_MANY_VALUES, octets, table};
 
 /// Decodes a complete body.
 pub(super) fn read(
     layout: &'static ProtoMessageLayout,
     body: &[u8],
     values_max: usize,
-) -> Result<DecodedMessage, MalformedMesosMessage> {
+) -> Result<DecodedMessage, ProtoDecodeError> {
     let mut state = JsonDecoderState {
         values_left: values_max,
         depth_left: DEPTH_MAX,
@@ -36,10 +37,10 @@ pub(super) fn read(
             object,
             is_complete: state.is_complete,
         }),
-        Err(error) => Err(MalformedMesosMessage::from(ProtoDecodeError {
+        Err(error) => Err(ProtoDecodeError {
             path: state.path,
             message: error.to_string(),
-        })),
+        }),
     }
 }
 
@@ -195,7 +196,7 @@ impl<'de> DeserializeSeed<'de> for FieldValueSeed<'_> {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
-        let many = || D::Error::custom("too many values for one call; split it into several calls");
+        let many = || D::Error::custom(TOO_MANY_VALUES);
         self.state.values_left = self.state.values_left.checked_sub(1).ok_or_else(many)?;
         json.deserialize_any(self)
     }

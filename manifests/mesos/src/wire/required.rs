@@ -1,9 +1,9 @@
 //! Reports the required fields that are missing from a message.
 
+use proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde_json::{Map, Value};
 
-use super::MalformedMesosMessage;
-use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
+use super::{MalformedMesosMessage, table};
 
 /// Maximum number of fields named in an error.
 const NAMED_MAX: usize = 8;

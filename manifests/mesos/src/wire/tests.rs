@@ -2,7 +2,6 @@
 
 use serde_json::json;
 
-use super::table::table;
 use super::*;
 
 const MESSAGES: [MesosMessageType; 10] = [
@@ -99,7 +98,7 @@ fn corrupt_examples_are_rejected_or_decoded_consistently() {
 fn required_fields_are_always_written() {
     for layout in table().layouts() {
         let bytes = write::write(layout, &json!({}));
-        let read = read::read(layout, &bytes, 1000).unwrap();
+        let read = read::read(table(), layout, &bytes, rules(1000)).unwrap();
         assert!(read.is_complete, "{layout:?}");
     }
     let event =

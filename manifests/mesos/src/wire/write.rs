@@ -1,10 +1,10 @@
 //! Encodes a protobuf message. Fields are written in order of their numbers, as other protobuf
 //! encoders do.
 
+use proto_codec::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout};
 use serde_json::{Map, Value};
 
-use super::octets;
-use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
+use super::{octets, table};
 
 /// Encodes a complete body.
 pub(super) fn write(layout: &'static ProtoMessageLayout, value: &Value) -> Vec<u8> {
@@ -106,7 +106,7 @@ impl<'v> ProtoEncoder<'v> {
                 let names = table().enum_values(at);
                 let given = value.as_str().and_then(|name| names.number(name));
                 given
-                    .or(field.required.then(|| names.default()))
+                    .or(field.required.then(|| names.default_number()))
                     .map(i64::from)
             }
             ProtoFieldType::Bool => value.as_bool().map(i64::from),

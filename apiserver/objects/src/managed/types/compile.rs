@@ -5,20 +5,16 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{ElementType, ListKeyField, ListRelation, MergeList, MergeMap, MergeScalar, MergeType};
-use crate::managed::lists::{self, ListMergeType};
+use crate::managed::lists::{ListMergeType, MergeRules};
 
 /// The maximum depth that is compiled, as for structural schemas. Deeper values have a deduced
 /// type.
 const DEPTH_MAX: usize = 64;
 
-/// The type of a whole object of this kind. Without a schema, only the metadata has a type.
+/// The type of a whole object with these rules. Without a schema, only the metadata has a type.
 #[must_use]
-pub(crate) fn object(kind: &str, schema: Option<&Value>) -> MergeType {
-    let cursor = SchemaCursor {
-        kind,
-        path: String::new(),
-        depth: 0,
-    };
+pub(crate) fn object(rules: MergeRules, schema: Option<&Value>) -> MergeType {
+    let cursor = SchemaCursor { rules, depth: 0 };
     let mut type_ = schema.map_or_else(MergeType::deduced, |schema| cursor.compile(schema));
     let map = type_.map.get_or_insert_with(|| MergeMap {
         fields: BTreeMap::new(),
@@ -84,20 +80,15 @@ fn owner_references() -> MergeType {
 }
 
 /// A position in the schema of a kind.
-struct SchemaCursor<'a> {
-    kind: &'a str,
-    /// The field names, joined by dots.
-    path: String,
+struct SchemaCursor {
+    rules: MergeRules,
     depth: usize,
 }
 
-impl SchemaCursor<'_> {
-    fn child(&self, field: &str) -> Self {
-        let dot = if self.path.is_empty() { "" } else { "." };
-        let more = if field.is_empty() { "" } else { dot };
-        SchemaCursor {
-            kind: self.kind,
-            path: format!("{}{more}{field}", self.path),
+impl SchemaCursor {
+    const fn child(&self, rules: MergeRules) -> Self {
+        Self {
+            rules,
             depth: self.depth + 1,
         }
     }
@@ -133,7 +124,12 @@ impl SchemaCursor<'_> {
         let mut fields: BTreeMap<String, MergeType> = declared
             .into_iter()
             .flatten()
-            .map(|(name, schema)| (name.clone(), self.child(name).compile(schema)))
+            .map(|(name, schema)| {
+                (
+                    name.clone(),
+                    self.child(self.rules.field(name)).compile(schema),
+                )
+            })
             .collect();
         if flag(schema, "x-kubernetes-embedded-resource") {
             fields.insert("metadata".into(), metadata());
@@ -141,20 +137,22 @@ impl SchemaCursor<'_> {
         let keeps_unknown = flag(schema, "x-kubernetes-preserve-unknown-fields");
         let rest = match schema.get("additionalProperties") {
             Some(rest @ Value::Object(_)) => {
-                ElementType::Of(Box::new(self.child("").compile(rest)))
+                ElementType::Of(Box::new(self.child(self.rules.entry()).compile(rest)))
             }
             Some(Value::Bool(true)) => ElementType::Deduced,
             Some(_) | None if keeps_unknown || declared.is_none() => ElementType::Deduced,
             Some(_) | None => ElementType::Forbidden,
         };
         let is_marked_atomic = schema.get("x-kubernetes-map-type") == Some(&Value::from("atomic"));
-        let atomic = is_marked_atomic || self.merge_rule().is_some_and(|rule| rule.is_atomic_map);
+        let atomic = is_marked_atomic || self.rules.is_atomic_map();
         MergeType::map(fields, rest, atomic)
     }
 
     fn list(&self, schema: &Value) -> MergeType {
         let items = schema.get("items");
-        let item = items.map_or_else(MergeType::deduced, |items| self.child("").compile(items));
+        let item = items.map_or_else(MergeType::deduced, |items| {
+            self.child(self.rules.entry()).compile(items)
+        });
         let relation = self.relation(schema, &item);
         MergeType {
             list: Some(MergeList {
@@ -172,43 +170,36 @@ impl SchemaCursor<'_> {
                 let keys = schema
                     .get("x-kubernetes-list-map-keys")
                     .and_then(Value::as_array);
-                keyed(
-                    keys.into_iter().flatten().filter_map(Value::as_str),
-                    schema,
-                    item,
-                )
+                let default = |name: &str| {
+                    let field = schema.get("items")?.get("properties")?.get(name)?;
+                    field.get("default").cloned()
+                };
+                let names = keys.into_iter().flatten().filter_map(Value::as_str);
+                let keys = names.map(|name| ListKeyField {
+                    name: name.to_owned(),
+                    default: default(name),
+                });
+                keyed(keys.collect(), item)
             }
             Some(_) => ListRelation::Atomic,
-            None => match self.merge_rule().and_then(|rule| rule.list) {
+            None => match self.rules.list_type() {
                 Some(ListMergeType::Set) => ListRelation::Set,
-                Some(ListMergeType::Keyed(keys)) => keyed(keys.iter().copied(), schema, item),
+                Some(ListMergeType::Keyed(keys)) => {
+                    let keys = keys.into_iter().map(|(name, default)| ListKeyField {
+                        name: name.to_owned(),
+                        default,
+                    });
+                    keyed(keys.collect(), item)
+                }
                 None => ListRelation::Atomic,
             },
         }
-    }
-
-    fn merge_rule(&self) -> Option<lists::MergeRule> {
-        lists::rule_for(self.kind, &self.path)
     }
 }
 
 /// Builds the relation of a keyed list. The list is atomic if it has no keys or its entries are not
 /// maps.
-fn keyed<'k>(
-    names: impl Iterator<Item = &'k str>,
-    schema: &Value,
-    item: &MergeType,
-) -> ListRelation {
-    let default = |name: &str| {
-        let field = schema.get("items")?.get("properties")?.get(name)?;
-        field.get("default").cloned()
-    };
-    let keys: Vec<ListKeyField> = names
-        .map(|name| ListKeyField {
-            name: name.to_owned(),
-            default: default(name),
-        })
-        .collect();
+fn keyed(keys: Vec<ListKeyField>, item: &MergeType) -> ListRelation {
     if keys.is_empty() || item.map.is_none() {
         ListRelation::Atomic
     } else {
@@ -239,7 +230,11 @@ mod tests {
     use serde_json::json;
 
     fn compile(schema: &Value) -> MergeType {
-        object("Foo", Some(schema)).map.unwrap().fields["spec"].clone()
+        object(MergeRules::default(), Some(schema))
+            .map
+            .unwrap()
+            .fields["spec"]
+            .clone()
     }
 
     fn key(name: &str, default: Option<Value>) -> ListKeyField {
@@ -325,7 +320,7 @@ mod tests {
                 .iter()
                 .find(|d| d.kind == kind)
                 .unwrap();
-            object(kind, resource.schema.as_deref()).map.unwrap()
+            resource.merge_type().map.clone().unwrap()
         };
         let accounts = of("ServiceAccount");
         let secrets = accounts.fields["secrets"].list.as_ref().unwrap();

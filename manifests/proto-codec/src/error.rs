@@ -1,6 +1,6 @@
 //! Decoding errors, with the path of the offending field.
 
-use super::MalformedMesosMessage;
+use std::fmt;
 
 /// Maximum sizes in bytes for the parts of an error message. They are limited because the message
 /// may quote untrusted input.
@@ -11,11 +11,11 @@ const NAME_MAX: usize = 60;
 /// The path of the field that caused an error. Each enclosing decoder prepends its own field name
 /// as the error propagates: `.user`, then `.framework_info.user`.
 #[derive(Debug, Default)]
-pub(super) struct ProtoErrorPath(String);
+pub struct ProtoErrorPath(String);
 
 impl ProtoErrorPath {
     /// Prepends a field name or map key.
-    pub(super) fn prepend_field(&mut self, name: &str) {
+    pub fn prepend_field(&mut self, name: &str) {
         // For a very long path, keep the inner names, which are the most useful.
         if self.0.len() < PATH_MAX {
             self.0.insert_str(0, truncate(name, NAME_MAX));
@@ -24,43 +24,48 @@ impl ProtoErrorPath {
     }
 
     /// Prepends a list index.
-    pub(super) fn prepend_index(&mut self, index: usize) {
+    pub fn prepend_index(&mut self, index: usize) {
         self.0.insert_str(0, &format!("[{index}]"));
     }
 }
 
 /// A decoding error at a path.
 #[derive(Debug)]
-pub(super) struct ProtoDecodeError {
-    pub(super) path: ProtoErrorPath,
-    pub(super) message: String,
+pub struct ProtoDecodeError {
+    /// The field that cannot be decoded.
+    pub path: ProtoErrorPath,
+    /// What is wrong with it.
+    pub message: String,
 }
 
 impl ProtoDecodeError {
-    pub(super) fn new(what: impl Into<String>) -> Self {
+    /// Creates an error with an empty path.
+    pub fn new(what: impl Into<String>) -> Self {
         Self {
             path: ProtoErrorPath::default(),
             message: what.into(),
         }
     }
 
-    pub(super) fn in_field(mut self, name: &str) -> Self {
+    /// Prepends a field name or map key to the path.
+    #[must_use]
+    pub fn in_field(mut self, name: &str) -> Self {
         self.path.prepend_field(name);
         self
     }
 
-    pub(super) fn at_index(mut self, index: usize) -> Self {
+    pub(crate) fn at_index(mut self, index: usize) -> Self {
         self.path.prepend_index(index);
         self
     }
 }
 
-impl From<ProtoDecodeError> for MalformedMesosMessage {
-    fn from(ProtoDecodeError { path, message }: ProtoDecodeError) -> Self {
-        let message = truncate(&message, MESSAGE_MAX);
-        match path.0.trim_start_matches('.') {
-            "" => Self(message.to_owned()),
-            path => Self(format!("{path}: {message}")),
+impl fmt::Display for ProtoDecodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let message = truncate(&self.message, MESSAGE_MAX);
+        match self.path.0.trim_start_matches('.') {
+            "" => f.write_str(message),
+            path => write!(f, "{path}: {message}"),
         }
     }
 }

@@ -1,21 +1,56 @@
 //! Decodes a protobuf message.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 
-use super::cursor::{ProtoFieldReader, ProtoWireValue};
-use super::error::ProtoDecodeError;
-use super::table::{ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, table};
-use super::{DEPTH_MAX, DecodedMessage, MalformedMesosMessage, double_to_json, octets};
+use crate::cursor::{ProtoFieldReader, ProtoWireValue};
+use crate::error::ProtoDecodeError;
+use crate::table::{
+    ProtoCardinality, ProtoField, ProtoFieldType, ProtoMessageLayout, ProtoSchemaTable,
+};
 
-/// Decodes a complete body.
-pub(super) fn read(
+/// The limits and strictness of decoding one body.
+#[derive(Clone, Copy, Debug)]
+pub struct ProtoDecodeRules {
+    /// Maximum number of values. Four bytes of protobuf can decode to a 700-byte object, so a limit
+    /// on the body's size does not bound memory.
+    pub values_max: usize,
+    /// The error message for a body with more values.
+    pub too_many_values: &'static str,
+    /// Maximum nesting depth of messages.
+    pub depth_max: usize,
+    /// Whether a known field with the wrong wire type is an error, as in Go. Otherwise it is
+    /// skipped like an unknown field, as in C++.
+    pub rejects_wrong_wire_type: bool,
+}
+
+/// The result of decoding a body.
+#[derive(Debug)]
+pub struct DecodedMessage {
+    /// The fields that were present. Bytes are in Base64, and enums are names.
+    pub object: Map<String, Value>,
+    /// False if a required field was still missing when the decoder reached the end of a message. A
+    /// later fragment of the same message may have supplied the field, so the caller must check
+    /// again.
+    pub is_complete: bool,
+}
+
+/// Decodes a complete body. Unknown fields are skipped.
+///
+/// # Errors
+/// The body is malformed, or breaks one of the rules.
+pub fn read(
+    table: &ProtoSchemaTable,
     layout: &ProtoMessageLayout,
     body: &[u8],
-    values_max: usize,
-) -> Result<DecodedMessage, MalformedMesosMessage> {
+    rules: ProtoDecodeRules,
+) -> Result<DecodedMessage, ProtoDecodeError> {
     let mut reader = ProtoDecoder {
-        values_left: values_max,
-        depth_left: DEPTH_MAX,
+        table,
+        rules,
+        values_left: rules.values_max,
+        depth_left: rules.depth_max,
         is_complete: true,
     };
     let mut object = Map::new();
@@ -26,7 +61,17 @@ pub(super) fn read(
     })
 }
 
-struct ProtoDecoder {
+/// Converts a double to JSON. Infinities are clamped to the largest finite values, and NaN gives
+/// `None`.
+#[must_use]
+pub fn double_to_json(number: f64) -> Option<Value> {
+    let number = number.clamp(f64::MIN, f64::MAX);
+    serde_json::Number::from_f64(number).map(Value::Number)
+}
+
+struct ProtoDecoder<'t> {
+    table: &'t ProtoSchemaTable,
+    rules: ProtoDecodeRules,
     /// Remaining number of values allowed.
     values_left: usize,
     /// Remaining nesting depth allowed.
@@ -34,7 +79,7 @@ struct ProtoDecoder {
     is_complete: bool,
 }
 
-impl ProtoDecoder {
+impl ProtoDecoder<'_> {
     /// Reads a message's fields into `object`. If an earlier fragment of the same message has
     /// already set fields, the new ones are merged with them.
     fn message(
@@ -46,7 +91,7 @@ impl ProtoDecoder {
         let deep = || ProtoDecodeError::new("the message is nested too deeply");
         self.depth_left = self.depth_left.checked_sub(1).ok_or_else(deep)?;
         let mut cursor = ProtoFieldReader::new(bytes);
-        while let Some((number, wire)) = cursor.next()? {
+        while let Some((number, wire)) = cursor.next_field()? {
             if let Some(field) = layout.field_by_number(number) {
                 self.field(layout, field, wire, object)
                     .map_err(|error| error.in_field(field.name))?;
@@ -87,7 +132,7 @@ impl ProtoDecoder {
                 ProtoWireValue::Bytes(bytes),
             ) => {
                 if let Some(Value::Object(present)) = object.get_mut(field.name) {
-                    return self.message(table().layout(at), bytes, present);
+                    return self.message(self.table.layout(at), bytes, present);
                 }
                 self.value(field.type_, wire)?
             }
@@ -140,11 +185,11 @@ impl ProtoDecoder {
         wire: ProtoWireValue<'_>,
     ) -> Result<Option<(String, Value)>, ProtoDecodeError> {
         let ProtoWireValue::Bytes(bytes) = wire else {
-            return Ok(None);
+            return self.wrong_wire_type();
         };
         let (mut key, mut value) = (String::new(), None);
         let mut cursor = ProtoFieldReader::new(bytes);
-        while let Some((number, wire)) = cursor.next()? {
+        while let Some((number, wire)) = cursor.next_field()? {
             match (number, wire) {
                 (1, ProtoWireValue::Bytes(bytes)) => key = text(bytes)?.to_owned(),
                 (2, wire) => {
@@ -170,13 +215,12 @@ impl ProtoDecoder {
         type_: ProtoFieldType,
         wire: ProtoWireValue<'_>,
     ) -> Result<Option<Value>, ProtoDecodeError> {
-        let many =
-            || ProtoDecodeError::new("too many values for one call; split it into several calls");
+        let many = || ProtoDecodeError::new(self.rules.too_many_values);
         self.values_left = self.values_left.checked_sub(1).ok_or_else(many)?;
         Ok(match (type_, wire) {
             (ProtoFieldType::Text, ProtoWireValue::Bytes(bytes)) => Some(text(bytes)?.into()),
             (ProtoFieldType::Bytes, ProtoWireValue::Bytes(bytes)) => {
-                Some(octets::encode(bytes).into())
+                Some(STANDARD.encode(bytes).into())
             }
             (ProtoFieldType::Bool, ProtoWireValue::Number(number)) => Some((number != 0).into()),
             // Negative 32-bit integers are sign-extended to 64 bits on the wire.
@@ -186,9 +230,11 @@ impl ProtoDecoder {
                 Some((number as u32).into())
             }
             (ProtoFieldType::Uint64, ProtoWireValue::Number(number)) => Some(number.into()),
-            (ProtoFieldType::Enum(at), ProtoWireValue::Number(number)) => {
-                table().enum_values(at).name(number as i32).map(Value::from)
-            }
+            (ProtoFieldType::Enum(at), ProtoWireValue::Number(number)) => self
+                .table
+                .enum_values(at)
+                .name(number as i32)
+                .map(Value::from),
             (ProtoFieldType::Double, ProtoWireValue::Double(number)) => {
                 let value = double_to_json(number)
                     .ok_or_else(|| ProtoDecodeError::new("NaN is not allowed"))?;
@@ -196,15 +242,26 @@ impl ProtoDecoder {
             }
             (ProtoFieldType::Message(at), ProtoWireValue::Bytes(bytes)) => {
                 let mut object = Map::new();
-                self.message(table().layout(at), bytes, &mut object)?;
+                self.message(self.table.layout(at), bytes, &mut object)?;
                 Some(object.into())
             }
-            _another => None,
+            _another => self.wrong_wire_type()?,
         })
+    }
+
+    fn wrong_wire_type<T>(&self) -> Result<Option<T>, ProtoDecodeError> {
+        if self.rules.rejects_wrong_wire_type {
+            return Err(ProtoDecodeError::new("wrong wire type for this field"));
+        }
+        Ok(None)
     }
 }
 
-fn text(bytes: &[u8]) -> Result<&str, ProtoDecodeError> {
+/// Decodes the value of a string field.
+///
+/// # Errors
+/// It is not UTF-8.
+pub fn text(bytes: &[u8]) -> Result<&str, ProtoDecodeError> {
     std::str::from_utf8(bytes)
         .map_err(|error| ProtoDecodeError::new(format!("invalid UTF-8: {error}")))
 }

@@ -1,24 +1,23 @@
-//! The protobuf schema of the Mesos messages. `messages.txt` defines one message or enum per line:
+//! A protobuf schema, parsed from text that defines one message or enum per line:
 //!
 //! ```text
 //! Offer: id 1 OfferID!, framework_id 2 FrameworkID!, resources 5 []Resource, ...
 //! enum Volume.Mode: RW 1, RO 2
+//! core.Volume: name 1 string, volumeSource 2 core.VolumeSource inline
 //! ```
 //!
 //! `!` marks a required field, `[]` a repeated field, `{}` a map with string keys, and `|` a member
-//! of a oneof. `-` means no fields. Names, numbers and types follow `include/mesos/v1` in
-//! apache/mesos.
+//! of a oneof. `-` means no fields. Further words after a message's name or a field's type are
+//! options, which the schema's owner interprets.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-const SCHEMA_TEXT: &str = include_str!("messages.txt");
-
 /// The type of a field or of its elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProtoFieldType {
+#[expect(missing_docs, reason = "the scalar types of protobuf")]
+pub enum ProtoFieldType {
     Text,
     Bytes,
     Bool,
@@ -35,47 +34,83 @@ pub(super) enum ProtoFieldType {
 
 /// Whether a field occurs once, repeatedly, or as a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProtoCardinality {
+pub enum ProtoCardinality {
+    /// At most one value.
     Singular,
+    /// A list.
     Repeated,
+    /// A map with string keys.
     Map,
 }
 
 /// A field of a message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ProtoField {
-    pub(super) number: u32,
-    pub(super) name: &'static str,
-    pub(super) cardinality: ProtoCardinality,
-    pub(super) type_: ProtoFieldType,
-    pub(super) required: bool,
+pub struct ProtoField {
+    /// The number on the wire.
+    pub number: u32,
+    /// The name in JSON.
+    pub name: &'static str,
+    /// How many values it has.
+    pub cardinality: ProtoCardinality,
+    /// The type of each value.
+    pub type_: ProtoFieldType,
+    /// True if a message without the field is incomplete.
+    pub required: bool,
     /// True for a member of the message's oneof.
-    pub(super) is_oneof: bool,
+    pub is_oneof: bool,
+    /// The words after the type.
+    pub options: ProtoOptions,
 }
 
-/// The fields of a message, ordered by number.
+/// The options of a message or field: words of the form `name` or `name=value`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProtoOptions(&'static str);
+
+impl ProtoOptions {
+    /// Returns the value of an option, which is empty if it has none.
+    #[must_use]
+    pub fn get(self, name: &str) -> Option<&'static str> {
+        let mut options = self
+            .0
+            .split(' ')
+            .map(|word| word.split_once('=').unwrap_or((word, "")));
+        options.find_map(|(own, value)| (own == name).then_some(value))
+    }
+
+    /// Returns true if the option is present.
+    #[must_use]
+    pub fn has(self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+}
+
+/// A message.
 #[derive(Debug)]
-pub(super) struct ProtoMessageLayout {
-    pub(super) fields: Vec<ProtoField>,
+pub struct ProtoMessageLayout {
+    /// The fields, ordered by number.
+    pub fields: Vec<ProtoField>,
+    /// The words after the name.
+    pub options: ProtoOptions,
 }
 
 impl ProtoMessageLayout {
-    pub(super) fn field_by_number(&self, number: u32) -> Option<&ProtoField> {
+    pub(crate) fn field_by_number(&self, number: u32) -> Option<&ProtoField> {
         self.fields.iter().find(|field| field.number == number)
     }
 
-    pub(super) fn field_by_name(&self, name: &str) -> Option<&ProtoField> {
+    /// Returns the field with this name.
+    pub fn field_by_name(&self, name: &str) -> Option<&ProtoField> {
         self.fields.iter().find(|field| field.name == name)
     }
 
     /// Returns true if an object has all required fields.
-    pub(super) fn has_required_fields(&self, object: &Map<String, Value>) -> bool {
+    pub fn has_required_fields(&self, object: &Map<String, Value>) -> bool {
         let mut required = self.fields.iter().filter(|field| field.required);
         required.all(|field| object.contains_key(field.name))
     }
 
     /// Sets a field, clearing the other members of its oneof.
-    pub(super) fn set(&self, object: &mut Map<String, Value>, field: &ProtoField, value: Value) {
+    pub fn set(&self, object: &mut Map<String, Value>, field: &ProtoField, value: Value) {
         if field.is_oneof {
             object.retain(|name, _value| {
                 self.field_by_name(name).is_none_or(|other| !other.is_oneof)
@@ -87,50 +122,53 @@ impl ProtoMessageLayout {
 
 /// The values of an enum and their numbers. The first is the default.
 #[derive(Debug)]
-pub(super) struct ProtoEnumValues(Vec<(&'static str, i32)>);
+pub struct ProtoEnumValues(Vec<(&'static str, i32)>);
 
 impl ProtoEnumValues {
-    pub(super) fn name(&self, number: i32) -> Option<&'static str> {
+    pub(crate) fn name(&self, number: i32) -> Option<&'static str> {
         let mut names = self.0.iter();
         names.find_map(|(name, own)| (*own == number).then_some(*name))
     }
 
-    pub(super) fn number(&self, name: &str) -> Option<i32> {
+    /// Returns the number of a value.
+    pub fn number(&self, name: &str) -> Option<i32> {
         let mut names = self.0.iter();
         names.find_map(|(own, number)| (*own == name).then_some(*number))
     }
 
-    pub(super) fn default(&self) -> i32 {
+    /// Returns the number of the default value.
+    pub fn default_number(&self) -> i32 {
         self.0.first().map_or(0, |(_name, number)| *number)
     }
 }
 
 /// All messages and enums.
 #[derive(Debug, Default)]
-pub(super) struct ProtoSchemaTable {
+pub struct ProtoSchemaTable {
     layouts: Vec<ProtoMessageLayout>,
     enums: Vec<ProtoEnumValues>,
     types: BTreeMap<&'static str, ProtoFieldType>,
 }
 
 impl ProtoSchemaTable {
-    pub(super) fn layout(&self, at: usize) -> &ProtoMessageLayout {
+    /// Returns the message with this index.
+    pub fn layout(&self, at: usize) -> &ProtoMessageLayout {
         &self.layouts[at]
     }
 
     /// Returns all messages.
-    #[cfg(test)]
-    pub(super) fn layouts(&self) -> &[ProtoMessageLayout] {
+    pub fn layouts(&self) -> &[ProtoMessageLayout] {
         &self.layouts
     }
 
-    pub(super) fn enum_values(&self, at: usize) -> &ProtoEnumValues {
+    /// Returns the enum with this index.
+    pub fn enum_values(&self, at: usize) -> &ProtoEnumValues {
         &self.enums[at]
     }
 
     /// Returns the layout of the message with this name. Panics on an unknown name, so `name` must
     /// be a constant in the code. A test looks up all such constants.
-    pub(super) fn layout_by_name(&self, name: &str) -> &ProtoMessageLayout {
+    pub fn layout_by_name(&self, name: &str) -> &ProtoMessageLayout {
         let Some(ProtoFieldType::Message(at)) = self.types.get(name) else {
             unreachable!("{name} is not a message in the table");
         };
@@ -138,15 +176,11 @@ impl ProtoSchemaTable {
     }
 }
 
-/// Returns the parsed table.
-pub(super) fn table() -> &'static ProtoSchemaTable {
-    static TABLE: LazyLock<ProtoSchemaTable> =
-        LazyLock::new(|| parse(SCHEMA_TEXT).expect("the table is constant, and a test reads it"));
-    &TABLE
-}
-
-/// Parses `messages.txt`. On failure, returns the invalid token as the error.
-fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
+/// Parses a schema.
+///
+/// # Errors
+/// The token that is invalid.
+pub fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
     let lines = text
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -156,24 +190,31 @@ fn parse(text: &'static str) -> Result<ProtoSchemaTable, &'static str> {
     let mut table = ProtoSchemaTable::default();
     let mut messages = Vec::new();
     for (head, fields) in lines {
-        let type_ = match head.strip_prefix("enum ") {
-            Some(_name) => {
+        let (name, type_) = match head.split_once(' ').unwrap_or((head, "")) {
+            ("enum", name) => {
                 table.enums.push(parse_enum_values(fields)?);
-                ProtoFieldType::Enum(table.enums.len() - 1)
+                (name, ProtoFieldType::Enum(table.enums.len() - 1))
             }
-            None => {
-                messages.push(fields);
-                ProtoFieldType::Message(messages.len() - 1)
+            (name, options) => {
+                messages.push((fields, ProtoOptions(options)));
+                (name, ProtoFieldType::Message(messages.len() - 1))
             }
         };
-        let name = head.strip_prefix("enum ").unwrap_or(head);
-        table.types.insert(name, type_);
+        if table.types.insert(name, type_).is_some() {
+            return Err(name);
+        }
     }
-    for fields in messages {
+    for (fields, options) in messages {
         let words = fields.split(", ").filter(|word| *word != "-");
         let fields = words.map(|word| parse_field(word, &table.types));
-        let fields = fields.collect::<Result<_, _>>()?;
-        table.layouts.push(ProtoMessageLayout { fields });
+        let fields: Vec<ProtoField> = fields.collect::<Result<_, _>>()?;
+        if let Some(pair) = fields
+            .windows(2)
+            .find(|pair| pair[0].number >= pair[1].number)
+        {
+            return Err(pair[1].name);
+        }
+        table.layouts.push(ProtoMessageLayout { fields, options });
     }
     Ok(table)
 }
@@ -194,10 +235,8 @@ fn parse_field(
     word: &'static str,
     types: &BTreeMap<&str, ProtoFieldType>,
 ) -> Result<ProtoField, &'static str> {
-    let mut parts = word.split(' ');
-    let (Some(name), Some(number), Some(type_), None) =
-        (parts.next(), parts.next(), parts.next(), parts.next())
-    else {
+    let mut parts = word.splitn(4, ' ');
+    let (Some(name), Some(number), Some(type_)) = (parts.next(), parts.next(), parts.next()) else {
         return Err(word);
     };
     let marked = [
@@ -218,6 +257,7 @@ fn parse_field(
             .ok_or(word)?,
         required: type_.ends_with('!'),
         is_oneof: type_.ends_with('|'),
+        options: ProtoOptions(parts.next().unwrap_or_default()),
     })
 }
 
@@ -240,26 +280,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schema_text_is_valid() {
-        let table = parse(SCHEMA_TEXT).unwrap();
-        assert!(table.layouts.len() > 300 && table.enums.len() > 40);
-        assert_eq!(table.types.len(), table.layouts.len() + table.enums.len());
-        for ProtoMessageLayout { fields } in &table.layouts {
-            assert!(
-                fields.is_sorted_by(|a, b| a.number < b.number),
-                "{fields:?}"
-            );
-        }
-    }
-
-    #[test]
     fn a_parse_error_names_the_invalid_token() {
         for (text, word) in [
             ("Nonsense", "Nonsense"),
             ("A: b", "b"),
             ("A: b x string", "b x string"),
             ("A: b 1 Nothing", "b 1 Nothing"),
-            ("A: b 1 string, c 2 string x", "c 2 string x"),
+            ("A: b 1 string, c 1 string", "c"),
+            ("A: -\nA: -", "A"),
             ("enum A: B", "B"),
             ("enum A: B 1, C c", "C c"),
         ] {

@@ -4,32 +4,39 @@ use super::error::ProtoDecodeError;
 
 /// The value of one field.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum ProtoWireValue<'a> {
+pub enum ProtoWireValue<'a> {
+    /// A varint.
     Number(u64),
+    /// A fixed64 value, which both APIs use only for doubles.
     Double(f64),
+    /// A string, bytes, a message or packed numbers.
     Bytes(&'a [u8]),
-    /// A fixed32 value. No Mesos field uses this wire type.
+    /// A fixed32 value. Neither API uses this wire type.
     Fixed32,
 }
 
 /// Reads the fields of one message.
 #[derive(Debug)]
-pub(super) struct ProtoFieldReader<'a> {
+pub struct ProtoFieldReader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> ProtoFieldReader<'a> {
-    pub(super) const fn new(bytes: &'a [u8]) -> Self {
+    /// Starts at the first field of a message.
+    pub const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
     /// Returns the next field's number and value, or `None` at the end of the message. Fields with
-    /// protobuf's group wire type are skipped, because Mesos does not use them.
-    pub(super) fn next(&mut self) -> Result<Option<(u32, ProtoWireValue<'a>)>, ProtoDecodeError> {
+    /// protobuf's group wire type are skipped, because neither API uses them.
+    ///
+    /// # Errors
+    /// The message is truncated or malformed.
+    pub fn next_field(&mut self) -> Result<Option<(u32, ProtoWireValue<'a>)>, ProtoDecodeError> {
         let mut groups = 0_usize;
         while groups > 0 || !self.is_empty() {
             let tag = self.varint()?;
@@ -66,7 +73,7 @@ impl<'a> ProtoFieldReader<'a> {
         Ok(None)
     }
 
-    pub(super) fn varint(&mut self) -> Result<u64, ProtoDecodeError> {
+    pub(crate) fn varint(&mut self) -> Result<u64, ProtoDecodeError> {
         let mut value = 0;
         for place in 0..10 {
             let [byte] = self.array()?;
@@ -78,7 +85,7 @@ impl<'a> ProtoFieldReader<'a> {
         Err(ProtoDecodeError::new("a varint is longer than ten bytes"))
     }
 
-    pub(super) fn double(&mut self) -> Result<f64, ProtoDecodeError> {
+    pub(crate) fn double(&mut self) -> Result<f64, ProtoDecodeError> {
         self.array().map(f64::from_le_bytes)
     }
 
