@@ -9,6 +9,7 @@ pub(crate) mod name;
 
 pub(crate) mod login;
 pub(crate) mod manifest;
+pub(crate) mod sources;
 
 pub(crate) mod image_store;
 pub(crate) mod layer_entry;

@@ -35,5 +35,6 @@ pub use edge::kernel::signals::unblock_signals;
 pub use edge::network::NetworkManager;
 pub use edge::process::supervise::supervise;
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
+pub use image::sources::{RegistryMirror, RegistryOptions};
 pub use network::{NetworkOptions, Subnet};
 pub use options::Options;

@@ -8,6 +8,7 @@ use client::edge::join::server_host_port;
 use manifests::kinds::Reserved;
 use manifests::resources::Resources;
 
+use crate::image::sources::RegistryOptions;
 use crate::network::NetworkOptions;
 use crate::task::LogRotation;
 
@@ -47,9 +48,8 @@ pub struct Options {
     /// Disk space to keep free, capped at a tenth of the disk. While less space is free, the agent
     /// accepts no new tasks.
     pub keep_free_bytes: u64,
-    /// Registries that may be reached over plain HTTP, each as `host` or `host:port`. Plain HTTP is
-    /// always allowed for registries on this host.
-    pub insecure_registries: Vec<String>,
+    /// Settings for image registries.
+    pub registries: RegistryOptions,
     /// Settings for tasks with their own network namespace.
     pub networks: NetworkOptions,
     /// Maximum number of processes and threads per task.
@@ -83,7 +83,7 @@ impl Default for Options {
             retention_ms: 3_600_000,
             log_rotation: LogRotation::default(),
             keep_free_bytes: 1 << 30,
-            insecure_registries: Vec::new(),
+            registries: RegistryOptions::default(),
             networks: NetworkOptions::default(),
             pids_max: 4_096,
             cgroup_root: PathBuf::new(),

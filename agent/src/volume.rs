@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::Container;
 use manifests::kinds::Volume;
 use manifests::references::TaskReferences;
 
+use crate::image::login::PullSecret;
 use crate::task::container_spec::RunContainers;
 use crate::task::isolate::{SANDBOX, port_variables};
 
@@ -44,8 +45,8 @@ pub(crate) struct ResolvedContent {
     pub(crate) env: BTreeMap<String, BTreeMap<String, String>>,
     /// The files of each ConfigMap, Secret, downward API or projected volume.
     pub(crate) files: BTreeMap<String, VolumeFiles>,
-    /// Registry credentials, in `.dockerconfigjson` format.
-    pub(crate) pull_secrets: Vec<Vec<u8>>,
+    /// The Secrets with registry credentials.
+    pub(crate) pull_secrets: Vec<PullSecret>,
 }
 
 /// The ConfigMaps and Secrets that a run needs.
@@ -95,9 +96,7 @@ pub(crate) fn resolve_content(
         let files = files(volume, pod, sources).map_err(|problem| problem.for_volume(volume))?;
         content.files.insert(volume.name.clone(), files);
     }
-    for name in &pod.pull_secrets {
-        content.pull_secrets.push(sources.credentials(name)?);
-    }
+    content.pull_secrets = sources.pull_secrets(&pod.pull_secrets);
     Ok(content)
 }
 

@@ -106,6 +106,22 @@ pub(crate) struct Args {
         value_name = "HOST[:PORT]"
     )]
     plain_registry: Vec<String>,
+    /// Mirror to try before an image registry, e.g. docker.io=mirror.lan:5000; may be repeated
+    #[arg(
+        long,
+        env = "STOA_REGISTRY_MIRROR",
+        value_delimiter = ',',
+        value_name = "REGISTRY=HOST[:PORT][/PREFIX]"
+    )]
+    registry_mirror: Vec<agent::RegistryMirror>,
+    /// Directory with the private CAs of image registries, as HOST[:PORT]/*.crt
+    #[arg(
+        long,
+        env = "STOA_REGISTRY_CERTS",
+        default_value = agent::RegistryOptions::CERTS_DIR,
+        value_name = "DIR"
+    )]
+    registry_certs: PathBuf,
     /// Subnet for tasks with their own network; each agent on a host takes one block of it
     #[arg(long, env = "STOA_TASK_SUBNET", default_value_t, value_name = "CIDR")]
     task_subnet: Subnet,
@@ -258,7 +274,11 @@ fn options(args: Args) -> CliResult<::agent::Options> {
             files: args.log_files,
         },
         keep_free_bytes: args.keep_free,
-        insecure_registries: args.plain_registry,
+        registries: agent::RegistryOptions {
+            plain_http: args.plain_registry,
+            mirrors: args.registry_mirror,
+            certs_dir: args.registry_certs,
+        },
         networks: NetworkOptions {
             subnet: args.task_subnet,
             ..NetworkOptions::default()

@@ -5,10 +5,12 @@
 //! `crate::image`.
 
 mod layer_dir;
+mod lower_links;
 mod tar_reader;
 
 mod layer;
 
+mod host;
 mod local;
 mod origin;
 mod registry;
@@ -17,17 +19,16 @@ mod image_store;
 mod job;
 
 use std::convert::Infallible;
-use std::env::consts::ARCH;
 use std::io;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::process::geteuid;
 use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::fetch::disk_budget::DiskBudget;
 use super::fetch::download::{DownloadTimeouts, Downloader};
@@ -38,10 +39,10 @@ use crate::disk_space::DiskThreshold;
 use crate::fetch::progress::FetchProgress;
 use crate::image::error::{ImageError, ImageErrorKind};
 use crate::image::image_store::{ImageGcPressure, ImageNameRecord, key};
-use crate::image::login::{DockerConfig, credentials};
-use crate::image::manifest::Platform;
-use crate::image::name::{ImageName, PullPolicy, RegistryReference};
+use crate::image::login::PullSecret;
+use crate::image::name::{ImageName, PullPolicy};
 use crate::image::progress::describe;
+use crate::image::sources::{PullSource, RegistryOptions, explain_refusal};
 use crate::task::RunId;
 use crate::task::container_spec::UnpackedImage;
 use image_store::{ImageStore, with_store};
@@ -64,7 +65,7 @@ pub(crate) struct ImageRequest {
     /// The `imagePullPolicy`.
     pub(crate) policy: PullPolicy,
     /// The contents of the task's `imagePullSecrets`.
-    pub(crate) credentials: Vec<DockerConfig>,
+    pub(crate) credentials: Vec<PullSecret>,
 }
 
 /// Callback that receives pull progress messages.
@@ -76,8 +77,7 @@ pub(crate) struct ImageManager {
     store: Arc<ImageStore>,
     min_free: DiskThreshold,
     timeouts: DownloadTimeouts,
-    /// Registries that may be accessed over plain HTTP, in addition to those on loopback.
-    insecure_registries: Vec<String>,
+    registries: RegistryOptions,
     transfer_slots: Arc<TransferSlots>,
     extraction_slots: Arc<Semaphore>,
     name_locks: KeyedMutex<Option<LastPull>>,
@@ -93,15 +93,25 @@ struct LastPull {
 }
 
 /// One run's pull of an image.
+#[derive(Clone)]
 struct PullContext<'a> {
     request: &'a ImageRequest,
-    /// The key under which the image store records this image reference.
+    /// The key under which the image store records this image reference. It depends on the
+    /// credentials.
     key: String,
-    /// `user:password` for the registry.
-    credentials: Option<String>,
     run: &'a RunId,
     on_progress: PullProgressFn<'a>,
     stop: CancellationToken,
+}
+
+impl PullContext<'_> {
+    /// Returns the context of a pull from this source.
+    fn for_source(&self, source: &PullSource) -> Self {
+        Self {
+            key: key(&self.request.name, source.credentials.as_deref()),
+            ..self.clone()
+        }
+    }
 }
 
 impl ImageManager {
@@ -112,10 +122,10 @@ impl ImageManager {
     /// The image directory cannot be read or written.
     pub(crate) fn open(data_dir: Arc<AgentDataDir>) -> io::Result<Self> {
         Ok(Self {
-            store: Arc::new(ImageStore::open(data_dir, Platform::from_rust_arch(ARCH))?),
+            store: Arc::new(ImageStore::open(data_dir, host::platform())?),
             min_free: DiskThreshold::from_bytes(0),
             timeouts: DownloadTimeouts::default(),
-            insecure_registries: Vec::new(),
+            registries: RegistryOptions::default(),
             transfer_slots: Arc::default(),
             extraction_slots: Arc::new(Semaphore::new(EXTRACTIONS_MAX)),
             name_locks: KeyedMutex::default(),
@@ -128,13 +138,9 @@ impl ImageManager {
         Self { min_free, ..self }
     }
 
-    /// Allows plain HTTP for these registries (`host` or `host:port`). Plain HTTP is always allowed
-    /// for registries on loopback.
-    pub(crate) fn with_insecure_registries(self, insecure_registries: Vec<String>) -> Self {
-        Self {
-            insecure_registries,
-            ..self
-        }
+    /// Sets the operator's settings for registries.
+    pub(crate) fn with_registries(self, registries: RegistryOptions) -> Self {
+        Self { registries, ..self }
     }
 
     /// Pulls an image and marks it as used by the run. Returns immediately if the image is present
@@ -186,23 +192,26 @@ impl ImageManager {
         stop: CancellationToken,
     ) -> Result<UnpackedImage, ImageErrorKind> {
         let name = ImageName::parse(&request.name).map_err(ImageErrorKind::InvalidName)?;
-        let credentials = match &name {
-            ImageName::Registry(image) => {
-                credentials(&request.credentials, image).map(str::to_owned)
-            }
-            ImageName::Local(_) => None,
+        let sources = match &name {
+            ImageName::Registry(image) => self.registries.sources(image, &request.credentials),
+            ImageName::Local(_) => Vec::new(),
         };
-        let pull = PullContext {
-            key: key(&request.name, credentials.as_deref()),
+        let anonymous = PullContext {
+            key: key(&request.name, None),
             request,
-            credentials,
             run,
             on_progress,
             stop,
         };
-        let may_use_cache = request.policy != PullPolicy::Always;
-        if may_use_cache && let Some(image) = self.cached(&pull).await? {
-            return Ok(image);
+        if request.policy != PullPolicy::Always {
+            let logins = sources.iter().filter(|one| one.credentials.is_some());
+            let mut pulls: Vec<_> = logins.map(|one| anonymous.for_source(one)).collect();
+            pulls.push(anonymous.clone());
+            for pull in &pulls {
+                if let Some(image) = self.cached(pull).await? {
+                    return Ok(image);
+                }
+            }
         }
         if request.policy == PullPolicy::Never {
             return Err(ImageErrorKind::Absent);
@@ -210,9 +219,58 @@ impl ImageManager {
         if !geteuid().is_root() {
             return Err(ImageErrorKind::NotRoot);
         }
-        on_progress(format!("pulling {}", request.name));
+        let ignored = request.credentials.iter().filter_map(PullSecret::problem);
+        let ignored: String = ignored.map(|problem| format!("; {problem}")).collect();
+        on_progress(format!("pulling {}{ignored}", request.name));
+        match name {
+            ImageName::Local(local) => {
+                let fetch = async {
+                    let found = resolve_local(local, self.store.platform().clone()).await?;
+                    self.fetch_layers(found, &anonymous).await
+                };
+                self.share("", &anonymous, Box::pin(fetch)).await
+            }
+            ImageName::Registry(image) => {
+                let pulled = self.pull_from_any(&sources, &anonymous).await;
+                pulled.map_err(|error| explain_refusal(error, &image, &request.credentials))
+            }
+        }
+    }
+
+    /// Tries the sources in order. Returns the error of the last one that was tried.
+    async fn pull_from_any(
+        &self,
+        sources: &[PullSource],
+        anonymous: &PullContext<'_>,
+    ) -> Result<UnpackedImage, ImageErrorKind> {
+        let mut last = ImageErrorKind::Absent;
+        for source in sources {
+            let pull = anonymous.for_source(source);
+            let (place, fetch) = (source.image.to_string(), self.fetch(source, &pull));
+            last = match self.share(&place, &pull, Box::pin(fetch)).await {
+                Ok(image) => return Ok(image),
+                Err(error) => error,
+            };
+            if source.is_mirror {
+                info!(error = %last, "cannot pull {place} from a mirror");
+            } else if !last.is_refusal() {
+                break;
+            }
+        }
+        Err(last)
+    }
+
+    /// Runs `fetch`, unless another run pulls the image from the same place with the same
+    /// credentials.
+    async fn share(
+        &self,
+        place: &str,
+        pull: &PullContext<'_>,
+        fetch: impl Future<Output = Result<UnpackedImage, ImageErrorKind>>,
+    ) -> Result<UnpackedImage, ImageErrorKind> {
+        let may_use_cache = pull.request.policy != PullPolicy::Always;
         let requested = Instant::now();
-        let mut known = self.name_locks.lock(&pull.key).await;
+        let mut known = self.name_locks.lock(&format!("{}{place}", pull.key)).await;
         // Reuse the result of another pull of this image, if that pull finished while this call
         // waited for the lock.
         let last = known.as_ref().filter(|last| last.at >= requested);
@@ -220,11 +278,11 @@ impl ImageManager {
             return Err(error);
         }
         if (may_use_cache || last.is_some())
-            && let Some(image) = self.cached(&pull).await?
+            && let Some(image) = self.cached(pull).await?
         {
             return Ok(image);
         }
-        let pulled = self.fetch(name, &pull).await;
+        let pulled = fetch.await;
         // Do not share a cancelled pull's result with the other runs that are waiting for this
         // image.
         let is_shareable = !matches!(pulled, Err(ImageErrorKind::Cancelled));
@@ -240,13 +298,9 @@ impl ImageManager {
         &self,
         pull: &PullContext<'_>,
     ) -> Result<Option<UnpackedImage>, ImageErrorKind> {
-        let (key, name, run) = (
-            pull.key.clone(),
-            pull.request.name.clone(),
-            pull.run.clone(),
-        );
+        let (key, run) = (pull.key.clone(), pull.run.clone());
         let kept = with_store(&self.store, move |store| match store.record(&key) {
-            Some(record) => store.acquire(&name, &record.id, &run),
+            Some(record) => store.acquire(&record, &run),
             None => Ok(None),
         });
         kept.await
@@ -255,23 +309,16 @@ impl ImageManager {
 
     async fn fetch(
         &self,
-        name: ImageName,
+        source: &PullSource,
         pull: &PullContext<'_>,
     ) -> Result<UnpackedImage, ImageErrorKind> {
-        let platform = self.store.platform();
-        let found = match name {
-            ImageName::Local(local) => resolve_local(local, platform.clone()).await?,
-            ImageName::Registry(image) => {
-                let registry = self.registry(image, pull.credentials.clone());
-                registry.detect_scheme().await;
-                if self.is_up_to_date(&registry, pull).await
-                    && let Some(image) = self.cached(pull).await?
-                {
-                    return Ok(image);
-                }
-                registry.resolve(platform).await?
-            }
-        };
+        let registry = self.connect(source).await?;
+        if self.is_up_to_date(&registry, pull).await
+            && let Some(image) = self.cached(pull).await?
+        {
+            return Ok(image);
+        }
+        let found = registry.resolve(self.store.platform()).await?;
         self.fetch_layers(found, pull).await
     }
 
@@ -335,7 +382,7 @@ impl ImageManager {
     ) -> Result<Option<UnpackedImage>, ImageErrorKind> {
         let (record, key, run) = (record.clone(), pull.key.clone(), pull.run.clone());
         let taken = with_store(&self.store, move |store| {
-            let taken = store.acquire(&record.name, &record.id, &run)?;
+            let taken = store.acquire(&record, &run)?;
             if taken.is_some() && store.record(&key).as_ref() != Some(&record) {
                 store.write_record(&key, &record)?;
             }
@@ -346,11 +393,21 @@ impl ImageManager {
             .map_err(ImageErrorKind::host("update the image store"))
     }
 
-    fn registry(&self, image: RegistryReference, credentials: Option<String>) -> RegistryClient {
-        let is_plain = is_loopback(&image.host) || self.insecure_registries.contains(&image.host);
+    async fn connect(&self, source: &PullSource) -> Result<RegistryClient, ImageErrorKind> {
+        let PullSource {
+            image, credentials, ..
+        } = source.clone();
+        let dir = self.registries.certs_dir.join(&image.host);
+        let cas = spawn_blocking(move || host::private_cas(&dir)).await;
+        let cas = cas.map_err(|panic| ImageErrorKind::Host(panic.to_string()))??;
+        // A registry that has a CA uses HTTPS.
+        let is_plain = cas.is_empty() && self.registries.allows_http(&image.host);
         let downloader = Downloader::new(self.timeouts.clone(), Arc::clone(&self.transfer_slots));
+        let downloader = downloader.with_private_cas(cas);
         let retry_delays = self.timeouts.retry_delays.clone();
-        RegistryClient::new(downloader, image, credentials, is_plain, retry_delays)
+        let registry = RegistryClient::new(downloader, image, credentials, is_plain, retry_delays);
+        registry.detect_scheme().await;
+        Ok(registry)
     }
 }
 
@@ -365,16 +422,6 @@ async fn report_progress(job: &LayerPullJob, pull: &PullContext<'_>) -> Infallib
             last = now;
         }
     }
-}
-
-/// Returns true for a registry on loopback, where traffic cannot be intercepted.
-fn is_loopback(host: &str) -> bool {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if !port.ends_with(']') => name,
-        Some(_) | None => host,
-    };
-    let address = name.trim_matches(['[', ']']).parse::<IpAddr>();
-    name == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]

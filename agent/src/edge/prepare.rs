@@ -32,6 +32,7 @@ use super::network::NetworkManager;
 use super::volume::{LazyClient, PreparedVolumes, VolumeManager};
 use crate::disk_space::{DiskThreshold, shortage};
 use crate::image::image_store::ImageGcPressure;
+use crate::image::sources::RegistryOptions;
 use crate::network::{NetworkOptions, rewrite_agent_endpoint};
 use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers};
 use crate::task::isolate::plans;
@@ -76,8 +77,8 @@ pub(crate) struct RunPreparer {
 pub(crate) struct PreparerConfig {
     /// Disk space to keep free.
     pub(crate) min_free: DiskThreshold,
-    /// Registries that may be accessed over plain HTTP.
-    pub(crate) insecure_registries: Vec<String>,
+    /// Settings for image registries.
+    pub(crate) registries: RegistryOptions,
     /// Settings for runs that have their own network namespace.
     pub(crate) networks: NetworkOptions,
     /// The host part of the agent's address.
@@ -98,7 +99,7 @@ impl Default for PreparerConfig {
     fn default() -> Self {
         Self {
             min_free: DiskThreshold::from_bytes(0),
-            insecure_registries: Vec::new(),
+            registries: RegistryOptions::default(),
             networks: NetworkOptions::default(),
             address: String::new(),
             allocatable: Resources::default(),
@@ -130,7 +131,7 @@ impl RunPreparer {
             images: Arc::new(
                 images
                     .with_min_free(config.min_free)
-                    .with_insecure_registries(config.insecure_registries),
+                    .with_registries(config.registries),
             ),
             volumes: Arc::new(volumes),
             networks: NetworkManager::open(data_dir.clone(), config.networks)?,

@@ -30,6 +30,7 @@ use tracing::{info, warn};
 
 use super::files::data_dir::AgentDataDir;
 use super::kernel::host;
+use crate::image::login::PullSecret;
 use crate::task::container_spec::RunContainers;
 use crate::task::{Event, RunFailure, RunId, RunSpec, StopReason};
 use crate::volume::{
@@ -64,8 +65,8 @@ pub(crate) struct PreparedVolumes {
     /// The environment variables of each container, including those in its `env` field. IP
     /// addresses are filled in later.
     pub(crate) env: BTreeMap<String, BTreeMap<String, String>>,
-    /// Registry credentials, in `.dockerconfigjson` format.
-    pub(crate) pull_secrets: Vec<Vec<u8>>,
+    /// The Secrets with registry credentials.
+    pub(crate) pull_secrets: Vec<PullSecret>,
 }
 
 /// Manages the volumes of all runs.

@@ -1,6 +1,7 @@
 //! Fetch errors, with messages that say how to fix the problem.
 
 use std::io;
+use std::time::Duration;
 
 use http::StatusCode;
 
@@ -13,6 +14,14 @@ pub(crate) enum FetchError {
     /// The server responded with an unexpected status.
     #[error("the server returned {code}{hint}", code = .0, hint = hint(.0))]
     HttpStatus(StatusCode),
+    /// The server is overloaded or limits the request rate, and has sent `Retry-After`.
+    #[error("the server returned {status}, and requests a retry in {} s", after.as_secs())]
+    RetryLater {
+        /// The response's status.
+        status: StatusCode,
+        /// How long to wait.
+        after: Duration,
+    },
     /// The connection failed or the server did not respond.
     #[error("the server is unreachable: {0}")]
     Unreachable(String),
@@ -65,7 +74,20 @@ pub(crate) enum FetchError {
     Cancelled,
 }
 
+/// The longest `Retry-After` that a download waits for. After a longer one it fails, so that the
+/// task's status shows the reason.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+
 impl FetchError {
+    /// Returns how long to wait before a retry, given the planned delay. Returns `None` if there
+    /// must be no retry.
+    pub(crate) fn retry_delay(&self, planned: Duration) -> Option<Duration> {
+        if let Self::RetryLater { after, .. } = self {
+            return (*after <= RETRY_AFTER_MAX).then(|| planned.max(*after));
+        }
+        self.is_transient().then_some(planned)
+    }
+
     /// Returns a function that wraps an I/O error from the local operation that `what` describes.
     pub(crate) fn disk(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
@@ -75,7 +97,7 @@ impl FetchError {
     /// Whether a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
-            Self::HttpStatus(status) => {
+            Self::HttpStatus(status) | Self::RetryLater { status, .. } => {
                 matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..=504)
             }
             Self::Unreachable(_) | Self::Stalled(_) | Self::Interrupted { .. } => true,

@@ -1,9 +1,13 @@
 //! Interprets HTTP responses and builds conditional and range requests (RFC 9110).
 
+use std::time::Duration;
+
 use http::header::{
-    CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED, LOCATION,
+    CONTENT_LENGTH, CONTENT_RANGE, DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED,
+    LOCATION, RETRY_AFTER,
 };
 use http::{HeaderMap, HeaderName, StatusCode};
+use jiff::fmt::rfc2822::DateTimeParser;
 use serde::{Deserialize, Serialize};
 
 use super::error::FetchError;
@@ -72,7 +76,7 @@ pub(crate) fn classify(
     headers: &HeaderMap,
     received: u64,
 ) -> Result<DownloadAction, FetchError> {
-    let refused = FetchError::HttpStatus(status);
+    let refused = status_error(status, headers);
     match status {
         StatusCode::OK => Ok(DownloadAction::Start(
             header_str(headers, CONTENT_LENGTH).and_then(|length| length.parse().ok()),
@@ -96,6 +100,35 @@ pub(crate) fn classify(
         }
         _ => Err(refused),
     }
+}
+
+/// Returns the error for a response with an unexpected status.
+pub(crate) fn status_error(status: StatusCode, headers: &HeaderMap) -> FetchError {
+    let is_busy = [
+        StatusCode::TOO_MANY_REQUESTS,
+        StatusCode::SERVICE_UNAVAILABLE,
+    ]
+    .contains(&status);
+    match retry_after(headers).filter(|_| is_busy) {
+        Some(after) => FetchError::RetryLater { status, after },
+        None => FetchError::HttpStatus(status),
+    }
+}
+
+/// Parses `Retry-After`: a number of seconds, or a date by the server's clock.
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    if let Ok(seconds) = header_str(headers, RETRY_AFTER)?.trim().parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let time = |name| {
+        DateTimeParser::new()
+            .parse_timestamp(header_str(headers, name)?)
+            .ok()
+    };
+    time(RETRY_AFTER)?
+        .duration_since(time(DATE)?)
+        .try_into()
+        .ok()
 }
 
 /// Parses a `Content-Range` such as `bytes 100-199/200` into the start offset and the total size.
@@ -192,6 +225,29 @@ mod tests {
                 (stamp.if_range(), stamp.conditional_headers().len()),
                 (rest, requested)
             );
+        }
+    }
+
+    #[test]
+    fn retry_after_extends_the_delay_or_ends_the_retries() {
+        for (code, value, expected_s) in [
+            (429, "20", Some(20)),
+            (429, "0", Some(5)),
+            (429, "soon", Some(5)),
+            (503, "Fri, 15 Jan 2027 08:00:30 GMT", Some(30)),
+            (503, "Fri, 15 Jan 2027 07:00:00 GMT", Some(5)),
+            (429, "3600", None),
+            (404, "20", None),
+        ] {
+            let headers = [
+                (RETRY_AFTER, value),
+                (DATE, "Fri, 15 Jan 2027 08:00:00 GMT"),
+            ];
+            let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
+            let status = StatusCode::from_u16(code).unwrap();
+            let error = classify(status, &HeaderMap::from_iter(headers), 0).unwrap_err();
+            let delay = error.retry_delay(Duration::from_secs(5));
+            assert_eq!(delay, expected_s.map(Duration::from_secs), "{code} {value}");
         }
     }
 }

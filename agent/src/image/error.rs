@@ -1,5 +1,7 @@
 //! Image pull errors, with messages that say how to fix the problem.
 
+use std::time::Duration;
+
 use http::StatusCode;
 
 use crate::fetch::error::FetchError;
@@ -25,6 +27,7 @@ impl ImageError {
             ImageErrorKind::NotRoot
             | ImageErrorKind::NotFound { .. }
             | ImageErrorKind::Denied { .. }
+            | ImageErrorKind::WithSecrets { .. }
             | ImageErrorKind::RateLimited { .. }
             | ImageErrorKind::Unreachable { .. }
             | ImageErrorKind::OtherPlatform { .. }
@@ -41,8 +44,23 @@ impl ImageError {
     pub(crate) const fn is_transient(&self) -> bool {
         matches!(
             self.fault,
-            ImageErrorKind::Unreachable { .. } | ImageErrorKind::RateLimited { .. }
+            ImageErrorKind::Unreachable { .. }
+                | ImageErrorKind::RateLimited { .. }
+                | ImageErrorKind::WithSecrets {
+                    is_missing: true,
+                    ..
+                }
         )
+    }
+
+    /// Returns how long the registry wants the agent to wait before a retry.
+    pub(crate) fn retry_after(&self) -> Duration {
+        /// Bounds the effect of a misconfigured registry.
+        const MAX: Duration = Duration::from_secs(3_600);
+        if let ImageErrorKind::RateLimited { retry_after, .. } = self.fault {
+            return retry_after.min(MAX);
+        }
+        Duration::ZERO
     }
 
     /// Whether the pull was cancelled because the run was stopped. The request to stop the run has
@@ -93,6 +111,16 @@ pub(crate) enum ImageErrorKind {
         /// The HTTP status.
         code: StatusCode,
     },
+    /// The registry refused the image to a task that has pull Secrets.
+    #[error("{refusal} ({secrets})")]
+    WithSecrets {
+        /// The registry's last response.
+        refusal: Box<ImageErrorKind>,
+        /// Which Secrets were tried, and why the others were not.
+        secrets: String,
+        /// Whether one of the Secrets does not exist yet.
+        is_missing: bool,
+    },
     /// The registry's rate limit was reached.
     #[error(
         "{host} is rate limiting requests from this host; wait, or add a Secret to \
@@ -101,6 +129,8 @@ pub(crate) enum ImageErrorKind {
     RateLimited {
         /// The registry.
         host: String,
+        /// The registry's `Retry-After`, or zero.
+        retry_after: Duration,
     },
     /// The connection failed or broke.
     #[error("cannot pull it from {host}: {why}")]
@@ -152,6 +182,11 @@ pub(crate) enum ImageErrorKind {
 }
 
 impl ImageErrorKind {
+    /// Whether other credentials may succeed. Some registries hide private images behind 404.
+    pub(crate) const fn is_refusal(&self) -> bool {
+        matches!(self, Self::Denied { .. } | Self::NotFound { .. })
+    }
+
     /// Converts a fetch error into an image error. `at` is the registry, directory or file that the
     /// image comes from.
     pub(crate) fn from_fetch_error(error: &FetchError, at: &str) -> Self {
@@ -163,11 +198,18 @@ impl ImageErrorKind {
                     code: *code,
                 },
                 404 => Self::NotFound { at },
-                429 => Self::RateLimited { host: at },
+                429 => Self::RateLimited {
+                    host: at,
+                    retry_after: Duration::ZERO,
+                },
                 _ => Self::Unreachable {
                     host: at,
                     why: format!("it returned {code}"),
                 },
+            },
+            FetchError::RetryLater { after, .. } => Self::RateLimited {
+                host: at,
+                retry_after: *after,
             },
             FetchError::Invalid(_)
             | FetchError::Unreachable(_)

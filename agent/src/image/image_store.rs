@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::digest::Digest;
+use super::name::RegistryReference;
 
 /// How long an unused image is kept.
 const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -30,6 +31,17 @@ pub(crate) struct ImageNameRecord {
     /// The digest that the name resolved to in the registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<Digest>,
+}
+
+impl ImageNameRecord {
+    /// Returns the `imageID` of a container's status: a name by which the same image can be pulled.
+    /// A local image has no such name, and is identified by the digest of its configuration.
+    pub(crate) fn image_id(&self) -> String {
+        match (RegistryReference::parse(&self.name), &self.version) {
+            (Ok(image), Some(digest)) => format!("{}/{}@{digest}", image.host, image.repository),
+            (Err(_), _) | (_, None) => self.id.to_string(),
+        }
+    }
 }
 
 /// Returns the key of an `ImageNameRecord`. The key depends on the credentials, so an image pulled

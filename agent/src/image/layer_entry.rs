@@ -62,10 +62,16 @@ pub(crate) fn normalize_path(path: &Path) -> Result<PathBuf, &'static str> {
     Ok(found)
 }
 
+/// The extended attribute with a directory's default ACL.
+pub(crate) const DEFAULT_ACL: &str = "system.posix_acl_default";
+
 /// Whether an image may set this extended attribute. The rejected attributes include those that
-/// control overlayfs, which would let an image read files outside itself.
+/// control overlayfs, which would let an image read files outside itself, and the SELinux label,
+/// which belongs to the host that built the image.
 pub(crate) fn is_allowed_xattr(attribute: &str) -> bool {
-    attribute == "security.capability" || attribute.starts_with("user.")
+    attribute.starts_with("user.")
+        || (attribute.starts_with("security.") && attribute != "security.selinux")
+        || matches!(attribute, "system.posix_acl_access" | DEFAULT_ACL)
 }
 
 /// Parses a PAX timestamp such as `1700000000.25`, which may be negative, into Unix seconds and

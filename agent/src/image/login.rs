@@ -3,6 +3,7 @@
 //! Registries are matched by the kubelet's rules, so a Secret made by `kubectl create secret
 //! docker-registry` works.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -12,6 +13,57 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
 use super::name::RegistryReference;
+
+/// One of a task's `imagePullSecrets`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PullSecret {
+    pub(crate) name: String,
+    pub(crate) content: PullSecretContent,
+}
+
+/// What a pull Secret holds. As with the kubelet, a pull goes ahead without an unusable Secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PullSecretContent {
+    Config(DockerConfig),
+    Missing,
+    Invalid,
+}
+
+impl PullSecret {
+    /// Creates an existing Secret from its `.dockerconfigjson` or `.dockercfg`.
+    pub(crate) fn parse(name: &str, bytes: &[u8]) -> Self {
+        let config = DockerConfig::parse(bytes);
+        Self {
+            name: name.to_owned(),
+            content: config.map_or(PullSecretContent::Invalid, PullSecretContent::Config),
+        }
+    }
+
+    /// Returns why the Secret is ignored, if it is.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let reason = match self.content {
+            PullSecretContent::Config(_) => return None,
+            PullSecretContent::Missing => "does not exist",
+            PullSecretContent::Invalid => {
+                "is not a Docker configuration; create it with `kubectl create secret \
+                 docker-registry`"
+            }
+        };
+        Some(format!("the pull Secret \"{}\" {reason}", self.name))
+    }
+
+    /// Returns the registry keys that match an image, each with its `user:password`.
+    pub(super) fn logins<'a>(
+        &'a self,
+        image: &RegistryReference,
+    ) -> impl Iterator<Item = &'a (String, String)> {
+        let all = match &self.content {
+            PullSecretContent::Config(config) => config.0.as_slice(),
+            PullSecretContent::Missing | PullSecretContent::Invalid => &[],
+        };
+        all.iter().filter(|(key, _)| matches_registry(key, image))
+    }
+}
 
 /// The credentials of one Secret. `Debug` prints only the registries.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -60,23 +112,16 @@ impl DockerAuthEntry {
 }
 
 impl DockerConfig {
-    /// Parses the Docker configuration stored in a Secret.
-    ///
-    /// # Errors
-    /// The configuration is malformed. The error message does not quote any of its content.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let text: DockerConfigFile = serde_json::from_slice(bytes).map_err(|_may_quote_secret| {
-            "a Secret in imagePullSecrets is not a Docker configuration; create it with: kubectl \
-             create secret docker-registry"
-                .to_owned()
-        })?;
+    /// Parses a Docker configuration. There is no error message, because it could quote a password.
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let text: DockerConfigFile = serde_json::from_slice(bytes).ok()?;
         let logins = match text {
             DockerConfigFile::New { auths } | DockerConfigFile::Old(auths) => auths,
         };
         let found = logins.into_iter().filter_map(|(registry, login)| {
             Some((normalize_registry(&registry), login.credentials()?))
         });
-        Ok(Self(found.collect()))
+        Some(Self(found.collect()))
     }
 }
 
@@ -97,22 +142,21 @@ fn normalize_registry(registry: &str) -> String {
     }
 }
 
-/// Returns `user:password` for an image. The longest matching registry key wins.
+/// Returns every `user:password` for an image, in the order in which to try them: the longest
+/// registry key first, then in the order of the Secrets.
 pub(crate) fn credentials<'a>(
-    configs: &'a [DockerConfig],
+    secrets: &'a [PullSecret],
     image: &RegistryReference,
-) -> Option<&'a str> {
-    let all = configs.iter().flat_map(|config| &config.0);
-    let fitting = all.filter(|(registry, _)| matches_registry(registry, image));
-    // If two registry keys have the same length, the first one listed wins.
-    let best = fitting.reduce(|best, next| {
-        if next.0.len() > best.0.len() {
-            next
-        } else {
-            best
+) -> Vec<&'a str> {
+    let mut logins: Vec<_> = secrets.iter().flat_map(|one| one.logins(image)).collect();
+    logins.sort_by_key(|(key, _)| Reverse(key.len()));
+    let mut found = Vec::new();
+    for (_, credentials) in logins {
+        if !found.contains(&credentials.as_str()) {
+            found.push(credentials.as_str());
         }
-    });
-    best.map(|(_, credentials)| credentials.as_str())
+    }
+    found
 }
 
 /// Whether the image matches a registry key: a host, which may contain `*` wildcards, and an
@@ -158,6 +202,8 @@ pub(crate) enum Challenge {
         realm: String,
         /// The service to request a token for.
         service: Option<String>,
+        /// The access to request a token for.
+        scope: Option<String>,
     },
 }
 
@@ -175,6 +221,7 @@ impl Challenge {
         Some(Self::Bearer {
             realm: parameters.remove("realm")?,
             service: parameters.remove("service"),
+            scope: parameters.remove("scope"),
         })
     }
 
@@ -201,10 +248,10 @@ fn parse_parameters(text: &str) -> BTreeMap<String, String> {
     found
 }
 
-/// Builds the URL that issues a pull token for a repository.
-pub(crate) fn token_url(realm: &str, service: Option<&str>, repository: &str) -> String {
+/// Builds the URL that issues a token for a scope.
+pub(crate) fn token_url(realm: &str, service: Option<&str>, scope: &str) -> String {
     let sign = if realm.contains('?') { '&' } else { '?' };
-    let scope = percent_encode(&format!("repository:{repository}:pull"));
+    let scope = percent_encode(scope);
     let service = service.map(|service| format!("service={}&", percent_encode(service)));
     format!("{realm}{sign}{}scope={scope}", service.unwrap_or_default())
 }
@@ -254,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_matching_registry_key_wins() {
+    fn matching_credentials_are_ordered_by_the_length_of_their_key() {
         let auth = STANDARD.encode("u:hub");
         let new = json!({"auths": {
             "https://index.docker.io/v1/": {"auth": auth},
@@ -264,26 +311,27 @@ mod tests {
             "h:5000": {"username": "u", "password": "port"},
             "empty.io": {},
         }});
-        let old = json!({"old.io": {"username": "u", "password": "old"}});
-        let configs =
-            [new, old].map(|text| DockerConfig::parse(text.to_string().as_bytes()).unwrap());
+        let login = |password: &str| json!({"username": "u", "password": password});
+        let old = json!({"old.io": login("old"), "r.io": login("second"), "h:5000": login("port")});
+        let configs = [new, old].map(|text| PullSecret::parse("s", text.to_string().as_bytes()));
         for (name, expected) in [
-            ("busybox", Some("u:hub")),
-            ("r.io/app", Some("u:all")),
-            ("r.io/team/app", Some("u:team")),
-            ("r.io/teams/app", Some("u:all")),
-            ("eu.cloud.io/app", Some("u:star")),
-            ("a.eu.cloud.io/app", None),
-            ("h:5000/app", Some("u:port")),
-            ("h:5001/app", None),
-            ("old.io/app", Some("u:old")),
-            ("empty.io/app", None),
+            ("busybox", "u:hub"),
+            ("r.io/app", "u:all u:second"),
+            ("r.io/team/app", "u:team u:all u:second"),
+            ("r.io/teams/app", "u:all u:second"),
+            ("eu.cloud.io/app", "u:star"),
+            ("a.eu.cloud.io/app", ""),
+            ("h:5000/app", "u:port"),
+            ("h:5001/app", ""),
+            ("old.io/app", "u:old"),
+            ("empty.io/app", ""),
         ] {
-            assert_eq!(credentials(&configs, &image(name)), expected, "{name}");
+            let found = credentials(&configs, &image(name));
+            assert_eq!(found.join(" "), expected, "{name}");
         }
         assert!(!format!("{configs:?}").contains("u:all"));
-        let reason = DockerConfig::parse(b"{\"secret\": 1}").unwrap_err();
-        assert!(!reason.contains("secret\": 1"), "{reason}");
+        let reason = PullSecret::parse("s", b"{\"x\": 1}").problem().unwrap();
+        assert!(reason.starts_with("the pull Secret \"s\" is not a Docker"));
     }
 
     #[test]
@@ -291,6 +339,7 @@ mod tests {
         let bearer = |realm: &str, service: Option<&str>| Challenge::Bearer {
             realm: realm.to_owned(),
             service: service.map(str::to_owned),
+            scope: service.map(|_| "repository:a:pull,push".to_owned()),
         };
         for (header, expected) in [
             ("Basic realm=\"x\"", Some(Challenge::Basic)),
@@ -312,7 +361,7 @@ mod tests {
             Challenge::preferred(both.into_iter()),
             Some(bearer("https://a/t", None))
         );
-        let address = token_url("https://a/t", Some("r s&t"), "library/a");
+        let address = token_url("https://a/t", Some("r s&t"), "repository:library/a:pull");
         assert_eq!(
             address,
             "https://a/t?service=r%20s%26t&scope=repository:library/a:pull"

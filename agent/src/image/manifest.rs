@@ -81,11 +81,37 @@ pub(crate) enum ImageDocument {
     Manifest(ImageManifest),
 }
 
+/// An entry of an index. One whose digest is not SHA-256 must not invalidate the others
+/// (`descriptor.md`).
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum OciIndexEntry {
+    Supported(OciDescriptor),
+    Other { digest: String },
+}
+
+/// Returns the entries of an index that the agent can use.
+fn supported_entries(entries: Vec<OciIndexEntry>) -> Result<Vec<OciDescriptor>, ImageErrorKind> {
+    let (mut supported, mut other) = (Vec::new(), None);
+    for entry in entries {
+        match entry {
+            OciIndexEntry::Supported(descriptor) => supported.push(descriptor),
+            OciIndexEntry::Other { digest } => other = Some(digest),
+        }
+    }
+    match other.filter(|_| supported.is_empty()) {
+        Some(digest) => Err(ImageErrorKind::Malformed(format!(
+            "its index has no valid entry with a sha256 digest, only {digest:?}"
+        ))),
+        None => Ok(supported),
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ImageDocumentFields {
     #[serde(default)]
-    manifests: Option<Vec<OciDescriptor>>,
+    manifests: Option<Vec<OciIndexEntry>>,
     #[serde(default)]
     config: Option<OciDescriptor>,
     #[serde(default)]
@@ -108,7 +134,7 @@ impl ImageDocument {
             ImageDocumentFields {
                 manifests: Some(manifests),
                 ..
-            } => Ok(Self::Index(manifests)),
+            } => supported_entries(manifests).map(Self::Index),
             ImageDocumentFields {
                 config: Some(config),
                 layers,
@@ -147,6 +173,12 @@ impl Platform {
         }
     }
 
+    /// Sets the x86-64 level of an amd64 host's CPU, from 1 to 4.
+    pub(crate) fn with_amd64_level(self, level: u8) -> Self {
+        let variant = Some(format!("v{level}"));
+        Self { variant, ..self }
+    }
+
     /// Ranks an image's platform for this host; lower is better. Returns `None` if the image cannot
     /// run on this host.
     fn rank(&self, offered: &Self) -> Option<usize> {
@@ -154,8 +186,13 @@ impl Platform {
             return None;
         }
         let variants: &[&str] = match self.architecture.as_str() {
-            "amd64" => &["", "v1"],
-            "arm64" => &["v8", ""],
+            "amd64" => {
+                // A CPU runs the images of its own level and of all lower ones.
+                const LEVELS: [&str; 5] = ["v4", "v3", "v2", "v1", ""];
+                let own = self.variant.as_deref().unwrap_or("v1");
+                &LEVELS[LEVELS.iter().position(|level| *level == own)?..]
+            }
+            "arm64" => &["v8", "v8.0", "8", ""],
             "arm" => &["v7", "", "v6", "v5"],
             _ => &[""],
         };
@@ -422,6 +459,29 @@ mod tests {
             serde_json::from_value(json!([{"digest": digest("a")}])).unwrap();
         assert!(select_for_platform(&silent, &Platform::from_rust_arch("arm")).is_ok());
         assert!(select_for_platform(&[], &Platform::from_rust_arch("arm")).is_err());
+    }
+
+    #[test]
+    fn the_highest_amd64_level_that_the_cpu_has_is_picked() {
+        let offer = |digest: String, variant: &str| json!({"digest": digest, "platform": {"os": "linux", "architecture": "amd64", "variant": variant}});
+        let foreign = offer(format!("sha512:{}", "0".repeat(128)), "v1");
+        let index =
+            json!({"manifests": [foreign, offer(digest("2"), "v2"), offer(digest("3"), "v3")]});
+        let Ok(ImageDocument::Index(all)) = ImageDocument::parse(index.to_string().as_bytes())
+        else {
+            panic!("an entry with another digest algorithm invalidates the index");
+        };
+        for (level, expected) in [(1, None), (2, Some("2")), (3, Some("3")), (4, Some("3"))] {
+            let host = Platform::from_rust_arch("x86_64").with_amd64_level(level);
+            let found = select_for_platform(&all, &host).ok();
+            assert_eq!(
+                found.map(|one| one.digest.to_string()),
+                expected.map(digest)
+            );
+        }
+        let only = json!({"manifests": [foreign]}).to_string();
+        let error = ImageDocument::parse(only.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("only \"sha512:"), "{error}");
     }
 
     #[test]

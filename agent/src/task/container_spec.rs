@@ -177,7 +177,8 @@ pub struct PreparedResources {
 pub struct UnpackedImage {
     /// The image name, as written in the task.
     pub name: String,
-    /// The digest of the image's configuration, `sha256:...`.
+    /// The `imageID`: `REGISTRY/REPOSITORY@sha256:...`, or for a local image the digest of its
+    /// configuration.
     pub id: String,
     /// The layer directories, the topmost first.
     pub layers: Vec<PathBuf>,

@@ -11,6 +11,7 @@ use manifests::wire::{ConfigData, config_key};
 use super::VolumeConfigError;
 use super::env::{HOST_ADDRESS, RUN_ADDRESS};
 use super::tokens::IssuedTokens;
+use crate::image::login::{PullSecret, PullSecretContent};
 
 /// The identity of a run's task and agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,15 +110,20 @@ impl ConfigSources {
         }
     }
 
-    /// Returns registry credentials from a `dockerconfigjson` or legacy `dockercfg` Secret.
-    pub(super) fn credentials(&self, name: &str) -> Result<Vec<u8>, VolumeConfigError> {
-        const KEY: &str = ".dockerconfigjson";
-        let found = self.object(ConfigObjectKind::Secret, name, None)?;
-        if let Some(old) = found.and_then(|object| value(object, ".dockercfg")) {
-            return Ok([br#"{"auths":"#.as_slice(), old, b"}"].concat());
-        }
-        let value = self.value(ConfigObjectKind::Secret, (name, KEY), None)?;
-        Ok(value.unwrap_or_default().to_vec())
+    /// Returns a run's pull Secrets, of type `dockerconfigjson` or the legacy `dockercfg`.
+    pub(crate) fn pull_secrets(&self, names: &[String]) -> Vec<PullSecret> {
+        let read = |name: &String| {
+            let Ok(Some(secret)) = self.object(ConfigObjectKind::Secret, name, None) else {
+                return PullSecret {
+                    name: name.clone(),
+                    content: PullSecretContent::Missing,
+                };
+            };
+            let config = value(secret, ".dockercfg").or(value(secret, ".dockerconfigjson"));
+            PullSecret::parse(name, config.unwrap_or_default())
+        };
+        let named = names.iter().filter(|name| !name.is_empty());
+        named.map(read).collect()
     }
 
     /// Resolves a downward API `fieldPath`. Addresses are returned as placeholders.

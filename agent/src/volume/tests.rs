@@ -335,15 +335,19 @@ fn volumes_with_a_secret_are_detected() {
 }
 
 #[test]
-fn credentials_of_both_types() {
-    for (name, expected) in [("s", "{}"), ("old", "{\"auths\":{}}")] {
+fn unusable_pull_secrets_do_not_block_the_run() {
+    for (name, expected) in [
+        ("s", None),
+        ("old", None),
+        ("none", Some("the pull Secret \"none\" does not exist")),
+    ] {
         let pod = RunContainers {
             pull_secrets: vec![name.to_owned()],
             ..RunContainers::default()
         };
         let made = resolve_content(&pod, &sources(), &BTreeMap::new());
         let made = made.unwrap_or_else(|problem| panic!("{problem:?}"));
-        assert_eq!(made.pull_secrets, [expected.as_bytes()]);
+        assert_eq!(made.pull_secrets[0].problem().as_deref(), expected);
         assert!(references(&pod).secrets.contains(name) && !needs_refresh(&pod));
     }
 }

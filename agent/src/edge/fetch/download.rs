@@ -13,6 +13,7 @@ use http::{Request, Response, Uri, request};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
 use kube::{Client, Config};
+use rustls::RootCertStore;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -74,6 +75,8 @@ pub(crate) struct Downloader {
     /// Download concurrency limits, shared by all runs.
     slots: Arc<TransferSlots>,
     clients: Mutex<BTreeMap<String, Client>>,
+    /// CA certificates in DER to trust in addition to the host's.
+    private_cas: Vec<Vec<u8>>,
 }
 
 impl Downloader {
@@ -82,6 +85,15 @@ impl Downloader {
             timeouts,
             slots,
             clients: Mutex::default(),
+            private_cas: Vec::new(),
+        }
+    }
+
+    /// Also trusts these CA certificates, which are in DER.
+    pub(crate) fn with_private_cas(self, private_cas: Vec<Vec<u8>>) -> Self {
+        Self {
+            private_cas,
+            ..self
         }
     }
 
@@ -104,12 +116,13 @@ impl Downloader {
             // Do not retry an unresponsive server if a cached copy can be used instead.
             let has_copy = request.cached.is_some() && sink.received() == 0;
             let delay = self.timeouts.retry_delays.get(failures);
-            let Some(delay) = delay.filter(|_| error.is_transient() && !has_copy) else {
+            let delay = delay.and_then(|planned| error.retry_delay(*planned));
+            let Some(delay) = delay.filter(|_| !has_copy) else {
                 return Err(error);
             };
             debug!(address = %request.address, %error, "retrying download");
             failures += 1;
-            sleep(*delay).await;
+            sleep(delay).await;
         }
     }
 
@@ -248,14 +261,14 @@ impl Downloader {
         if let Some(client) = clients.get(&server) {
             return Ok(client.clone());
         }
-        let client = connect(address)?;
+        let client = connect(address, &self.private_cas)?;
         clients.insert(server, client.clone());
         Ok(client)
     }
 }
 
 /// Creates a client for one server. Uses the proxy configured in the agent's environment, if any.
-fn connect(address: &FetchUrl) -> Result<Client, FetchError> {
+fn connect(address: &FetchUrl, private_cas: &[Vec<u8>]) -> Result<Client, FetchError> {
     let server: Result<Uri, _> = address.origin().parse();
     let server = server.map_err(|error| FetchError::Invalid(error.to_string()))?;
     let proxy = proxy::from_env(&server);
@@ -268,6 +281,9 @@ fn connect(address: &FetchUrl) -> Result<Client, FetchError> {
     if !is_secure {
         // A host without CA certificates can still fetch over plain HTTP.
         config.root_cert = Some(Vec::new());
+    } else if !private_cas.is_empty() {
+        // A private registry may redirect to storage with a public certificate.
+        config.root_cert = Some(host_cas().chain(private_cas.iter().cloned()).collect());
     }
     let client = match proxy {
         None => Client::try_from(config),
@@ -284,6 +300,13 @@ fn connect(address: &FetchUrl) -> Result<Client, FetchError> {
             reason
         })
     })
+}
+
+/// Returns those of the host's CA certificates that rustls can use, in DER.
+fn host_cas() -> impl Iterator<Item = Vec<u8>> {
+    let all = rustls_native_certs::load_native_certs().certs.into_iter();
+    all.filter(|one| RootCertStore::empty().add(one.clone()).is_ok())
+        .map(|one| one.to_vec())
 }
 
 /// Resolves a redirect. Rejects a downgrade from HTTPS to HTTP unless a digest will verify the

@@ -22,6 +22,7 @@ use rustix::fs::syncfs;
 use tracing::{info, warn};
 
 use super::layer_dir::inherit_dir_attributes;
+use super::lower_links::follow_lower_links;
 use crate::edge::files::data_dir::{AgentDataDir, remove_tree};
 use crate::edge::kernel::clock;
 use crate::image::digest::{Digest, chain_ids};
@@ -123,10 +124,10 @@ impl ImageStore {
     /// Returns an image if it is complete, and marks it as used by the run.
     pub(super) fn acquire(
         &self,
-        name: &str,
-        id: &Digest,
+        record: &ImageNameRecord,
         run: &RunId,
     ) -> io::Result<Option<UnpackedImage>> {
+        let id = &record.id;
         let _guard = self.lock_refs();
         let Some(config) = self.config(id) else {
             return Ok(None);
@@ -141,8 +142,8 @@ impl ImageStore {
         layers.reverse();
         self.mark_used(id, run)?;
         Ok(Some(UnpackedImage {
-            name: name.to_owned(),
-            id: id.to_string(),
+            name: record.name.clone(),
+            id: record.image_id(),
             layers,
             config: config.process,
         }))
@@ -180,7 +181,9 @@ impl ImageStore {
         chain: &Digest,
         below: &[PathBuf],
     ) -> io::Result<()> {
-        inherit_dir_attributes(staging.path(), implied, below)?;
+        let implied =
+            follow_lower_links(staging.path(), implied, below, self.staging_path().path())?;
+        inherit_dir_attributes(staging.path(), &implied, below)?;
         // Without the sync, a layer with empty files would look complete after a power loss.
         syncfs(File::open(staging.path())?)?;
         fs::rename(staging.path(), self.layer_path(chain))

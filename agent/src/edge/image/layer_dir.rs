@@ -14,14 +14,15 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, Timestamps, Uid, XattrFlags, chmodat, chownat, fchmod,
-    fchown, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat, statat, symlinkat,
-    unlinkat, utimensat,
+    fchown, fgetxattr, flistxattr, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat,
+    statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 use rustix::time::Timespec;
 
 use crate::edge::fetch::sandbox::{DIR_FLAGS, Sandbox};
 use crate::edge::files::tree;
+use crate::image::layer_entry::{DEFAULT_ACL, is_allowed_xattr};
 
 /// Flags for opening a directory to change its metadata.
 const METADATA_FLAGS: OFlags = OFlags::RDONLY
@@ -59,19 +60,48 @@ impl FileAttributes {
         fchown(file, user, group)?;
         fchmod(file, Mode::from_raw_mode(self.mode))?;
         for (name, value) in &self.xattrs {
-            match fsetxattr(file, name.as_str(), value, XattrFlags::empty()) {
-                // Ignore `user.*` xattrs if the file system does not support them. Other xattrs,
-                // such as file capabilities, must not be dropped silently.
-                Err(Errno::OPNOTSUPP) if name.starts_with("user.") => {}
-                given => given?,
-            }
+            set_xattr(file, name, value)?;
         }
         Ok(futimens(file, &timestamps(self.modified))?)
+    }
+
+    /// Reads the metadata of an open directory.
+    pub(super) fn read(dir: &File) -> io::Result<Self> {
+        /// The kernel's limit for a list of names, and for a value.
+        const XATTR_BYTES_MAX: usize = 64 << 10;
+        let mut buffer = vec![0; XATTR_BYTES_MAX];
+        // The call fails on a file system without xattrs.
+        let length = flistxattr(dir, buffer.as_mut_slice()).unwrap_or(0);
+        let names = String::from_utf8_lossy(&buffer[..length]).into_owned();
+        let allowed = names.split('\0').filter(|name| is_allowed_xattr(name));
+        let xattrs = allowed.filter_map(|name| {
+            let length = fgetxattr(dir, name, buffer.as_mut_slice()).ok()?;
+            Some((name.to_owned(), buffer[..length].to_vec()))
+        });
+        let found = dir.metadata()?;
+        Ok(Self {
+            owner: (found.uid(), found.gid()),
+            mode: found.permissions().mode() & 0o7777,
+            modified: (found.mtime(), found.mtime_nsec()),
+            xattrs: xattrs.collect(),
+        })
     }
 
     fn owner(&self) -> (Option<Uid>, Option<Gid>) {
         let (user, group) = self.owner;
         (Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))
+    }
+}
+
+/// Sets an extended attribute. As with containerd, it is dropped if the host does not support it.
+/// File capabilities must not be dropped silently.
+fn set_xattr(file: BorrowedFd<'_>, name: &str, value: &[u8]) -> io::Result<()> {
+    match fsetxattr(file, name, value, XattrFlags::empty()) {
+        given if name == "security.capability" => Ok(given?),
+        Err(Errno::OPNOTSUPP) => Ok(()),
+        // A security module of the host controls the attribute.
+        Err(Errno::PERM | Errno::ACCESS | Errno::INVAL) if name.starts_with("security.") => Ok(()),
+        given => Ok(given?),
     }
 }
 
@@ -92,7 +122,9 @@ pub(super) struct LayerDir {
     /// Directory mtimes. They are applied last, because creating a file changes its directory's
     /// mtime.
     times: Vec<(PathBuf, (i64, i64))>,
-    /// Remaining memory budget for `implied` and `times`.
+    /// Default ACLs. They are applied last, because new files would inherit them.
+    default_acls: Vec<(PathBuf, Vec<u8>)>,
+    /// Remaining memory budget for `implied`, `times` and `default_acls`.
     memory_left: usize,
 }
 
@@ -102,6 +134,7 @@ impl LayerDir {
             root: Sandbox::open_root(path)?,
             implied: BTreeSet::from([PathBuf::new()]),
             times: Vec::new(),
+            default_acls: Vec::new(),
             memory_left: PATH_MEMORY_MAX,
         })
     }
@@ -124,6 +157,19 @@ impl LayerDir {
             self.mkdir_replacing(path)?;
         }
         let dir = self.root.open_beneath(path, METADATA_FLAGS)?;
+        let mut attributes = attributes.clone();
+        for (_, acl) in attributes
+            .xattrs
+            .extract_if(.., |(name, _)| name == DEFAULT_ACL)
+        {
+            let left = self
+                .memory_left
+                .checked_sub(path.as_os_str().len() + PATH_OVERHEAD + acl.len());
+            let too_many =
+                || io::Error::new(ErrorKind::InvalidData, "it has too many default ACLs");
+            self.memory_left = left.ok_or_else(too_many)?;
+            self.default_acls.push((path.to_path_buf(), acl));
+        }
         attributes.apply(dir.as_fd())?;
         self.implied.remove(path);
         // Skip the directory's mtime if the memory budget is exhausted. Losing it is harmless.
@@ -224,14 +270,17 @@ impl LayerDir {
         Ok(fsetxattr(&dir, "trusted.overlay.opaque", b"y", flags)?)
     }
 
-    /// Applies the directory mtimes. Returns the directories that had no archive entry.
+    /// Applies the default ACLs and the directory mtimes. Returns the directories that had no
+    /// archive entry.
     pub(super) fn finish(self) -> io::Result<BTreeSet<PathBuf>> {
+        for (path, acl) in &self.default_acls {
+            if let Some(dir) = open_if_dir(&self.root, path)? {
+                set_xattr(dir.as_fd(), DEFAULT_ACL, acl)?;
+            }
+        }
         for (path, modified) in &self.times {
-            match self.root.open_beneath(path, METADATA_FLAGS) {
-                Ok(dir) => futimens(&dir, &timestamps(*modified))?,
-                // A later archive entry replaced the directory.
-                Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
-                Err(e) => return Err(e),
+            if let Some(dir) = open_if_dir(&self.root, path)? {
+                futimens(&dir, &timestamps(*modified))?;
             }
         }
         Ok(self.implied)
@@ -287,7 +336,7 @@ impl LayerDir {
     }
 }
 
-/// Sets the owner, mode and mtime of each directory that has no archive entry, by copying them from
+/// Sets the metadata of each directory that has no archive entry, by copying it from
 /// the lower layers. Otherwise a layer that only contains `tmp/file` would change the mode of
 /// `/tmp`. `below` lists the lower layers, topmost first.
 pub(super) fn inherit_dir_attributes(
@@ -297,30 +346,27 @@ pub(super) fn inherit_dir_attributes(
 ) -> io::Result<()> {
     let own = Sandbox::open_root(layer)?;
     for path in implied {
-        let dir = match own.open_beneath(path, METADATA_FLAGS) {
-            // A later archive entry replaced the directory.
-            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                continue;
-            }
-            dir => dir?,
+        let Some(dir) = open_if_dir(&own, path)? else {
+            continue;
         };
         let found = below.iter().find_map(|layer| {
-            let found =
-                Sandbox::open_root(layer).and_then(|layer| layer.open_beneath(path, DIR_FLAGS));
-            File::from(found.ok()?).metadata().ok()
+            let layer = Sandbox::open_root(layer).ok()?;
+            layer.open_beneath(path, METADATA_FLAGS).ok()
         });
         match found {
-            Some(found) => FileAttributes {
-                owner: (found.uid(), found.gid()),
-                mode: found.permissions().mode() & 0o7777,
-                modified: (found.mtime(), found.mtime_nsec()),
-                xattrs: Vec::new(),
-            }
-            .apply(dir.as_fd())?,
+            Some(found) => FileAttributes::read(&found.into())?.apply(dir.as_fd())?,
             None => fchmod(&dir, DEFAULT_DIR_MODE)?,
         }
     }
     Ok(())
+}
+
+/// Opens a directory of a layer. Returns `None` if a later archive entry has replaced it.
+fn open_if_dir(root: &Sandbox, path: &Path) -> io::Result<Option<OwnedFd>> {
+    match root.open_beneath(path, METADATA_FLAGS) {
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        opened => opened.map(Some),
+    }
 }
 
 /// Sets owner and mtime by path, for files that cannot be opened (symlinks, devices).

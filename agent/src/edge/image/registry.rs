@@ -18,7 +18,7 @@ use crate::edge::fetch::download::{DownloadRequest, Downloader, REDIRECTS_MAX, f
 use crate::edge::fetch::sink::DownloadSink;
 use crate::fetch::address::FetchUrl;
 use crate::fetch::error::FetchError;
-use crate::fetch::response::{DownloadAction, classify};
+use crate::fetch::response::{DownloadAction, classify, status_error};
 use crate::image::digest::Digest;
 use crate::image::error::ImageErrorKind;
 use crate::image::login::{Challenge, parse_token, token_url};
@@ -103,7 +103,7 @@ impl RegistryClient {
     /// it. Sends a HEAD request, which uses less of the registry's rate limit than a pull.
     pub(super) async fn current_digest(&self) -> Option<Digest> {
         let path = format!("manifests/{}", self.image.digest_or_tag());
-        let response = self.request_object(&path, true).await.ok()?;
+        let (response, _) = self.request_object(&path, true).await.ok()?;
         let digest = response
             .headers()
             .get("docker-content-digest")?
@@ -152,14 +152,14 @@ impl RegistryClient {
         sink: &mut DownloadSink,
     ) -> Result<(), FetchError> {
         let path = format!("blobs/{digest}");
-        let first = self.attempt(&path, sink).await;
+        let first = self.attempt(&self.object_url(&path)?, sink).await;
         if !matches!(first, Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED))) {
             return first;
         }
-        // The bearer token may have expired, as tokens last only minutes. An unauthenticated
-        // request returns the challenge needed to get a new token.
-        self.request_object(&path, true).await?;
-        self.attempt(&path, sink).await
+        // The bearer token may have expired, as tokens last only minutes, or the target of a
+        // redirect needs its own. A HEAD request returns the challenge needed to get one.
+        let (_, authenticated) = self.request_object(&path, true).await?;
+        self.attempt(&authenticated, sink).await
     }
 
     /// Converts a download error into an image pull error.
@@ -167,10 +167,9 @@ impl RegistryClient {
         ImageErrorKind::from_fetch_error(error, &self.image.host)
     }
 
-    async fn attempt(&self, path: &str, sink: &mut DownloadSink) -> Result<(), FetchError> {
-        let address = self.object_url(path)?;
+    async fn attempt(&self, address: &FetchUrl, sink: &mut DownloadSink) -> Result<(), FetchError> {
         let request = DownloadRequest {
-            address: &address,
+            address,
             cached: None,
             has_digest: true,
         };
@@ -185,54 +184,44 @@ impl RegistryClient {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => error,
             };
-            let delay = delays.next().filter(|_| error.is_transient());
+            let delay = delays.next().and_then(|delay| error.retry_delay(*delay));
             let Some(delay) = delay else {
                 return Err(self.image_error(&error));
             };
             debug!(image = %self.image, %error, "retrying image pull");
-            sleep(*delay).await;
+            sleep(delay).await;
         }
     }
 
     async fn read_once(&self, path: &str) -> Result<Vec<u8>, FetchError> {
-        let response = self.request_object(path, false).await?;
+        let (response, _) = self.request_object(path, false).await?;
         let max = usize::try_from(DOCUMENT_MAX).unwrap_or(usize::MAX);
         let bytes = self.downloader.read(response.into_body(), max).await?;
         Ok(bytes.to_vec())
     }
 
-    /// Requests a manifest or blob, and authenticates if the registry sends a challenge.
+    /// Requests a manifest or blob. Follows redirects, and responds to one challenge at each URL.
+    /// Also returns the last URL that sent a challenge, or else the first, with its authorization.
     async fn request_object(
         &self,
         path: &str,
         only_head: bool,
-    ) -> Result<Response<Body>, FetchError> {
+    ) -> Result<(Response<Body>, FetchUrl), FetchError> {
         let mut address = self.object_url(path)?;
-        // Never send credentials to the target of a redirect.
-        let mut may_authenticate = true;
-        for _ in 0..=REDIRECTS_MAX {
-            let request = if only_head {
-                Request::head(address.path())
-            } else {
-                Request::get(address.path())
-            };
-            let response = self
-                .downloader
-                .send(&address, request.header(ACCEPT, ACCEPT_HEADER))
-                .await?;
-            let status = response.status();
-            if status == StatusCode::UNAUTHORIZED && may_authenticate {
-                let challenge = parse_challenge(response.headers());
-                self.authenticate(challenge.ok_or(FetchError::HttpStatus(status))?)
-                    .await?;
-                may_authenticate = false;
-                address = self.object_url(path)?;
-                continue;
+        let mut authenticated = address.clone();
+        for redirects in 0..=REDIRECTS_MAX {
+            let mut response = self.send(&address, only_head).await?;
+            if response.status() == StatusCode::UNAUTHORIZED
+                && let Some(challenge) = parse_challenge(response.headers())
+            {
+                address = self.authenticate(address, challenge, redirects > 0).await?;
+                authenticated.clone_from(&address);
+                response = self.send(&address, only_head).await?;
             }
+            let status = response.status();
             match classify(status, response.headers(), 0)? {
-                DownloadAction::Start(_) => return Ok(response),
+                DownloadAction::Start(_) => return Ok((response, authenticated)),
                 DownloadAction::Redirect(place) => {
-                    may_authenticate = false;
                     address = follow_redirect(&address, &place, false)?;
                 }
                 DownloadAction::Resume(_)
@@ -246,31 +235,72 @@ impl RegistryClient {
         Err(FetchError::Invalid(reason.to_owned()))
     }
 
-    /// Obtains the credentials or bearer token that the registry's `WWW-Authenticate` challenge
-    /// requires.
-    async fn authenticate(&self, challenge: Challenge) -> Result<(), FetchError> {
-        let (realm, service) = match challenge {
-            Challenge::Basic => {
-                let refused = FetchError::HttpStatus(StatusCode::UNAUTHORIZED);
-                self.session().user = Some(self.credentials.clone().ok_or(refused)?);
-                return Ok(());
-            }
-            Challenge::Bearer { realm, service } => (realm, service),
+    async fn send(
+        &self,
+        address: &FetchUrl,
+        only_head: bool,
+    ) -> Result<Response<Body>, FetchError> {
+        let request = if only_head {
+            Request::head(address.path())
+        } else {
+            Request::get(address.path())
         };
-        let address = token_url(&realm, service.as_deref(), &self.image.repository);
-        let address = FetchUrl::parse(&address).map_err(FetchError::Invalid)?;
+        let request = request.header(ACCEPT, ACCEPT_HEADER);
+        self.downloader.send(address, request).await
+    }
+
+    /// Returns `address` with the credentials or token that its `WWW-Authenticate` challenge
+    /// requires. Another server than the registry only gets an anonymous token.
+    async fn authenticate(
+        &self,
+        address: FetchUrl,
+        challenge: Challenge,
+        is_redirected: bool,
+    ) -> Result<FetchUrl, FetchError> {
+        let is_registry = address.origin() == self.object_url("")?.origin();
+        let credentials = self.credentials.clone().filter(|_| is_registry);
+        let (user, token) = match challenge {
+            Challenge::Basic if credentials.is_none() => {
+                return Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED));
+            }
+            Challenge::Basic => (credentials, None),
+            Challenge::Bearer {
+                realm,
+                service,
+                scope,
+            } => {
+                // After a redirect, the repository may have another name.
+                let scope = scope.filter(|_| is_redirected);
+                let own = || format!("repository:{}:pull", self.image.repository);
+                let url = token_url(&realm, service.as_deref(), &scope.unwrap_or_else(own));
+                (None, Some(self.fetch_token(&url, credentials).await?))
+            }
+        };
+        if !is_redirected {
+            let mut session = self.session();
+            (session.user, session.token) = (user.clone(), token.clone());
+        }
+        Ok(address.with_credentials(user).with_token(token))
+    }
+
+    async fn fetch_token(
+        &self,
+        address: &str,
+        credentials: Option<String>,
+    ) -> Result<String, FetchError> {
+        let address = FetchUrl::parse(address).map_err(FetchError::Invalid)?;
         if !address.is_secure() && !self.allows_http {
             return Err(FetchError::Invalid(format!(
                 "refusing to send credentials to {address} over plain HTTP"
             )));
         }
-        let address = address.with_credentials(self.credentials.clone());
+        let address = address.with_credentials(credentials);
         let response = self
             .downloader
             .send(&address, Request::get(address.path()))
             .await?;
         if response.status() != StatusCode::OK {
-            return Err(FetchError::HttpStatus(response.status()));
+            return Err(status_error(response.status(), response.headers()));
         }
         let bytes = self
             .downloader
@@ -278,8 +308,7 @@ impl RegistryClient {
             .await?;
         let token = parse_token(&bytes);
         let none = || FetchError::Invalid(format!("{address} returned no token"));
-        self.session().token = Some(token.ok_or_else(none)?);
-        Ok(())
+        token.ok_or_else(none)
     }
 
     /// Returns the URL of a manifest or blob.

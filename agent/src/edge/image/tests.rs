@@ -2,6 +2,8 @@
 //!
 //! Only root can chown the files. For any other user, the tests check the error message instead.
 
+mod registries;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
@@ -14,7 +16,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 use tar::{Builder, Header};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
@@ -37,30 +39,38 @@ async fn server(
     let (received, response) = (RegistryRequestLog::default(), Arc::new(response));
     let reported = Arc::clone(&received);
     tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
+        while let Ok((stream, _)) = listener.accept().await {
             let (reported, response) = (Arc::clone(&reported), Arc::clone(&response));
-            tokio::spawn(async move {
-                let mut head = Vec::new();
-                while !head.ends_with(b"\r\n\r\n") {
-                    head.push(stream.read_u8().await?);
-                }
-                let head = String::from_utf8_lossy(&head).into_owned();
-                let path = head.split(' ').nth(1).unwrap_or_default();
-                let (status, headers, content) = response(path, &head);
-                let length = content.len();
-                let reply = format!(
-                    "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n"
-                );
-                reported.lock().unwrap().push(head.clone());
-                stream.write_all(reply.as_bytes()).await?;
-                if !head.starts_with("HEAD") {
-                    stream.write_all(&content).await?;
-                }
-                stream.shutdown().await
-            });
+            tokio::spawn(respond(stream, move |path, head| {
+                reported.lock().unwrap().push(head.to_owned());
+                response(path, head)
+            }));
         }
     });
     (address, received)
+}
+
+/// Responds to one request, and closes the connection.
+async fn respond(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    response: impl FnOnce(&str, &str) -> RegistryTestResponse,
+) -> io::Result<()> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await?);
+    }
+    let head = String::from_utf8_lossy(&head).into_owned();
+    let path = head.split(' ').nth(1).unwrap_or_default();
+    let (status, headers, content) = response(path, &head);
+    let length = content.len();
+    let reply = format!(
+        "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n"
+    );
+    stream.write_all(reply.as_bytes()).await?;
+    if !head.starts_with("HEAD") {
+        stream.write_all(&content).await?;
+    }
+    stream.shutdown().await
 }
 
 /// Returns a compressed layer with one file, and its uncompressed digest.
@@ -159,19 +169,30 @@ impl ImageFixture {
         name: &str,
         secret: Option<Value>,
     ) -> Result<UnpackedImage, String> {
-        let credentials = secret.map(|secret| DockerConfig::parse(secret.to_string().as_bytes()));
+        let secret = secret.map(|secret| PullSecret::parse("s", secret.to_string().as_bytes()));
+        let pulled = self
+            .pull_with(run, name, secret.into_iter().collect())
+            .await;
+        pulled.map_err(|error| error.to_string())
+    }
+
+    async fn pull_with(
+        &self,
+        run: &str,
+        name: &str,
+        credentials: Vec<PullSecret>,
+    ) -> Result<UnpackedImage, ImageError> {
         let wanted = ImageRequest {
             name: name.to_owned(),
             policy: PullPolicy::for_image(None, name),
-            credentials: credentials.into_iter().map(Result::unwrap).collect(),
+            credentials,
         };
         let run = RunId::new(run, 0).unwrap();
         if !self.data_dir.run(&run).path().exists() {
             self.data_dir.run(&run).create(&RunSpec::default()).unwrap();
         }
         let stop = CancellationToken::new();
-        let pulled = self.store.pull(&wanted, &run, &|_| {}, &stop).await;
-        pulled.map_err(|error| error.to_string())
+        self.store.pull(&wanted, &run, &|_| {}, &stop).await
     }
 
     fn layer_count(&self) -> usize {
@@ -212,7 +233,7 @@ async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
     let stored = Arc::clone(&pushed);
     let (storage, lent) = server(move |path, _| stored.response(path)).await;
     let user = format!("Basic {}", STANDARD.encode("u:p"));
-    let id = pushed.id.clone();
+    let digest = Digest::compute(&pushed.manifest);
     let (host, received) = server(move |path, head| {
         let own = head.to_lowercase();
         let own = own
@@ -256,7 +277,7 @@ async fn as_root_concurrent_pulls_download_once_and_check_credentials() {
     assert_eq!((&image, &image), (&second.unwrap(), &third.unwrap()));
     assert_eq!(
         (image.id, image.config.cmd),
-        (id.to_string(), vec!["/app".to_owned()])
+        (format!("{host}/team/app@{digest}"), vec!["/app".to_owned()])
     );
     let read = |index: usize, path: &str| fs::read_to_string(image.layers[index].join(path));
     assert_eq!(
@@ -474,19 +495,4 @@ async fn as_root_a_cancelled_pull_returns_at_once() {
     let pulled = fixture.store.pull(&wanted, &run, &reported, &stop).await;
     let error = pulled.unwrap_err();
     assert!(error.is_cancelled(), "{error}");
-}
-
-#[test]
-fn plain_http_is_allowed_on_loopback() {
-    for (host, expected) in [
-        ("localhost:5000", true),
-        ("127.0.0.7", true),
-        ("[::1]:5000", true),
-        ("[::1]", true),
-        ("10.0.0.1:5000", false),
-        ("localhost.example.com", false),
-        ("docker.io", false),
-    ] {
-        assert_eq!(is_loopback(host), expected, "{host}");
-    }
 }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{RunPreparer, prepare_failure};
 use crate::edge::image::{ImageRequest, PullProgressFn};
-use crate::image::login::DockerConfig;
+use crate::image::login::PullSecret;
 use crate::image::name::PullPolicy;
 use crate::task::container_spec::{RunContainers, UnpackedImage};
 use crate::task::{ExitCause, RunId, RunNote, StartBlocker};
@@ -32,20 +32,12 @@ impl RunPreparer {
         &self,
         id: &RunId,
         pod: &RunContainers,
-        secrets: &[Vec<u8>],
+        secrets: &[PullSecret],
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
-        let wrong =
-            |message| prepare_failure(StartBlocker::Config, format!("imagePullSecrets: {message}"));
-        let credentials = secrets.iter().map(|secret| DockerConfig::parse(secret));
-        let credentials: Vec<DockerConfig> =
-            credentials.collect::<Result<_, _>>().map_err(wrong)?;
         let containers = pod.containers.iter().map(|member| &member.spec);
         let named = containers.filter_map(|container| {
-            Some((
-                container.name.clone(),
-                pull_request(container, &credentials)?,
-            ))
+            Some((container.name.clone(), pull_request(container, secrets)?))
         });
         self.pull_all(id, named.collect(), stop).await
     }
@@ -101,9 +93,9 @@ impl RunPreparer {
         on_progress: PullProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<UnpackedImage, ExitCause> {
-        let mut backoff = BACKOFF_INITIAL;
+        let (mut request, mut backoff) = (request.clone(), BACKOFF_INITIAL);
         loop {
-            let error = match self.images.pull(request, id, on_progress, stop).await {
+            let error = match self.images.pull(&request, id, on_progress, stop).await {
                 Ok(image) => return Ok(image),
                 Err(error) => error,
             };
@@ -114,18 +106,22 @@ impl RunPreparer {
             if stop.is_cancelled() || !error.is_transient() {
                 return Err(prepare_failure(error.start_blocker(), message));
             }
-            let message = format!("{error}; retrying in {} s", backoff.as_secs());
+            let delay = backoff.max(error.retry_after());
+            let message = format!("{error}; retrying in {} s", delay.as_secs());
             self.send_note(id, RunNote::Blocked(StartBlocker::ImageBackOff, message))
                 .await;
             // Cancellation ends this wait early, and the next pull attempt then returns
             // immediately.
-            let _stopped = timeout(backoff, stop.cancelled()).await;
+            let changed = self.volumes.changed_pull_secrets(id, &request.credentials);
+            if let Ok(Some(secrets)) = timeout(delay, stop.run_until_cancelled(changed)).await {
+                request.credentials = secrets;
+            }
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 }
 
-fn pull_request(container: &Container, credentials: &[DockerConfig]) -> Option<ImageRequest> {
+fn pull_request(container: &Container, credentials: &[PullSecret]) -> Option<ImageRequest> {
     let name = container.image.clone()?;
     Some(ImageRequest {
         policy: PullPolicy::for_image(container.image_pull_policy.as_deref(), &name),

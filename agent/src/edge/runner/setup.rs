@@ -26,7 +26,7 @@ impl Service {
         let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         let config = PreparerConfig {
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
-            insecure_registries: self.options.insecure_registries.clone(),
+            registries: self.options.registries.clone(),
             networks: NetworkOptions {
                 executor_port: Some(self.endpoint.port),
                 ..self.options.networks.clone()

@@ -1,18 +1,48 @@
-//! Keeps the files of running tasks' volumes up to date.
+//! Keeps the files of running tasks' volumes, and the Secrets of failing pulls, up to date.
 
 use std::sync::Arc;
 
+use client::Backoff;
 use manifests::wire::TaskConfigResult;
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
 use super::config_client::{TASKS_MAX, TaskConfigSnapshot, request_entry, task_config};
-use super::{TrackedVolumes, VolumeManager};
+use super::{MISSING_BACKOFF_MS, TrackedVolumes, VolumeManager, task_ref};
+use crate::image::login::PullSecret;
 use crate::task::RunId;
 use crate::task::container_spec::RunContainers;
-use crate::volume::VolumeConfigError;
+use crate::volume::{IssuedTokens, VolumeConfigError};
 
 impl VolumeManager {
+    /// Polls a run's pull Secrets until they differ from `known`, and returns them. Never returns
+    /// if the run has none.
+    pub(crate) async fn changed_pull_secrets(
+        &self,
+        id: &RunId,
+        known: &[PullSecret],
+    ) -> Vec<PullSecret> {
+        let spec = self.data_dir.run(id).spec().ok().flatten();
+        let Some(identity) = spec
+            .filter(|_| !known.is_empty())
+            .map(|spec| task_ref(id, &spec))
+        else {
+            return std::future::pending().await;
+        };
+        let names: Vec<String> = known.iter().map(|secret| secret.name.clone()).collect();
+        let mut backoff = Backoff::exponential(MISSING_BACKOFF_MS.0, MISSING_BACKOFF_MS.1);
+        loop {
+            backoff.sleep().await;
+            if let Ok(config) = self.config_client.fetch(&identity).await {
+                let sources = self.config_sources(&identity, config, &IssuedTokens::new());
+                let secrets = sources.pull_secrets(&names);
+                if secrets != known {
+                    return secrets;
+                }
+            }
+        }
+    }
+
     /// Returns the tracked runs that `select` accepts.
     fn tracked_runs(&self, select: fn(&RunContainers) -> bool) -> Vec<(RunId, TrackedVolumes)> {
         let tracked = self.tracked();

@@ -327,3 +327,23 @@ async fn a_pod_gets_renewed_tokens_and_its_own_downward_api() {
         json!({"audiences": ["vault"], "expirationSeconds": 600, "boundObjectRef": bound});
     assert_eq!(server.lock().unwrap().token_requests, vec![request; 2]);
 }
+
+#[tokio::test]
+async fn a_failing_pull_notices_that_its_secret_was_created() {
+    let root = tempfile::tempdir().unwrap();
+    let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+    let store = FakeConfigStore::default();
+    let volumes = VolumeManager::new(Arc::clone(&data_dir), client(&store));
+    let (id, spec, mut pod) = run(&data_dir, "u", json!([]), json!([]));
+    pod.pull_secrets = vec!["login".to_owned()];
+    let stop = CancellationToken::new();
+    let prepared = volumes.prepare(&id, &spec, &pod, &|_| {}, &stop).await;
+    let missing = prepared
+        .unwrap_or_else(|text| panic!("{text}"))
+        .pull_secrets;
+    let secret = serde_json::from_value(json!({"bytes": {".dockercfg": "e30="}})).unwrap();
+    let key = config_key("secrets", "default", "login");
+    store.lock().unwrap().insert(key, secret);
+    let created = volumes.changed_pull_secrets(&id, &missing).await;
+    assert_eq!(created, [PullSecret::parse("login", b"{}")]);
+}

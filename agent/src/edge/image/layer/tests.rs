@@ -322,6 +322,66 @@ fn implied_directories_inherit_from_lower_layers() {
 }
 
 #[test]
+fn acls_are_kept_and_apply_only_to_their_own_files() {
+    // user::rwx user:UID:r-x group::r-x mask::r-x other::---, as the kernel encodes it.
+    let entries = [
+        (1, 7, u32::MAX),
+        (2, 5, owner().0),
+        (4, 5, u32::MAX),
+        (16, 5, u32::MAX),
+        (32, 0, u32::MAX),
+    ];
+    let encode =
+        |(tag, permissions, id): (u8, u8, u32)| [[tag, 0, permissions, 0], id.to_le_bytes()];
+    let acl = [
+        &[2, 0, 0, 0],
+        entries.map(encode).as_flattened().as_flattened(),
+    ]
+    .concat();
+    let [access, default] = ["system.posix_acl_access", "system.posix_acl_default"];
+    let (lower, upper) = (LayerFixture::new(), LayerFixture::new());
+    if rustix::fs::setxattr(
+        lower.root.path(),
+        access,
+        &acl,
+        rustix::fs::XattrFlags::empty(),
+    )
+    .is_err()
+    {
+        // The temporary directory's file system has no ACLs.
+        return;
+    }
+    let mut archive = Builder::new(Vec::new());
+    for (name, entry) in [
+        (default, (b'5', "data/", "", 0o750, "")),
+        (access, (b'0', "data/shared", "", 0o750, "x")),
+    ] {
+        let key = format!("SCHILY.xattr.{name}");
+        archive
+            .append_pax_extensions([(key.as_str(), acl.as_slice())])
+            .unwrap();
+        add(&mut archive, entry);
+    }
+    add(&mut archive, (b'0', "data/private", "", 0o640, "x"));
+    lower
+        .unpack_uncompressed(&archive.into_inner().unwrap())
+        .unwrap();
+    let added = layer(&[(b'0', "data/new", "", 0o644, "x")]);
+    let implied = upper.unpack_uncompressed(&added).unwrap();
+    inherit_dir_attributes(&upper.path(""), &implied, &[lower.path("")]).unwrap();
+    for (path, name, expected) in [
+        (lower.path("data/shared"), access, true),
+        (lower.path("data/private"), access, false),
+        (lower.path("data"), default, true),
+        (upper.path("data"), default, true),
+    ] {
+        let mut found = [0; 64];
+        let length = getxattr(&path, name, found.as_mut_slice()).unwrap_or(0);
+        assert_eq!(found[..length] == acl, expected, "{}", path.display());
+    }
+}
+
+#[test]
 fn decompression_bomb_is_rejected() {
     let mut fixture = LayerFixture::new();
     fixture.max = Some(2);
