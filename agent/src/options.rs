@@ -55,7 +55,7 @@ pub struct Options {
     /// Maximum number of processes and threads per task.
     pub pids_max: u64,
     /// The parent cgroup of the agent's cgroups, relative to each controller's mount point. Empty
-    /// means the root cgroup.
+    /// means the root cgroup, or on cgroup v2 the subtree that is delegated to the agent.
     pub cgroup_root: PathBuf,
     /// Whether to stop all tasks on shutdown. If false, tasks outlive the agent, as an upgrade
     /// requires.

@@ -27,12 +27,17 @@ mod task_manager;
 mod tests;
 
 pub use confine::{HostFeatures, IsolationStep};
-pub(crate) use confine::{ProcessIdentity, RlimitResource, UnsharedNamespace, rootfs, seccomp};
+pub(crate) use confine::{
+    ProcessIdentity, RlimitResource, UnsharedNamespace, capability, rootfs, seccomp,
+};
 pub(crate) use containers_report::{ContainersReport, Readiness};
 pub use exit::{ExitCause, RunExit};
 pub use id::RunId;
 pub use limits::settings;
-pub(crate) use limits::{CgroupController, CgroupLimits, CgroupVersion, OomScope, oom_scope};
+pub(crate) use limits::{
+    CONTAINER_CGROUP_PREFIX, CgroupController, CgroupLimits, CgroupSetting, CgroupVersion,
+    DeviceRule, EbpfInstruction, OomScope, device_filter, oom_scope,
+};
 pub(crate) use mesos::MesosEnvironment;
 pub(crate) use observed::ObservedTask;
 pub(crate) use process_set::{ProcessAction, ProcessSet};

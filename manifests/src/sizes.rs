@@ -54,7 +54,8 @@ pub(crate) fn is_sidecar(container: &Container) -> bool {
 }
 
 /// Returns a container's requests. A request defaults to the limit.
-fn requests_of(container: &Container) -> Resources {
+#[must_use]
+pub fn requests_of(container: &Container) -> Resources {
     let requests = container.resources.as_ref();
     let requests = parse_quantities(requests.and_then(|resources| resources.requests.as_ref()));
     let mut requested = limits_of(container);
@@ -64,7 +65,9 @@ fn requests_of(container: &Container) -> Resources {
     requested
 }
 
-fn limits_of(container: &Container) -> Resources {
+/// Returns a container's limits.
+#[must_use]
+pub fn limits_of(container: &Container) -> Resources {
     let resources = container.resources.as_ref();
     parse_quantities(resources.and_then(|resources| resources.limits.as_ref()))
 }

@@ -210,6 +210,19 @@ pub struct TaskUsage {
     pub attempt: u32,
     /// Its resource usage.
     pub usage: ResourceUsageSample,
+    /// The usage of each running container, if the task runs a Pod and the agent has cgroups.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub containers: Vec<ContainerUsage>,
+}
+
+/// The resource usage of one container of a Pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ContainerUsage {
+    /// Its name.
+    pub name: String,
+    /// Its resource usage since it last started.
+    pub usage: ResourceUsageSample,
 }
 
 /// One sample of resource usage.

@@ -395,7 +395,7 @@ async fn stop_process(target: ProbeTarget, running: (i32, u64), grace: Duration)
         }
         last = deadline.max(Instant::now() + GRACE_AFTER_HOOK_MIN);
     }
-    let signal = Signal::from_named_raw(plan.stop_signal).unwrap_or(Signal::TERM);
+    let signal = super::kernel::signals::from_number(plan.stop_signal);
     if kill::signal_process(running, signal) {
         sleep_until(last).await;
         let _has_ended = kill::signal_process(running, Signal::KILL);

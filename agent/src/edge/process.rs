@@ -13,6 +13,7 @@ mod init;
 pub(crate) mod kill;
 mod launch;
 mod namespace_user;
+mod pid_namespace;
 mod plain;
 pub(crate) mod prepare;
 mod process_set;

@@ -65,6 +65,18 @@ pub enum IsolationStep {
         /// The name.
         name: String,
     },
+    /// Sets a sysctl of the process's network or IPC namespace.
+    Sysctl {
+        /// The name, with dots.
+        name: String,
+        /// The value.
+        value: String,
+    },
+    /// Sets `oom_score_adj`.
+    OomScore {
+        /// What the score is computed from.
+        priority: OomPriority,
+    },
     /// Switches to this root file system in a new mount namespace.
     Root(MountTree),
     /// Becomes root of the run's user namespace. The mounts of [`IsolationStep::Root`] are idmapped
@@ -89,6 +101,32 @@ pub enum IsolationStep {
     /// A step from a newer release. This release refuses to start the run.
     #[serde(other)]
     Unknown,
+}
+
+/// The QoS class of a container's Pod, which orders the victims when the host runs out of memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum OomPriority {
+    /// Killed last.
+    Guaranteed,
+    /// Killed the later, the more bytes of memory the container requests.
+    Burstable(u64),
+    /// Killed first.
+    BestEffort,
+}
+
+impl OomPriority {
+    /// Returns the kubelet's `oom_score_adj` for a host with this much memory.
+    pub(crate) fn score(self, host_bytes: u64) -> i64 {
+        match self {
+            Self::Guaranteed => -997,
+            Self::Burstable(bytes) => {
+                let permille = bytes.saturating_mul(1_000) / host_bytes.max(1);
+                1_000 - permille.clamp(1, 997).cast_signed()
+            }
+            Self::BestEffort => 1_000,
+        }
+    }
 }
 
 /// A resource with a per-process rlimit.
@@ -122,6 +160,9 @@ pub struct ProcessIdentity {
     pub group: Option<u32>,
     /// Supplementary groups.
     pub groups: Vec<u32>,
+    /// Whether to leave out the groups that `/etc/group` gives the user.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub strict_groups: bool,
     /// Whether to refuse to run as root (`runAsNonRoot`).
     pub not_root: bool,
     /// The capabilities to keep, as a bit mask. `None` keeps all.
@@ -246,6 +287,7 @@ impl IsolationStep {
             Self::Root(_)
             | Self::Namespaces { .. }
             | Self::Network { .. }
+            | Self::Sysctl { .. }
             | Self::Hostname { .. } => unless(features.mounts, MOUNTS_UNSUPPORTED),
             Self::Users => unless(features.user_namespaces, USER_NAMESPACES_UNSUPPORTED),
             Self::Identity(_) => unless(features.users, USERS_UNSUPPORTED),
@@ -261,6 +303,7 @@ impl IsolationStep {
             }
             | Self::Umask { .. }
             | Self::Descriptors
+            | Self::OomScore { .. }
             | Self::NoNewPrivileges => None,
         }
     }
@@ -280,11 +323,13 @@ impl IsolationStep {
             | Self::NamespaceUser { .. }
             | Self::NoNewPrivileges
             | Self::SystemCalls { .. }
+            | Self::OomScore { .. }
             | Self::Unknown => true,
             Self::Cgroup { .. }
             | Self::Namespaces { .. }
             | Self::Network { .. }
             | Self::Hostname { .. }
+            | Self::Sysctl { .. }
             | Self::Root(_) => false,
         }
     }
@@ -297,7 +342,7 @@ impl IsolationStep {
     pub(crate) fn is_per_run(&self) -> bool {
         match self {
             Self::Namespaces { of } => of.iter().all(|kind| *kind == UnsharedNamespace::Ipc),
-            Self::Network { .. } | Self::Hostname { .. } => true,
+            Self::Network { .. } | Self::Hostname { .. } | Self::Sysctl { .. } => true,
             Self::Session
             | Self::Cgroup { .. }
             | Self::Limit { .. }
@@ -309,6 +354,7 @@ impl IsolationStep {
             | Self::NamespaceUser { .. }
             | Self::NoNewPrivileges
             | Self::SystemCalls { .. }
+            | Self::OomScore { .. }
             | Self::Unknown => false,
         }
     }
@@ -332,6 +378,8 @@ impl fmt::Display for IsolationStep {
             Self::Namespaces { of } => write!(f, "namespaces of its own ({of:?})"),
             Self::Network { path } => write!(f, "the network of {}", path.display()),
             Self::Hostname { name } => write!(f, "the host name {name:?}"),
+            Self::Sysctl { name, value } => write!(f, "the sysctl {name}={value}"),
+            Self::OomScore { .. } => write!(f, "its OOM score"),
             Self::Root(tree) => write!(f, "{tree}"),
             Self::Users => write!(f, "users of its own"),
             Self::Identity(identity) => write!(f, "{identity}"),

@@ -18,6 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::confine::IsolationStep;
 use super::confine::rootfs::RootfsMount;
+use super::limits::CgroupLimits;
+
+/// The name of the volume that holds a Pod's `/dev/shm`. Other volumes have lower-case names.
+pub(crate) const SHM_VOLUME: &str = "SHM";
 
 /// The container settings of a task that has an image, volumes, its own network or several
 /// containers.
@@ -45,6 +49,9 @@ pub struct RunContainers {
     /// Whether the containers share a user namespace that is separate from the host's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own_users: bool,
+    /// The task's `initProcess`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub init_process: Option<bool>,
     /// The group that owns volume files if the task sets no `fsGroup`. It is the group of the
     /// Kubernetes namespace's unprivileged user, so that this user can read the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -242,6 +249,12 @@ pub struct ProcessPlan {
     /// Whether the process gets its own PID namespace. If so, it runs under a small init process
     /// that reaps children and forwards signals.
     pub own_pids: bool,
+    /// The PID namespace of a process that has no such init process. `None` is the host's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid_namespace: Option<PidNamespace>,
+    /// The limits of the container's own cgroups. Only the containers of a Pod have their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<CgroupLimits>,
     /// The stop signal: 15 unless the image or the task sets another.
     pub stop_signal: i32,
     /// The process's restart policy within the run.
@@ -252,7 +265,38 @@ pub struct ProcessPlan {
     pub hooks: LifecycleHooks,
 }
 
+/// The PID namespace of a container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PidNamespace {
+    /// A new one, in which the command is PID 1.
+    Private,
+    /// The one that the containers of the Pod share.
+    Pod,
+    /// That of the running container with this name.
+    Container(String),
+}
+
 impl ProcessPlan {
+    /// Returns the cgroups that the process joins.
+    #[must_use]
+    pub(crate) fn cgroups(&self) -> Vec<PathBuf> {
+        let paths = self.steps.iter().filter_map(|step| {
+            let IsolationStep::Cgroup { path } = step else {
+                return None;
+            };
+            Some(path.clone())
+        });
+        paths.collect()
+    }
+
+    /// Whether the process's root file system is an image.
+    #[must_use]
+    pub(crate) fn has_image(&self) -> bool {
+        let mut steps = self.steps.iter();
+        steps.any(|step| matches!(step, IsolationStep::Root(tree) if tree.has_layers()))
+    }
+
     /// Whether the process runs as the unprivileged user of its Kubernetes namespace.
     #[must_use]
     pub(crate) fn runs_as_namespace_user(&self) -> bool {

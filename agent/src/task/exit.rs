@@ -120,6 +120,9 @@ pub(crate) struct TerminalStatus {
 /// Added to a signal's number in an exit code, as shells do.
 const SIGNAL_BASE: i32 = 128;
 
+/// The signal with which a seccomp filter kills a process.
+const SIGSYS: i32 = 31;
+
 impl RunExit {
     /// Creates an exit with this cause, for a run that was affected by neither a host shutdown nor
     /// a host-wide OOM kill.
@@ -296,7 +299,13 @@ fn exited(code: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
 }
 
 fn signaled(signal: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
-    let how = format!("was ended by signal {signal}");
+    let hint = if signal == SIGSYS {
+        ", which the seccomp profile sends for a forbidden system call; a 32-bit program needs \
+         seccompProfile: {type: Unconfined}"
+    } else {
+        ""
+    };
+    let how = format!("was ended by signal {signal}{hint}");
     TerminalStatus {
         exit_code: Some(SIGNAL_BASE + signal),
         signal: Some(signal),

@@ -1,13 +1,14 @@
 //! Builds the plan of each container from the run's spec and its prepared resources.
 //!
 //! `command.rs` decides what runs, `files.rs` its mounts, and `privileges.rs` its user and
-//! privileges. The steps themselves are defined in `confine.rs`.
+//! privileges. `pod.rs` has what differs in a Pod. The steps themselves are defined in `confine.rs`.
 
 mod account;
 mod command;
 mod expand;
 mod files;
 mod namespace_user;
+mod pod;
 mod privileges;
 mod profile;
 
@@ -106,13 +107,17 @@ impl PlanContext<'_> {
         let privileges = self.privileges()?;
         let working_dir = self.working_dir();
         let steps = self.steps(&privileges, &working_dir, features)?;
+        let command = self.command(&env)?;
+        let own_pids = self.has_init_process(&command);
         Ok(ProcessPlan {
             name: container.name.clone(),
             role: self.container.role,
-            command: self.command(&env)?,
+            command,
             working_dir,
             steps,
-            own_pids: self.image.is_some(),
+            own_pids,
+            pid_namespace: self.pid_namespace().filter(|_| !own_pids),
+            limits: self.own_limits(privileges.privileged),
             stop_signal: self.stop_signal()?,
             restart: self.restart_policy(),
             hooks: self.hooks()?,
@@ -128,9 +133,11 @@ impl PlanContext<'_> {
         working_dir: &Path,
         features: &HostFeatures,
     ) -> Result<Vec<IsolationStep>, String> {
-        let mut steps = self.spec.plan(features)?;
+        let mut steps = self.spec.plan_in(&self.cgroups(), features)?;
+        let priority = self.oom_priority();
+        steps.extend(priority.map(|priority| IsolationStep::OomScore { priority }));
         steps.push(IsolationStep::Descriptors);
-        if self.image.is_some() {
+        if self.has_own_ipc() {
             let of = vec![UnsharedNamespace::Ipc];
             steps.push(IsolationStep::Namespaces { of });
         }
@@ -141,9 +148,9 @@ impl PlanContext<'_> {
         if let Some(name) = self.pod.hostname.clone() {
             steps.push(IsolationStep::Hostname { name });
         }
+        steps.extend(self.sysctls()?);
         if self.image.is_some() {
-            // Each container has its own cgroups, and sees them as the root of the cgroup
-            // hierarchy.
+            // The container sees its cgroups as the root of the cgroup hierarchy.
             let of = vec![UnsharedNamespace::Cgroup];
             steps.push(IsolationStep::Namespaces { of });
         }

@@ -1,9 +1,18 @@
 //! Converts a task's resources to cgroup v1 and v2 settings, and detects OOM kills.
 
+mod devices;
+
 use manifests::resources::{CPUS, MEM, PIDS, Resources};
 use serde::{Deserialize, Serialize};
 
-/// The CPU shares and limits of a run.
+use self::devices::STANDARD_DEVICES;
+pub(crate) use self::devices::{DeviceRule, EbpfInstruction, device_filter};
+
+/// Precedes a container's name in the name of its cgroup. A bare name could collide with the file
+/// `tasks` of cgroup v1.
+pub(crate) const CONTAINER_CGROUP_PREFIX: &str = "container-";
+
+/// The CPU shares and limits of a run, or of one container of a Pod.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CgroupLimits {
@@ -20,6 +29,12 @@ pub struct CgroupLimits {
     /// Whether only the standard devices may be opened, if the host can enforce that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub few_devices: bool,
+    /// Whether an OOM kill ends all processes in the cgroup. Only cgroup v2 can do that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub oom_group: bool,
+    /// Whether each container gets a child cgroup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub per_container: bool,
 }
 
 impl CgroupLimits {
@@ -28,17 +43,48 @@ impl CgroupLimits {
     /// cores (the Mesos default). `pids_max` applies if the task sets no PID limit.
     #[must_use]
     pub fn new(request: &Resources, limits: &Resources, pids_max: u64) -> Self {
-        let millicores = |from: &Resources| u64::try_from(from.get(CPUS).get()).unwrap_or(0);
-        let bytes = |from: &Resources| Some(from.get(MEM).floor()).filter(|bytes| *bytes > 0);
         let pids = Some(limits.get(PIDS)).filter(|pids| !pids.is_zero());
         Self {
             cpu_request: millicores(request),
             cpu_limit: Some(millicores(limits)).filter(|limit| *limit > 0),
-            memory_bytes: bytes(limits).or_else(|| bytes(request)),
+            memory_bytes: memory_bytes(limits).or_else(|| memory_bytes(request)),
             pids_max: pids.map_or(pids_max, |pids| pids.floor().clamp(1, PID_MAX_LIMIT)),
-            few_devices: false,
+            ..Self::default()
         }
     }
+
+    /// Derives the limits of a Pod as a whole. As under the kubelet, memory and processes are
+    /// unlimited by default.
+    #[must_use]
+    pub(crate) fn for_pod(request: &Resources, limits: &Resources) -> Self {
+        Self {
+            memory_bytes: memory_bytes(limits),
+            per_container: true,
+            ..Self::new(request, limits, PID_MAX_LIMIT)
+        }
+    }
+
+    /// Derives the limits of a container in the Pod that has these limits. A container without a
+    /// limit gets the Pod's, so that its programs can discover that limit.
+    #[must_use]
+    pub(crate) fn for_container(&self, request: &Resources, limits: &Resources) -> Self {
+        let own = Self::for_pod(request, limits);
+        Self {
+            cpu_limit: own.cpu_limit.or(self.cpu_limit),
+            memory_bytes: own.memory_bytes.or(self.memory_bytes),
+            oom_group: true,
+            per_container: false,
+            ..own
+        }
+    }
+}
+
+fn millicores(resources: &Resources) -> u64 {
+    u64::try_from(resources.get(CPUS).get()).unwrap_or(0)
+}
+
+fn memory_bytes(resources: &Resources) -> Option<u64> {
+    Some(resources.get(MEM).floor()).filter(|bytes| *bytes > 0)
 }
 
 /// The cgroup version.
@@ -61,11 +107,25 @@ pub enum CgroupController {
     Devices,
     /// Number of processes.
     Pids,
+    /// CPU usage. Only cgroup v1 has this controller.
+    CpuAccounting,
 }
 
 impl CgroupController {
     /// All controllers.
-    pub const ALL: [Self; 4] = [Self::Cpu, Self::Memory, Self::Devices, Self::Pids];
+    pub const ALL: [Self; 5] = [
+        Self::Cpu,
+        Self::Memory,
+        Self::Devices,
+        Self::Pids,
+        Self::CpuAccounting,
+    ];
+
+    /// Whether only the runs of containers use this controller. Each cgroup slows down a start.
+    #[must_use]
+    pub(crate) const fn is_for_containers(self) -> bool {
+        matches!(self, Self::Devices | Self::CpuAccounting)
+    }
 
     /// Returns the kernel's name for this controller.
     #[must_use]
@@ -75,6 +135,7 @@ impl CgroupController {
             Self::Memory => "memory",
             Self::Devices => "devices",
             Self::Pids => "pids",
+            Self::CpuAccounting => "cpuacct",
         }
     }
 }
@@ -118,10 +179,15 @@ pub fn settings(
             false,
         ),
         (CgroupController::Memory, CgroupVersion::V2) => {
-            memory(limits, "memory.max", "memory.swap.max", true)
+            let mut files = memory(limits, "memory.max", "memory.swap.max", true);
+            if limits.oom_group {
+                files.push(required("memory.oom.group", "1".to_owned()));
+            }
+            files
         }
         (CgroupController::Devices, CgroupVersion::V1) => devices(limits),
-        (CgroupController::Devices, CgroupVersion::V2) => vec![],
+        (CgroupController::Devices, CgroupVersion::V2)
+        | (CgroupController::CpuAccounting, CgroupVersion::V1 | CgroupVersion::V2) => vec![],
         (CgroupController::Pids, CgroupVersion::V1 | CgroupVersion::V2) => {
             vec![required("pids.max", limits.pids_max.to_string())]
         }
@@ -136,30 +202,16 @@ fn required(file: &'static str, value: String) -> CgroupSetting {
     }
 }
 
-/// Allows `mknod` for any device, and access to null, zero, full, the random devices and terminals.
-const STANDARD_DEVICE_RULES: [&str; 11] = [
-    "c *:* m",
-    "b *:* m",
-    "c 1:3 rwm",
-    "c 1:5 rwm",
-    "c 1:7 rwm",
-    "c 1:8 rwm",
-    "c 1:9 rwm",
-    "c 5:0 rwm",
-    "c 5:1 rwm",
-    "c 5:2 rwm",
-    "c 136:* rwm",
-];
-
 /// Returns the settings that restrict device access. Each rule is a separate setting, because the
 /// kernel accepts one device rule per write.
 fn devices(limits: &CgroupLimits) -> Vec<CgroupSetting> {
     if !limits.few_devices {
         return vec![];
     }
-    let allowed = STANDARD_DEVICE_RULES.map(|device| required("devices.allow", device.to_owned()));
+    let mknod = ["c *:* m", "b *:* m"].map(str::to_owned).into_iter();
+    let allowed = mknod.chain(STANDARD_DEVICES.iter().map(DeviceRule::to_string));
     let mut settings = vec![required("devices.deny", "a".to_owned())];
-    settings.extend(allowed);
+    settings.extend(allowed.map(|rule| required("devices.allow", rule)));
     settings
 }
 
@@ -181,10 +233,16 @@ fn cpu_v1(limits: &CgroupLimits) -> Vec<CgroupSetting> {
     files
 }
 
-/// Maps shares 2..262,144 linearly to weights 1..10,000, as runc and systemd do.
+/// Converts CPU shares to a cgroup v2 weight, as runc and crun do. The curve maps the minimum,
+/// default and maximum shares (2, 1,024 and 262,144) to those of the weight (1, 100 and 10,000).
+fn weight(shares: u64) -> u64 {
+    let log = (shares as f64).log2();
+    let exponent = (log - 1.0) * (log + 126.0) / 612.0;
+    (10_f64.powf(exponent).ceil() as u64).clamp(1, 10_000)
+}
+
 fn cpu_v2(limits: &CgroupLimits) -> Vec<CgroupSetting> {
-    let weight = 1 + (shares(limits) - 2) * 9_999 / 262_142;
-    let mut files = vec![required("cpu.weight", weight.to_string())];
+    let mut files = vec![required("cpu.weight", weight(shares(limits)).to_string())];
     if let Some(limit) = limits.cpu_limit {
         files.push(required(
             "cpu.max",
@@ -269,6 +327,12 @@ mod tests {
             let limits = CgroupLimits::new(&exact(request), &exact(limit), 64);
             assert_eq!(limits.memory_bytes, wanted, "{request:?} {limit:?}");
         }
+    }
+
+    #[test]
+    fn shares_become_weights_as_under_runc() {
+        let shares = [2, 10, 25, 102, 512, 1_024, 2_048, 262_144];
+        assert_eq!(shares.map(weight), [1, 4, 6, 17, 59, 100, 174, 10_000]);
     }
 
     #[test]

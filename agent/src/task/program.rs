@@ -34,6 +34,8 @@ pub(crate) struct ExecFailure {
     pub is_directory: bool,
     /// Whether the file's mode has an execute bit.
     pub is_executable: bool,
+    /// The names of the file's capabilities that the process cannot get, if there are any.
+    pub missing_capabilities: Option<String>,
     /// The first bytes of the file, if it is readable.
     pub head: Vec<u8>,
 }
@@ -75,16 +77,17 @@ pub(crate) fn crlf_script_error(program: &str, file: &str, head: &[u8]) -> Optio
 
 /// Returns the exit code and message for a program that could not be started. `failure` describes
 /// the first candidate path that exists. `path` and `sandbox` are the locations where the program
-/// was searched for.
+/// was searched for. `place` is "on this host" or "in the image".
 #[must_use]
 pub(crate) fn explain(
     program: &str,
     path: &str,
     sandbox: &str,
+    place: &str,
     failure: Option<&ExecFailure>,
 ) -> (u8, String) {
     let Some(failure) = failure else {
-        let reason = not_found_reason(program, path, sandbox);
+        let reason = not_found_reason(program, path, sandbox, place);
         return (NOT_FOUND, format!("cannot run {program:?}: {reason}"));
     };
     let code = if failure.is_interpreter_missing {
@@ -96,13 +99,13 @@ pub(crate) fn explain(
     let message = windows.filter(|_| failure.is_interpreter_missing);
     (
         code,
-        message.unwrap_or_else(|| format!("cannot run {program:?}: {}", failure.reason())),
+        message.unwrap_or_else(|| format!("cannot run {program:?}: {}", failure.reason(place))),
     )
 }
 
-fn not_found_reason(program: &str, path: &str, sandbox: &str) -> String {
+fn not_found_reason(program: &str, path: &str, sandbox: &str, place: &str) -> String {
     if program.starts_with('/') {
-        return "there is no such file on this host".to_owned();
+        return format!("there is no such file {place}");
     }
     if program.contains('/') {
         return format!(
@@ -117,11 +120,17 @@ fn not_found_reason(program: &str, path: &str, sandbox: &str) -> String {
 }
 
 impl ExecFailure {
-    fn reason(&self) -> String {
+    fn reason(&self, place: &str) -> String {
         let Self { file, error, .. } = self;
         let text = String::from_utf8_lossy;
         if self.is_directory {
             return format!("{file} is a directory");
+        }
+        if let Some(names) = &self.missing_capabilities {
+            return format!(
+                "{file} has the file capabilities {names}, which the container lacks; add them in \
+                 securityContext.capabilities.add"
+            );
         }
         if self.is_interpreter_missing {
             return match detect_format(&self.head) {
@@ -129,13 +138,13 @@ impl ExecFailure {
                     let mut words = line.split(|byte| byte.is_ascii_whitespace());
                     let interpreter = words.find(|word| !word.is_empty()).unwrap_or_default();
                     let interpreter = text(interpreter);
-                    format!("its interpreter {interpreter} is not on this host")
+                    format!("its interpreter {interpreter} is not {place}")
                 }
                 ExecutableFormat::Elf {
                     loader: Some(loader),
                     ..
                 } => format!(
-                    "its loader {} is not on this host: it was built for another C library",
+                    "its loader {} is not {place}: it was built for another C library",
                     text(loader)
                 ),
                 ExecutableFormat::Elf { .. }

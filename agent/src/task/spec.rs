@@ -200,7 +200,10 @@ impl RunSpec {
         }
         let mut spec = Self::empty(task);
         spec.command.clone_from(&task.spec.command);
-        spec.limits = CgroupLimits::new(&request, &limits, pids_max);
+        spec.limits = match task.spec.pod {
+            Some(_) => CgroupLimits::for_pod(&request, &limits),
+            None => CgroupLimits::new(&request, &limits, pids_max),
+        };
         spec.files = FetchSpec::new(task, &request, &limits);
         let grace = task.spec.kill_policy.as_ref();
         let grace = grace.and_then(|policy| policy.grace_period);
@@ -221,8 +224,17 @@ impl RunSpec {
     /// # Errors
     /// One message that lists every unsupported feature.
     pub fn plan(&self, features: &HostFeatures) -> Result<Vec<IsolationStep>, String> {
+        self.plan_in(&self.cgroups, features)
+    }
+
+    /// Like [`Self::plan`], for a process that joins these cgroups.
+    pub(super) fn plan_in(
+        &self,
+        cgroups: &[PathBuf],
+        features: &HostFeatures,
+    ) -> Result<Vec<IsolationStep>, String> {
         let mut steps = vec![IsolationStep::Session];
-        let groups = self.cgroups.iter().cloned();
+        let groups = cgroups.iter().cloned();
         steps.extend(groups.map(|path| IsolationStep::Cgroup { path }));
         // Disable core dumps, unless the command raises the limit itself.
         steps.push(IsolationStep::Limit {

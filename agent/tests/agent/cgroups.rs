@@ -61,7 +61,7 @@ impl Drop for TestCgroups {
 fn mounts() -> Vec<PathBuf> {
     let text = fs::read_to_string("/proc/self/mounts").unwrap();
     let limits = |options: &str| {
-        let ours = |option| ["cpu", "memory", "pids"].contains(&option);
+        let ours = |option| ["cpu", "cpuacct", "devices", "memory", "pids"].contains(&option);
         options.split(',').any(ours)
     };
     let of_line = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {

@@ -194,7 +194,7 @@ fn a_process_has_the_permissions_that_its_plan_says() {
     // The default capabilities, as bits.
     let usual = "00000000800405fb";
     let root = format!(
-        "Uid:\t0\t0\t0\t0\nGid:\t0\t0\t0\t0\nGroups:\t \nCapEff:\t{usual}\nCapBnd:\t{usual}\nNoNewPrivs:\t0\nSeccomp:\t2\n"
+        "Uid:\t0\t0\t0\t0\nGid:\t0\t0\t0\t0\nGroups:\t0 \nCapEff:\t{usual}\nCapBnd:\t{usual}\nNoNewPrivs:\t0\nSeccomp:\t2\n"
     );
     assert_eq!(IsolatedRun::image(STATUS).run().0, root);
     let strict = IsolatedRun::image(STATUS).with(|case| {
@@ -210,7 +210,7 @@ fn a_process_has_the_permissions_that_its_plan_says() {
     });
     let none = "0000000000000000";
     let user = format!(
-        "Uid:\t5000\t5000\t5000\t5000\nGid:\t5001\t5001\t5001\t5001\nGroups:\t5002 \nCapEff:\t{none}\nCapBnd:\t{none}\nNoNewPrivs:\t1\nSeccomp:\t2\n"
+        "Uid:\t5000\t5000\t5000\t5000\nGid:\t5001\t5001\t5001\t5001\nGroups:\t5001 5002 \nCapEff:\t{none}\nCapBnd:\t{none}\nNoNewPrivs:\t1\nSeccomp:\t2\n"
     );
     assert_eq!(strict.run().0, user);
     // The other process in the namespace may only send signals.

@@ -15,12 +15,16 @@ mod disk;
 mod executor;
 mod fetch;
 mod fork_server;
+mod image_host;
+mod image_runtime;
 mod isolate;
+mod limits;
 mod loopback;
 mod multi_process;
 mod namespace_user;
 mod network;
 mod paused;
+mod pod_isolation;
 mod servers;
 mod service;
 mod supervisor;
@@ -47,6 +51,18 @@ macro_rules! trials {
             Ok(())
         })),*),*]
     };
+}
+
+/// Like `trials`, for tests that not every host supports.
+macro_rules! supported_trials {
+    ($support:expr; $($module:ident { $($test:ident)* })*) => {{
+        let support = $support;
+        [$($(if_supported(
+            support.clone(),
+            concat!(stringify!($module), "::", stringify!($test)),
+            $module::$test,
+        )),*),*]
+    }};
 }
 
 fn trials() -> Vec<Trial> {
@@ -135,6 +151,34 @@ fn trials() -> Vec<Trial> {
         }
     };
     let allowed = isolate::can_isolate();
+    trials.extend(supported_trials! {
+        allowed.clone().and_then(|()| cgroups::can_limit_memory());
+        image_runtime {
+            a_program_is_pid_1_on_request_or_if_it_is_an_init_system
+            a_user_has_its_groups_working_directory_and_default_signals
+            a_real_time_signal_stops_a_program
+            a_user_writes_to_its_sub_path
+            a_volume_is_mounted_inside_a_read_only_volume
+            the_volumes_of_an_image_are_writable_on_a_read_only_root
+            hosts_is_a_writable_copy_on_the_host_network
+            a_launch_error_names_the_missing_capability_or_file
+        }
+        pod_isolation {
+            a_pod_has_the_defaults_of_kubernetes
+            pid_1_is_entered_hooked_and_stopped
+            containers_share_memory_and_on_request_their_processes
+            a_pod_may_have_the_namespaces_of_the_host
+            a_sysctl_applies_to_the_pod
+        }
+        limits {
+            each_container_of_a_pod_has_its_own_limits_and_usage
+            the_memory_limit_kills_only_its_container
+            the_cpu_limit_throttles
+            the_pids_limit_stops_forks
+            only_the_standard_devices_can_be_opened
+            a_runtime_finds_its_memory_limit
+        }
+    });
     for (name, test) in isolate::TESTS.into_iter().chain(namespace_user::TESTS) {
         trials.push(if_supported(allowed.clone(), name, test));
     }
@@ -162,6 +206,11 @@ fn trials() -> Vec<Trial> {
         multi_process::can_create_pid_namespaces(),
         "multi_process::pid_1_forwards_signals_and_reports_the_exit",
         multi_process::pid_1_forwards_signals_and_reports_the_exit,
+    ));
+    trials.push(if_supported(
+        multi_process::can_create_pid_namespaces(),
+        "multi_process::a_process_joins_the_pid_namespace_of_another",
+        multi_process::a_process_joins_the_pid_namespace_of_another,
     ));
     trials.push(if_supported(
         paused::can_freeze(),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use agent::task::container_spec::{
-    ContainerRole, LifecycleHooks, ProcessPlan, ProcessRecord, ProcessRestartPolicy,
+    ContainerRole, LifecycleHooks, PidNamespace, ProcessPlan, ProcessRecord, ProcessRestartPolicy,
 };
 use agent::task::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
 use tempfile::TempDir;
@@ -333,6 +333,31 @@ pub(crate) fn can_create_pid_namespaces() -> Result<(), String> {
         Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         Err(e) => Err(format!("unshare: {e}")),
     }
+}
+
+pub(crate) fn a_process_joins_the_pid_namespace_of_another() {
+    let record = "readlink /proc/self/ns/pid";
+    let script = format!("echo $$ $({record}); {}", until_sigterm("target"));
+    let target = ProcessPlan {
+        pid_namespace: Some(PidNamespace::Private),
+        ..plan("target", ContainerRole::Sidecar, &script)
+    };
+    let joining = ProcessPlan {
+        pid_namespace: Some(PidNamespace::Container("target".to_owned())),
+        ..plan(
+            "main",
+            ContainerRole::Main,
+            &after_file("target.up", record),
+        )
+    };
+    let run = MultiProcessRun::from_plans([target, joining.clone()]);
+    assert_eq!(run.run_to_exit().cause, exited(0));
+    assert_eq!(
+        run.file("target.stdout"),
+        format!("1 {}", run.file("stdout"))
+    );
+    let cause = MultiProcessRun::from_plans([joining]).run_to_exit().cause;
+    assert!(format!("{cause:?}").contains("is not running"), "{cause:?}");
 }
 
 pub(crate) fn pid_1_forwards_signals_and_reports_the_exit() {

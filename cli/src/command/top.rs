@@ -239,8 +239,8 @@ mod tests {
         let task = TaskUsage {
             namespace: "default".to_owned(),
             name: "web".to_owned(),
-            attempt: 0,
             usage,
+            ..TaskUsage::default()
         };
         let agent = AgentUsage {
             agent: "a1".to_owned(),

@@ -22,7 +22,7 @@ pub enum Ability {
     UserNamespaces,
     /// Runs commands as the unprivileged user of their namespace (`spec.namespaceUser`).
     NamespaceUser,
-    /// Runs the tasks of Pods (`spec.pod`).
+    /// Runs the tasks of Pods (`spec.pod`), and tasks with `initProcess: false`.
     Pods,
 }
 
@@ -106,7 +106,7 @@ impl AbilitySet {
             has_seccomp_filter(task_context.and_then(|of| of.seccomp_profile.as_ref())),
             spec.host_users == Some(false),
             spec.runs_as_namespace_user(),
-            spec.pod.is_some(),
+            spec.pod.is_some() || spec.init_process == Some(false),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
         own.chain(containers.flat_map(required_by_container))

@@ -94,6 +94,11 @@ pub struct TaskSpec {
     /// not even root. Default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_users: Option<bool>,
+    /// If false, an image's program is process 1 of its container. If true, it is the child of an
+    /// init process that forwards signals and reaps orphans. Defaults to true, unless the program is
+    /// an init system such as `/sbin/init`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub init_process: Option<bool>,
     /// If true, commands without an image run as the unprivileged user that each agent assigns to
     /// the task's namespace, and cannot gain privileges. The server sets this unless the writer has
     /// the `agentusers` permission.

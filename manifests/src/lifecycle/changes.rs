@@ -113,6 +113,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     restarts("user"),
     restarts("securityContext"),
     restarts("hostUsers"),
+    restarts("initProcess"),
     restarts("namespaceUser"),
     restarts("network"),
     restarts("ports"),

@@ -91,6 +91,7 @@ fn hash_container_fields(spec: &TaskSpec, hash: &mut Fnv) {
     field("user", to_string(&spec.user));
     field("securityContext", to_string(&spec.security_context));
     field("hostUsers", to_string(&spec.host_users));
+    field("initProcess", to_string(&spec.init_process));
     field("namespaceUser", to_string(&spec.namespace_user));
     field("network", to_string(&spec.network));
     field("ports", to_string(&spec.ports));

@@ -117,6 +117,7 @@ impl SemanticValidator {
         self.user(spec);
         self.user_namespace(spec, has_containers);
         self.namespace_user(spec, has_containers);
+        self.init_process(spec);
         self.ports(spec);
     }
 
@@ -282,6 +283,20 @@ impl SemanticValidator {
         let name = text.split(':').next().unwrap_or(text);
         if non_root.value == true && matches!(name, "root" | "0") {
             self.invalid(&non_root, NON_ROOT_ERROR);
+        }
+    }
+
+    /// Only a container with an image has a process 1 of its own.
+    fn init_process(&mut self, spec: &ValueAtPath<'_>) {
+        let init_process = spec.field("initProcess");
+        let lists = ["initContainers", "containers"].map(|name| spec.field(name));
+        let has_image = |process: &ValueAtPath<'_>| is_set(&process.field("image"));
+        let mut containers = lists.iter().flat_map(ValueAtPath::items);
+        if init_process.value.is_boolean()
+            && !has_image(spec)
+            && !containers.any(|one| has_image(&one))
+        {
+            self.invalid(&init_process, "applies only to images; leave it out");
         }
     }
 

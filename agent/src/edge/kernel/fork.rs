@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::parent_id;
 
 use nix::unistd::ForkResult;
@@ -10,7 +10,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
     Pid, PidfdFlags, Signal, getpid, kill_process, pidfd_open, set_parent_process_death_signal,
 };
-use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+use rustix::thread::{
+    LinkNameSpaceType, ThreadNameSpaceType, UnshareFlags, move_into_link_name_space,
+    move_into_thread_name_spaces, unshare_unsafe,
+};
 
 /// Proof that this process has a single thread, as supervisors always do.
 ///
@@ -55,6 +58,18 @@ impl SingleThreaded {
     pub(crate) fn fork_in_pid_namespace(self) -> io::Result<Option<Pid>> {
         let mine = File::open("/proc/self/ns/pid")?;
         unsafe { unshare_unsafe(UnshareFlags::NEWPID) }?;
+        self.fork_and_restore(&mine)
+    }
+
+    /// Like [`Self::fork`], but the child is in the PID namespace of the process `pidfd`.
+    pub(crate) fn fork_in_pid_namespace_of(self, pidfd: BorrowedFd<'_>) -> io::Result<Option<Pid>> {
+        let mine = File::open("/proc/self/ns/pid")?;
+        move_into_thread_name_spaces(pidfd, ThreadNameSpaceType::PROCESS_ID)?;
+        self.fork_and_restore(&mine)
+    }
+
+    /// Forks, and makes `mine` the PID namespace of the parent's future children.
+    fn fork_and_restore(self, mine: &File) -> io::Result<Option<Pid>> {
         let forked = self.fork();
         if matches!(forked, Ok(None)) {
             return forked;

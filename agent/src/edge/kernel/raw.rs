@@ -5,11 +5,12 @@
 )]
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::libc;
 use rustix::thread::UnshareFlags;
 
+use crate::task::EbpfInstruction;
 use crate::task::seccomp::BpfInstruction;
 
 /// Moves this process into new namespaces (`unshare`). The process must be single-threaded.
@@ -102,6 +103,74 @@ pub(crate) fn install_seccomp_filter(program: &[BpfInstruction]) -> io::Result<(
         )
     };
     check_result(result)
+}
+
+/// Makes a BPF program the device filter of a cgroup v2, replacing the cgroup's previous filter.
+pub(crate) fn attach_device_filter(
+    cgroup: impl AsFd,
+    program: &[EbpfInstruction],
+) -> io::Result<()> {
+    /// The start of `union bpf_attr` for `BPF_PROG_LOAD`.
+    #[repr(C)]
+    struct BpfProgLoad {
+        program_type: u32,
+        count: u32,
+        instructions: u64,
+        license: u64,
+    }
+    let load = BpfProgLoad {
+        program_type: BPF_PROG_TYPE_CGROUP_DEVICE,
+        count: program.len().try_into().map_err(io::Error::other)?,
+        instructions: program.as_ptr().expose_provenance() as u64,
+        license: c"".as_ptr().expose_provenance() as u64,
+    };
+    // SAFETY: the kernel copies the program and the licence, and the size matches the struct.
+    let loaded = unsafe {
+        libc::syscall(
+            libc::SYS_bpf,
+            BPF_PROG_LOAD,
+            &raw const load,
+            size_of_val(&load),
+        )
+    };
+    check_result(loaded)?;
+    let loaded = RawFd::try_from(loaded).map_err(io::Error::other)?;
+    // SAFETY: the call returned a new file descriptor, which nothing else owns.
+    let loaded = unsafe { OwnedFd::from_raw_fd(loaded) };
+    // `union bpf_attr` for `BPF_PROG_ATTACH`: the target, the program, the type and the flags.
+    let attach = [
+        cgroup.as_fd().as_raw_fd(),
+        loaded.as_raw_fd(),
+        BPF_CGROUP_DEVICE,
+        0,
+    ];
+    // SAFETY: the array outlives the call, and the size matches it.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_bpf,
+            BPF_PROG_ATTACH,
+            attach.as_ptr(),
+            size_of_val(&attach),
+        )
+    };
+    check_result(result)
+}
+
+const BPF_PROG_LOAD: libc::c_int = 5;
+const BPF_PROG_ATTACH: libc::c_int = 8;
+const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
+const BPF_CGROUP_DEVICE: libc::c_int = 6;
+
+/// Closes every file descriptor, and sleeps until the process is killed. The process must be
+/// single-threaded.
+pub(crate) fn close_all_and_sleep() -> ! {
+    // SAFETY: the owners of the descriptors never run again, because this function does not return.
+    unsafe {
+        libc::syscall(libc::SYS_close_range, 0_u32, u32::MAX, 0_u32);
+        loop {
+            libc::pause();
+        }
+    }
 }
 
 /// Marks every file descriptor except stdin, stdout and stderr as close-on-exec.

@@ -26,6 +26,22 @@ pub(crate) fn reset(kept: &[Signal]) -> io::Result<()> {
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
+/// Returns the signal with this number, which may be a real-time signal. An invalid number yields
+/// SIGTERM.
+pub(crate) fn from_number(number: i32) -> rustix::process::Signal {
+    if !(1..=SIGNAL_MAX).contains(&number) {
+        return rustix::process::Signal::TERM;
+    }
+    #[expect(
+        unsafe_code,
+        reason = "the number is valid, and the signal goes to other processes, so it cannot disturb \
+                  the real-time signals that this process's C library reserves"
+    )]
+    unsafe {
+        rustix::process::Signal::from_raw_unchecked(number)
+    }
+}
+
 /// Unblocks all signals and restores the default action of SIGCHLD, regardless of what this process
 /// inherited. SIGHUP stays ignored under `nohup`. Call this before starting any thread.
 pub fn unblock_signals() {

@@ -1,12 +1,17 @@
 //! Cgroups (v1 and v2): finds the controllers, and creates and removes the cgroups of each run.
 
+pub(crate) mod container;
+pub(crate) mod delegation;
+
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use crate::task::{CgroupController, CgroupLimits, CgroupVersion, OomScope, oom_scope, settings};
+use crate::task::{
+    CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, OomScope, oom_scope, settings,
+};
 
 /// The parent cgroup of all runs, for each usable controller.
 #[derive(Clone, Debug, Default)]
@@ -78,9 +83,9 @@ impl Cgroups {
                 .and_then(|mount| Ok((mount.hierarchy, create_parent(mount, name)?)));
             match parent {
                 Ok((hierarchy, parent)) => cgroups.parents.push((controller, hierarchy, parent)),
-                // A missing devices controller is not reported. Few runs use the controller, and
-                // those runs only have the allowed device nodes anyway.
-                Err(_) if controller == CgroupController::Devices => {}
+                // These are not reported as missing. cgroup v2 has neither, and containers only have
+                // the allowed device nodes anyway.
+                Err(_) if controller.is_for_containers() => {}
                 Err(e) => cgroups
                     .not_enforced
                     .push(describe_unenforced(controller, &e)),
@@ -94,7 +99,7 @@ impl Cgroups {
     pub(crate) fn prepare(&self, run: &str, limits: &CgroupLimits) -> (Vec<PathBuf>, Vec<String>) {
         let (mut directories, mut not_enforced) = (Vec::new(), self.not_enforced.clone());
         for (controller, hierarchy, parent) in &self.parents {
-            if *controller == CgroupController::Devices && !limits.few_devices {
+            if controller.is_for_containers() && !limits.few_devices && !limits.per_container {
                 continue;
             }
             let directory = parent.join(run);
@@ -153,26 +158,44 @@ fn describe_unenforced(controller: CgroupController, error: &io::Error) -> Strin
             "devices: access is only restricted by their absence from /dev"
         }
         CgroupController::Pids => "pids: no process limit",
+        CgroupController::CpuAccounting => "cpus: usage omits processes that have exited",
     };
     format!("{what} ({error})")
 }
 
 fn create_parent(mount: &CgroupMount, name: &str) -> io::Result<PathBuf> {
     let parent = mount.path.join("stoa").join(name);
-    if mount.controller == CgroupController::Devices {
-        // The parent cgroup of the devices controller is created later, for the first run that
-        // needs it.
+    if mount.controller.is_for_containers() {
+        // This parent cgroup is created later, for the first run that needs it.
         return Ok(parent);
     }
     fs::create_dir_all(&parent)?;
     if mount.hierarchy == CgroupVersion::V2 {
+        delegation::move_processes_to_leaf(&mount.path)?;
         // Every ancestor of a cgroup must enable the controller for its children.
-        for level in [mount.path.clone(), mount.path.join("stoa"), parent.clone()] {
-            let enable = format!("+{}", mount.controller.name());
-            fs::write(level.join("cgroup.subtree_control"), enable)?;
+        let all_runs = mount.path.join("stoa");
+        for level in [&mount.path, &all_runs, &parent] {
+            enable_for_children(level, mount.controller)?;
+        }
+        if mount.controller == CgroupController::Cpu {
+            // With the default weight, all runs together would compete as one core does.
+            let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+            let limits = CgroupLimits {
+                cpu_request: cores * 1_000,
+                ..CgroupLimits::default()
+            };
+            write_settings(
+                &all_runs,
+                &settings(mount.controller, mount.hierarchy, &limits),
+            )?;
         }
     }
     Ok(parent)
+}
+
+fn enable_for_children(cgroup: &Path, controller: CgroupController) -> io::Result<()> {
+    let enable = format!("+{}", controller.name());
+    fs::write(cgroup.join("cgroup.subtree_control"), enable)
 }
 
 fn create_cgroup(
@@ -181,19 +204,38 @@ fn create_cgroup(
     hierarchy: CgroupVersion,
     limits: &CgroupLimits,
 ) -> io::Result<()> {
-    if controller == CgroupController::Devices
+    if controller.is_for_containers()
         && let Some(parent) = dir.parent()
     {
         fs::create_dir_all(parent)?;
     }
     ensure_dir(dir)?;
-    for setting in settings(controller, hierarchy, limits) {
-        let written = fs::write(dir.join(setting.file), &setting.value);
-        if setting.required {
-            written?;
+    if limits.per_container && hierarchy == CgroupVersion::V2 {
+        enable_for_children(dir, controller)?;
+    }
+    write_settings(dir, &settings(controller, hierarchy, limits))
+}
+
+fn write_settings(cgroup: &Path, settings: &[CgroupSetting]) -> io::Result<()> {
+    for CgroupSetting {
+        file,
+        value,
+        required,
+    } in settings
+    {
+        match fs::write(cgroup.join(file), value) {
+            Err(e) if *required => {
+                return Err(io::Error::new(e.kind(), format!("{file}={value}: {e}")));
+            }
+            Ok(()) | Err(_) => {}
         }
     }
     Ok(())
+}
+
+/// Whether a cgroup belongs to cgroup v2.
+pub(super) fn is_v2(cgroup: &Path) -> bool {
+    cgroup.join("cgroup.controllers").exists()
 }
 
 fn ensure_dir(path: &Path) -> io::Result<()> {
@@ -215,8 +257,55 @@ pub(crate) fn join(cgroup: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the PIDs in a cgroup.
+/// Returns the PIDs in a cgroup and its descendants.
 pub(crate) fn pids(cgroup: &Path) -> Vec<i32> {
+    subtree(cgroup)
+        .iter()
+        .flat_map(|one| own_pids(one))
+        .collect()
+}
+
+/// Returns the cgroup at or below `top` that holds a process.
+pub(super) fn find_process(top: &Path, pid: i32) -> Option<PathBuf> {
+    subtree(top)
+        .into_iter()
+        .find(|one| own_pids(one).contains(&pid))
+}
+
+/// Returns a cgroup and its descendants, parents before children.
+fn subtree(cgroup: &Path) -> Vec<PathBuf> {
+    let mut all = vec![cgroup.to_path_buf()];
+    let mut next = 0;
+    while let Some(parent) = all.get(next) {
+        all.extend(children(parent));
+        next += 1;
+    }
+    all
+}
+
+fn children(cgroup: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(cgroup).into_iter().flatten().flatten();
+    let cgroups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    cgroups.map(|entry| entry.path()).collect()
+}
+
+/// Returns the memory that a cgroup uses, without inactive page cache. `read` returns the content
+/// of one of its files.
+pub(super) fn working_set(read: &impl Fn(&str) -> String) -> u64 {
+    let number = |file: &str| read(file).trim().parse::<u64>().unwrap_or(0);
+    let memory = number("memory.current").max(number("memory.usage_in_bytes"));
+    let stat = read("memory.stat");
+    let field = |name: &str| {
+        let mut lines = stat.lines();
+        lines.find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+    };
+    // Cgroup v1 calls the value that includes child cgroups `total_inactive_file`. Cgroup v2 calls
+    // it `inactive_file`.
+    let files = field("total_inactive_file ").or_else(|| field("inactive_file "));
+    memory.saturating_sub(files.unwrap_or(0))
+}
+
+fn own_pids(cgroup: &Path) -> Vec<i32> {
     let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
@@ -260,7 +349,7 @@ const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) fn destroy(cgroups: &[PathBuf]) {
     for cgroup in cgroups {
         for attempt in 0..REMOVE_TRIES {
-            super::kill::kill_all(&pids(cgroup));
+            super::kill::kill_all(&own_pids(cgroup));
             match fs::remove_dir(cgroup) {
                 Err(e) if e.kind() != ErrorKind::NotFound && attempt + 1 < REMOVE_TRIES => {
                     destroy_children(cgroup);
@@ -275,17 +364,8 @@ pub(crate) fn destroy(cgroups: &[PathBuf]) {
 /// Makes one attempt to remove the child cgroups that the run created, deepest first. Kills their
 /// processes before each removal.
 fn destroy_children(cgroup: &Path) {
-    let mut all = vec![cgroup.to_path_buf()];
-    let mut next = 0;
-    while let Some(outer) = all.get(next) {
-        let entries = fs::read_dir(outer).into_iter().flatten().flatten();
-        let cgroups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let cgroups: Vec<PathBuf> = cgroups.map(|entry| entry.path()).collect();
-        all.extend(cgroups);
-        next += 1;
-    }
-    for inner in all.iter().skip(1).rev() {
-        super::kill::kill_all(&pids(inner));
+    for inner in subtree(cgroup).iter().skip(1).rev() {
+        super::kill::kill_all(&own_pids(inner));
         let _occupied = fs::remove_dir(inner);
     }
 }
@@ -300,6 +380,8 @@ mod tests {
         memory_bytes: Some(1 << 26),
         pids_max: 64,
         few_devices: false,
+        oom_group: false,
+        per_container: false,
     };
 
     fn read(path: &Path) -> String {
@@ -323,10 +405,11 @@ mod tests {
             brief,
             [
                 (CgroupController::Cpu, CgroupVersion::V1),
+                (CgroupController::CpuAccounting, CgroupVersion::V1),
                 (CgroupController::Pids, CgroupVersion::V2)
             ]
         );
-        let cgroups = Cgroups::open(&found[1..], "a1");
+        let cgroups = Cgroups::open(&found[2..], "a1");
         assert_eq!(cgroups.not_enforced.len(), 2, "{:?}", cgroups.not_enforced);
         assert!(cgroups.not_enforced[0].starts_with("cpus:"));
     }

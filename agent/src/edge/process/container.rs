@@ -1,15 +1,17 @@
 //! The supervisor's state for one container (process) of a run.
 
 use std::io::{self, ErrorKind, PipeReader, Read};
+use std::mem;
 use std::path::PathBuf;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, kill_process_group};
 
 use super::exit_status::ProcessExit;
 use super::{cgroup, kill, program};
+use crate::edge::kernel::signals;
 use crate::task::container_spec::{ProcessPlan, ProcessRecord};
 use crate::task::program::{NOT_EXECUTABLE, NOT_FOUND};
-use crate::task::{ExitCause, IsolationStep, OomScope};
+use crate::task::{ExitCause, OomScope};
 
 /// One container of a run, across restarts.
 #[derive(Debug)]
@@ -72,38 +74,32 @@ impl SupervisedContainer {
         }
     }
 
-    /// Returns the cgroups that the container joins.
-    pub(super) fn cgroups(&self) -> impl Iterator<Item = &PathBuf> {
-        self.plan.steps.iter().filter_map(|step| {
-            if let IsolationStep::Cgroup { path } = step {
-                Some(path)
-            } else {
-                None
-            }
-        })
-    }
-
-    /// Returns true if a process was OOM-killed because one of the container's cgroups reached its
-    /// limit.
-    pub(super) fn is_out_of_memory(&self) -> bool {
-        let mut groups = self.cgroups();
-        groups.any(|group| cgroup::oom_cause(group) == Some(OomScope::Limit))
-    }
-
-    /// Returns the number of OOM kills in the container's cgroups so far.
-    pub(super) fn oom_kills(&self) -> u64 {
-        self.cgroups().map(|group| cgroup::oom_kills(group)).sum()
+    /// Cleans up after the container's process has exited: removes the container's own cgroups, with
+    /// any processes left in them. Returns true if the process had an OOM kill.
+    ///
+    /// The containers of a task share their cgroups, so only OOM kills since the previous exit count.
+    /// `run_oom_kills` holds the count at that exit.
+    pub(super) fn release_cgroups(&self, run_oom_kills: &mut u64) -> bool {
+        let groups = self.plan.cgroups();
+        let oom_kills: u64 = groups.iter().map(|group| cgroup::oom_kills(group)).sum();
+        if self.plan.limits.is_some() {
+            cgroup::destroy(&groups);
+            return oom_kills > 0;
+        }
+        let is_limit = |group: &PathBuf| cgroup::oom_cause(group) == Some(OomScope::Limit);
+        mem::replace(run_oom_kills, oom_kills) < oom_kills && groups.iter().any(is_limit)
     }
 
     /// Sends the container's stop signal.
     pub(super) fn request_stop(&self) {
-        let signal = Signal::from_named_raw(self.plan.stop_signal).unwrap_or(Signal::TERM);
+        let signal = signals::from_number(self.plan.stop_signal);
         let Some(command) = self.record.running else {
             return self.kill();
         };
-        // If the command has its own PID namespace, signal only the command and let it stop its
-        // children, as other container runtimes do. Otherwise signal the whole process group.
-        let group = Pid::from_raw(command.0).filter(|_| !self.plan.own_pids);
+        // In an image, signal only the command and let it stop its children, as other container
+        // runtimes do. Otherwise signal the whole process group.
+        let is_container = self.plan.own_pids || self.plan.has_image();
+        let group = Pid::from_raw(command.0).filter(|_| !is_container);
         if group.is_none_or(|group| kill_process_group(group, signal).is_err()) {
             let _has_ended = kill::signal_process(command, signal);
         }

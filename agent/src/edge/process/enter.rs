@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::process::ExitCode;
 
 use rustix::process::{
-    Pid, PidfdFlags, Signal, chdir, ioctl_tiocsctty, kill_process, kill_process_group, pidfd_open,
+    Pid, PidfdFlags, Signal, ioctl_tiocsctty, kill_process, kill_process_group, pidfd_open,
 };
 use rustix::stdio;
 use rustix::termios::isatty;
@@ -153,26 +153,30 @@ impl ContainerExec {
         users: Option<&UserNamespace>,
     ) -> io::Result<()> {
         // Join the cgroups first, because their paths are only valid in the host's mount namespace.
-        for step in &self.plan.steps {
-            if let IsolationStep::Cgroup { path } = step {
-                cgroup::join(path)?;
+        for path in self.plan.cgroups() {
+            match cgroup::join(&path) {
+                // The container has enabled controllers for child cgroups of its own, as systemd
+                // does. Its cgroup v2 then accepts no process.
+                Err(e) if e.kind() == ErrorKind::ResourceBusy => {
+                    cgroup::join(&cgroup::find_process(&path, self.target.0).ok_or(e)?)?;
+                }
+                joined => joined?,
             }
         }
         launch::set_non_dumpable()?;
         if !namespaces.is_empty() {
             move_into_thread_name_spaces(target, namespaces)?;
         }
-        if self.plan.own_pids {
+        if self.plan.has_image() {
             steps::reopen_dev_null()?;
         }
         if self.plan.runs_as_namespace_user() {
             // Drop privileges before chdir. The task controls the path and its symlinks, and root
             // would bypass directory permissions.
             launch::apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
-            chdir(&self.plan.working_dir)?;
+            launch::enter_working_dir(&self.plan)?;
         } else {
-            chdir(&self.plan.working_dir)?;
-            launch::apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
+            launch::apply_process_steps(&self.plan, users)?;
         }
         if isatty(stdio::stdin()) {
             // A controlling terminal enables job control in a shell.

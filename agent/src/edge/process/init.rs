@@ -8,10 +8,10 @@ use std::io::{self, PipeWriter, Write};
 use std::process::ExitCode;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use rustix::process::{Pid, WaitOptions, kill_process, wait};
 
 use super::exit_status::ProcessExit;
-use crate::edge::kernel::signals::SignalRelay;
+use crate::edge::kernel::signals::{SignalRelay, from_number};
 
 /// Waits for the command and writes its exit status to `status_pipe`. When this process exits, the
 /// kernel kills all other processes in the PID namespace.
@@ -31,7 +31,7 @@ fn forward_signals_until_exit(command: Pid) -> io::Result<ProcessExit> {
         if let Some(status) = reap(command)? {
             return Ok(status);
         }
-        if let Some(signal) = signals.next()?.and_then(Signal::from_named_raw) {
+        if let Some(signal) = signals.next()?.map(from_number) {
             let _has_ended = kill_process(command, signal);
         }
     }

@@ -7,14 +7,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::rc::Rc;
 
-use rustix::io::Errno;
-use rustix::process::{DumpableBehavior, Pid, chdir, set_dumpable_behavior};
+use rustix::fs::{Mode, OFlags, ResolveFlags, open};
+use rustix::process::{DumpableBehavior, Pid, chdir, fchdir, set_dumpable_behavior};
 use rustix::stdio;
 use rustix::thread::disable_transparent_huge_pages;
 
 use super::steps::UserNamespace;
-use super::{init, program, steps};
+use super::{cgroup, init, program, steps};
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::edge::kernel::resolve;
 use crate::task::IsolationStep;
 use crate::task::container_spec::ProcessPlan;
 use crate::task::program::NOT_EXECUTABLE;
@@ -36,7 +37,7 @@ pub(super) struct LaunchStage {
     /// the pipe.
     pub(super) error_pipe: PipeWriter,
     /// The pipe to which the init process writes the command's exit status. `None` if the container
-    /// has no PID namespace.
+    /// has no init process.
     pub(super) status_pipe: Option<PipeWriter>,
 }
 
@@ -60,7 +61,7 @@ impl LaunchStage {
         ExitCode::from(code)
     }
 
-    /// Applies the plan's isolation steps. If the plan has a PID namespace, this process applies
+    /// Applies the plan's isolation steps. If the plan has an init process, this process applies
     /// the steps that init and the command share, forks, and returns the child's PID. The child
     /// applies the remaining steps and returns `None`.
     fn prepare(&self) -> io::Result<Option<Pid>> {
@@ -70,30 +71,44 @@ impl LaunchStage {
         // Re-enable transparent huge pages. The agent disabled them for itself, and the command
         // would inherit that setting. The call fails harmlessly on kernels without this feature.
         disable_transparent_huge_pages(false).ok();
-        if self.plan.own_pids {
-            let users = self.users.as_deref();
-            apply_steps(&self.plan, users, |step| !step.is_per_process())?;
-            if users.is_some() {
-                restore_death_signal(&self.parent)?;
-            }
-            steps::reopen_dev_null()?;
-            set_non_dumpable()?;
-            let (mut gate, gate_writer) = io::pipe()?;
-            if let Some(command) = self.single_threaded.fork()? {
-                if is_confined(&self.plan) {
-                    steps::drop_init_capabilities()?;
-                }
-                return Ok(Some(command));
-            }
-            // Wait until the init process has dropped its capabilities and closed the pipe.
-            // Otherwise a command with ptrace access could take over that more privileged process.
-            drop(gate_writer);
-            io::copy(&mut gate, &mut io::sink())?;
-            apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
-        } else {
+        cgroup::container::create(&self.plan)
+            .map_err(|e| io::Error::new(e.kind(), format!("cannot create its cgroups: {e}")))?;
+        if !self.plan.own_pids && !self.plan.has_image() {
             return self.apply_steps_in_place().map(|()| None);
         }
-        chdir(&self.plan.working_dir)?;
+        let users = self.users.as_deref();
+        apply_steps(&self.plan, users, |step| !step.is_per_process())?;
+        if users.is_some() {
+            restore_death_signal(&self.parent)?;
+        }
+        steps::reopen_dev_null()?;
+        set_non_dumpable()?;
+        if self.plan.own_pids
+            && let Some(command) = self.fork_command()?
+        {
+            return Ok(Some(command));
+        }
+        apply_process_steps(&self.plan, users)?;
+        if !self.plan.own_pids {
+            restore_death_signal(&self.parent)?;
+        }
+        Ok(None)
+    }
+
+    /// Forks the command from the init process. Returns the command's PID in the init process, and
+    /// `None` in the command.
+    fn fork_command(&self) -> io::Result<Option<Pid>> {
+        let (mut gate, gate_writer) = io::pipe()?;
+        if let Some(command) = self.single_threaded.fork()? {
+            if is_confined(&self.plan) {
+                steps::drop_init_capabilities()?;
+            }
+            return Ok(Some(command));
+        }
+        // Wait until the init process has dropped its capabilities and closed the pipe. Otherwise a
+        // command with ptrace access could take over that more privileged process.
+        drop(gate_writer);
+        io::copy(&mut gate, &mut io::sink())?;
         Ok(None)
     }
 
@@ -109,12 +124,12 @@ impl LaunchStage {
         let own = steps.iter().position(is_identity).unwrap_or(steps.len());
         let (first, then) = steps.split_at(own);
         apply_all(first)?;
-        let entered = chdir(&self.plan.working_dir);
+        let entered = enter_working_dir(&self.plan);
         apply_all(then)?;
         restore_death_signal(&self.parent)?;
-        match chdir(&self.plan.working_dir) {
-            Err(Errno::ACCESS) if entered.is_ok() => Ok(()),
-            entered => Ok(entered?),
+        match enter_working_dir(&self.plan) {
+            Err(e) if e.kind() == ErrorKind::PermissionDenied && entered.is_ok() => Ok(()),
+            entered => entered,
         }
     }
 
@@ -135,6 +150,36 @@ impl LaunchStage {
         stdio::dup2_stdout(stdout)?;
         Ok(stdio::dup2_stderr(stderr)?)
     }
+}
+
+/// Applies the steps that affect only this process, and changes to the working directory.
+///
+/// As under runc, root enters the directory, because it may be closed to the user. If root cannot,
+/// as on NFS with root squashing, the user tries.
+pub(super) fn apply_process_steps(
+    plan: &ProcessPlan,
+    users: Option<&UserNamespace>,
+) -> io::Result<()> {
+    let entered = enter_working_dir(plan);
+    apply_steps(plan, users, IsolationStep::is_per_process)?;
+    entered.or_else(|_closed_to_root| enter_working_dir(plan))
+}
+
+/// Changes to the working directory. In an image, the path must not pass through a link such as
+/// `/proc/PID/root`, which could lead to the host's files.
+pub(super) fn enter_working_dir(plan: &ProcessPlan) -> io::Result<()> {
+    let (path, flags) = (&plan.working_dir, OFlags::PATH | OFlags::CLOEXEC);
+    let entered = if plan.has_image() {
+        open("/", flags, Mode::empty())
+            .and_then(|root| resolve::open(root, path, flags, ResolveFlags::NO_MAGICLINKS))
+            .and_then(fchdir)
+    } else {
+        chdir(path)
+    };
+    entered.map_err(|e| {
+        let message = format!("the working directory {}: {e}", path.display());
+        io::Error::new(e.kind(), message)
+    })
 }
 
 fn is_confined(plan: &ProcessPlan) -> bool {

@@ -40,7 +40,11 @@ pub(crate) fn prepare(
         .container_spec
         .as_ref()
         .is_some_and(|pod| pod.needs_only_standard_devices());
-    spec.limits.few_devices = is_guarded;
+    // The containers of a Pod have these settings in their own cgroups. Those of a task share one
+    // cgroup, in which an OOM kill of the whole group would end the other containers too.
+    spec.limits.few_devices = is_guarded && !spec.limits.per_container;
+    let containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
+    spec.limits.oom_group = spec.limits.few_devices && containers.count() == 1;
     (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.limits);
     let planned = command_steps(&spec, &host::features()).map_err(io::Error::other);
     let written = planned.and_then(|steps| {

@@ -19,6 +19,7 @@ use self::hooks::HookProcess;
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
 use super::launch::LaunchStage;
+use super::pid_namespace::PidNamespaces;
 use super::steps::UserNamespace;
 use super::supervise::log_error;
 use super::{kill, plain, steps};
@@ -43,6 +44,7 @@ pub(super) struct SupervisedRun<'a> {
     single_threaded: SingleThreaded,
     this_process: Rc<ParentProcess>,
     users: Option<Rc<UserNamespace>>,
+    pid_namespaces: PidNamespaces,
     signals: SupervisorSignals,
     pub(super) pump: LogPump,
     pub(super) lifecycle: ProcessSet,
@@ -127,6 +129,7 @@ impl<'a> SupervisedRun<'a> {
             single_threaded,
             this_process: Rc::new(ParentProcess::current()?),
             users: users.map(Rc::new),
+            pid_namespaces: PidNamespaces::default(),
             signals,
             pump,
             lifecycle,
@@ -195,11 +198,9 @@ impl<'a> SupervisedRun<'a> {
         };
         let outputs = self.pump.write_ends(index)?;
         let started_us = clock::now_us();
-        let forked = if has_pid_namespace {
-            self.single_threaded.fork_in_pid_namespace()?
-        } else {
-            self.single_threaded.fork()?
-        };
+        let forked = self
+            .pid_namespaces
+            .fork(&container.plan, self.dir, self.single_threaded)?;
         let Some(pid) = forked else {
             return Ok(Some(LaunchStage {
                 stdin_fifo: self.dir.stdin_fifo(&container.plan.name),

@@ -6,10 +6,13 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use rustix::fs::getxattr;
 use rustix::io::Errno;
+use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 
 use super::steps;
 use crate::edge::kernel::exec::exec;
+use crate::task::capability;
 use crate::task::container_spec::ProcessPlan;
 use crate::task::program::{self, ExecFailure, NOT_EXECUTABLE};
 
@@ -29,7 +32,7 @@ pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
         .collect();
     // Look up HOME now, because the image's `/etc/passwd` was not accessible before the container's
     // root was entered.
-    if plan.own_pids && !plan.env.contains_key("HOME") {
+    if plan.has_image() && !plan.env.contains_key("HOME") {
         let home_dir = steps::home_dir().unwrap_or_else(|| "/".to_owned());
         variables.push(format!("HOME={home_dir}"));
     }
@@ -50,6 +53,11 @@ pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
         command_name(plan),
         search_path(plan),
         &plan.working_dir.to_string_lossy(),
+        if plan.has_image() {
+            "in the image"
+        } else {
+            "on this host"
+        },
         failure.as_ref(),
     )
 }
@@ -57,7 +65,7 @@ pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
 /// Returns an explanation for exit code 127 if the command is a script with Windows line endings.
 /// Such line endings make `env` in the shebang line fail.
 pub(super) fn diagnose_not_found(plan: &ProcessPlan) -> Option<String> {
-    if plan.own_pids || plan.runs_as_namespace_user() {
+    if plan.has_image() || plan.runs_as_namespace_user() {
         // Do not inspect the script: either the command sees different files than the host does, or
         // the supervisor could read files that the command has no permission to read.
         return None;
@@ -122,8 +130,26 @@ fn inspect(file: &str, error: &io::Error) -> Option<ExecFailure> {
         is_directory: found.as_ref().is_some_and(fs::Metadata::is_dir),
         // A file that cannot be inspected may still be executable.
         is_executable: found.is_none_or(|found| found.permissions().mode() & 0o111 != 0),
+        missing_capabilities: missing_capabilities(file, error),
         head: read_prefix(Path::new(file)),
     })
+}
+
+/// Returns the names of the file's capabilities that are outside this process's bounding set. The
+/// kernel refuses to execute such a file, with EPERM.
+fn missing_capabilities(file: &str, error: &io::Error) -> Option<String> {
+    if error.raw_os_error() != Some(Errno::PERM.raw_os_error()) {
+        return None;
+    }
+    let mut xattr = [0_u8; 24];
+    getxattr(file, "security.capability", &mut xattr[..]).ok()?;
+    let required = capability::required_by_file(&xattr);
+    let is_missing = |bit: &u64| {
+        let is_allowed = capability_is_in_bounding_set(CapabilitySet::from_bits_retain(*bit));
+        required & bit != 0 && is_allowed == Ok(false)
+    };
+    let missing: u64 = (0..u64::BITS).map(|n| 1 << n).filter(is_missing).sum();
+    (missing != 0).then(|| capability::format_names(missing))
 }
 
 fn read_prefix(file: &Path) -> Vec<u8> {

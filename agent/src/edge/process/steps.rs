@@ -1,13 +1,15 @@
 //! Applies the isolation steps of a launch plan before exec. The steps are defined in
 //! `crate::task`.
 
+mod cgroup_mounts;
 mod devices;
 mod identity;
 mod mount_points;
 mod root;
 mod user_namespace;
+mod writable_layer;
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 
@@ -15,7 +17,7 @@ use rustix::fs::Mode;
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit, setsid, umask,
 };
-use rustix::system::sethostname;
+use rustix::system::{sethostname, sysinfo};
 use rustix::thread::{
     LinkNameSpaceType, UnshareFlags, move_into_link_name_space, set_no_new_privs,
 };
@@ -26,7 +28,8 @@ use crate::task::container_spec::ProcessPlan;
 use crate::task::{IsolationStep, RlimitResource, UnsharedNamespace};
 
 pub(super) use self::devices::reopen_dev_null;
-pub(super) use self::identity::{drop_init_capabilities, home_dir};
+pub(super) use self::identity::{drop_init_capabilities, drop_privileges, home_dir};
+pub(super) use self::root::enter_empty_root;
 pub(super) use self::user_namespace::UserNamespace;
 
 /// Applies a step to this process. The effect is inherited across exec. `users` is the run's user
@@ -62,6 +65,15 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
             raw::unshare_namespaces(UnshareFlags::NEWUTS)?;
             sethostname(name.as_bytes())?;
         }
+        IsolationStep::Sysctl { name, value } => {
+            fs::write(format!("/proc/sys/{}", name.replace('.', "/")), value)?;
+        }
+        IsolationStep::OomScore { priority } => {
+            let host = sysinfo();
+            let score = priority.score(host.totalram * u64::from(host.mem_unit));
+            // Lowering the score needs CAP_SYS_RESOURCE, which an agent in a container may lack.
+            let _not_permitted = fs::write("/proc/self/oom_score_adj", score.to_string());
+        }
         IsolationStep::Root(tree) => root::enter(tree, users)?,
         IsolationStep::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
         IsolationStep::Identity(identity) => identity::switch_to(identity)?,
@@ -80,7 +92,8 @@ pub(super) fn apply_shared(plans: &mut [ProcessPlan]) -> io::Result<()> {
     let Some((first, others)) = plans.split_first() else {
         return Ok(());
     };
-    if others.is_empty() {
+    // The namespaces of a Pod outlive its only container, and ephemeral containers join them.
+    if others.is_empty() && first.limits.is_none() {
         return Ok(());
     }
     let is_common = |step: &&IsolationStep| {

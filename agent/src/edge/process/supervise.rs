@@ -161,8 +161,8 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     let own = process_set
         .containers
         .iter()
-        .flat_map(|container| container.cgroups());
-    let own = own.filter(|group| !groups.contains(group)).cloned();
+        .flat_map(|container| container.plan.cgroups());
+    let own = own.filter(|group| !groups.contains(group));
     let all: Vec<PathBuf> = own.chain(groups.iter().cloned()).collect();
     kill_descendants(&all);
     let oom = groups.iter().find_map(|group| cgroup::oom_cause(group));

@@ -45,11 +45,6 @@ pub(crate) fn cgroup_usage(groups: &[PathBuf]) -> ResourceUsageSample {
 fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let number = |file: &str| read(file).trim().parse::<u64>().unwrap_or(0);
     let cpu_us = field(&read("cpu.stat"), "usage_usec");
-    let memory = number("memory.current").max(number("memory.usage_in_bytes"));
-    let stat = read("memory.stat");
-    // Cgroup v1 calls the value that includes child cgroups `total_inactive_file`. Cgroup v2 calls
-    // it `inactive_file`.
-    let files = field(&stat, "total_inactive_file").or_else(|| field(&stat, "inactive_file"));
     let io = read("io.stat");
     let sum = |name: &str| -> u64 {
         let words = io.split_whitespace();
@@ -58,7 +53,7 @@ fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     };
     ResourceUsageSample {
         cpu_us: cpu_us.unwrap_or_else(|| number("cpuacct.usage") / 1_000),
-        memory_bytes: memory.saturating_sub(files.unwrap_or(0)),
+        memory_bytes: cgroup::working_set(read),
         read_bytes: sum("rbytes="),
         written_bytes: sum("wbytes="),
     }

@@ -14,7 +14,7 @@ use crate::edge::process::cgroup::{self, Cgroups};
 use crate::edge::volume::LazyClient;
 use crate::executor::LocalAgentInfo;
 use crate::network::NetworkOptions;
-use crate::task::Event;
+use crate::task::{CgroupVersion, Event};
 
 impl Service {
     /// Creates the preparer, which provides runs with images, volumes and networks.
@@ -52,7 +52,12 @@ impl Service {
             &format!("{:x}", Sha256::digest(root))[..8]
         );
         let mut mounts = cgroup::parse_mounts(&mounts);
+        let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let has_root = !self.options.cgroup_root.as_os_str().is_empty();
         for mount in &mut mounts {
+            if mount.hierarchy == CgroupVersion::V2 && !has_root {
+                mount.path.push(cgroup::delegation::delegated_subtree(&own));
+            }
             mount.path.push(&self.options.cgroup_root);
         }
         let cgroups = Cgroups::open(&mounts, &name);

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use manifests::wire::{AgentUsage, TaskUsage};
+use manifests::wire::{AgentUsage, ContainerUsage, TaskUsage};
 use tokio::task::spawn_blocking;
 
 use super::StreamingState;
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::clock;
+use crate::edge::process::cgroup;
 use crate::edge::process::usage::{cgroup_usage, host_usage};
 use crate::task::RunId;
 
@@ -53,7 +54,13 @@ fn task_usage(data_dir: &AgentDataDir, id: &RunId) -> Option<TaskUsage> {
         return None;
     }
     let spec = dir.spec().ok()??;
+    let containers = cgroup::container::list(&spec.cgroups).into_iter();
+    let containers = containers.map(|(name, cgroups)| ContainerUsage {
+        name,
+        usage: cgroup_usage(&cgroups),
+    });
     Some(TaskUsage {
+        containers: containers.collect(),
         usage: cgroup_usage(&spec.cgroups),
         namespace: spec.namespace,
         name: spec.name,

@@ -1,6 +1,8 @@
 //! Creates and updates the volumes of a run on disk.
 
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,7 +15,7 @@ use super::volume_dirs::{VolumeDirs, create_dir};
 use super::{atomic_writer, empty_dir, host_path};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::task::RunId;
-use crate::task::container_spec::RunContainers;
+use crate::task::container_spec::{RunContainers, SHM_VOLUME};
 use crate::volume::{self, ConfigSources, VolumeConfigError, VolumeFiles};
 
 /// Mode of the directory of a volume with projected files.
@@ -134,6 +136,10 @@ impl VolumeProvisioner {
             .map_err(|error| error.to_string())?;
         let path = root.join(validate_name(name)?);
         let bytes_max = self.empty_dirs.create(&path, source, owner)?;
+        if name == SHM_VOLUME {
+            let sticky = fs::set_permissions(&path, Permissions::from_mode(0o1777));
+            sticky.map_err(|error| error.to_string())?;
+        }
         Ok((path, bytes_max))
     }
 

@@ -64,6 +64,27 @@ pub(crate) const DEFAULT: u64 = 1 << 0 // CHOWN
     | 1 << 18 // SYS_CHROOT
     | 1 << 31; // SETFCAP
 
+/// The default capabilities in a Pod: containerd's without `MKNOD` and `NET_RAW`, because adding
+/// either of those requires the permission `capabilities`.
+pub(crate) const POD_DEFAULT: u64 = DEFAULT | 1 << 29; // AUDIT_WRITE
+
+/// Returns the capabilities that a file needs in order to be executed, given its
+/// `security.capability` xattr (`struct vfs_cap_data`).
+pub(crate) fn required_by_file(xattr: &[u8]) -> u64 {
+    let word = |at: usize| {
+        let bytes = xattr
+            .get(at..at + 4)
+            .and_then(|bytes| bytes.try_into().ok());
+        u64::from(bytes.map_or(0, u32::from_le_bytes))
+    };
+    let is_effective = word(0) & 1 != 0;
+    if is_effective {
+        word(4) | (word(12) << 32)
+    } else {
+        0
+    }
+}
+
 /// Returns a capability's bit. The `CAP_` prefix is optional.
 pub(crate) fn bit(name: &str) -> Option<u64> {
     let name = name.to_ascii_uppercase();

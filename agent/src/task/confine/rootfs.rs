@@ -18,6 +18,9 @@ pub struct MountTree {
     #[serde(default)]
     #[serde(rename = "folders")]
     pub dirs: Vec<PathBuf>,
+    /// The image's `VOLUME` directories. They are mounted before `mounts`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub image_volumes: Vec<PathBuf>,
     /// Whether the base is read-only. Each mount has its own flag.
     #[serde(default)]
     pub read_only: bool,
@@ -77,12 +80,18 @@ pub enum MountSource {
         extra: Vec<PathBuf>,
         /// The run's cgroups, one of which may restrict devices.
         groups: Vec<PathBuf>,
+        /// Whether to deny access to other devices with a BPF program, on cgroup v2.
+        #[serde(default)]
+        filtered: bool,
     },
-    /// `/sys/fs/cgroup`: the run's own cgroups, read-only.
+    /// `/sys/fs/cgroup`: the process's own cgroups.
     #[serde(rename = "groups")]
     Cgroups {
         /// The directories of the run's cgroups.
         groups: Vec<PathBuf>,
+        /// Whether the cgroups are writable, as they are for privileged processes.
+        #[serde(default)]
+        writable: bool,
     },
     /// An empty tmpfs.
     #[serde(rename = "memory")]
@@ -114,6 +123,12 @@ pub struct BindMount {
     pub optional: bool,
     /// Whether device files in this mount are usable.
     pub devices: bool,
+    /// Whether the mount becomes read-only only after the mount points in it have been created.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_mount_points: bool,
+    /// Whether a container with an image gets a writable copy of the file instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub copied: bool,
 }
 
 impl BindMount {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, EnvVar, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, EnvVar, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::{Task, TaskSpec};
+use manifests::kinds::{Task, TaskSpec, Volume};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, ResourceList, canonical};
 
-use super::{ContainerRole, NetworkMode, RunContainer, RunContainers};
+use super::{ContainerRole, NetworkMode, RunContainer, RunContainers, SHM_VOLUME};
 
 /// The container name of a task with `command`.
 const MAIN: &str = "main";
@@ -33,7 +33,12 @@ impl RunContainers {
         let given = task.status.as_ref().map(|status| status.ports.clone());
         Some(Self {
             containers: containers(spec),
-            volumes: spec.volumes.clone(),
+            volumes: spec
+                .volumes
+                .iter()
+                .cloned()
+                .chain(shm_volume(spec))
+                .collect(),
             ports: given.unwrap_or_default(),
             network,
             hostname,
@@ -43,6 +48,7 @@ impl RunContainers {
                 .cloned()
                 .unwrap_or_default(),
             own_users: spec.host_users == Some(false),
+            init_process: spec.init_process,
             volume_group: None,
             pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
             run_max_ms: spec.max_run_time.map(|span| span.ms()),
@@ -85,6 +91,20 @@ fn is_plain(spec: &TaskSpec) -> bool {
     let has_gpus = spec.resources.get(GPUS).is_some() && !is_executor;
     let has_more = has_processes || has_files || has_probes || has_gpus;
     !(has_more || has_overrides || has_network || has_deadline)
+}
+
+/// Returns the volume for the `/dev/shm` that the containers of a Pod share. It has containerd's size.
+fn shm_volume(spec: &TaskSpec) -> Option<Volume> {
+    let has_images = spec.containers.iter().any(|one| one.image.is_some());
+    let is_shared = has_images && !spec.pod.as_ref()?.host_ipc;
+    is_shared.then(|| Volume {
+        name: SHM_VOLUME.to_owned(),
+        empty_dir: Some(EmptyDirVolumeSource {
+            medium: Some("Memory".to_owned()),
+            size_limit: Some(Quantity("64Mi".to_owned())),
+        }),
+        ..Volume::default()
+    })
 }
 
 fn containers(spec: &TaskSpec) -> Vec<RunContainer> {

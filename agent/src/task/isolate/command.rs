@@ -124,8 +124,12 @@ impl PlanContext<'_> {
         let stoa_env = self.spec.env.iter();
         let stoa_env = stoa_env.filter(|(name, _)| name.starts_with("STOA_"));
         env.extend(stoa_env.map(|(name, value)| (name.clone(), value.clone())));
-        let sandbox = self.sandbox().display().to_string();
-        env.insert("STOA_SANDBOX".to_owned(), sandbox);
+        if self.has_sandbox() {
+            let sandbox = self.sandbox().display().to_string();
+            env.insert("STOA_SANDBOX".to_owned(), sandbox);
+        } else {
+            env.remove("STOA_SANDBOX");
+        }
         env
     }
 
@@ -138,6 +142,12 @@ impl PlanContext<'_> {
             Some((variable.name.clone(), value))
         });
         plain.collect()
+    }
+
+    /// Whether the process sees the sandbox. The image of a Pod does only if files are fetched into
+    /// the sandbox.
+    pub(super) fn has_sandbox(&self) -> bool {
+        self.image.is_none() || self.pod_settings().is_none() || !self.spec.files.is_empty()
     }
 
     /// Returns the sandbox path as the process sees it.
@@ -170,21 +180,15 @@ impl PlanContext<'_> {
     }
 }
 
-/// The signals that images use, with their numbers on the architectures that Stoa supports.
-const SIGNALS: [(&str, i32); 15] = [
-    ("HUP", 1),
-    ("INT", 2),
-    ("QUIT", 3),
-    ("ABRT", 6),
-    ("KILL", 9),
-    ("USR1", 10),
-    ("USR2", 12),
-    ("ALRM", 14),
-    ("TERM", SIGTERM),
-    ("CONT", 18),
-    ("TSTP", 20),
-    ("WINCH", 28),
-    ("PWR", 30),
+/// The standard signals, in the order of their numbers from 1 on the architectures that Stoa supports.
+const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT \
+                       CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+
+/// Other names of signals.
+const SIGNAL_ALIASES: [(&str, i32); 5] = [
+    ("IOT", 6),
+    ("CLD", 17),
+    ("POLL", 29),
     ("RTMIN", 34),
     ("RTMAX", 64),
 ];
@@ -203,8 +207,9 @@ fn parse_signal(name: &str) -> Option<i32> {
             None => (name, 0),
         },
     };
-    let (_, number) = SIGNALS.iter().find(|(known, _)| *known == name)?;
-    let is_real_time = *number >= 34;
+    let mut signals = SIGNALS.split(' ').zip(1_i32..).chain(SIGNAL_ALIASES);
+    let (_, number) = signals.find(|(known, _)| *known == name)?;
+    let is_real_time = number >= 34;
     let number = number.checked_add(offset)?;
     let fits = offset == 0 || (is_real_time && (34..=64).contains(&number));
     fits.then_some(number)
@@ -219,6 +224,8 @@ mod tests {
         for (name, wanted) in [
             ("SIGTERM", Some(15)),
             ("quit", Some(3)),
+            ("SIGCHLD", Some(17)),
+            ("SIGSYS", Some(31)),
             ("9", Some(9)),
             ("0", None),
             ("65", None),

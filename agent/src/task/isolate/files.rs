@@ -1,5 +1,7 @@
 //! Builds a container's root file system and mounts.
 
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::VolumeMount;
@@ -9,6 +11,7 @@ use super::expand::expand;
 use super::privileges::ContainerPrivileges;
 use super::{PlanContext, namespace_user};
 use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
+use crate::task::container_spec::{SHM_VOLUME, UnpackedImage};
 
 /// The sandbox's path inside an image, also given in `STOA_SANDBOX`.
 pub(crate) const SANDBOX: &str = "/mnt/stoa/sandbox";
@@ -54,7 +57,7 @@ impl PlanContext<'_> {
         working_dir: &Path,
     ) -> Result<Option<MountTree>, String> {
         let volumes = self.volumes(privileges)?;
-        let files = self.network_files();
+        let files = self.network_files(privileges);
         let Some(image) = self.image else {
             let is_named = privileges
                 .identity
@@ -68,8 +71,8 @@ impl PlanContext<'_> {
             return Ok((!is_plain).then(|| MountTree {
                 base: RootfsBase::Host,
                 mounts,
-                dirs: vec![],
                 read_only: privileges.read_only,
+                ..MountTree::default()
             }));
         };
         let changes = &self.prepared.changes;
@@ -78,10 +81,19 @@ impl PlanContext<'_> {
         }
         let changes = changes.join(&self.container.spec.name);
         let mut mounts = self.kernel_mounts(privileges);
-        mounts.push(mount(SANDBOX, writable(&self.spec.sandbox)));
+        mounts.extend(self.shared_memory());
+        if self.has_sandbox() {
+            mounts.push(mount(SANDBOX, writable(&self.spec.sandbox)));
+        }
         mounts.extend(self.prepared.mounts.clone());
-        mounts.extend(files.into_iter().chain(volumes));
+        let mut own: Vec<RootfsMount> = files.into_iter().chain(volumes).collect();
+        if self.pod_settings().is_some() {
+            // As under containerd, a volume at `/etc` does not hide the network's files.
+            own.sort_by_key(|mount| mount.at.components().count());
+        }
+        mounts.extend(own);
         Ok(Some(MountTree {
+            image_volumes: image_volumes(image, &mounts),
             mounts,
             dirs: vec![working_dir.to_path_buf()],
             read_only: privileges.read_only,
@@ -106,7 +118,7 @@ impl PlanContext<'_> {
 
     /// Returns the mounts of `/proc`, `/dev` and `/sys`.
     fn kernel_mounts(&self, privileges: &ContainerPrivileges) -> Vec<RootfsMount> {
-        let groups = self.spec.cgroups.clone();
+        let groups = self.cgroups();
         let devices = if privileges.privileged {
             MountSource::Bind(BindMount {
                 devices: true,
@@ -116,6 +128,7 @@ impl PlanContext<'_> {
             MountSource::Devices {
                 extra: self.prepared.devices.clone(),
                 groups: groups.clone(),
+                filtered: self.spec.limits.few_devices || self.pod_settings().is_some(),
             }
         };
         let read_only = !privileges.privileged;
@@ -123,20 +136,43 @@ impl PlanContext<'_> {
             mount("/proc", MountSource::Proc),
             mount("/dev", devices),
             mount("/sys", MountSource::Sysfs { read_only }),
-            mount("/sys/fs/cgroup", MountSource::Cgroups { groups }),
+            mount(
+                "/sys/fs/cgroup",
+                MountSource::Cgroups {
+                    groups,
+                    writable: !read_only,
+                },
+            ),
         ];
-        if !privileges.privileged {
+        // Without a user namespace, the unmasked paths would give control over the host.
+        let context = self.container.spec.security_context.as_ref();
+        let proc_mount = context.and_then(|context| context.proc_mount.as_deref());
+        let is_unmasked = self.pod.own_users && proc_mount == Some("Unmasked");
+        if !privileges.privileged && !is_unmasked {
             mounts.extend(MASKED_PATHS.map(|path| mount(path, MountSource::Masked)));
             mounts.extend(READ_ONLY_PATHS.map(|path| mount(path, MountSource::ReadOnly)));
         }
         mounts
     }
 
-    fn network_files(&self) -> Vec<RootfsMount> {
+    /// Returns the `/dev/shm` of a Pod, which is mounted over the container's own.
+    fn shared_memory(&self) -> Option<RootfsMount> {
+        let at = Path::new("/dev/shm");
+        let source = if self.pod_settings()?.host_ipc {
+            at
+        } else {
+            self.prepared.volumes.get(SHM_VOLUME)?
+        };
+        Some(mount(at, writable(source)))
+    }
+
+    fn network_files(&self, privileges: &ContainerPrivileges) -> Vec<RootfsMount> {
         let bind = |at: &Path, path: &Path, optional| {
             let source = BindMount {
                 read_only: optional,
                 optional,
+                // Entrypoints add names to this file, which must not change the host's.
+                copied: optional && !privileges.read_only && at == Path::new("/etc/hosts"),
                 ..BindMount::from_path(path)
             };
             mount(at, MountSource::Bind(source))
@@ -157,7 +193,38 @@ impl PlanContext<'_> {
     pub(super) fn is_sandbox_covered(&self) -> bool {
         let sandbox = self.sandbox();
         let mut mounts = self.container.spec.volume_mounts.iter().flatten();
-        mounts.any(|mount| sandbox.starts_with(sandbox.join(&mount.mount_path)))
+        mounts.any(|mount| sandbox.starts_with(self.mount_path(mount)))
+    }
+
+    /// Returns a volume's mount point. A relative path is relative to the sandbox, as in Mesos. In
+    /// the image of a Pod it is relative to the root, as in Kubernetes.
+    fn mount_path(&self, mount: &VolumeMount) -> PathBuf {
+        if self.image.is_some() && self.pod_settings().is_some() {
+            Path::new("/").join(&mount.mount_path)
+        } else {
+            self.sandbox().join(&mount.mount_path)
+        }
+    }
+
+    /// Returns the `subPath` of a mount, or its `subPathExpr` with the variables expanded.
+    fn sub_path(&self, mount: &VolumeMount) -> Result<PathBuf, String> {
+        let Some(text) = &mount.sub_path_expr else {
+            return Ok(mount.sub_path.clone().unwrap_or_default().into());
+        };
+        let (env, missing) = (self.env(), OnceCell::new());
+        let expanded = expand(text, |name| {
+            let value = env.get(name).map(String::as_str);
+            if value.is_none_or(str::is_empty) {
+                missing.get_or_init(|| name.to_owned());
+            }
+            value
+        });
+        if let Some(name) = missing.get().filter(|_| self.pod_settings().is_some()) {
+            return Err(format!("subPathExpr: the variable {name} has no value"));
+        }
+        Ok(expanded
+            .ok_or("subPathExpr: the path is too long with its variables")?
+            .into())
     }
 
     /// Returns the volume mounts, parents before children.
@@ -181,15 +248,7 @@ impl PlanContext<'_> {
     ) -> Result<RootfsMount, String> {
         let path = self.prepared.volumes.get(&wanted.name);
         let path = path.ok_or("the task has no volume of this name")?;
-        let inner = match &wanted.sub_path_expr {
-            Some(text) => {
-                let env = self.env();
-                let expanded = expand(text, |name| env.get(name).map(String::as_str));
-                Some(expanded.ok_or("subPathExpr: the path is too long with its variables")?)
-            }
-            None => wanted.sub_path.clone(),
-        };
-        let inner = PathBuf::from(inner.unwrap_or_default());
+        let inner = self.sub_path(wanted)?;
         let leads_out = |part| matches!(part, Component::ParentDir | Component::RootDir);
         if inner.components().any(leads_out) {
             return Err(format!("subPath: {} leads out of it", inner.display()));
@@ -202,17 +261,28 @@ impl PlanContext<'_> {
         let mut volumes = self.pod.volumes.iter();
         let is_managed =
             volumes.any(|volume| volume.name == wanted.name && is_agent_managed(volume));
+        let at = self.mount_path(wanted);
+        let mounts = self.container.spec.volume_mounts.iter().flatten();
+        let mut places = mounts.map(|other| self.mount_path(other));
+        let has_nested = places.any(|place| place != at && place.starts_with(&at));
         let source = BindMount {
             inner,
+            has_mount_points: is_managed && (has_nested || at == Path::new("/etc")),
             read_only: is_managed || wanted.read_only.unwrap_or(false),
             follows,
             devices: privileges.privileged,
             ..BindMount::from_path(path)
         };
-        // A relative mount path is relative to the sandbox, as in Mesos.
-        let at = self.sandbox().join(&wanted.mount_path);
         Ok(mount(at, MountSource::Bind(source)))
     }
+}
+
+/// Returns the image's `VOLUME` directories that no other mount covers, parents before children.
+fn image_volumes(image: &UnpackedImage, mounts: &[RootfsMount]) -> Vec<PathBuf> {
+    let paths = image.config.volumes.iter();
+    let paths: BTreeSet<PathBuf> = paths.map(|path| Path::new("/").join(path)).collect();
+    let is_visible = |path: &PathBuf| mounts.iter().all(|mount| !path.starts_with(&mount.at));
+    paths.into_iter().filter(is_visible).collect()
 }
 
 /// Whether the agent maintains the volume's files. As in Kubernetes, such volumes are mounted

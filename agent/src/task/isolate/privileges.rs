@@ -94,10 +94,10 @@ impl PlanContext<'_> {
         if privileged || (self.image.is_none() && changes.is_none()) {
             return Ok(None);
         }
-        let default = if self.image.is_some() {
-            capability::DEFAULT
-        } else {
-            capability::ALL
+        let default = match (self.image, self.pod_settings()) {
+            (Some(_), Some(_)) => capability::POD_DEFAULT,
+            (Some(_), None) => capability::DEFAULT,
+            (None, _) => capability::ALL,
         };
         let add = changes.and_then(|changes| changes.add.as_deref());
         let drop = changes.and_then(|changes| changes.drop.as_deref());
@@ -138,6 +138,7 @@ impl PlanContext<'_> {
             user,
             group,
             groups: groups?,
+            strict_groups: false,
             not_root: not_root.unwrap_or(false),
             capabilities,
             sandbox: None,
@@ -149,9 +150,10 @@ impl PlanContext<'_> {
         // Do not make the sandbox writable for the user if a volume is mounted over it, at `/mnt`
         // for example. The volume has its own owner, and may contain a symlink at the sandbox's
         // path.
-        let sandbox = (!self.is_sandbox_covered()).then(|| self.sandbox().to_path_buf());
+        let is_writable = self.has_sandbox() && !self.is_sandbox_covered();
         Ok(Some(ProcessIdentity {
-            sandbox,
+            sandbox: is_writable.then(|| self.sandbox().to_path_buf()),
+            strict_groups: self.pod_settings().is_some_and(|pod| pod.strict_groups),
             ..identity
         }))
     }
@@ -169,7 +171,8 @@ impl PlanContext<'_> {
         let capabilities = capabilities.unwrap_or(capability::ALL);
         let default = SeccompPolicy::Default { capabilities };
         let Some(wanted) = wanted else {
-            return Ok(self.image.map(|_| default));
+            let is_confined = self.image.is_some() && self.pod_settings().is_none();
+            return Ok(is_confined.then_some(default));
         };
         let name = wanted.localhost_profile.as_deref().unwrap_or_default();
         match wanted.type_.as_str() {

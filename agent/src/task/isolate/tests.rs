@@ -6,14 +6,15 @@ use k8s_openapi::api::core::v1::{
     Capabilities, Container, ContainerPort, EnvVar, SeccompProfile, SecretVolumeSource,
     SecurityContext, VolumeMount,
 };
-use manifests::kinds::{Security, Volume};
+use manifests::kinds::{PodSettings, Security, Volume};
+use serde_json::{Value, json};
 
 use super::*;
 use crate::task::ProcessIdentity;
-use crate::task::confine::capability;
 use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
 use crate::task::confine::seccomp::SeccompPolicy;
-use crate::task::container_spec::{ImageConfig, RunNetwork};
+use crate::task::confine::{OomPriority, capability};
+use crate::task::container_spec::{ImageConfig, PidNamespace, RunNetwork};
 
 const FEATURES: HostFeatures = HostFeatures {
     open_files_max: None,
@@ -581,6 +582,86 @@ fn seccomp_profile_names_cannot_escape_their_dir() {
         pod.seccomp_profiles().into_iter().collect::<Vec<_>>(),
         ["a/b.json", "e.json"]
     );
+}
+
+/// The only container of a Pod with these settings.
+fn in_pod(mut settings: Value) -> IsolationFixture {
+    settings["uid"] = json!("p");
+    let settings: PodSettings = serde_json::from_value(settings).unwrap();
+    IsolationFixture::image().with(|case| case.pod.pod = Some(Box::new(settings)))
+}
+
+#[test]
+fn a_pod_chooses_the_pid_namespace() {
+    let debug = json!([{"container": {"name": "main"}, "target": "app"}]);
+    for (settings, wanted) in [
+        (json!({}), Some(PidNamespace::Private)),
+        (json!({"hostPID": true}), None),
+        (
+            json!({"shareProcessNamespace": true}),
+            Some(PidNamespace::Pod),
+        ),
+        (
+            json!({"ephemeralContainers": debug}),
+            Some(PidNamespace::Container("app".to_owned())),
+        ),
+    ] {
+        let plan = in_pod(settings).plan();
+        assert_eq!((plan.own_pids, plan.pid_namespace), (false, wanted));
+    }
+}
+
+#[test]
+fn a_pod_sets_no_sysctl_that_affects_the_host() {
+    for (name, words) in [
+        ("kernel.core_pattern", "it can affect other Pods"),
+        ("net/ipv4/../../kernel/panic", "it can affect other Pods"),
+        ("net/ipv4/tcp_syncookies", "the host's network namespace"),
+        ("kernel.shm_rmid_forced", "the host's IPC namespace"),
+    ] {
+        let case = in_pod(json!({"hostIPC": true, "sysctls": [{"name": name, "value": "1"}]}));
+        let refused = case.try_plan(&FEATURES).unwrap_err();
+        assert!(refused.contains(words), "{refused}");
+    }
+}
+
+#[test]
+fn a_sub_path_of_a_pod_needs_its_variables() {
+    let case = in_pod(json!({})).with(|case| {
+        case.prepared.volumes.insert("v".to_owned(), "/v".into());
+        case.container.volume_mounts = Some(vec![VolumeMount {
+            sub_path_expr: Some("$(B)/$(NO)".to_owned()),
+            ..mounted("v", "/v")
+        }]);
+    });
+    let refused = case.try_plan(&FEATURES).unwrap_err();
+    assert!(
+        refused.contains("the variable NO has no value"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn the_qos_class_sets_the_oom_score() {
+    for (resources, wanted) in [
+        (json!({}), 1_000),
+        (json!({"requests": {"cpu": "1"}}), 999),
+        (json!({"limits": {"memory": "1Gi"}}), 875),
+        (json!({"requests": {"memory": "8Gi"}}), 3),
+        (json!({"limits": {"cpu": "1", "memory": "1Gi"}}), -997),
+    ] {
+        let resources = serde_json::from_value(resources).unwrap();
+        let plan = in_pod(json!({}))
+            .with(|case| case.container.resources = resources)
+            .plan();
+        let score = plan.steps.iter().find_map(|step| {
+            let IsolationStep::OomScore { priority } = step else {
+                return None;
+            };
+            Some(OomPriority::score(*priority, 8 << 30))
+        });
+        assert_eq!(score, Some(wanted));
+    }
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn different_value(field: &str) -> Value {
         "workingDir" => json!("/srv"),
         "user" => json!("nobody"),
         "securityContext" => json!({ "readOnlyRootFilesystem": true }),
-        "hostUsers" => json!(true),
+        "hostUsers" | "initProcess" => json!(true),
         "namespaceUser" => json!(false),
         "network" => json!({ "mode": "Bridge" }),
         "ports" => json!([{ "containerPort": 8080 }]),

@@ -27,7 +27,7 @@ pub(super) const MAP_FIELDS: [&str; 12] = [
 ];
 
 /// Optional fields of a task spec that an update replaces as a whole.
-pub(super) const OPTIONAL_FIELDS: [&str; 24] = [
+pub(super) const OPTIONAL_FIELDS: [&str; 25] = [
     "bid",
     "expectedDuration",
     "revocable",
@@ -43,6 +43,7 @@ pub(super) const OPTIONAL_FIELDS: [&str; 24] = [
     "workingDir",
     "user",
     "hostUsers",
+    "initProcess",
     "namespaceUser",
     "network",
     "ports",

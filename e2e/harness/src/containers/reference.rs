@@ -113,7 +113,7 @@ fn config(root: &Path, user: u32) -> Value {
         "ociVersion": "1.0.2",
         "hostname": "both",
         "process": {
-            "user": {"uid": user, "gid": user},
+            "user": {"uid": user, "gid": user, "additionalGids": [user]},
             "args": ["/bin/sh", "-c", view::SCRIPT],
             "env": ["PATH=/bin"],
             "cwd": "/",

@@ -259,6 +259,10 @@ fn inconsistent_ports_users_and_probes_are_rejected() {
             "spec.hostUsers: Invalid value: false: a user namespace needs an image",
         ),
         (
+            json!({"initProcess": false}),
+            "spec.initProcess: Invalid value: false: applies only to images",
+        ),
+        (
             json!({"hostUsers": false, "image": "app", "securityContext": {"privileged": true}}),
             "spec.securityContext.privileged: Forbidden",
         ),

@@ -1,6 +1,6 @@
 //! Handles the exit of a container's process: cleans up after it and records how it ended.
 
-use std::{fs, mem};
+use std::fs;
 
 use rustix::process::{Signal, kill_process_group};
 
@@ -48,11 +48,7 @@ impl SupervisedRun<'_> {
         container.record.ended = Some((termination.code(), clock::now_us()));
         container.record.refused = termination.start_error().map(str::to_owned);
         if self.has_plans {
-            // The whole run shares the cgroups, so only OOM kills since the previous process exit
-            // count towards this exit.
-            let oom_kills = container.oom_kills();
-            let has_new_kills = mem::replace(&mut self.oom_kills, oom_kills) < oom_kills;
-            let is_oom = has_new_kills && container.is_out_of_memory();
+            let is_oom = container.release_cgroups(&mut self.oom_kills);
             container.record.out_of_memory = !termination.is_success() && is_oom;
             let written = self
                 .dir

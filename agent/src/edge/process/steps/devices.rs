@@ -1,19 +1,23 @@
 //! Populates a container's `/dev` with only the standard devices and those assigned to the run.
 
-use std::fs::{self, Metadata};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, Dev, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, major, makedev, minor, mknodat,
+    AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, major, makedev, minor, mknodat,
     open, symlinkat,
 };
+use rustix::io::Errno;
 use rustix::mount::MountFlags;
 use rustix::stdio;
 
 use super::mount_points::{ContainerRoot, MountPointKind};
+use crate::edge::kernel::raw;
+use crate::edge::process::cgroup;
+use crate::task::{DeviceRule, device_filter};
 
 /// Names and fixed major and minor numbers of the standard devices.
 const NODES: [(&str, u32, u32); 6] = [
@@ -33,12 +37,12 @@ const LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
+/// Mounts and populates `/dev`. Returns the rules that allow access to the `extra` devices.
 pub(super) fn populate(
     rootfs: &ContainerRoot,
     at: &Path,
     extra: &[PathBuf],
-    groups: &[PathBuf],
-) -> io::Result<()> {
+) -> io::Result<Vec<DeviceRule>> {
     rootfs.mount(at, "tmpfs", MountFlags::NOSUID, c"mode=755,size=64m")?;
     let dir = rootfs.ensure(at, MountPointKind::Directory)?;
     for (name, major, minor) in NODES {
@@ -56,14 +60,14 @@ pub(super) fn populate(
     rootfs.mount(&at.join("shm"), "tmpfs", restricted, c"mode=1777,size=64m")?;
     match rootfs.mount(&at.join("mqueue"), "mqueue", restricted, c"") {
         // The kernel has no POSIX message queue support.
-        Err(e) if e.raw_os_error() == Some(rustix::io::Errno::NODEV.raw_os_error()) => {}
+        Err(e) if e.raw_os_error() == Some(Errno::NODEV.raw_os_error()) => {}
         created => created?,
     }
-    for device in extra {
-        add_device(rootfs, at, device, groups)
-            .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", device.display())))?;
-    }
-    Ok(())
+    let add = |device: &PathBuf| {
+        add_device(rootfs, at, device)
+            .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", device.display())))
+    };
+    extra.iter().map(add).collect()
 }
 
 /// Replaces the host's `/dev/null` in stdin, stdout and stderr with the container's `/dev/null`.
@@ -102,12 +106,7 @@ fn is_dev_null(file: impl AsFd) -> io::Result<bool> {
 }
 
 /// Creates a node for a host device in the container, under the same name.
-fn add_device(
-    rootfs: &ContainerRoot,
-    at: &Path,
-    device: &Path,
-    groups: &[PathBuf],
-) -> io::Result<()> {
+fn add_device(rootfs: &ContainerRoot, at: &Path, device: &Path) -> io::Result<DeviceRule> {
     let found = fs::metadata(device)?;
     let kind = FileType::from_raw_mode(found.mode());
     let name = device.strip_prefix("/dev").ok();
@@ -117,7 +116,6 @@ fn add_device(
             "it is not a device under /dev",
         ));
     };
-    allow_device(&found, kind, groups)?;
     let at = at.join(name);
     let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());
@@ -127,29 +125,35 @@ fn add_device(
     mknodat(parent.as_fd(), name, kind, mode, found.rdev())?;
     let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
     let flags = AtFlags::SYMLINK_NOFOLLOW;
-    Ok(chownat(
-        parent.as_fd(),
-        name,
-        Some(user),
-        Some(group),
-        flags,
-    )?)
+    chownat(parent.as_fd(), name, Some(user), Some(group), flags)?;
+    Ok(DeviceRule {
+        is_block: kind == FileType::BlockDevice,
+        major: major(found.rdev()),
+        minor: Some(minor(found.rdev())),
+    })
 }
 
-/// Adds a device to the run's cgroup v1 allowlist.
-///
-/// An allowlist on cgroup v2 needs an eBPF program, which Stoa does not have. On v2, the only
-/// protection is that the container lacks the device nodes and CAP_MKNOD.
-fn allow_device(found: &Metadata, kind: FileType, groups: &[PathBuf]) -> io::Result<()> {
-    let letter = if kind == FileType::BlockDevice {
-        'b'
-    } else {
-        'c'
-    };
-    let device: Dev = found.rdev();
-    let line = format!("{letter} {}:{} rwm", major(device), minor(device));
-    let lists = groups.iter().map(|group| group.join("devices.allow"));
-    lists
-        .filter(|list| list.exists())
-        .try_for_each(|list| fs::write(list, &line))
+/// Allows the container's cgroups to use the `extra` devices. On cgroup v1 the agent has already
+/// denied all but the standard devices. On cgroup v2 this function does that, if `filtered` is set.
+pub(super) fn allow(extra: &[DeviceRule], groups: &[PathBuf], filtered: bool) -> io::Result<()> {
+    for group in groups {
+        let list = group.join("devices.allow");
+        if list.exists() {
+            let mut rules = extra.iter();
+            rules.try_for_each(|rule| fs::write(&list, rule.to_string()))?;
+        } else if filtered && cgroup::is_v2(group) {
+            match raw::attach_device_filter(File::open(group)?, &device_filter(extra)) {
+                // The kernel lacks cgroup BPF, or the agent's own container forbids it. As on a host
+                // without the devices controller, the container then only lacks the device nodes.
+                Err(e) if is_unsupported(&e) => {}
+                attached => attached?,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_unsupported(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::NOSYS | Errno::PERM | Errno::INVAL))
 }

@@ -41,8 +41,13 @@ pub(super) fn switch_to(identity: &ProcessIdentity) -> io::Result<()> {
 /// Switches to the UID `id`, with the GID `id` as the only group, and permanently drops all
 /// capabilities.
 pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
-    restrict_bounding_set(CapabilitySet::empty())?;
     chown_pipes(id, Some(id))?;
+    drop_privileges(id)
+}
+
+/// Like [`become_unprivileged`], for a process that does not use its stdio.
+pub(in crate::edge::process) fn drop_privileges(id: u32) -> io::Result<()> {
+    restrict_bounding_set(CapabilitySet::empty())?;
     become_user(&ResolvedUser {
         uid: id,
         gid: id,
@@ -74,7 +79,14 @@ fn resolve_user(identity: &ProcessIdentity) -> io::Result<ResolvedUser> {
         },
     };
     account.gid = identity.group.unwrap_or(account.gid);
+    if identity.strict_groups {
+        account.groups.clear();
+    }
     account.groups.extend(&identity.groups);
+    // As after a login, so that a setgid program does not take the user out of its own group.
+    account.groups.push(account.gid);
+    account.groups.sort_unstable();
+    account.groups.dedup();
     Ok(account)
 }
 

@@ -138,7 +138,11 @@ pub(super) fn open_bind(
         }
     };
     let mut set = NO_SUID;
-    set |= if bind.read_only { READ_ONLY } else { 0 };
+    set |= if bind.read_only && !bind.has_mount_points {
+        READ_ONLY
+    } else {
+        0
+    };
     set |= if bind.devices { 0 } else { NO_DEVICES };
     let change = MountChange {
         set,

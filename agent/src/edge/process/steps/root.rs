@@ -16,12 +16,12 @@ use rustix::mount::{
 use rustix::process::{chdir, fchdir, pivot_root, umask};
 use rustix::thread::UnshareFlags;
 
-use super::devices;
 use super::mount_points::{
     self, ContainerRoot, MountPointKind, READ_ONLY, attach_at, clone_tree, fd_path,
     mount_point_kind,
 };
 use super::user_namespace::UserNamespace;
+use super::{cgroup_mounts, devices, writable_layer};
 use crate::edge::files::tree;
 use crate::edge::kernel::raw::{self, MountChange};
 use crate::task::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
@@ -31,14 +31,27 @@ const OPTIONS_BYTES_MAX: usize = 4_095;
 
 /// Builds the mount tree in a new mount namespace and moves this process into it.
 pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
-    raw::unshare_namespaces(UnshareFlags::NEWNS)?;
-    // Slave propagation keeps these mounts from reaching the host.
-    let inward = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
-    mount_change("/", inward)?;
+    unshare_mounts()?;
     let mask = umask(Mode::empty());
     let built = build(tree, users);
     umask(mask);
     built
+}
+
+/// Moves this process into a new mount namespace whose root is an empty, read-only directory.
+pub(in crate::edge::process) fn enter_empty_root() -> io::Result<()> {
+    unshare_mounts()?;
+    // Any directory that every host has can be the mount point.
+    mount("tmpfs", "/proc", "tmpfs", MountFlags::RDONLY, c"size=4k")?;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    pivot_into(&rustix::fs::open("/proc", flags, Mode::empty())?)
+}
+
+fn unshare_mounts() -> io::Result<()> {
+    raw::unshare_namespaces(UnshareFlags::NEWNS)?;
+    // Slave propagation keeps new mounts from reaching the host.
+    let inward = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
+    Ok(mount_change("/", inward)?)
 }
 
 fn build(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
@@ -65,8 +78,20 @@ fn mount_all(
     if tree.read_only && !tree.has_layers() {
         raw::mount_setattr(&rootfs.root, read_only(true))?;
     }
+    let changes = match &tree.base {
+        RootfsBase::Layers { changes, .. } => Some(changes.as_path()),
+        RootfsBase::Host => None,
+    };
+    if let Some(changes) = changes {
+        for (index, at) in tree.image_volumes.iter().enumerate() {
+            let backing = changes.join(format!("volume-{index}"));
+            let mounted = writable_layer::mount_image_volume(&rootfs, at, &backing);
+            mounted.map_err(|e| with_path(at, &e))?;
+        }
+    }
     for (mount, opened) in tree.mounts.iter().zip(opened) {
-        apply_mount(&rootfs, mount, opened.as_ref()).map_err(|e| with_path(&mount.at, &e))?;
+        let mounted = apply_mount(&rootfs, mount, opened.as_ref(), changes);
+        mounted.map_err(|e| with_path(&mount.at, &e))?;
         let top = match opened {
             Some(opened) => Some(opened.try_clone()?),
             // Opening the tmpfs by path is safe: the agent chose this path, and the task cannot
@@ -81,6 +106,14 @@ fn mount_all(
     for dir in &tree.dirs {
         let created = rootfs.ensure(dir, MountPointKind::Directory);
         created.map_err(|e| with_path(dir, &e))?;
+    }
+    for (mount, opened) in tree.mounts.iter().zip(opened) {
+        if let (MountSource::Bind(bind), Some(opened)) = (&mount.source, opened)
+            && bind.read_only
+            && bind.has_mount_points
+        {
+            raw::mount_setattr(opened, read_only(false))?;
+        }
     }
     if tree.has_layers() {
         if tree.read_only {
@@ -126,6 +159,9 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
         .collect();
     let lower = lower?;
     let links: Vec<String> = lower.iter().map(fd_path).collect();
+    if let Some(top) = lower.first().filter(|_| !layers.is_empty()) {
+        writable_layer::inherit_root_attributes(&upper, top)?;
+    }
     let (upper, work) = (open(&upper)?, open(&work)?);
     // `volatile` skips fsync, since the writable layer is not needed after a host crash.
     let options = format!(
@@ -190,23 +226,36 @@ fn reset_overlay_dirs(changes: &Path) -> io::Result<[PathBuf; 4]> {
     Ok(dirs)
 }
 
+/// Performs one mount. `changes` is the directory of the writable layer, if there is one.
 fn apply_mount(
     rootfs: &ContainerRoot,
     mount: &RootfsMount,
     opened: Option<&OwnedFd>,
+    changes: Option<&Path>,
 ) -> io::Result<()> {
     let at = &mount.at;
     let restricted = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     match &mount.source {
-        MountSource::Bind(_) => opened.map_or(Ok(()), |opened| rootfs.attach(at, opened)),
+        MountSource::Bind(bind) => match changes.zip(at.file_name()).filter(|_| bind.copied) {
+            Some((changes, name)) => {
+                writable_layer::mount_copy(rootfs, at, &bind.path, &changes.join(name))
+            }
+            None => opened.map_or(Ok(()), |opened| rootfs.attach(at, opened)),
+        },
         MountSource::Proc => rootfs.mount(at, "proc", restricted, c""),
         MountSource::ProcHidePid => rootfs.mount(at, "proc", restricted, c"hidepid=2"),
         MountSource::Sysfs { read_only: true } => {
             rootfs.mount(at, "sysfs", restricted | MountFlags::RDONLY, c"")
         }
         MountSource::Sysfs { read_only: false } => rootfs.mount(at, "sysfs", restricted, c""),
-        MountSource::Devices { extra, groups } => devices::populate(rootfs, at, extra, groups),
-        MountSource::Cgroups { groups } => mount_cgroups(rootfs, at, groups),
+        MountSource::Devices {
+            extra,
+            groups,
+            filtered,
+        } => devices::allow(&devices::populate(rootfs, at, extra)?, groups, *filtered),
+        MountSource::Cgroups { groups, writable } => {
+            cgroup_mounts::mount(rootfs, at, groups, *writable)
+        }
         MountSource::Tmpfs { bytes } => {
             let options = CString::new(format!("mode=755,size={bytes}"))?;
             rootfs.mount(at, "tmpfs", restricted, &options)
@@ -252,45 +301,6 @@ fn remount_read_only(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
     };
     attach_at(&clone_tree(&found, change)?, &found)
 }
-
-/// Mounts the run's cgroups read-only, so that programs can discover their memory and CPU limits.
-fn mount_cgroups(rootfs: &ContainerRoot, at: &Path, groups: &[PathBuf]) -> io::Result<()> {
-    if groups.is_empty() || rootfs.find(at)?.is_none() {
-        return Ok(());
-    }
-    let show = |group: &Path, at: &Path| {
-        let bind = BindMount {
-            read_only: true,
-            ..BindMount::from_path(group)
-        };
-        mount_points::open_bind(&bind, None)?.map_or(Ok(()), |opened| rootfs.attach(at, &opened))
-    };
-    if let Some(unified) = groups
-        .iter()
-        .find(|group| group.join("cgroup.controllers").exists())
-    {
-        return show(unified, at);
-    }
-    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    rootfs.mount(at, "tmpfs", flags, c"mode=755,size=64k")?;
-    for group in groups {
-        let known = CONTROLLERS
-            .iter()
-            .find(|(file, _)| group.join(file).exists());
-        if let Some((_, controller)) = known {
-            show(group, &at.join(controller))?;
-        }
-    }
-    Ok(())
-}
-
-/// For each cgroup v1 controller: a file that only its cgroups have, and the controller's name.
-const CONTROLLERS: [(&str, &str); 4] = [
-    ("memory.limit_in_bytes", "memory"),
-    ("cpu.shares", "cpu"),
-    ("devices.list", "devices"),
-    ("pids.max", "pids"),
-];
 
 /// Makes `root` the root directory with `pivot_root(".", ".")`. That call stacks the old root on
 /// top of the new one until it is unmounted, so the image needs no directory to hold the old root.

@@ -57,7 +57,7 @@ const INTENDED_DIFFERENCES: [(&str, &str); 10] = [
     ),
     (
         "mount /sys/fs/cgroup/*",
-        "a task sees only the cgroups that limit it, mounted noexec",
+        "a task sees neither the freezer nor hierarchies without a controller",
     ),
 ];
 

@@ -1,0 +1,132 @@
+//! What the program of an image can rely on, as under runc: its process, its files and its errors.
+
+use std::fs;
+use std::os::unix::fs::{chown, symlink};
+
+use rustix::fs::{XattrFlags, setxattr};
+use serde_json::json;
+
+use super::image_host::{ImageHost, create_dir, pod};
+
+pub(crate) fn a_program_is_pid_1_on_request_or_if_it_is_an_init_system() {
+    let config = json!({"Entrypoint": ["/sbin/init", "-c", "echo $$"]});
+    let host = ImageHost::with_image(&config, |root| {
+        symlink("/bin/sh", create_dir(root.join("sbin"), 0o755).join("init")).unwrap();
+    });
+    let entrypoint = || json!({"command": null});
+    for (name, container, spec, wanted) in [
+        ("default", json!({}), json!({}), "2\n"),
+        ("requested", json!({}), json!({"initProcess": false}), "1\n"),
+        ("init", entrypoint(), json!({}), "1\n"),
+        ("below", entrypoint(), json!({"initProcess": true}), "2\n"),
+    ] {
+        assert_eq!(host.run(name, "echo $$", container, spec), wanted, "{name}");
+    }
+}
+
+pub(crate) fn a_user_has_its_groups_working_directory_and_default_signals() {
+    let config = json!({"User": "app", "WorkingDir": "/closed/in"});
+    let host = ImageHost::with_image(&config, |root| {
+        create_dir(root.join("closed/in"), 0o755);
+        create_dir(root.join("closed"), 0o700);
+        create_dir(root.to_path_buf(), 0o770);
+        chown(root, Some(1_000), Some(50)).unwrap();
+    });
+    let script = "readlink /proc/self/cwd; stat -c '%u:%g %a' /
+                  exec grep -E '^(Groups|SigIgn|SigBlk):' /proc/self/status";
+    let none = "0000000000000000";
+    assert_eq!(
+        host.run("t", script, json!({}), json!({})),
+        format!("/closed/in\n1000:50 775\nGroups:\t50 1000 \nSigBlk:\t{none}\nSigIgn:\t{none}\n")
+    );
+    let strict = pod(
+        json!({"strictGroups": true}),
+        json!({"securityContext": {"supplementalGroups": [7]}}),
+    );
+    assert_eq!(host.run("strict", "id -G", json!({}), strict), "1000 7\n");
+}
+
+pub(crate) fn a_real_time_signal_stops_a_program() {
+    let host = ImageHost::with_image(&json!({"StopSignal": "SIGRTMIN+3"}), |_| {});
+    let script = "trap 'echo stopped; exit 0' 37; echo up; sleep 1000 & wait";
+    host.start("t", &[host.container("main", script, json!({}))], json!({}));
+    host.until_output("t", "main", "up\n");
+    host.stop("t", "20s");
+    assert_eq!(host.output("t", "main"), "up\nstopped\n");
+}
+
+pub(crate) fn a_user_writes_to_its_sub_path() {
+    let host = ImageHost::with_image(&json!({"User": "app"}), |_| {});
+    for (name, context, wanted) in [
+        ("plain", json!({}), "1000\n"),
+        ("grouped", json!({"fsGroup": 2_000}), "2000\n"),
+    ] {
+        let container = json!({
+            "env": [{"name": "PART", "value": "logs"}],
+            "volumeMounts": [
+                {"name": "v", "mountPath": "/cache", "subPath": "cache"},
+                {"name": "v", "mountPath": "/logs", "subPathExpr": "$(PART)/own"},
+                {"name": "v", "mountPath": "/all"},
+            ],
+        });
+        let spec = json!({"securityContext": context, "volumes": [{"name": "v", "emptyDir": {}}]});
+        let script = "touch /cache/a /logs/b; stat -c %g /all/cache/a /all/logs/own/b | uniq";
+        assert_eq!(host.run(name, script, container, spec), wanted);
+    }
+}
+
+pub(crate) fn a_volume_is_mounted_inside_a_read_only_volume() {
+    let item = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
+    let spec = json!({"volumes": [
+        {"name": "outer", "downwardAPI": {"items": [item]}},
+        {"name": "inner", "emptyDir": {}},
+    ]});
+    let container = json!({"volumeMounts": [
+        {"name": "inner", "mountPath": "/config/a/b"},
+        {"name": "outer", "mountPath": "/config"},
+    ]});
+    let script = "cat /config/name; touch /config/a/b/file && ! touch /config/a/file";
+    assert_eq!(ImageHost::new().run("t", script, container, spec), "t");
+}
+
+pub(crate) fn the_volumes_of_an_image_are_writable_on_a_read_only_root() {
+    let volumes = json!({"/": {}, "/empty": {}, "/filled": {}, "/missing": {}, "/etc/passwd": {}});
+    let host = ImageHost::with_image(&json!({"Volumes": volumes}), |root| {
+        chown(create_dir(root.join("empty"), 0o700), Some(1_000), None).unwrap();
+        let filled = create_dir(root.join("filled"), 0o755);
+        fs::write(filled.join("file"), "content\n").unwrap();
+    });
+    let script = "set -e; touch /empty/a /filled/a /missing/a; cat /filled/file
+                  stat -c '%u %a' /empty; ! touch /a";
+    let spec = json!({"securityContext": {"readOnlyRootFilesystem": true}});
+    let output = host.run("t", script, json!({}), spec);
+    assert_eq!(output, "content\n1000 700\n");
+}
+
+pub(crate) fn hosts_is_a_writable_copy_on_the_host_network() {
+    // Compare the inodes instead of writing, so that a failure cannot change the host's file.
+    let spec = json!({"volumes": [{"name": "etc", "hostPath": {"path": "/etc"}}]});
+    let mounts = json!({"volumeMounts": [{"name": "etc", "mountPath": "/host", "readOnly": true}]});
+    let script =
+        "test -w /etc/hosts && cmp /etc/hosts /host/hosts && ! test /etc/hosts -ef /host/hosts";
+    ImageHost::new().run("t", script, mounts, spec);
+}
+
+pub(crate) fn a_launch_error_names_the_missing_capability_or_file() {
+    let host = ImageHost::with_image(&json!({}), |root| {
+        fs::copy("/usr/bin/true", root.join("ping")).unwrap();
+        // `cap_net_raw=ep`.
+        let xattr = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes);
+        let (name, flags) = ("security.capability", XattrFlags::empty());
+        setxattr(root.join("ping"), name, &xattr.concat(), flags).unwrap();
+    });
+    for (name, program, wanted) in [
+        ("ping", "/ping", "/ping has the file capabilities NET_RAW,"),
+        ("missing", "/none", "there is no such file in the image"),
+    ] {
+        let container = host.container("main", "", json!({"command": [program]}));
+        host.start(name, &[container], json!({}));
+        let message = host.until_ended(name)["message"].to_string();
+        assert!(message.contains(wanted), "{message}");
+    }
+}

@@ -1,0 +1,124 @@
+//! The kernel enforces the limits of containers. These tests work on cgroup v1 and v2; `e2e/vm.sh`
+//! runs them on v2.
+
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::image_host::{ImageHost, pod};
+
+/// Defines `show V1-FILE V2-FILE`, which prints a file of the container's cgroup.
+const SHOW: &str = "show() { cat /sys/fs/cgroup/$1 2>/dev/null || cat /sys/fs/cgroup/$2; };";
+
+fn limited(limits: &Value) -> Value {
+    json!({"resources": {"limits": limits}})
+}
+
+fn is_v2() -> bool {
+    fs::exists("/sys/fs/cgroup/cgroup.controllers").unwrap()
+}
+
+pub(crate) fn each_container_of_a_pod_has_its_own_limits_and_usage() {
+    let host = ImageHost::new();
+    let resources = json!({"resources": {
+        "requests": {"cpu": "500m"}, "limits": {"cpu": "750m", "memory": "64Mi"},
+    }});
+    let containers = [
+        host.container("tasks", "exec sleep 1000", resources),
+        host.container("free", "exec sleep 1000", json!({})),
+    ];
+    let requests = json!({"resources": {"cpus": "0.5", "mem": "64Mi"}});
+    host.start("p", &containers, pod(json!({}), requests));
+    let script = format!(
+        "{SHOW} show cpu/cpu.shares cpu.weight; show cpu/cpu.cfs_quota_us cpu.max
+         show memory/memory.limit_in_bytes memory.max | cut -c-8
+         show cpu/cgroup.procs cgroup.procs | grep -cx -e 1 -e $$"
+    );
+    let wanted = if is_v2() {
+        ["59\n75000 100000\n67108864\n2\n", "1\nmax 100000\nmax\n2\n"]
+    } else {
+        ["512\n75000\n67108864\n2\n", "2\n-1\n92233720\n2\n"]
+    };
+    let seen = ["tasks", "free"].map(|name| host.exec("p", name, &script));
+    assert_eq!(seen, wanted);
+    let (_, usage) = host.host.get("stoa:servers", "/v1/usage");
+    let usage: Value = serde_json::from_str(&usage).unwrap();
+    for (index, name) in ["free", "tasks"].into_iter().enumerate() {
+        let container = &usage["tasks"][0]["containers"][index];
+        assert_eq!(container["name"], name, "{usage}");
+        assert_ne!(container["usage"]["memoryBytes"], 0, "{usage}");
+    }
+    let spec = fs::read(host.host.run_dir("p", 0).join("spec.json")).unwrap();
+    let spec: agent::task::RunSpec = serde_json::from_slice(&spec).unwrap();
+    host.stop("p", "0s");
+    let left: Vec<&PathBuf> = spec.cgroups.iter().filter(|one| one.exists()).collect();
+    assert!(left.is_empty(), "{left:?}");
+}
+
+pub(crate) fn the_memory_limit_kills_only_its_container() {
+    let host = ImageHost::new();
+    let hog = "x=x; while :; do x=$x$x; done";
+    let mut fields = limited(&json!({"memory": "16Mi"}));
+    fields["restartPolicy"] = json!("Always");
+    // The first start exceeds the limit, and the second one stays.
+    let script = format!("test -e /dev/shm/once && exec sleep 1000; touch /dev/shm/once; {hog}");
+    let containers = [
+        host.container("hog", &script, fields),
+        host.container("other", "echo up; exec sleep 1000", json!({})),
+    ];
+    host.start("p", &containers, pod(json!({}), json!({})));
+    host.until_status_has("p", "OOMKilled");
+    host.exec("p", "other", "grep -x sleep /proc/1/comm");
+    assert_eq!(host.output("p", "other"), "up\n");
+    if is_v2() {
+        host.exec("p", "other", "grep -x 1 /sys/fs/cgroup/memory.oom.group");
+    }
+    host.stop("p", "0s");
+}
+
+pub(crate) fn the_cpu_limit_throttles() {
+    let script = format!(
+        "{SHOW} until show cpu/cpu.stat cpu.stat | grep -q '^nr_throttled [1-9]'; do :; done"
+    );
+    let container = limited(&json!({"cpu": "50m"}));
+    ImageHost::new().run("p", &script, container, pod(json!({}), json!({})));
+}
+
+pub(crate) fn the_pids_limit_stops_forks() {
+    // A POSIX shell exits if it cannot fork. Bash would retry for some seconds first.
+    let script = "for n in 2 3 4 5 6; do sleep 1000 & echo $n; done";
+    let host = ImageHost::new();
+    let container = host.container("main", script, json!({}));
+    let spec = pod(json!({}), json!({"limits": {"pids": "4"}}));
+    host.start("p", &[container], spec);
+    host.until_ended("p");
+    assert_eq!(host.output("p", "main"), "2\n3\n4\n");
+}
+
+pub(crate) fn only_the_standard_devices_can_be_opened() {
+    let host = ImageHost::new();
+    // No driver has the major number 60, so the error is ENXIO unless the filter denies the access.
+    let script = "mknod /dev/own c 1 5 && head -c 1 /dev/own | wc -c
+                  mknod /dev/other c 60 0 && cat /dev/other 2>&1 | sed 's/.*: //'";
+    let context = |context: Value| json!({"securityContext": context});
+    let mknod = || context(json!({"capabilities": {"add": ["MKNOD"]}}));
+    let denied = "1\nOperation not permitted\n";
+    assert_eq!(host.run("task", script, mknod(), json!({})), denied);
+    let spec = pod(json!({}), json!({}));
+    assert_eq!(host.run("pod", script, mknod(), spec), denied);
+}
+
+/// The JVM reads its memory limit only if it finds these controllers.
+pub(crate) fn a_runtime_finds_its_memory_limit() {
+    let mut script = format!("{SHOW} show memory/memory.limit_in_bytes memory.max");
+    let own = fs::read_to_string("/proc/self/cgroup").unwrap();
+    for name in ["cpuset", "cpuacct", "cpu", "memory"] {
+        if own.split([':', ',']).any(|controller| controller == name) {
+            script += &format!(" && grep -q ' - cgroup .*,{name}\\b' /proc/self/mountinfo");
+        }
+    }
+    let spec = json!({"resources": {"mem": "256Mi"}});
+    let seen = ImageHost::new().run("t", &script, json!({}), spec);
+    assert_eq!(seen, "268435456\n");
+}
