@@ -217,7 +217,9 @@ impl ApiEngine {
             ));
         }
         let params = &call.params;
-        let selector = Selector::parse(&params.label_selector, &params.field_selector, resource)?;
+        let mut selector =
+            Selector::parse(&params.label_selector, &params.field_selector, resource)?;
+        let versioned = selector.take_versioned(resource);
         let wanted = read::list_request(params)?;
         let view = match self.view(wanted.at).await {
             Err(failure) if wanted.continued && failure.code() == 410 => {
@@ -239,6 +241,11 @@ impl ApiEngine {
             candidates.as_deref(),
         );
         list.items = self.convert_items(resource, list.items).await?;
+        if !versioned.is_everything() {
+            // The page may now be shorter than its limit, which the API allows.
+            list.items.retain(|item| read::matches(item, &versioned));
+            list.remaining = None;
+        }
         Ok(EngineReply::List(list))
     }
 

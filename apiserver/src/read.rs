@@ -225,7 +225,8 @@ pub fn select<'a>(
         .filter(|item| matches(item, selector))
 }
 
-fn matches(item: &KvItem, selector: &Selector) -> bool {
+/// Returns true if the selector matches a stored object.
+pub(crate) fn matches(item: &KvItem, selector: &Selector) -> bool {
     selector.is_everything()
         || (selector.may_match(object::stored_json(item))
             && selector.matches(&object::decode(item)))

@@ -133,8 +133,9 @@ fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
                 message,
                 ..
             } = problem;
-            let colon = if path.is_empty() { "" } else { ": " };
-            StatusError::bad_request(format!("the body, line {line}: {path}{colon}{message}"))
+            // Clients look for the line directly before the message, as Kubernetes writes it.
+            let at = if path.is_empty() { "" } else { " at " };
+            StatusError::bad_request(format!("the body{at}{path}, line {line}: {message}"))
         })
 }
 
@@ -308,7 +309,7 @@ mod tests {
         for (text, reported) in [
             (
                 &b"a: 1\nb: 2\na: 3\n"[..],
-                "the body, line 3: a: the key \"a\" is given twice, first on line 1",
+                "the body at a, line 3: key \"a\" already set in map, first on line 1",
             ),
             (
                 b"a: 1\n---\na: 2\n",
@@ -316,11 +317,11 @@ mod tests {
             ),
             (
                 b"{\"a\": 1, \"a\": 2}",
-                "the body, line 1: a: the key \"a\" is given twice, first on line 1",
+                "the body at a, line 1: key \"a\" already set in map, first on line 1",
             ),
             (
                 b"kind: Secret\nstringData: {p: *hunter2}\n",
-                "the body, line 2: stringData.p: the value refers to an undefined anchor; quote \
+                "the body at stringData.p, line 2: the value refers to an undefined anchor; quote \
                  it if it is a string",
             ),
         ] {

@@ -76,6 +76,45 @@ fn document(registry: &ResourceRegistry, group: &str, version: &str) -> OpenApiD
     }
 }
 
+/// Builds `/openapi/v2`, which has the definitions of all kinds but no paths.
+#[must_use]
+pub fn v2_document(registry: &ResourceRegistry) -> Value {
+    let mut head = object_meta();
+    MergeRules::of_object_meta().publish(&mut head);
+    let mut definitions = Map::from_iter([(OBJECT_META.into(), head)]);
+    for resource in registry.iter() {
+        let mut schema = schema(resource);
+        schema["properties"]["metadata"] = json!({"$ref": format!("#/definitions/{OBJECT_META}")});
+        downgrade_to_v2(&mut schema);
+        definitions.insert(schema_name(resource), schema);
+    }
+    json!({
+        "swagger": "2.0", "info": {"title": "Stoa", "version": "v1"}, "paths": {},
+        "definitions": definitions,
+    })
+}
+
+/// Removes what version 2 cannot express, so that the schema still accepts every valid object.
+fn downgrade_to_v2(schema: &mut Value) {
+    let Some(node) = schema.as_object_mut() else {
+        return;
+    };
+    let is_nullable = node.remove("nullable").is_some_and(|flag| flag == true);
+    let is_open = node.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
+    node.retain(|keyword, _| match keyword.as_str() {
+        "allOf" | "anyOf" | "oneOf" | "not" => false,
+        "type" | "items" | "properties" => !is_nullable && !is_open,
+        _ => true,
+    });
+    for (keyword, below) in node {
+        match (keyword.as_str(), below) {
+            ("properties", Value::Object(fields)) => fields.values_mut().for_each(downgrade_to_v2),
+            ("items" | "additionalProperties", below) => downgrade_to_v2(below),
+            _ => {}
+        }
+    }
+}
+
 fn root(group: &str, version: &str) -> String {
     if group.is_empty() {
         format!("/api/{version}")
@@ -300,6 +339,19 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn version_2_has_no_keywords_of_version_3() {
+        let mut schema = json!({"type": "object", "properties": {
+            "not": {"type": "array", "items": {"type": "string", "anyOf": [{"pattern": "a"}]}},
+            "maybe": {"type": "string", "nullable": true, "description": "d"},
+        }});
+        downgrade_to_v2(&mut schema);
+        let fields = json!({
+            "not": {"type": "array", "items": {"type": "string"}}, "maybe": {"description": "d"},
+        });
+        assert_eq!(schema, json!({"type": "object", "properties": fields}));
+    }
 
     #[test]
     fn documents_have_the_fields_that_kubectl_needs() {

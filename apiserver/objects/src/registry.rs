@@ -270,11 +270,19 @@ impl ResourceDescriptor {
     #[must_use]
     pub fn write_scope(&self, subresource: &str) -> WriteScope {
         match subresource {
+            "status" if self.status_writes_metadata() => WriteScope::StatusAndMetadata,
             "status" => WriteScope::Only("status"),
             "finalize" => WriteScope::Only("spec"),
             _ if self.subresources.status => WriteScope::Main,
             _ => WriteScope::Whole,
         }
+    }
+
+    /// Returns true if a write to `/status` or `/approval` also sets labels and annotations. In
+    /// Kubernetes it does for the older built-in kinds, and never for custom resources.
+    #[must_use]
+    pub fn status_writes_metadata(&self) -> bool {
+        self.origin == ResourceOrigin::BuiltIn && self.kind != "ValidatingAdmissionPolicy"
     }
 
     /// Returns why `name` is invalid for this kind, or `None` if it is valid.

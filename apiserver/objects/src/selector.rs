@@ -37,6 +37,19 @@ impl Selector {
         })
     }
 
+    /// Removes and returns the requirements that can be checked only after a conversion webhook has
+    /// run, because a stored object may have the fields of another version.
+    #[must_use]
+    pub fn take_versioned(&mut self, resource: &ResourceDescriptor) -> Self {
+        let is_versioned = |field: &mut field::FieldRequirement| {
+            resource.webhook().is_some() && !field.path.starts_with("metadata.")
+        };
+        Self {
+            labels: Vec::new(),
+            fields: self.fields.extract_if(.., is_versioned).collect(),
+        }
+    }
+
     /// Returns true if the selector matches every object.
     #[must_use]
     pub fn is_everything(&self) -> bool {

@@ -58,7 +58,11 @@ impl TokenRequestSpec {
     ) -> Result<(Self, Vec<String>), StatusError> {
         check_identity(body, namespace, name)?;
         let spec = body.get("spec").filter(|spec| !spec.is_null()).cloned();
-        let mut spec: Self = spec.map_or(Ok(Self::default()), |spec| {
+        let mut spec: Self = spec.map_or(Ok(Self::default()), |mut spec| {
+            // Go writes an unset list as null.
+            if let Some(fields) = spec.as_object_mut() {
+                fields.retain(|_, value| !value.is_null());
+            }
             deserialize(spec, "spec of a TokenRequest")
         })?;
         let lifetime_s = spec.expiration_seconds.unwrap_or(LIFETIME_S_DEFAULT);
@@ -193,6 +197,7 @@ mod tests {
         let of = |spec: Value| TokenRequestSpec::parse(&json!({ "spec": spec }), "ns", "robot");
         for (spec, outcome) in [
             (json!(null), Ok(3600)),
+            (json!({"audiences": null}), Ok(3600)),
             (json!({"expirationSeconds": 600}), Ok(600)),
             (json!({"expirationSeconds": 599}), Err(422)),
             (json!({"expirationSeconds": -1}), Err(422)),

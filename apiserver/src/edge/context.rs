@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -144,6 +144,8 @@ pub(crate) struct Documents {
     /// OpenAPI documents by path, such as `apis/stoa.dev/v1`.
     pub(crate) openapi: BTreeMap<String, OpenApiDocument>,
     pub(crate) openapi_index: Bytes,
+    /// Built on first use, because few clients read it.
+    pub(crate) openapi_v2: OnceLock<Bytes>,
 }
 
 impl Documents {
@@ -234,6 +236,7 @@ impl ApiContext {
             core: order::to_json_line(&discovery::aggregated(&registry, true)),
             groups: order::to_json_line(&discovery::aggregated(&registry, false)),
             openapi_index: openapi::index(&openapi).to_string().into(),
+            openapi_v2: OnceLock::new(),
             openapi: openapi
                 .into_iter()
                 .map(|one| (one.path.clone(), one))

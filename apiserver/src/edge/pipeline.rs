@@ -345,7 +345,7 @@ async fn handle_non_resource(
         PathTarget::Resources(group, version) => {
             discovery_docs::resources(context, &group, &version)
         }
-        PathTarget::OpenApiV2 => discovery_docs::openapi_v2(headers),
+        PathTarget::OpenApiV2 => discovery_docs::openapi_v2(context, headers),
         PathTarget::OpenApi => discovery_docs::openapi_index(context, headers),
         PathTarget::OpenApiDocument(group, version) => {
             discovery_docs::openapi(context, &group, &version, query)

@@ -17,7 +17,7 @@ const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 const KUBERNETES_FINALIZER: &str = "kubernetes";
 
 /// Sets the label to the name.
-fn set_name_label(object: &mut Value) {
+pub(crate) fn set_name_label(object: &mut Value) {
     let name = metadata::text(object, "name").to_owned();
     let metadata = metadata::map_mut(object);
     metadata.entry("labels").or_insert_with(|| json!({}))[NAME_LABEL] = name.into();

@@ -10,7 +10,7 @@ use objects::selector::Selector;
 use objects::status::StatusError;
 use serde_json::Value;
 
-use super::{PlannedResult, ResultBody, delete};
+use super::{PlannedResult, ResultBody, delete, versions};
 use crate::read;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
@@ -44,7 +44,9 @@ pub(crate) fn run(
         ));
     }
     let prefix = keys::list_prefix(&wanted.resource, wanted.namespace.as_deref());
-    let found = read::select((staged.view(), staged.vault()), &prefix, &wanted.selector);
+    let mut selector = wanted.selector.clone();
+    let versioned = selector.take_versioned(&wanted.resource);
+    let found = read::select((staged.view(), staged.vault()), &prefix, &selector);
     let names: Vec<(Option<String>, String)> = found
         .filter_map(|item| {
             let parts = keys::parse(&item.key)?;
@@ -63,8 +65,16 @@ pub(crate) fn run(
             validation: FieldValidation::Ignore,
         };
         let old = staged.read(&write.key());
-        match delete::run(staged, &write, &wanted.options, context) {
-            Ok(result) => results.push(with_object(result, &write, old)),
+        let is_selected = match old.clone().filter(|_| !versioned.is_everything()) {
+            Some(old) => versions::open(&write, context, old).map(|old| versioned.matches(&old)),
+            None => Ok(true),
+        };
+        let deleted = is_selected.and_then(|is_selected| {
+            let run = || delete::run(staged, &write, &wanted.options, context);
+            is_selected.then(run).transpose()
+        });
+        match deleted {
+            Ok(result) => results.extend(result.map(|result| with_object(result, &write, old))),
             // Continue, so that the webhooks for all objects are called concurrently.
             Err(failure) if failure.is_webhook_pending() => undecided = Some(failure),
             Err(failure) => return Err(undecided.unwrap_or(failure)),

@@ -129,7 +129,7 @@ pub(crate) fn merge(
 ) -> Result<(), StatusError> {
     match write.subresource.as_str() {
         "status" => {
-            *new = with_status(old, new);
+            *new = with_labels_and_annotations(write, with_status(old, new), new, context);
             special::queue_time::restore(write, new, old);
             if write.resource.special == SpecialKind::Task {
                 special::task::on_status(&write.resource, new, old, context.user)?;
@@ -143,7 +143,10 @@ pub(crate) fn merge(
             }
         }
         "finalize" => *new = with_finalizers(old, new),
-        "approval" => *new = special::csr::on_approval(write, old, new, context)?,
+        "approval" => {
+            let approved = special::csr::on_approval(write, old, new, context)?;
+            *new = with_labels_and_annotations(write, approved, new, context);
+        }
         _ => merge_main_resource(write, old, new, context)?,
     }
     Ok(())
@@ -224,6 +227,30 @@ fn check_finalizers(write: &ObjectWrite, old: &Value, new: &Value) -> Result<(),
 fn with_status(old: &Value, new: &Value) -> Value {
     let mut object = old.clone();
     set_status(&mut object, new.get("status"));
+    object
+}
+
+/// Copies labels and annotations from the body of a status write, if the kind allows that. The
+/// cluster's own components send only the status, so they never change them.
+fn with_labels_and_annotations(
+    write: &ObjectWrite,
+    mut object: Value,
+    body: &Value,
+    context: &WriteContext<'_>,
+) -> Value {
+    if !write.resource.status_writes_metadata() || context.user.is_system() {
+        return object;
+    }
+    let metadata = metadata::map_mut(&mut object);
+    for field in ["labels", "annotations"] {
+        match body["metadata"].get(field) {
+            Some(given) => metadata.insert(field.into(), given.clone()),
+            None => metadata.remove(field),
+        };
+    }
+    if write.resource.special == SpecialKind::Namespace {
+        special::namespace::set_name_label(&mut object);
+    }
     object
 }
 

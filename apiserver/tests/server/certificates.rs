@@ -126,12 +126,10 @@ async fn an_approved_request_becomes_a_certificate() {
     .await;
     assert_eq!(code, 422, "{response}");
     let approval = format!("{PATH}/jane/approval");
-    let (code, seen) = put(
-        &admin,
-        &approval,
-        &with_condition(&made, "example.com/Seen"),
-    )
-    .await;
+    let mut seen = with_condition(&made, "example.com/Seen");
+    seen["metadata"]["annotations"] = json!({"by": "admin"});
+    let (code, seen) = put(&admin, &approval, &seen).await;
+    assert_eq!(seen["metadata"]["annotations"]["by"], "admin");
     assert_eq!(code, 200, "other conditions may be added: {seen}");
     let (code, response) = put(&admin, &approval, &with_condition(&seen, "Approved")).await;
     assert_eq!(code, 200, "{response}");

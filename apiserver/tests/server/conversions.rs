@@ -139,7 +139,13 @@ impl ConversionWebhookServer {
     fn definition(&self) -> Value {
         let text = json!({"type": "string"});
         let version = |name: &str, spec: Value| {
-            json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": {
+            let selectable = if name == "v1" {
+                ".spec.host"
+            } else {
+                ".spec.address"
+            };
+            json!({"selectableFields": [{"jsonPath": selectable}],
+                "name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": {
                 "type": "object", "properties": {"spec": {"type": "object", "properties": spec}}}}})
         };
         let client = json!({"url": self.url, "caBundle": self.ca_bundle});
@@ -430,6 +436,74 @@ async fn a_webhook_that_fails_is_quoted_and_nothing_is_written() {
     let list = get(&client, V1).await;
     assert_eq!(list["items"].as_array().unwrap().len(), 1);
     assert_eq!(list["items"][0]["spec"]["port"], "1");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn field_selectors_see_the_requested_version() {
+    let (server, client, _converter) = ready().await;
+    let selected = format!("{V2}?fieldSelector=spec.address%3Dh:1");
+    let names = |list: Value| -> Vec<Value> {
+        let items = list["items"].as_array().unwrap().iter();
+        items.map(|item| item["metadata"]["name"].clone()).collect()
+    };
+    for (name, port) in [("a", "1"), ("b", "2")] {
+        let body = gate("v1", name, &json!({"host": "h", "port": port}));
+        send(&client, "POST", V1, JSON, body).await;
+    }
+    assert_eq!(names(get(&client, &selected).await), ["a"]);
+
+    let mut watch = WatchLineReader::open(&client, &format!("{selected}&watch=true")).await;
+    let mut expect = async |kind: &str, name: &str| {
+        let event = watch.next().await.unwrap();
+        let object = &event["object"];
+        let found = [
+            &event["type"],
+            &object["metadata"]["name"],
+            &object["spec"]["address"],
+        ];
+        assert_eq!(found, [kind, name, "h:1"]);
+    };
+    expect("ADDED", "a").await;
+    for (name, patch) in [
+        ("b", json!({"spec": {"port": "3"}})),
+        ("b", json!({"spec": {"port": "1"}})),
+        ("b", json!({"metadata": {"labels": {"x": "y"}}})),
+        ("a", json!({"spec": {"port": "2"}})),
+    ] {
+        send(
+            &client,
+            "PATCH",
+            &format!("{V1}/{name}"),
+            MERGE,
+            patch.to_string(),
+        )
+        .await;
+    }
+    assert_eq!(
+        names(send(&client, "DELETE", &selected, JSON, String::new()).await),
+        ["b"]
+    );
+    for (kind, name) in [
+        ("ADDED", "b"),
+        ("MODIFIED", "b"),
+        ("DELETED", "a"),
+        ("DELETED", "b"),
+    ] {
+        expect(kind, name).await;
+    }
+    assert_eq!(names(get(&client, V1).await), ["a"]);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn openapi_v2_has_a_definition_for_each_version() {
+    let (server, client, _converter) = ready().await;
+    let definitions = get(&client, "/openapi/v2").await["definitions"].take();
+    for (version, field) in [("v1", "host"), ("v2", "address")] {
+        let spec = &definitions[format!("com.example.{version}.Gate")]["properties"]["spec"];
+        assert_eq!(spec["properties"][field], json!({"type": "string"}));
+    }
     server.stop().await;
 }
 

@@ -237,3 +237,40 @@ async fn assert_invalid_events_rejected(admin: &kube::Client) {
         "{status}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_source_of_an_event_is_its_reporting_controller_unless_it_has_another() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let mut watch = WatchLineReader::open(
+        &admin,
+        &format!("{CORE}?watch=true&fieldSelector=source%3Dx"),
+    )
+    .await;
+    for (name, component, controller) in [("both", "y", "x"), ("new", "", "x"), ("old", "x", "")] {
+        let event = json!({
+            "metadata": {"name": name}, "involvedObject": {"namespace": "default"},
+            "source": {"component": component}, "reportingComponent": controller,
+        });
+        let (code, response) = raw(&admin, "POST", CORE, &[], event.to_string()).await;
+        assert_eq!(code, 201, "{response}");
+    }
+    let (_, list) = raw(
+        &admin,
+        "GET",
+        &format!("{CORE}?fieldSelector=source%3Dx"),
+        &[],
+        "",
+    )
+    .await;
+    let items = list["items"].as_array().unwrap().iter();
+    let names: Vec<&Value> = items.map(|item| &item["metadata"]["name"]).collect();
+    assert_eq!(names, ["new", "old"]);
+    for name in names {
+        assert_eq!(
+            watch.next().await.unwrap()["object"]["metadata"]["name"],
+            *name
+        );
+    }
+    server.stop().await;
+}

@@ -199,3 +199,51 @@ async fn a_watch_sees_each_step_of_deleting_a_definition() {
     assert_eq!((code, &left["items"]), (200, &json!([])));
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_write_sets_labels_and_annotations_only_of_built_in_kinds() {
+    let server = TestApiServer::start().await;
+    let client = server.admin().await;
+    let patch = json!({"metadata": {"labels": {"l": "1"}, "annotations": {"a": "1"}}}).to_string();
+    let status = format!("{DEFAULT}/status");
+    let (code, namespace) = raw(&client, "PATCH", &status, &[MERGE], patch.clone()).await;
+    assert_eq!(code, 200, "{namespace}");
+    let labels = json!({"l": "1", "kubernetes.io/metadata.name": "default"});
+    assert_eq!(namespace["metadata"]["labels"], labels);
+    assert_eq!(namespace["metadata"]["annotations"]["a"], "1");
+
+    let applied = format!("{status}?fieldManager=m");
+    for annotations in [json!({"b": "2"}), json!({"c": "3"})] {
+        let metadata = json!({"name": "default", "annotations": annotations});
+        let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+        let (code, namespace) = raw(&client, "PATCH", &applied, &[APPLY], body.to_string()).await;
+        let mut expected = annotations;
+        expected["a"] = "1".into();
+        assert_eq!(
+            (code, &namespace["metadata"]["annotations"]),
+            (200, &expected)
+        );
+    }
+
+    let pools = "/apis/stoa.dev/v1/resourcepools";
+    created(
+        &client,
+        pools,
+        &json!({"metadata": {"name": "p"}, "spec": {}}),
+    )
+    .await;
+    let (code, pool) = raw(
+        &client,
+        "PATCH",
+        &format!("{pools}/p/status"),
+        &[MERGE],
+        patch,
+    )
+    .await;
+    assert_eq!(
+        (code, pool["metadata"].get("labels")),
+        (200, None),
+        "{pool}"
+    );
+    server.stop().await;
+}

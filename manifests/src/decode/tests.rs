@@ -75,11 +75,11 @@ fn problems_have_a_location_and_message() {
     let table = [
         (
             "spec:\n  a: 1\n  b: 2\n  a: 3\n",
-            vec![r#"document 1, line 7: spec.a: the key "a" is given twice, first on line 5"#],
+            vec![r#"document 1, line 7: spec.a: key "a" already set in map, first on line 5"#],
         ),
         (
             "spec: {a: 1, a: 2}\n",
-            vec![r#"document 1, line 4: spec.a: the key "a" is given twice, first on line 4"#],
+            vec![r#"document 1, line 4: spec.a: key "a" already set in map, first on line 4"#],
         ),
         (
             "spec:\n  a: *nowhere\n",
@@ -123,7 +123,7 @@ fn problems_have_a_location_and_message() {
         (
             "spec:\n  a: 1\n  a: 2\n  b: *x\n",
             vec![
-                r#"document 1, line 6: spec.a: the key "a" is given twice, first on line 5"#,
+                r#"document 1, line 6: spec.a: key "a" already set in map, first on line 5"#,
                 "document 1, line 7: spec.b: *x refers to an undefined anchor; quote it if it is \
                  a string",
             ],

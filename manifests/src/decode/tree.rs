@@ -297,7 +297,7 @@ impl YamlTreeBuilder<'_> {
         if let Some((first, name)) = twice {
             self.error(
                 line,
-                format!("the key {name:?} is given twice, first on line {first}"),
+                format!("key {name:?} already set in map, first on line {first}"),
             );
             self.invalidate_key(line);
         }

@@ -31,6 +31,8 @@ pub enum WriteScope {
     Main,
     /// Only this field.
     Only(&'static str),
+    /// The status and the metadata.
+    StatusAndMetadata,
 }
 
 impl WriteScope {
@@ -44,6 +46,7 @@ impl WriteScope {
             Self::Whole => true,
             Self::Main => field != "status",
             Self::Only(one) => field == one,
+            Self::StatusAndMetadata => matches!(field, "status" | "metadata"),
         }
     }
 

@@ -8,6 +8,13 @@ use serde_json::Value;
 
 use super::{ResourceDescriptor, SpecialKind};
 
+/// Stands for the path of an Event's selectable field `source`, whose value is that of the first of
+/// [`EVENT_SOURCE_PATHS`] that is set. No field has this path.
+pub(crate) const EVENT_SOURCE: &str = "[source]";
+
+/// Older clients set only the first of these fields, and newer ones only the second.
+pub(crate) const EVENT_SOURCE_PATHS: [&str; 2] = ["source.component", "reportingComponent"];
+
 /// How a view differs from the stored resource.
 #[derive(Clone, Debug)]
 pub struct ResourceView {
@@ -52,9 +59,8 @@ impl ResourceDescriptor {
     /// Translates a field path in this view to the path in the stored object.
     #[must_use]
     pub(crate) fn stored_path<'a>(&self, path: &'a str) -> Cow<'a, str> {
-        // In core/v1 the selectable field `source` means `source.component`.
         if self.special == SpecialKind::Event && path == "source" {
-            return Cow::Borrowed("source.component");
+            return Cow::Borrowed(EVENT_SOURCE);
         }
         let Some(view) = &self.view else {
             return Cow::Borrowed(path);

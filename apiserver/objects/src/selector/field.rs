@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::registry::ResourceDescriptor;
+use crate::registry::view::{EVENT_SOURCE, EVENT_SOURCE_PATHS};
 use crate::status::StatusError;
 
 /// One requirement on a field.
@@ -28,6 +29,9 @@ impl FieldRequirement {
 /// JSON, and anything else, including an absent field, as the empty string.
 #[must_use]
 pub fn value_at(object: &Value, path: &str) -> String {
+    if path == EVENT_SOURCE {
+        return event_source(|path| value_at(object, path));
+    }
     let mut current = object;
     for step in path.trim_start_matches('.').split('.') {
         let Some(next) = current.get(step) else {
@@ -36,6 +40,12 @@ pub fn value_at(object: &Value, path: &str) -> String {
         current = next;
     }
     text_of(current)
+}
+
+/// Returns the selectable field `source` of an Event, given a function that reads a path.
+pub(super) fn event_source(read: impl Fn(&str) -> String) -> String {
+    let mut values = EVENT_SOURCE_PATHS.into_iter().map(read);
+    values.find(|value| !value.is_empty()).unwrap_or_default()
 }
 
 /// Formats a value as selectors compare it.

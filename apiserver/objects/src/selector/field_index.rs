@@ -12,6 +12,7 @@ use store::KvItem;
 
 use super::field;
 use crate::object;
+use crate::registry::view::EVENT_SOURCE;
 
 /// Store keys by field value. As in selectors, an object without the field has the empty value.
 #[derive(Debug)]
@@ -88,6 +89,9 @@ impl FieldIndex {
 /// `path`.
 #[must_use]
 pub(crate) fn value_in(text: &[u8], path: &str) -> String {
+    if path == EVENT_SOURCE {
+        return field::event_source(|path| value_in(text, path));
+    }
     let steps: Vec<&str> = path.trim_start_matches('.').split('.').collect();
     let mut json = serde_json::Deserializer::from_slice(text);
     PathSeeker(&steps)

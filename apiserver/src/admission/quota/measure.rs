@@ -43,6 +43,12 @@ const UNSUPPORTED: [&str; 5] = [
     "services.nodeports",
 ];
 
+/// Parts of the names of entries for one storage class or device class. Stoa has neither.
+const UNSUPPORTED_CLASSES: [&str; 2] = [
+    ".storageclass.storage.k8s.io/",
+    ".deviceclass.resource.k8s.io/",
+];
+
 impl QuotaMeasure {
     /// Parses the name of a quota entry. Returns `None` if the name is invalid.
     #[must_use]
@@ -54,7 +60,9 @@ impl QuotaMeasure {
         if CORE_RESOURCES.contains(&name) {
             return Some(Self::Count(String::new(), name.to_owned()));
         }
-        if UNSUPPORTED.contains(&name) {
+        if UNSUPPORTED.contains(&name)
+            || UNSUPPORTED_CLASSES.iter().any(|infix| name.contains(infix))
+        {
             return Some(Self::Unsupported);
         }
         if name == "tasks" {

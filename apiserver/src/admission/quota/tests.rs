@@ -12,6 +12,14 @@ fn names_of_entries() {
             Some(QuotaMeasure::Count(text("stoa.dev"), text("tasks"))),
         ),
         (
+            "gold.storageclass.storage.k8s.io/requests.storage",
+            Some(QuotaMeasure::Unsupported),
+        ),
+        (
+            "gpu.deviceclass.resource.k8s.io/devices",
+            Some(QuotaMeasure::Unsupported),
+        ),
+        (
             "count/configmaps",
             Some(QuotaMeasure::Count(text(""), text("configmaps"))),
         ),

@@ -82,9 +82,10 @@ pub(crate) fn resources(context: &ApiContext, group: &str, version: &str) -> Res
     found.map_or_else(response::unknown_path, |value| response::value(200, &value))
 }
 
-/// `GET /openapi/v2`: an empty document. kubectl reads it for kinds that version 3 does not
-/// contain, and without it would not say "no matches for kind".
-pub(crate) fn openapi_v2(headers: &HeaderMap) -> Response {
+/// `GET /openapi/v2`: the definitions in JSON, or an empty document in protobuf. kubectl reads the
+/// latter for kinds that version 3 does not contain, and without it would not say "no matches for
+/// kind".
+pub(crate) fn openapi_v2(context: &ApiContext, headers: &HeaderMap) -> Response {
     /// Clients request a media type that contains `@`, which is invalid. They also accept this one,
     /// with a dot.
     const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
@@ -97,11 +98,14 @@ pub(crate) fn openapi_v2(headers: &HeaderMap) -> Response {
     if accept.is_some_and(|accept| accept.contains("proto-openapi.spec.v2")) {
         return response::bytes(200, PROTOBUF, DOCUMENT);
     }
-    let info = json!({"title": "Stoa", "version": "v1"});
-    response::value(
-        200,
-        &json!({"swagger": "2.0", "info": info, "paths": {}, "definitions": {}}),
-    )
+    let documents = context.documents();
+    let build = || {
+        objects::openapi::v2_document(&context.engine.registry())
+            .to_string()
+            .into()
+    };
+    let text = documents.openapi_v2.get_or_init(build).clone();
+    with_etag(JSON, text, &documents.etag(), headers)
 }
 
 /// `GET /openapi/v3`.

@@ -67,7 +67,8 @@ pub(crate) fn start(
         guard,
     } = request;
     let from = starting_point::parse(&params)?;
-    let selector = Selector::parse(&params.label_selector, &params.field_selector, &resource)?;
+    let mut selector = Selector::parse(&params.label_selector, &params.field_selector, &resource)?;
+    let versioned = selector.take_versioned(&resource);
     let filter = WatchFilter {
         group: resource.stored().group.clone(),
         plural: resource.stored().plural.clone(),
@@ -86,18 +87,17 @@ pub(crate) fn start(
     let store = engine.store().clone();
     let include = IncludeObject::from_param(&params.include_object);
     // If a webhook converts the resource, stored objects pass through it.
-    let encoder = |representation, given| {
-        WatchEncoder::new(Arc::clone(&resource), representation, include, given)
-    };
+    let encoder = |form, input| WatchEncoder::new(Arc::clone(&resource), form, include, input);
     let converter = resource
         .webhook()
         .is_some()
         .then(|| converted::WatchConverter {
             engine: engine.clone(),
             encoder: encoder(representation, WatchInput::Converted),
+            selector: versioned,
         });
-    let encoder = match converter {
-        Some(_) => encoder(Representation::Full, WatchInput::Raw),
+    let encoder = match &converter {
+        Some(converter) => encoder(Representation::Full, converter.input()),
         None => encoder(representation, WatchInput::Stored),
     };
     let shown = Arc::clone(&resource);

@@ -10,30 +10,45 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, future, stream};
 use http_body_util::BodyStream;
 use objects::object;
+use objects::selector::Selector;
 use objects::status::StatusError;
 use serde_json::Value;
 use store::KvItem;
 
-use super::encoder::{self, WatchEncoder};
+use super::encoder::{self, PREVIOUS, WatchEncoder, WatchInput};
 use super::stream::WatchBody;
 use crate::engine::ApiEngine;
 use crate::hub::WatchEventType;
+use crate::read;
 
 /// Converts the stored objects in a watch's lines.
 pub(super) struct WatchConverter {
     pub(super) engine: ApiEngine,
     pub(super) encoder: WatchEncoder,
+    /// Requirements on fields of the converted objects.
+    pub(super) selector: Selector,
 }
 
 /// A parsed line of the underlying watch.
 enum WatchLine {
-    Event(WatchEventType, KvItem),
+    /// An object with the type of its event, or with `None` if it is the state before the
+    /// modification in the next line.
+    Event(Option<WatchEventType>, KvItem),
     Bookmark(Value),
     /// Passed on unchanged.
     Other(Bytes),
 }
 
 impl WatchConverter {
+    /// What the underlying watch must send.
+    pub(super) fn input(&self) -> WatchInput {
+        if self.selector.is_everything() {
+            WatchInput::Raw
+        } else {
+            WatchInput::RawWithPrevious
+        }
+    }
+
     /// The body of the watch.
     pub(super) fn body(self, watch: WatchBody) -> Body {
         let chunks = Box::pin(BodyStream::new(watch));
@@ -65,7 +80,7 @@ impl WatchConverter {
             .convert_items(&self.encoder.resource, items)
             .await?
             .into_iter();
-        let mut out = BytesMut::new();
+        let (mut out, mut previous) = (BytesMut::new(), None);
         for line in lines {
             match line {
                 WatchLine::Event(kind, _) => {
@@ -73,7 +88,10 @@ impl WatchConverter {
                     let item = item.ok_or_else(|| {
                         StatusError::internal("version conversion returned too few objects")
                     })?;
-                    out.put(self.encoder.encode(kind, &item));
+                    match kind {
+                        Some(kind) => out.put(self.event(kind, &item, previous.take().as_ref())),
+                        None => previous = Some(item),
+                    }
                 }
                 WatchLine::Bookmark(metadata) => {
                     let ends_initial = metadata.get("annotations").is_some();
@@ -83,6 +101,18 @@ impl WatchConverter {
             }
         }
         Ok(out.freeze())
+    }
+
+    /// Encodes an event if the selector matches. An object that starts to match is ADDED, and one
+    /// that stops matching is DELETED.
+    fn event(&mut self, kind: WatchEventType, item: &KvItem, previous: Option<&KvItem>) -> Bytes {
+        let selects = |item: &KvItem| read::matches(item, &self.selector);
+        match (previous.map(|old| (old, selects(old))), selects(item)) {
+            (Some((_, false)), true) => self.encoder.encode(WatchEventType::Added, item),
+            (Some((old, true)), false) => self.encoder.encode(WatchEventType::Deleted, old),
+            (_, true) => self.encoder.encode(kind, item),
+            (_, false) => Bytes::new(),
+        }
     }
 }
 
@@ -105,9 +135,10 @@ fn parse(line: &[u8]) -> WatchLine {
     };
     let mut object = event["object"].take();
     let kind = match event["type"].as_str() {
-        Some("ADDED") => WatchEventType::Added,
-        Some("MODIFIED") => WatchEventType::Modified,
-        Some("DELETED") => WatchEventType::Deleted,
+        Some("ADDED") => Some(WatchEventType::Added),
+        Some("MODIFIED") => Some(WatchEventType::Modified),
+        Some("DELETED") => Some(WatchEventType::Deleted),
+        Some(PREVIOUS) => None,
         Some("BOOKMARK") => return WatchLine::Bookmark(object["metadata"].take()),
         Some(_) | None => return other(),
     };

@@ -16,6 +16,9 @@ use crate::hub::{Event, WatchEventType};
 use crate::table::{self, IncludeObject};
 use crate::{ambient, render};
 
+/// The type of a line that only the converter reads.
+pub(super) const PREVIOUS: &str = "PREVIOUS";
+
 /// Whether the objects that reach the encoder need conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WatchInput {
@@ -23,6 +26,8 @@ pub(super) enum WatchInput {
     Stored,
     /// They are passed on as stored, and a converter processes the lines.
     Raw,
+    /// Like `Raw`, and a line of type [`PREVIOUS`] with the old object precedes each modification.
+    RawWithPrevious,
     /// They have already been converted.
     Converted,
 }
@@ -55,6 +60,13 @@ impl WatchEncoder {
 
     /// The line for an event. Watches share it where possible.
     pub(super) fn event(&mut self, event: &Event, kind: WatchEventType) -> Bytes {
+        if self.input == WatchInput::RawWithPrevious
+            && kind == WatchEventType::Modified
+            && let Some(old) = event.item(WatchEventType::Deleted)
+        {
+            let previous = frame(PREVIOUS, |out| object::append_to(out, old));
+            return [previous, event.frame(kind)].concat().into();
+        }
         match event.item(kind) {
             Some(item)
                 if self.representation == Representation::Full
@@ -78,7 +90,9 @@ impl WatchEncoder {
             ),
         };
         match self.representation {
-            Representation::Full if self.input == WatchInput::Raw => {
+            Representation::Full
+                if matches!(self.input, WatchInput::Raw | WatchInput::RawWithPrevious) =>
+            {
                 frame(kind.as_str(), |out| object::append_to(out, item))
             }
             Representation::Full | Representation::Discovery => frame(kind.as_str(), |out| {
@@ -104,7 +118,7 @@ impl WatchEncoder {
             WatchEventType::Deleted => item.create_revision,
         };
         match self.input {
-            WatchInput::Raw | WatchInput::Converted => true,
+            WatchInput::Raw | WatchInput::RawWithPrevious | WatchInput::Converted => true,
             WatchInput::Stored => self.resource.can_serve_unchanged(item, written),
         }
     }
