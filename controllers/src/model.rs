@@ -13,6 +13,7 @@ mod raw_object;
 mod shape;
 mod task;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use kube::Resource;
@@ -57,6 +58,12 @@ pub trait HasMeta: Debug {
 
     /// Returns the object's metadata.
     fn meta(&self) -> &CachedMeta;
+}
+
+/// An object whose cached form keeps its labels.
+pub trait HasLabels: HasMeta {
+    /// Returns the object's labels, if it has any.
+    fn labels(&self) -> Option<&BTreeMap<String, String>>;
 }
 
 /// The cached form of a kind that the controllers watch.

@@ -5,6 +5,8 @@ mod kinds;
 
 mod kind_cache;
 
+mod lazy_index;
+
 mod index;
 
 mod victim_index;

@@ -1,11 +1,12 @@
 //! `RawObject`: an object cached in its API form, for kinds that need no parsing.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
-use super::{Cacheable, CachedMeta, HasMeta, ObjectKey, from};
+use super::{Cacheable, CachedMeta, HasLabels, HasMeta, ObjectKey, from};
 
 /// An object cached in its API form.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,6 +28,12 @@ impl<K: Debug> HasMeta for RawObject<K> {
 
     fn meta(&self) -> &CachedMeta {
         &self.meta
+    }
+}
+
+impl<K: Debug + Resource> HasLabels for RawObject<K> {
+    fn labels(&self) -> Option<&BTreeMap<String, String>> {
+        self.object.meta().labels.as_ref()
     }
 }
 

@@ -7,7 +7,7 @@ use manifests::kinds::Eviction;
 use manifests::lifecycle::{TaskState, UnreachableTimeout};
 use manifests::resources::Resources;
 
-use super::{CachedMeta, ObjectKey, ObjectName, TaskShape};
+use super::{CachedMeta, HasLabels, ObjectKey, ObjectName, TaskShape};
 
 /// A parsed Task.
 #[derive(Clone, Debug, PartialEq)]
@@ -112,6 +112,12 @@ pub struct MesosAckState {
     pub all_acked: bool,
     /// When the task finished, in Unix milliseconds, or 0 if unknown.
     pub finished_ms: u64,
+}
+
+impl HasLabels for CachedTask {
+    fn labels(&self) -> Option<&BTreeMap<String, String>> {
+        Some(&self.labels)
+    }
 }
 
 impl CachedTask {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::model::{Cacheable, HasMeta, ShapeInterner};
+use super::lazy_index::{LazyIndex, label_term, label_terms, owner_terms};
+use crate::model::{Cacheable, HasLabels, HasMeta, ShapeInterner};
 
 /// One event of a list-and-watch stream. The stream restarts with a new list if the watch is lost.
 #[derive(Clone, Debug)]
@@ -75,6 +76,8 @@ pub struct KindCache<T: HasMeta> {
     generation: u64,
     /// The resourceVersion of the last complete list.
     list_version: Option<u64>,
+    by_owner: LazyIndex<T>,
+    by_label: LazyIndex<T>,
 }
 
 impl<T: HasMeta> Default for KindCache<T> {
@@ -83,6 +86,8 @@ impl<T: HasMeta> Default for KindCache<T> {
             entries: BTreeMap::new(),
             generation: 0,
             list_version: None,
+            by_owner: LazyIndex::new(),
+            by_label: LazyIndex::new(),
         }
     }
 }
@@ -120,6 +125,29 @@ impl<T: HasMeta> KindCache<T> {
         entries.map(|(_, (_, value))| value)
     }
 
+    /// Iterates in key order over the objects that the object with this uid owns. The first call
+    /// builds an index.
+    pub fn owned_by(&self, uid: &str) -> impl Iterator<Item = &Arc<T>> + use<'_, T> {
+        let keys = self.by_owner.lookup(uid, owner_terms, self.iter());
+        keys.into_iter().flatten().filter_map(|key| self.get(key))
+    }
+
+    /// Iterates in key order over the objects of a namespace that have this label. The namespace
+    /// is empty for a cluster-scoped kind. The first call builds an index.
+    pub fn with_label(
+        &self,
+        namespace: &str,
+        key: &str,
+        value: &str,
+    ) -> impl Iterator<Item = &Arc<T>> + use<'_, T>
+    where
+        T: HasLabels,
+    {
+        let term = label_term(namespace, key, value);
+        let keys = self.by_label.lookup(&term, label_terms, self.iter());
+        keys.into_iter().flatten().filter_map(|key| self.get(key))
+    }
+
     /// Returns the number of objects.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -140,7 +168,7 @@ impl<T: HasMeta> KindCache<T> {
     /// Inserts or updates an object. Returns `None` if a newer version is already cached.
     pub fn upsert(&mut self, value: T) -> Option<ObjectDelta<T>> {
         let generation = self.generation;
-        match self.entries.entry(value.key().clone()) {
+        let delta = match self.entries.entry(value.key().clone()) {
             Entry::Occupied(mut known) => {
                 let (seen, old) = known.get_mut();
                 *seen = generation;
@@ -149,27 +177,35 @@ impl<T: HasMeta> KindCache<T> {
                 }
                 let new = Arc::new(value);
                 let old = std::mem::replace(old, Arc::clone(&new));
-                Some(ObjectDelta {
+                ObjectDelta {
                     old: Some(old),
                     new: Some(new),
-                })
+                }
             }
             Entry::Vacant(place) => {
                 let (_, new) = place.insert((generation, Arc::new(value)));
-                Some(ObjectDelta {
+                ObjectDelta {
                     old: None,
                     new: Some(Arc::clone(new)),
-                })
+                }
             }
-        }
+        };
+        Some(self.update_indexes(delta))
+    }
+
+    fn update_indexes(&mut self, delta: ObjectDelta<T>) -> ObjectDelta<T> {
+        self.by_owner.observe(&delta);
+        self.by_label.observe(&delta);
+        delta
     }
 
     /// Removes an object. Returns `None` if it was not cached.
     pub fn remove(&mut self, key: &T::Key) -> Option<ObjectDelta<T>> {
-        self.entries.remove(key).map(|(_, old)| ObjectDelta {
+        let (_, old) = self.entries.remove(key)?;
+        Some(self.update_indexes(ObjectDelta {
             old: Some(old),
             new: None,
-        })
+        }))
     }
 
     /// Completes a list, and removes the objects that it did not include.
