@@ -47,6 +47,10 @@ enum E2eCommand {
     BenchApi(cli::bench_api::Args),
     /// Benchmark task launches through the Mesos API, and GET_STATE on a large cluster.
     BenchMesos(cli::bench_mesos::Args),
+    /// Benchmark starting and deleting Pods on one node against Kubernetes. Needs root.
+    BenchPods(cli::bench_pods::Args),
+    /// Compare the defaults and validation of Pods with those of kube-apiserver.
+    Compare(cli::compare::Args),
     /// Run unmodified Apache Mesos frameworks while servers, executors and agents are killed.
     #[command(subcommand)]
     Mesos(cli::mesos::MesosCommand),
@@ -90,6 +94,8 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::BenchStore(args) => cli::bench_store::run(&args),
         E2eCommand::BenchApi(args) => cli::bench_api::run(&args),
         E2eCommand::BenchMesos(args) => run_exclusive(cli::bench_mesos::run(&args)),
+        E2eCommand::BenchPods(args) => run_exclusive(cli::bench_pods::run(&args)),
+        E2eCommand::Compare(args) => run_with(host::HostLock::shared()?, cli::compare::run(&args)),
         E2eCommand::Mesos(command) => run_exclusive(cli::mesos::run(&command)),
         E2eCommand::Campaign(args) => run_exclusive(cli::campaign::run(&args)),
         E2eCommand::Machines(args) => match cli::multi_host::reexec_in_namespaces(&args)? {

@@ -42,9 +42,9 @@ impl Default for Options {
 }
 
 /// An image built from this host's binaries.
-struct BenchImage {
+pub(crate) struct BenchImage {
     /// The image reference for task specs.
-    name: String,
+    pub(crate) name: String,
     /// The unpacked root file system.
     root: PathBuf,
 }
@@ -109,7 +109,7 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
     Ok(measurements)
 }
 
-async fn build_image(dir: &Path) -> TestResult<BenchImage> {
+pub(crate) async fn build_image(dir: &Path) -> TestResult<BenchImage> {
     let script = host::repository_root().join("e2e/image.sh");
     let (layout, root) = (dir.join("layout"), dir.join("root"));
     let (layout, unpacked) = (layout.display().to_string(), root.display().to_string());

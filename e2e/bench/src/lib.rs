@@ -16,6 +16,7 @@ mod failover;
 mod latency;
 mod memory;
 pub mod mesos_api;
+pub mod pods;
 pub mod store;
 mod usage;
 
