@@ -86,7 +86,7 @@ pub struct GroupMember {
 
 /// Task spec fields that the group controller and the scheduler set, and that are not taken from a
 /// group entry.
-pub const SYSTEM_SET_FIELDS: [&str; 7] = [
+pub const SYSTEM_SET_FIELDS: [&str; 8] = [
     "framework",
     "group",
     "agent",

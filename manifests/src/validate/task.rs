@@ -7,6 +7,11 @@ use crate::schema::FieldError;
 
 impl SemanticValidator {
     pub(super) fn task(&mut self, spec: &ValueAtPath<'_>) {
+        let pod = spec.field("pod");
+        if !pod.value.is_null() {
+            let reason = "only the server sets it; create a Pod instead";
+            self.errors.push(FieldError::forbidden(pod.path, reason));
+        }
         self.program(spec);
         self.volumes(&spec.field("volumes"));
         self.env(&spec.field("env"));

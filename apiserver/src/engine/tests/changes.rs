@@ -49,6 +49,11 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
             json!({"framework": "f", "command": ["true"], "mesos": {"task": {"name": "t"}}}),
             json!({"mesos": {"task": {"name": "other"}}}),
         ),
+        ("Task", "pod") => (
+            "tasks",
+            task("x")["spec"].clone(),
+            json!({"pod": {"uid": "u"}}),
+        ),
         ("Offer", "") => (
             "offers",
             json!({"framework": "f", "pool": "p", "agent": "a1", "resources": resources}),
