@@ -8,6 +8,7 @@
 //! document is parsed separately. An invalid document therefore hides neither valid ones nor other
 //! errors.
 
+mod booleans;
 mod check;
 mod emit;
 mod encoding;

@@ -9,7 +9,7 @@ use crate::kinds::{API_VERSION, GROUP, VERSION, definitions};
 use crate::{schema, validate};
 
 /// The name and schema of each `stoa.dev` kind.
-static SCHEMAS: LazyLock<Vec<(String, Value)>> = LazyLock::new(|| {
+pub(super) static SCHEMAS: LazyLock<Vec<(String, Value)>> = LazyLock::new(|| {
     let pair = |definition| {
         let schema = schema::structural(&definition, VERSION)?;
         Some((definition.spec.names.kind, schema))

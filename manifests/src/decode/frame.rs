@@ -11,6 +11,19 @@ pub(super) struct OpenYamlCollection {
     pub(super) content: YamlCollectionContent,
 }
 
+impl OpenYamlCollection {
+    /// Returns the key whose value is being parsed, if this is a mapping.
+    pub(super) fn key(&self) -> Option<&str> {
+        match &self.content {
+            YamlCollectionContent::Map(Mapping {
+                key: Some((YamlKey::Name(name), _)),
+                ..
+            }) => Some(name),
+            YamlCollectionContent::Map(_) | YamlCollectionContent::Seq(_) => None,
+        }
+    }
+}
+
 pub(super) enum YamlCollectionContent {
     Seq(Vec<YamlNode>),
     Map(Mapping),

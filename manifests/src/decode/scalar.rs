@@ -1,4 +1,5 @@
-//! Resolves scalars according to the YAML 1.2 core schema.
+//! Resolves scalars according to the YAML 1.2 core schema, except that a leading zero means octal,
+//! as it does to kubectl.
 
 use granit_parser::Tag;
 use serde_json::{Number, Value};
@@ -33,6 +34,7 @@ pub(super) fn resolve(
     };
     match tag.core_suffix() {
         Some("str" | "binary") => text_as_is(),
+        Some("bool") if let Some(value) = boolean_word(text) => Ok(Value::Bool(value)),
         Some("int" | "float" | "bool" | "null") => resolve_plain(text),
         None if tag.original() == "!" => text_as_is(),
         Some(_) | None => Err(InvalidYamlScalar {
@@ -72,17 +74,21 @@ pub(super) fn resolve_plain(text: &str) -> Result<Value, InvalidYamlScalar> {
     Ok(Value::String(text.to_owned()))
 }
 
-/// Returns a warning for a number that a YAML 1.1 parser would read as octal.
-pub(super) fn octal_warning(text: &str) -> Option<String> {
+/// Returns the value of a word that is a boolean only in YAML 1.1.
+pub(super) fn boolean_word(text: &str) -> Option<bool> {
+    match text {
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some(false),
+        _ => None,
+    }
+}
+
+/// Returns true for a number that looks octal but has the digit 8 or 9, and is therefore decimal.
+pub(super) fn is_false_octal(text: &str) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let octal =
-        digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit());
-    octal.then(|| {
-        let value = digits.trim_start_matches('0');
-        format!(
-            "{text} is read as {value:0>1}, decimal; write 0o{value:0>1} for octal, or quote it"
-        )
-    })
+    digits.starts_with('0')
+        && digits.bytes().all(|b| b.is_ascii_digit())
+        && digits.contains(['8', '9'])
 }
 
 /// Returns `None` if the text is not an integer, and `Some(None)` if it is out of range.
@@ -98,6 +104,9 @@ fn parse_integer(text: &str) -> Option<Option<Number>> {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
+    }
+    if digits.starts_with('0') && digits.chars().all(|c| c.is_digit(8)) {
+        return Some(i64::from_str_radix(text, 8).ok().map(Number::from));
     }
     let signed = text.parse::<i64>().ok().map(Number::from);
     Some(signed.or_else(|| text.parse::<u64>().ok().map(Number::from)))
@@ -140,7 +149,10 @@ mod tests {
             ("12", json!(12)),
             ("-12", json!(-12)),
             ("+12", json!(12)),
-            ("0644", json!(644)),
+            ("0644", json!(420)),
+            ("-010", json!(-8)),
+            ("00", json!(0)),
+            ("0999", json!(999)),
             ("0o644", json!(420)),
             ("0xff", json!(255)),
             ("0x", json!("0x")),

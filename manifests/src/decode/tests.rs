@@ -115,9 +115,9 @@ fn problems_have_a_location_and_message() {
             ],
         ),
         (
-            "spec: {mode: 0644}\n",
+            "spec: {mode: 0648}\n",
             vec![
-                "document 1, line 4: spec.mode: 0644 is read as 644, decimal; write 0o644 for octal, or quote it",
+                "document 1, line 4: spec.mode: 0648 starts with 0 but is not octal, so it is read as decimal",
             ],
         ),
         (
@@ -145,7 +145,7 @@ fn problems_have_a_location_and_message() {
 
 #[test]
 fn a_warning_keeps_the_document() {
-    let decoded = decode(format!("{}mode: 010\n", pool("a")).as_bytes());
+    let decoded = decode(format!("{}mode: 019\n", pool("a")).as_bytes());
     assert_eq!((decoded.documents.len(), decoded.problems.len()), (1, 1));
     assert!(decoded.problems[0].warning);
 }

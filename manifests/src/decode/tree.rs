@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::frame::{Mapping, OpenYamlCollection, YamlCollectionContent, YamlKey};
 use super::hint::ParseHint;
 use super::node::{YamlMapEntry, YamlNode, YamlNodeKind};
-use super::{DOCUMENT_BYTES_MAX, hint, scalar};
+use super::{DOCUMENT_BYTES_MAX, booleans, hint, scalar};
 
 /// Maximum nesting depth. JSON parsers commonly stop at 128.
 const DEPTH_MAX: usize = 100;
@@ -225,10 +225,14 @@ impl YamlTreeBuilder<'_> {
             return;
         }
         let plain = style == ScalarStyle::Plain;
+        let mut resolved = scalar::resolve(text, plain, tag);
         if plain && tag.is_none() {
+            if let Some(value) = booleans::resolve(text, &self.stack) {
+                resolved = Ok(Value::Bool(value));
+            }
             self.warn_if_suspicious(text, line);
         }
-        let value = scalar::resolve(text, plain, tag).unwrap_or_else(|wrong| {
+        let value = resolved.unwrap_or_else(|wrong| {
             let message = format!("{} {}", self.redacted(&wrong.text), wrong.reason);
             self.error(line, message);
             Value::Null
@@ -240,18 +244,12 @@ impl YamlTreeBuilder<'_> {
 
     /// Warns about an unquoted scalar that is probably a mistake.
     fn warn_if_suspicious(&mut self, text: &str, line: usize) {
-        let octal = scalar::octal_warning(text).map(|octal| match self.redact {
-            true => {
-                "a number that starts with 0 is read as decimal; quote it if it is a string".into()
-            }
-            false => octal,
-        });
-        let odd = || {
-            hint::suspicious_text_warning(text)
-                .map(|reason| format!("{} {reason}", self.redacted(text)))
+        let reason = match scalar::is_false_octal(text) {
+            true => Some("starts with 0 but is not octal, so it is read as decimal".to_owned()),
+            false => hint::suspicious_text_warning(text).map(|reason| reason.to_string()),
         };
-        if let Some(message) = octal.or_else(odd) {
-            self.warn(line, message);
+        if let Some(reason) = reason {
+            self.warn(line, format!("{} {reason}", self.redacted(text)));
         }
     }
 
