@@ -56,6 +56,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let is_interactive = streams.stdin || streams.tty;
     let spec = task["spec"].as_object_mut().filter(|_| is_interactive);
     let inner = spec.map(terminal::install_placeholder).transpose()?;
+    manifest::escape_references(&mut task);
     if args.dry_run {
         return output::line(manifests::decode::to_yaml(&task).trim_end());
     }

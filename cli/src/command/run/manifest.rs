@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use agent::task::container_spec::RunContainers;
 use manifests::kinds::API_VERSION;
 use serde_json::{Map, Value, json};
 
@@ -140,6 +141,32 @@ pub(super) fn task_manifest(
         metadata["labels"] = Value::Object(labels.into_iter().collect());
     }
     Ok(json!({"apiVersion": API_VERSION, "kind": "Task", "metadata": metadata, "spec": spec}))
+}
+
+/// Escapes `$$` and `$(NAME)` in the command and environment, so that they arrive as typed. The
+/// agent expands them in every task that is more than a plain command.
+pub(super) fn escape_references(task: &mut Value) {
+    let typed = serde_json::from_value(task.clone()).ok();
+    if typed.as_ref().and_then(RunContainers::from_task).is_none() {
+        return;
+    }
+    // An interactive task has its environment in its only container.
+    for path in ["command", "args", "env", "containers/0/env"] {
+        task.pointer_mut(&format!("/spec/{path}"))
+            .into_iter()
+            .for_each(escape);
+    }
+}
+
+fn escape(value: &mut Value) {
+    match value {
+        Value::String(text) if text.contains("$$") || text.contains("$(") => {
+            *text = text.replace('$', "$$");
+        }
+        Value::Array(items) => items.iter_mut().for_each(escape),
+        Value::Object(fields) => fields.values_mut().for_each(escape),
+        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
 }
 
 /// Parses every value of a repeated flag.
@@ -314,6 +341,7 @@ mod tests {
         let line = TaskFlagsParser::try_parse_from(words).unwrap();
         let task = task_manifest(&line.shape, Some("x"), &line.command);
         let mut task = task.map_err(|failure| failure.text())?;
+        escape_references(&mut task);
         let found = manifests::validate::validate("Task", &task);
         assert_eq!(found, [], "{task}");
         let mut spec = task["spec"].take();
@@ -375,6 +403,26 @@ mod tests {
                     "command": ["a"], "restartPolicy": "OnFailure", "retry": {"maxAttempts": 5},
                     "securityContext": {"readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
                 }),
+            ),
+        ] {
+            assert_eq!(spec(line), Ok(expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn dollar_signs_are_escaped_only_where_the_agent_expands_them() {
+        for (line, expected) in [
+            (
+                "-e A=$$ -- $$",
+                json!({"command": ["$$"], "env": {"A": "$$"}}),
+            ),
+            (
+                "-w /srv -- $$",
+                json!({"command": ["$$$$"], "workingDir": "/srv"}),
+            ),
+            (
+                "--image i -e A=$(B) -- $$ $HOME",
+                json!({"image": "i", "args": ["$$$$", "$HOME"], "env": {"A": "$$(B)"}}),
             ),
         ] {
             assert_eq!(spec(line), Ok(expected), "{line}");
