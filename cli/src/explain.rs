@@ -47,7 +47,10 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
             None => "is pending: the scheduler has not considered it yet".to_owned(),
         },
         TaskState::Staging => format!("is bound to agent {agent}, which has not responded yet"),
-        TaskState::Starting => format!("is being prepared by agent {agent}"),
+        TaskState::Starting => format!(
+            "is being prepared by agent {agent}{}",
+            reason_suffix(status)
+        ),
         TaskState::Running => {
             let another = restart_note(task, status).unwrap_or_default();
             format!(
@@ -264,6 +267,15 @@ mod tests {
                 "served first: pool b (smaller weighted share)",
             ]
         );
+    }
+
+    #[test]
+    fn starting_task_shows_what_it_waits_for() {
+        let lines = in_state(TaskState::Starting, |status| {
+            status.message = Some("waiting for the ConfigMap \"c\"".into());
+        });
+        let expected = "task/t is being prepared by agent a1: waiting for the ConfigMap \"c\"";
+        assert_eq!(lines, [expected]);
     }
 
     #[test]
