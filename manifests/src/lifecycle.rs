@@ -5,6 +5,7 @@ mod end;
 mod evicted;
 mod lost;
 mod process;
+mod progress;
 mod retry;
 mod transitions;
 
@@ -17,6 +18,9 @@ pub use end::{
 pub use evicted::{EVICTED, is_evicted};
 pub use lost::{AGENT_LOST, UnreachableTimeout, retry_count_start};
 pub use process::{is_outdated, outdated_process, process_at_bind};
+pub use progress::{
+    RECONCILING, RESTARTING, STALLED, is_waiting, progress_condition, task_progress,
+};
 pub use retry::{not_before, overlong_backoff, should_retry};
 pub use transitions::{TaskEvent, next_state, state_after_exit};
 

@@ -5,6 +5,7 @@ mod feasibility;
 pub(crate) mod host_permissions;
 pub(crate) mod pod_security;
 mod process;
+pub(crate) mod progress;
 pub(crate) mod security;
 mod size;
 mod spec_change;
@@ -36,6 +37,7 @@ pub(crate) fn on_create(
     user: &User,
 ) -> Result<(), StatusError> {
     object["status"] = json!({"state": TaskState::Pending, "attempt": 0});
+    progress::on_state_change(object, &Value::Null);
     size::complete(object, &Value::Null);
     guard_binding(resource, object, &Value::Null, user)
 }

@@ -54,6 +54,9 @@ pub(crate) fn mutate(
         security::confine(staged, write, context, object, before.as_ref().or(old));
     }
     author::record(write, context.user, object, old);
+    if old.is_none() {
+        crate::special::task::progress::start_group(&write.resource, object);
+    }
     Ok(warnings)
 }
 

@@ -134,6 +134,7 @@ pub(crate) fn merge(
             if write.resource.special == SpecialKind::Task {
                 special::task::on_status(&write.resource, new, old, context.user)?;
                 special::task::queue_updates(new, old);
+                special::task::progress::on_state_change(new, old);
             }
             if write.resource.special == SpecialKind::Csr {
                 special::csr::on_status(write, old, new, context)?;

@@ -94,6 +94,7 @@ pub const SYSTEM_SET_FIELDS: [&str; 8] = [
     "pool",
     "executor",
     "mesos",
+    "pod",
 ];
 
 impl GroupMember {
@@ -166,7 +167,8 @@ pub struct TaskGroupStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub members: Vec<MemberStatus>,
-    /// `Created`, `Complete`, `Failed`, for `kubectl wait --for=condition=...`.
+    /// `Created`, `Complete`, `Failed`, for `kubectl wait --for=condition=...`. `Reconciling` and
+    /// `Stalled`, for Helm.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

@@ -342,3 +342,38 @@ async fn a_task_killed_before_it_ran_runs_once_the_kill_is_undone() {
     let (spec, status) = changed(&fixture, &[killed(true), end, killed(false)]).await;
     assert!(lifecycle::should_retry(&spec, &status, 0).is_some());
 }
+
+#[tokio::test]
+async fn every_kind_of_write_updates_the_conditions_that_helm_waits_on() {
+    let fixture = cluster().await;
+    let progress = |object: Value| {
+        let conditions = object["status"]["conditions"].as_array().unwrap().iter();
+        let kinds = [lifecycle::RECONCILING, lifecycle::STALLED];
+        let mut found = conditions.filter(|one| kinds.iter().any(|kind| one["type"] == *kind));
+        let pair = found.next().map(|one| json!([one["type"], one["reason"]]));
+        assert_eq!(found.next(), None);
+        pair.unwrap_or_default()
+    };
+    let pending = json!(["Reconciling", "Pending"]);
+    let created = fixture.create("tasks", task("y")).await.unwrap();
+    assert_eq!(progress(created), pending);
+    let members = json!([{"name": "m", "spec": {"command": ["true"]}}]);
+    let group = json!({"apiVersion": "stoa.dev/v1", "kind": "TaskGroup", "metadata": {"name": "g"},
+                       "spec": {"framework": "f", "tasks": members}});
+    let created = fixture.create("taskgroups", group).await.unwrap();
+    assert_eq!(progress(created), pending);
+    let bound = fixture.get("tasks", "x").await.unwrap();
+    assert_eq!(progress(bound), json!(["Reconciling", "Staging"]));
+    let status = |state: &str| ("status", json!({"status": {"state": state}}));
+    for ((subresource, patch), expected) in [
+        (status("Running"), Value::Null),
+        (status("Failed"), json!(["Stalled", "Failed"])),
+        (
+            ("", json!({"spec": {"command": ["corrected"]}})),
+            json!(["Reconciling", "Restarting"]),
+        ),
+    ] {
+        let written = fixture.merge("tasks", "x", subresource, patch).await;
+        assert_eq!(progress(written.unwrap()), expected);
+    }
+}

@@ -29,7 +29,11 @@ pub(crate) fn apply_spec_change(
         return Ok(());
     }
     let requests = match resource.kind.as_str() {
-        "Task" => on_task_change(staged, object, old).into_iter().collect(),
+        "Task" => {
+            let request = on_task_change(staged, object, old);
+            super::progress::on_spec_change(object);
+            request.into_iter().collect()
+        }
         "TaskGroup" => member_requests(object, old),
         _ => return Ok(()),
     };

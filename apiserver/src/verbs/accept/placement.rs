@@ -7,6 +7,8 @@ use manifests::ports::TaskAllocation;
 use objects::metadata;
 use serde_json::{Value, json};
 
+use crate::special::task::progress;
+
 /// Finalizer that keeps a bound task until its agent has stopped it.
 pub(crate) const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
@@ -60,6 +62,7 @@ impl TaskPlacement<'_> {
             "process": process,
             "conditions": [condition],
         });
+        progress::on_state_change(&mut task, &Value::Null);
         if let Some(queued_at) = queued_at {
             task["status"]["queuedAt"] = queued_at;
         }

@@ -225,8 +225,15 @@ fn condition_matches(condition: &Value, name: &str, value: &str) -> bool {
 /// Returns the known condition types of a kind.
 fn known_conditions(kind: &str, object: &Value) -> Vec<String> {
     let usual: &[&str] = match kind {
-        "Task" => &["Scheduled", "Started", "Complete", "Failed"],
-        "TaskGroup" => &["Created", "Complete", "Failed"],
+        "Task" => &[
+            "Scheduled",
+            "Started",
+            "Complete",
+            "Failed",
+            "Reconciling",
+            "Stalled",
+        ],
+        "TaskGroup" => &["Created", "Complete", "Failed", "Reconciling", "Stalled"],
         _ => &[],
     };
     let mut known: Vec<String> = usual.iter().map(|&name| name.to_owned()).collect();
@@ -295,7 +302,8 @@ mod tests {
                 "task",
                 "condition=Ready",
                 Some(
-                    "a task has no condition Ready; it has Scheduled, Started, Complete, Failed, Odd",
+                    "a task has no condition Ready; it has Scheduled, Started, Complete, Failed, \
+                     Reconciling, Stalled, Odd",
                 ),
             ),
             ("configmap", "condition=Ready", Some("it has Odd")),

@@ -6,11 +6,16 @@
 //! | some pending or running | Running | | |
 //! | all succeeded | Finished | True | |
 //! | all terminated, not all succeeded | Failed | False | True |
+//!
+//! A group is also `Stalled` once a member has failed permanently, and otherwise `Reconciling` while
+//! a member waits for an agent. Both change together with the member counts, so they add no write.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use manifests::condition::{self, Condition};
 use manifests::kinds::TaskGroupStatus;
-use manifests::lifecycle::{TaskState, terminal_conditions};
+use manifests::lifecycle::{
+    RECONCILING, STALLED, TaskState, progress_condition, terminal_conditions,
+};
 use serde_json::json;
 
 use super::members::{MemberAction, MemberDiff, MemberPhase};
@@ -47,6 +52,7 @@ pub(super) fn compute(
     let created = created_condition(group, members, rejection);
     condition::set(&mut conditions, created.into_condition(&now));
     set_terminal_conditions(&mut conditions, phase, members, &now);
+    conditions.extend(progress(phase, members));
     TaskGroupStatus {
         phase: Some(phase.to_owned()),
         running: count(|member_phase| *member_phase == MemberPhase::Running),
@@ -92,7 +98,8 @@ pub(super) fn phase(phases: &[MemberPhase], started: bool) -> &'static str {
     }
 }
 
-/// Sets `Complete` and `Failed` if the group has terminated, and removes them otherwise.
+/// Sets `Complete` and `Failed` if the group has terminated, and removes all other conditions
+/// except `Created`.
 fn set_terminal_conditions(
     conditions: &mut Vec<Condition>,
     phase: &str,
@@ -121,6 +128,32 @@ fn set_terminal_conditions(
     for condition in terminal {
         condition::set(conditions, condition);
     }
+}
+
+/// Returns the group's `Stalled` or `Reconciling` condition, if it has either.
+fn progress(phase: &str, members: &[MemberDiff<'_>]) -> Option<Condition> {
+    let has_failed = |member: &&MemberDiff<'_>| {
+        let is_killed = member.phase == MemberPhase::Ended(TaskState::Killed);
+        matches!(member.phase, MemberPhase::Ended(_)) && member.phase != FINISHED && !is_killed
+    };
+    let failed: Vec<_> = members
+        .iter()
+        .filter(has_failed)
+        .filter_map(describe_unfinished)
+        .collect();
+    if phase == "Failed" || !failed.is_empty() {
+        return Some(Condition {
+            message: (!failed.is_empty()).then(|| format_list(failed)),
+            ..progress_condition(STALLED, "MembersFailed")
+        });
+    }
+    let waits = |member: &MemberDiff<'_>| {
+        matches!(member.phase, MemberPhase::Absent | MemberPhase::Pending)
+    };
+    members
+        .iter()
+        .any(waits)
+        .then(|| progress_condition(RECONCILING, "Pending"))
 }
 
 fn describe_unfinished(member: &MemberDiff<'_>) -> Option<String> {

@@ -67,7 +67,7 @@ fn summarise(status: &Value) -> String {
 }
 
 const FINISHED: &str = "Finished Created=True Complete=True";
-const FAILED: &str = "Failed Created=True Complete=False Failed=True";
+const FAILED: &str = "Failed Created=True Complete=False Failed=True Stalled=True";
 const RUNNING: &str = "Running Created=True";
 
 #[test]
@@ -76,9 +76,8 @@ fn a_group_is_complete_when_all_its_members_finished() {
         let expected = match state {
             TaskState::Finished => FINISHED,
             // A task that never started is restarted elsewhere, regardless of its policy.
-            TaskState::Dropped
-            | TaskState::Pending
-            | TaskState::Staging
+            TaskState::Dropped | TaskState::Pending => "Running Created=True Reconciling=True",
+            TaskState::Staging
             | TaskState::Starting
             | TaskState::Running
             | TaskState::Killing
@@ -109,7 +108,16 @@ fn deleted_member_keeps_its_final_state() {
         // It was deleted before it terminated, and no final state was recorded.
         (Value::Null, TaskState::Finished, FAILED),
         (Value::Null, running, RUNNING),
-        (Value::Null, pending, "Pending Created=True"),
+        (
+            json!("Failed"),
+            running,
+            "Running Created=True Stalled=True",
+        ),
+        (
+            Value::Null,
+            pending,
+            "Pending Created=True Reconciling=True",
+        ),
     ] {
         let record = json!({ "name": "a", "digest": digest("a"), "ended": ended });
         let status = json!({ "members": [record] });
@@ -145,7 +153,7 @@ fn group_waits_for_tasks_of_an_earlier_group_of_the_same_name() {
     let mut rig = fixture(&["a"], &json!({}), &[("a", left)]);
     assert_eq!(
         summarise(&rig.writes()[0]["status"]),
-        "Pending Created=Unknown"
+        "Pending Created=Unknown Reconciling=True"
     );
 }
 
@@ -231,11 +239,11 @@ fn every_field_of_a_member_follows_its_entry() {
         .as_object()
         .unwrap();
     let always = json!(TaskSpec::default());
-    let anti_affinity = ["killed"];
+    let kept = ["killed"];
     for field in fields.keys().map(String::as_str) {
         let known = MAP_FIELDS.contains(&field)
             || OPTIONAL_FIELDS.contains(&field)
-            || anti_affinity.contains(&field)
+            || kept.contains(&field)
             || kinds::group::SYSTEM_SET_FIELDS.contains(&field)
             || always.get(field).is_some();
         assert!(known, "{field} is to be emptied before it is written");

@@ -99,6 +99,7 @@ pub struct TaskStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outbox: Vec<Letter>,
     /// `Scheduled`, `Started`, `Complete`, `Failed`, for `kubectl wait --for=condition=...`.
+    /// `Reconciling` and `Stalled`, for Helm.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
