@@ -217,6 +217,14 @@ impl RunDir {
         write_atomic(&self.0.join("exit"), &to_json(end)?)
     }
 
+    /// Like [`Self::write_exit`], for a run whose supervisor may be writing its own exit record at
+    /// the same time. The two must not share a temporary file.
+    pub(crate) fn write_exit_concurrently(&self, end: &RunExit) -> io::Result<()> {
+        let own = self.0.join("exit.inferred");
+        write_atomic(&own, &to_json(end)?)?;
+        fs::rename(own, self.0.join("exit"))
+    }
+
     pub(crate) fn exit(&self) -> io::Result<Option<RunExit>> {
         self.read("exit")
     }

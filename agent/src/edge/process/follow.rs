@@ -171,7 +171,9 @@ fn claimant_pidfd(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
     }
     let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(descriptor) => descriptor,
+        // Depending on the kernel, a process that is being reaped gives ESRCH, EINVAL or ENOENT.
         Err(Errno::SRCH) => return Ok(None),
+        Err(_) if !procs::is_alive(claim.pid, claim.ticks)? => return Ok(None),
         // An error such as EMFILE does not mean that the supervisor has exited.
         Err(e) => return Err(e.into()),
     };
