@@ -26,7 +26,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use client::channel::{ChannelFrame, ExecResult, PROTOCOLS};
+use client::channel::{ChannelFrame, ExecResult, PROTOCOLS, UNVERSIONED_PROTOCOL};
 use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use hyper::upgrade::OnUpgrade;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
@@ -72,8 +72,8 @@ struct StreamingSession {
     sandbox: PathBuf,
     supervisor: Arc<[String]>,
     request: StreamRequest,
-    /// Whether the negotiated protocol can close a single channel.
-    supports_close: bool,
+    /// The negotiated WebSocket subprotocol.
+    protocol: &'static str,
 }
 
 /// The sending half of the client's WebSocket, shared by all output streams.
@@ -132,11 +132,11 @@ fn open_stream(
     let known: &[&'static str] = if is_tunnel {
         &[tunnel::PROTOCOL]
     } else {
-        &PROTOCOLS
+        &[PROTOCOLS[0], PROTOCOLS[1], UNVERSIONED_PROTOCOL]
     };
     let mut session = state.session(&id, stream_request)?;
     let (key, protocol) = handshake(request.headers(), known).map_err(bad_request)?;
-    session.supports_close = protocol == PROTOCOLS[0];
+    session.protocol = protocol;
     let upgrade = request.extensions_mut().remove::<OnUpgrade>();
     let upgrade =
         upgrade.ok_or_else(|| bad_request("WebSocket over HTTP/2 is not supported".to_owned()))?;
@@ -232,7 +232,7 @@ impl StreamingState {
             dir,
             supervisor: self.supervisor.clone(),
             request,
-            supports_close: false,
+            protocol: PROTOCOLS[0],
         })
     }
 }
@@ -247,7 +247,7 @@ impl StreamingSession {
     ) {
         let conn = StreamingClient {
             ws_writer: Mutex::new(ws_writer),
-            supports_close: self.supports_close,
+            supports_close: self.protocol == PROTOCOLS[0],
             last_activity: std::sync::Mutex::new(Instant::now()),
         };
         // If a server gets no response on one connection to this agent, it retries the request on
@@ -286,11 +286,15 @@ impl StreamingSession {
                 () = conn.keep_alive() => None,
             }
         };
-        // The SPDY tunnel has no channel for an exit status.
-        let is_tunnel = matches!(self.request, StreamRequest::Tunnel);
-        if let Some(result) = result.filter(|_| !is_tunnel) {
+        let frame = result.and_then(|result| match self.protocol {
+            // The SPDY tunnel has no channel for an exit status.
+            tunnel::PROTOCOL => None,
+            UNVERSIONED_PROTOCOL => result.to_unversioned_frame(),
+            _ => Some(result.to_frame()),
+        });
+        if let Some(frame) = frame {
             // The client may have disconnected or stopped reading.
-            let _sent = timeout(HANDSHAKE_TIMEOUT, conn.send_frame(&result.to_frame())).await;
+            let _sent = timeout(HANDSHAKE_TIMEOUT, conn.send_frame(&frame)).await;
         }
         socket::close_gracefully(conn.ws_writer.into_inner(), ws_reader).await;
         drop(permit);

@@ -2,13 +2,17 @@
 //! of each message is the channel number.
 //!
 //! `v4.channel.k8s.io` cannot close a single channel. `v5` can, with a two-byte message that starts
-//! with 255.
+//! with 255. The unversioned `channel.k8s.io` also lacks the final `Status`: it sends only the
+//! message of a failure.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::{Value, json};
 
 /// Supported subprotocols, in order of preference.
 pub const PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "v4.channel.k8s.io"];
+
+/// The first subprotocol, which agents still accept.
+pub const UNVERSIONED_PROTOCOL: &str = "channel.k8s.io";
 
 /// The command's standard input.
 pub const STDIN: u8 = 0;
@@ -102,6 +106,17 @@ impl ExecResult {
             }),
         };
         ChannelFrame::Data(ERROR, status.to_string().into())
+    }
+
+    /// Like [`Self::to_frame`], for [`UNVERSIONED_PROTOCOL`]. A success has no message.
+    #[must_use]
+    pub fn to_unversioned_frame(&self) -> Option<ChannelFrame> {
+        let message = match self {
+            Self::Exit(0) => return None,
+            Self::Exit(code) => format!("command terminated with exit code {code}"),
+            Self::Failed(message) => message.clone(),
+        };
+        Some(ChannelFrame::Data(ERROR, message.into()))
     }
 
     /// Parses the payload of an `ERROR` message.
