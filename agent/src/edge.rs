@@ -10,6 +10,8 @@ pub(crate) mod kernel;
 
 pub(crate) mod keyed_mutex;
 
+pub(crate) mod unverified_tls;
+
 pub(crate) mod files;
 
 pub(crate) mod fetch;
@@ -35,6 +37,8 @@ pub(crate) mod volume;
 pub(crate) mod http;
 
 pub(crate) mod streaming;
+
+pub(crate) mod pod;
 
 pub(crate) mod executor;
 

@@ -27,6 +27,7 @@ mod gpu;
 mod image;
 mod network;
 mod options;
+mod pod;
 mod pressure;
 mod probe;
 mod volume;

@@ -51,6 +51,7 @@ pub(crate) use spec::{FetchSpec, NamespaceUser};
 pub use spec::{LogRotation, RunSpec};
 pub(crate) use start_blocker::StartBlocker;
 pub(crate) use status::RunNote;
+pub(crate) use stop::POD_KILL_MARGIN_MS;
 pub use stop::{Kill, StopReason};
 pub use task_manager::Event;
 pub(crate) use task_manager::{Effect, LAUNCHES_MAX, RunFailure, TaskManager, TaskManagerSettings};

@@ -323,8 +323,11 @@ mod tests {
         let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let id = RunId::new("u", 0).unwrap();
         let pod = serde_json::json!({
-            "members": [{"role": "main", "container": {"name": "app"}}],
-            "pod": {"uid": "p", "ephemeralContainers": [{"container": {"name": "debug"}}]},
+            "members": [
+                {"role": "main", "container": {"name": "app"}},
+                {"role": "ephemeral", "container": {"name": "debug"}},
+            ],
+            "pod": {"uid": "p"},
         });
         let spec = RunSpec {
             name: "web".to_owned(),

@@ -4,6 +4,7 @@
 //! Each step does its own waiting and retrying. `release` frees a run's resources.
 
 mod images;
+mod pod;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,6 +39,8 @@ use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers}
 use crate::task::isolate::plans;
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
 use crate::volume::{fill_addresses, references};
+
+pub(crate) use pod::{ContainerPlanRequest, PodProgress};
 
 /// Interval between disk pressure checks for image garbage collection.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -166,20 +169,9 @@ impl RunPreparer {
             Ok(spec) => spec.unwrap_or_default(),
             Err(error) => return failed(format!("the agent cannot read the run's spec: {error}")),
         };
-        if !spec.files.is_empty() {
-            match self.fetcher.fetch(id, stop.clone(), &self.events).await {
-                FetchOutcome::Fetched => {
-                    if let Err(error) = self.chown_fetched(id, &spec).await {
-                        return failed(format!(
-                            "cannot chown the fetched files to the namespace's user: {error}"
-                        ));
-                    }
-                }
-                FetchOutcome::Stopped => return PrepareOutcome::Stopped,
-                FetchOutcome::Failed(message) => {
-                    return PrepareOutcome::Failed(ExitCause::NotFetched { message });
-                }
-            }
+        let fetched = self.fetch_files(id, &spec, stop).await;
+        if !matches!(fetched, PrepareOutcome::Ready) {
+            return fetched;
         }
         let Some(pod) = &spec.container_spec else {
             return PrepareOutcome::Ready;
@@ -191,6 +183,28 @@ impl RunPreparer {
         }
         let outcome = Box::pin(self.prepare_containers(id, &spec, pod, stop)).await;
         outcome.map_or_else(PrepareOutcome::Failed, |()| PrepareOutcome::Ready)
+    }
+
+    async fn fetch_files(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        stop: &CancellationToken,
+    ) -> PrepareOutcome {
+        if spec.files.is_empty() {
+            return PrepareOutcome::Ready;
+        }
+        let cause = match self.fetcher.fetch(id, stop.clone(), &self.events).await {
+            FetchOutcome::Fetched => match self.chown_fetched(id, spec).await {
+                Ok(()) => return PrepareOutcome::Ready,
+                Err(e) => ExitCause::NotPrepared {
+                    message: format!("cannot chown the fetched files to the namespace's user: {e}"),
+                },
+            },
+            FetchOutcome::Stopped => return PrepareOutcome::Stopped,
+            FetchOutcome::Failed(message) => ExitCause::NotFetched { message },
+        };
+        PrepareOutcome::Failed(cause)
     }
 
     /// Chowns the fetched files to the Unix user of the task's namespace, unless the run's command
@@ -219,33 +233,20 @@ impl RunPreparer {
         let images = self
             .pull_images(id, pod, &prepared.pull_secrets, stop)
             .await?;
+        let wrong = |message| prepare_failure(StartBlocker::HostSetup, message);
         let mut resources = PreparedResources {
             images,
             volumes: prepared.volumes,
             env: prepared.env,
             ports: pod.ports.clone(),
             changes: self.data_dir.run(id).writable_layers(),
-            profiles: self.read_seccomp_profiles(pod)?,
+            profiles: self.read_seccomp_profiles(pod).map_err(wrong)?,
             ..PreparedResources::default()
         };
-        self.assign_gpus(id, spec, &mut resources)?;
-        if pod.network != NetworkMode::Host {
-            let attached = self.networks.attach(id, pod, &pod.ports).await;
-            let attached =
-                attached.map_err(|message| prepare_failure(StartBlocker::HostSetup, message))?;
-            if let Some(gateway) = attached.gateway {
-                let all = resources.env.values_mut();
-                all.for_each(|env| rewrite_agent_endpoint(env, gateway));
-            }
-            resources.network = Some(attached);
-        } else {
-            let files = self.networks.write_host_network_files(id, pod).await;
-            resources.host_network_files =
-                files.map_err(|message| prepare_failure(StartBlocker::HostSetup, message))?;
-        }
-        let own = resources.network.as_ref().and_then(|own| own.address);
-        fill_addresses(&mut resources.env, &self.address, own);
-        let wrong = |message| prepare_failure(StartBlocker::HostSetup, message);
+        self.assign_gpus(id, spec, &mut resources).map_err(wrong)?;
+        let attached = self.attach_network(id, pod, &mut resources).await;
+        attached.map_err(wrong)?;
+        self.complete_env(&mut resources);
         let plans = plans(spec, &resources, &host::features()).map_err(wrong)?;
         let dir = self.data_dir.run(id);
         let written = dir
@@ -258,17 +259,41 @@ impl RunPreparer {
         })
     }
 
+    async fn attach_network(
+        &self,
+        id: &RunId,
+        pod: &RunContainers,
+        resources: &mut PreparedResources,
+    ) -> Result<(), String> {
+        if pod.network == NetworkMode::Host {
+            resources.host_network_files = self.networks.write_host_network_files(id, pod).await?;
+        } else {
+            resources.network = Some(self.networks.attach(id, pod, &pod.ports).await?);
+        }
+        Ok(())
+    }
+
+    /// Fills the addresses of the run's network into the environments.
+    fn complete_env(&self, resources: &mut PreparedResources) {
+        let network = resources.network.as_ref();
+        if let Some(gateway) = network.and_then(|own| own.gateway) {
+            let all = resources.env.values_mut();
+            all.for_each(|env| rewrite_agent_endpoint(env, gateway));
+        }
+        let own = network.and_then(|own| own.address);
+        fill_addresses(&mut resources.env, &self.address, own);
+    }
+
     /// Allocates the run's GPUs.
     fn assign_gpus(
         &self,
         id: &RunId,
         spec: &RunSpec,
         resources: &mut PreparedResources,
-    ) -> Result<(), ExitCause> {
+    ) -> Result<(), String> {
         let count = spec.requests.map_or(0, |requested| requested.gpus);
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let given = self.gpus.allocate(id, count);
-        let given = given.map_err(|message| prepare_failure(StartBlocker::HostSetup, message))?;
+        let given = self.gpus.allocate(id, count)?;
         for env in resources.env.values_mut() {
             env.extend(given.env.clone());
         }
@@ -294,16 +319,13 @@ impl RunPreparer {
     fn read_seccomp_profiles(
         &self,
         pod: &RunContainers,
-    ) -> Result<BTreeMap<String, String>, ExitCause> {
+    ) -> Result<BTreeMap<String, String>, String> {
         let dir = self.data_dir.root().join("seccomp");
         let texts = pod.seccomp_profiles().into_iter().map(|name| {
             let file = dir.join(name);
             let text = fs::read_to_string(&file).map_err(|error| {
-                let message = format!(
-                    "cannot read the seccomp profile {}: {error}",
-                    file.display()
-                );
-                prepare_failure(StartBlocker::HostSetup, message)
+                let file = file.display();
+                format!("cannot read the seccomp profile {file}: {error}")
             })?;
             Ok((name.to_owned(), text))
         });

@@ -6,7 +6,6 @@
 
 mod handler;
 pub(crate) mod namespace;
-mod tls;
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -29,6 +28,7 @@ use super::kernel::readonly_exe::ReadOnlyExe;
 use super::process::kill;
 use crate::probe::run_prober::{DueProbe, ProbeTime, ProbeVerdict, RunProber, SavedProbeState};
 use crate::probe::spec::{ProbeAction, ProbeKind, ProbeSpec};
+use crate::task::container_spec::{HookAction, RunNetwork};
 use crate::task::{ContainersReport, Event, RunId, RunNote};
 use handler::{ProbeEndpoint, ProbeTarget};
 
@@ -110,9 +110,8 @@ impl Prober {
         }
     }
 
-    /// Reports a run's container status to the task manager. Call this just before notifying the
-    /// task manager that the run has finished, because later reports are ignored.
-    pub(crate) async fn report_status(&self, id: &RunId) {
+    /// Reports a run's container status to the task manager.
+    async fn report_status(&self, id: &RunId) {
         match status_notes(&self.data_dir.run(id)) {
             Ok(notes) => {
                 for note in notes {
@@ -127,6 +126,42 @@ impl Prober {
         // The send only fails while the agent is shutting down. The next agent process reads the
         // state from disk.
         let _stopping = self.events.send(event).await;
+    }
+
+    fn probe_target(&self, network: Option<&RunNetwork>, dir: &RunDir, name: &str) -> ProbeTarget {
+        ProbeTarget {
+            endpoint: ProbeEndpoint::from_network(network),
+            dir: dir.clone(),
+            name: name.to_owned(),
+            supervisor: Arc::clone(&self.supervisor),
+        }
+    }
+
+    /// Returns a future that runs one probe of a run with this network.
+    pub(crate) fn probe_in(
+        self: &Arc<Self>,
+        network: Option<&RunNetwork>,
+        dir: &RunDir,
+        due_probe: DueProbe,
+    ) -> impl Future<Output = (DueProbe, Result<(), String>)> + Send + use<> {
+        let shared = Arc::clone(self);
+        let target = self.probe_target(network, dir, &due_probe.name);
+        let was_paused = dir.is_paused();
+        async move {
+            // An exec probe in a frozen cgroup would be frozen too and never finish.
+            let response = if was_paused {
+                Err("the agent has paused the task".to_owned())
+            } else {
+                shared.run_probe(&target, &due_probe.probe).await
+            };
+            // A frozen process cannot respond. Its readiness probe may fail, but its liveness and
+            // startup probes count as successful.
+            let is_paused = was_paused || target.dir.is_paused();
+            if is_paused && due_probe.probe.kind != ProbeKind::Readiness {
+                return (due_probe, Ok(()));
+            }
+            (due_probe, response)
+        }
     }
 
     /// Runs a probe once a permit is available. The wait does not count towards the probe's
@@ -204,7 +239,7 @@ impl ProbeWorker {
         };
         let ProbedRun {
             mut state,
-            endpoint,
+            network,
             grace_ms,
         } = opened;
         dir.ensure_process_dir()?;
@@ -217,7 +252,7 @@ impl ProbeWorker {
         while !is_finished(dir)? {
             let expired = state.check_deadline(now());
             for due_probe in state.due_probes(now()) {
-                probes.spawn(self.probe(&endpoint, dir, due_probe));
+                probes.spawn(self.shared.probe_in(network.as_ref(), dir, due_probe));
             }
             self.report_changes(&mut state, dir, &mut last_report).await;
             if let Some(failure) = expired {
@@ -251,48 +286,14 @@ impl ProbeWorker {
                     grace_ms: own_ms,
                 }) => {
                     let grace = Duration::from_millis(own_ms.unwrap_or(grace_ms));
-                    let target = self.probe_target(&endpoint, dir, &due_probe.name);
+                    let target = self
+                        .shared
+                        .probe_target(network.as_ref(), dir, &due_probe.name);
                     stops.spawn(stop_process(target, running, grace));
                 }
             }
         }
         Ok(())
-    }
-
-    fn probe_target(&self, endpoint: &ProbeEndpoint, dir: &RunDir, name: &str) -> ProbeTarget {
-        ProbeTarget {
-            endpoint: endpoint.clone(),
-            dir: dir.clone(),
-            name: name.to_owned(),
-            supervisor: Arc::clone(&self.shared.supervisor),
-        }
-    }
-
-    /// Returns a future that runs one probe.
-    fn probe(
-        &self,
-        endpoint: &ProbeEndpoint,
-        dir: &RunDir,
-        due_probe: DueProbe,
-    ) -> impl Future<Output = (DueProbe, Result<(), String>)> + Send + use<> {
-        let shared = Arc::clone(&self.shared);
-        let target = self.probe_target(endpoint, dir, &due_probe.name);
-        let was_paused = dir.is_paused();
-        async move {
-            // An exec probe in a frozen cgroup would be frozen too and never finish.
-            let response = if was_paused {
-                Err("the agent has paused the task".to_owned())
-            } else {
-                shared.run_probe(&target, &due_probe.probe).await
-            };
-            // A frozen process cannot respond. Its readiness probe may fail, but its liveness and
-            // startup probes count as successful.
-            let is_paused = was_paused || target.dir.is_paused();
-            if is_paused && due_probe.probe.kind != ProbeKind::Readiness {
-                return (due_probe, Ok(()));
-            }
-            (due_probe, response)
-        }
     }
 
     /// Persists the probe results and reports any status change to the task manager.
@@ -328,7 +329,7 @@ impl ProbeWorker {
 /// The probe state and settings of a run, loaded from its records.
 struct ProbedRun {
     state: RunProber,
-    endpoint: ProbeEndpoint,
+    network: Option<RunNetwork>,
     /// Grace period between the stop signal and SIGKILL.
     grace_ms: u64,
 }
@@ -345,11 +346,11 @@ fn load_run(dir: &RunDir, jitter_seed: u64) -> io::Result<Option<ProbedRun>> {
         return Ok(None);
     };
     let prepared = dir.prepared()?.unwrap_or_default();
-    let endpoint = ProbeEndpoint::from_network(prepared.network.as_ref());
+    let network = prepared.network.clone();
     let earlier = dir.probe_state()?.unwrap_or_default();
     Ok(Some(ProbedRun {
         state: RunProber::new(pod, prepared, earlier, jitter_seed),
-        endpoint,
+        network,
         grace_ms: spec.grace_ms.unwrap_or(DEFAULT_GRACE_MS),
     }))
 }
@@ -388,7 +389,7 @@ async fn stop_process(target: ProbeTarget, running: (i32, u64), grace: Duration)
     let plan = plans.into_iter().find(|plan| plan.name == target.name);
     let plan = plan.unwrap_or_default();
     let mut last = deadline;
-    if let Some(hook) = &plan.hooks.stopping {
+    if let Some(HookAction::Command(hook)) = &plan.hooks.stopping {
         if let Err(reason) = run_pre_stop_hook(&target, hook, deadline).await {
             let process = &target.name;
             warn!(run = %target.dir.path().display(), process, reason, "preStop hook failed");
@@ -419,7 +420,7 @@ async fn run_pre_stop_hook(
     }
 }
 
-fn now() -> ProbeTime {
+pub(crate) fn now() -> ProbeTime {
     ProbeTime {
         ms: clock::now_ms(),
         us: clock::now_us(),
@@ -626,13 +627,13 @@ mod tests {
             // background job.
             stop_signal: 10,
             hooks: LifecycleHooks {
-                stopping: Some(vec![mark.display().to_string()]),
+                stopping: Some(HookAction::Command(vec![mark.display().to_string()])),
                 ..LifecycleHooks::default()
             },
             ..ProcessPlan::default()
         };
         dir.write_plans(&[plan]).unwrap();
-        let mut target = watch.probe_target(&ProbeEndpoint::from_network(None), &dir, "main");
+        let mut target = watch.shared.probe_target(None, &dir, "main");
         // A stand-in for the supervisor that creates the file named by its last argument.
         let script = r#"for word; do :; done; echo > "$word""#;
         target.supervisor = Arc::new(["/bin/sh", "-c", script].map(str::to_owned));

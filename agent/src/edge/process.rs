@@ -10,6 +10,7 @@ pub(crate) mod follow;
 pub(crate) mod fork_server;
 pub(crate) mod freezer;
 mod init;
+pub(crate) mod interrupted;
 pub(crate) mod kill;
 mod launch;
 mod namespace_user;

@@ -31,7 +31,7 @@ use super::gpu;
 use super::http;
 use super::http::metrics::{self, AgentMetricsState};
 use super::kernel::{clock, host};
-use super::probe;
+use super::pod;
 use super::process::cgroup::Cgroups;
 use super::process::recover;
 use super::streaming;
@@ -231,6 +231,7 @@ impl Service {
             events.clone(),
             streams.clone(),
             preparer.clone(),
+            client.clone(),
         );
         let core = self.recover(&runner, cgroups.clone()).await?;
         // If the agent is PID 1 of a container, its exit stops that container and therefore all
@@ -294,7 +295,7 @@ impl Service {
         info!(runs = found.len(), "recovered the runs on disk");
         for run in found {
             let effects = core.adopt(&run.id, run.spec, run.disk_state, clock::now_ms());
-            for note in probe::status_notes(&self.data_dir.run(&run.id)).unwrap_or_default() {
+            for note in pod::status_notes(&self.data_dir.run(&run.id)).unwrap_or_default() {
                 core.handle(Event::Note(run.id.clone(), note), clock::now_ms());
             }
             effects

@@ -8,6 +8,7 @@
 
 mod atomic_writer;
 mod config_client;
+mod container_env;
 mod empty_dir;
 mod host_path;
 mod provisioner;

@@ -94,7 +94,7 @@ pub(crate) fn is_restarted(container: &RunContainer, has_failed: bool) -> bool {
     match (container.role, container.spec.restart_policy.as_deref()) {
         (ContainerRole::Sidecar, _) | (ContainerRole::Main, Some("Always")) => true,
         (ContainerRole::Init | ContainerRole::Main, Some("OnFailure")) => has_failed,
-        (ContainerRole::Init | ContainerRole::Main, Some(_) | None) => false,
+        (ContainerRole::Init | ContainerRole::Main | ContainerRole::Ephemeral, _) => false,
     }
 }
 
@@ -102,7 +102,7 @@ fn will_restart(container: &RunContainer, record: &ProcessRecord) -> bool {
     is_restarted(container, record.ended.is_none_or(|(code, _at)| code != 0))
 }
 
-fn waiting(reason: &str, message: Option<String>) -> ContainerState {
+pub(crate) fn waiting(reason: &str, message: Option<String>) -> ContainerState {
     let waiting = ContainerStateWaiting {
         reason: Some(reason.to_owned()),
         message,
@@ -168,7 +168,7 @@ fn unknown_termination(record: &ProcessRecord) -> ContainerState {
     })
 }
 
-fn terminated(end: ContainerStateTerminated) -> ContainerState {
+pub(crate) fn terminated(end: ContainerStateTerminated) -> ContainerState {
     ContainerState {
         terminated: Some(end),
         ..ContainerState::default()
@@ -181,7 +181,7 @@ fn has_succeeded(state: &ContainerState) -> bool {
 }
 
 /// Converts Unix microseconds to a `Time`, truncated to whole seconds as in Kubernetes.
-fn time(at_us: i64) -> Option<Time> {
+pub(crate) fn time(at_us: i64) -> Option<Time> {
     let at = Timestamp::from_second(at_us.div_euclid(1_000_000));
     at.ok().map(Time)
 }

@@ -105,7 +105,7 @@ pub(crate) struct DueProbe {
 pub(crate) enum ProbeVerdict {
     /// Stop the run.
     StopRun(RunFailure),
-    /// Stop this container. Its supervisor restarts it.
+    /// Stop this container. Its supervisor restarts it, if its restart policy says so.
     RestartContainer {
         /// The PID and process start time.
         running: (i32, u64),
@@ -135,6 +135,16 @@ impl RunProber {
             failure_message: saved_state.fault.clone(),
             saved_state,
         }
+    }
+
+    /// Replaces the containers and resources, which can change while a Pod runs.
+    pub(crate) fn update(&mut self, pod: RunContainers, prepared: PreparedResources) {
+        (self.pod, self.prepared) = (pod, prepared);
+    }
+
+    /// Returns a container's probe results, or `None` while it is not running.
+    pub(crate) fn results(&self, name: &str) -> Option<ProbeResults> {
+        self.containers.get(name)?.results()
     }
 
     /// Returns the container names.
@@ -275,7 +285,7 @@ impl RunProber {
         probed_container.has_failed = true;
         let mut containers = self.pod.containers.iter();
         let container = containers.find(|container| container.spec.name == due_probe.name)?;
-        if is_restarted(container, true) {
+        if self.pod.pod.is_some() || is_restarted(container, true) {
             return Some(ProbeVerdict::RestartContainer { running, grace_ms });
         }
         let message = if self.pod.containers.len() == 1 {
@@ -330,6 +340,7 @@ impl RunProber {
                 .as_ref()
                 .and_then(|network| network.address),
             containers,
+            pod_since_us: None,
         }
     }
 

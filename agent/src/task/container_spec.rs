@@ -7,6 +7,7 @@
 //! `ProcessPlan`s for the supervisor to execute.
 
 mod from_task;
+mod pod;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,6 +17,10 @@ use k8s_openapi::api::core::v1::{Container, ContainerPort};
 use manifests::kinds::{PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
 
+pub use self::pod::{
+    ContainerDirective, ContainerHistory, ExitCodeRule, InstanceExit, InstanceExitCause,
+    PlanOrigin, PodDirectives, RestartRules, RestartScope, UnhealthyInstance,
+};
 use super::confine::IsolationStep;
 use super::confine::rootfs::RootfsMount;
 use super::limits::CgroupLimits;
@@ -124,6 +129,8 @@ pub enum ContainerRole {
     /// The run ends when all main containers have exited, or one has failed.
     #[default]
     Main,
+    /// Added to a running Pod for debugging. It never restarts and does not keep the run alive.
+    Ephemeral,
 }
 
 /// The network of a run's containers.
@@ -263,6 +270,9 @@ pub struct ProcessPlan {
     /// The container's lifecycle hooks.
     #[serde(default)]
     pub hooks: LifecycleHooks,
+    /// For a Pod's container: the version of its spec from which this plan was built.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub origin: PlanOrigin,
 }
 
 /// The PID namespace of a container.
@@ -319,14 +329,50 @@ pub enum ProcessRestartPolicy {
     Always,
 }
 
-/// Lifecycle hooks: commands that run inside a container.
+/// The lifecycle hooks of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LifecycleHooks {
     /// The `postStart` hook. If the hook fails, the process is stopped.
-    pub started: Option<Vec<String>>,
+    pub started: Option<HookAction>,
     /// The `preStop` hook. The time that it takes counts against the grace period.
-    pub stopping: Option<Vec<String>>,
+    pub stopping: Option<HookAction>,
+}
+
+/// What a lifecycle hook does. Only a Pod's containers may have hooks other than commands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+pub enum HookAction {
+    /// Runs a command inside the container.
+    Command(Vec<String>),
+    /// Sends an HTTP GET from the Pod's network. Any response is a success.
+    Http(HttpHook),
+    /// Waits.
+    Sleep {
+        /// The duration, in milliseconds.
+        sleep_ms: u64,
+    },
+    /// Fails, because the hook's spec is unusable.
+    Invalid {
+        /// What is wrong.
+        problem: String,
+    },
+}
+
+/// The request of an `httpGet` hook.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HttpHook {
+    /// Whether to use TLS. The certificate is not verified.
+    pub is_secure: bool,
+    /// A host name or an IP address.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+    /// The path and query.
+    pub path: String,
+    /// Additional request headers.
+    pub headers: Vec<(String, String)>,
 }
 
 /// The supervisor's record of one process: `members/NAME.json`.
@@ -345,4 +391,11 @@ pub struct ProcessRecord {
     pub refused: Option<String>,
     /// The number of restarts.
     pub restarts: u32,
+    /// For a Pod's container: its current and previous instance.
+    #[serde(skip_serializing_if = "is_default")]
+    pub history: ContainerHistory,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

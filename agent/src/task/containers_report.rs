@@ -18,6 +18,9 @@ pub struct ContainersReport {
     pub address: Option<IpAddr>,
     /// The status of each container.
     pub containers: Vec<ContainerStatus>,
+    /// For a Pod: when the agent accepted it, in Unix microseconds. This is the task's `startedAt`,
+    /// so that it includes pulls and does not change when the Pod starts again after a reboot.
+    pub pod_since_us: Option<i64>,
 }
 
 /// Whether a run is ready to serve requests.

@@ -183,7 +183,7 @@ impl RunExit {
     }
 
     /// Returns why the run was stopped, as far as the exit record shows.
-    const fn stop_reason(&self) -> Option<StopReason> {
+    pub(super) const fn stop_reason(&self) -> Option<StopReason> {
         match self.cause {
             ExitCause::KilledBeforeStart { stop } => Some(stop),
             ExitCause::AgentRebooted => Some(StopReason::AgentRebooted),

@@ -9,6 +9,7 @@ mod expand;
 mod files;
 mod namespace_user;
 mod pod;
+mod pod_lifecycle;
 mod privileges;
 mod profile;
 
@@ -21,11 +22,12 @@ pub(crate) use self::command::port_variables;
 pub(crate) use self::expand::expand;
 pub(crate) use self::files::SANDBOX;
 pub(crate) use self::namespace_user::command_steps;
+pub(crate) use self::pod_lifecycle::pod_container_plan;
 use self::privileges::ContainerPrivileges;
 use super::confine::{self, HostFeatures, IsolationStep, UnsharedNamespace};
 use super::container_spec::{
-    ContainerRole, LifecycleHooks, PreparedResources, ProcessPlan, ProcessRestartPolicy,
-    RunContainer, RunContainers, UnpackedImage,
+    ContainerRole, HookAction, LifecycleHooks, PlanOrigin, PreparedResources, ProcessPlan,
+    ProcessRestartPolicy, RunContainer, RunContainers, UnpackedImage,
 };
 use super::spec::{NamespaceUser, RunSpec};
 
@@ -121,6 +123,7 @@ impl PlanContext<'_> {
             stop_signal: self.stop_signal()?,
             restart: self.restart_policy(),
             hooks: self.hooks()?,
+            origin: PlanOrigin::default(),
             env,
         })
     }
@@ -170,7 +173,8 @@ impl PlanContext<'_> {
         ) {
             (Some("Always"), _) | (None, ContainerRole::Sidecar) => ProcessRestartPolicy::Always,
             (Some("OnFailure"), _) => ProcessRestartPolicy::OnFailure,
-            (Some(_), _) | (None, ContainerRole::Init | ContainerRole::Main) => {
+            (Some(_), _)
+            | (None, ContainerRole::Init | ContainerRole::Main | ContainerRole::Ephemeral) => {
                 ProcessRestartPolicy::Never
             }
         }
@@ -180,13 +184,13 @@ impl PlanContext<'_> {
         let lifecycle = self.container.spec.lifecycle.as_ref();
         let started = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref());
         let stopping = lifecycle.and_then(|lifecycle| lifecycle.pre_stop.as_ref());
+        let action = |field, hook| match self.pod.pod {
+            Some(_) => Ok(self.pod_hook(hook)),
+            None => hook_command(field, hook).map(HookAction::Command),
+        };
         Ok(LifecycleHooks {
-            started: started
-                .map(|hook| hook_command("postStart", hook))
-                .transpose()?,
-            stopping: stopping
-                .map(|hook| hook_command("preStop", hook))
-                .transpose()?,
+            started: started.map(|hook| action("postStart", hook)).transpose()?,
+            stopping: stopping.map(|hook| action("preStop", hook)).transpose()?,
         })
     }
 }

@@ -4,6 +4,9 @@
 //! The supervisor reports events to a [`ProcessSet`] and performs the actions from
 //! [`ProcessSet::take_actions`].
 
+mod pod;
+
+use self::pod::PodSlot;
 use super::container_spec::{ContainerRole, ProcessPlan, ProcessRestartPolicy};
 use super::observed::DEFAULT_GRACE_MS;
 
@@ -28,6 +31,9 @@ pub(crate) enum ProcessAction {
     Start(usize),
     /// Send the process its stop signal.
     Terminate(usize),
+    /// Send the stop signal now, because the grace period has ended before or during the preStop
+    /// hook. Only a Pod's containers get this last chance.
+    Signal(usize),
     /// Kill the process.
     Kill(usize),
 }
@@ -43,17 +49,22 @@ pub(crate) struct ProcessSet {
     first_failed: Option<usize>,
     /// The process that exited last, not counting sidecars.
     last_exited: Option<usize>,
+    is_pod: bool,
+    /// When all containers of a Pod start again, after a `RestartAllContainers` rule has matched.
+    restart_all_ms: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct ProcessSlot {
     role: ContainerRole,
     restart: ProcessRestartPolicy,
     state: SlotState,
-    /// Whether the process has exec'd its command at least once.
+    /// Whether the process has exec'd its command at least once. A Pod's container must also have
+    /// passed its postStart hook and its startup probe.
     has_started: bool,
     /// The backoff before the process's next restart.
     backoff_ms: u64,
+    pod: Option<PodSlot>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +94,7 @@ impl ProcessSet {
             state: SlotState::New,
             has_started: false,
             backoff_ms: 0,
+            pod: None,
         };
         Self {
             slots: plans.iter().map(slot).collect(),
@@ -90,13 +102,20 @@ impl ProcessSet {
             stop_deadline_ms: None,
             first_failed: None,
             last_exited: None,
+            is_pod: false,
+            restart_all_ms: None,
         }
     }
 
     /// Records that the process has exec'd its command.
     pub(crate) fn on_started(&mut self, index: usize) {
-        if let Some(slot) = self.slots.get_mut(index) {
-            slot.has_started = true;
+        let Some(slot) = self.slots.get_mut(index) else {
+            return;
+        };
+        match &slot.pod {
+            None => slot.has_started = true,
+            Some(pod) if pod.is_in_post_start() => {}
+            Some(_) => self.on_running(index),
         }
     }
 
@@ -132,7 +151,7 @@ impl ProcessSet {
         let by_ms = self
             .stop_deadline_ms
             .map_or(by_ms, |earlier| earlier.min(by_ms));
-        self.stop_deadline_ms = Some(by_ms);
+        (self.stop_deadline_ms, self.restart_all_ms) = (Some(by_ms), None);
         for slot in &mut self.slots {
             match &mut slot.state {
                 SlotState::Alive {
@@ -161,10 +180,15 @@ impl ProcessSet {
             Some(by_ms) => self.stop_actions(by_ms, now_ms),
             None => self.start_actions(now_ms),
         };
-        for (index, slot) in self.slots.iter_mut().enumerate() {
-            if let SlotState::Alive { kill_ms, .. } = &mut slot.state
-                && kill_ms.is_some_and(|at_ms| at_ms <= now_ms)
-            {
+        for index in 0..self.slots.len() {
+            let slot = &mut self.slots[index];
+            if slot.kill_due_ms().is_none_or(|at_ms| at_ms > now_ms) {
+                continue;
+            }
+            if slot.pod.as_ref().map(PodSlot::kill_from_ms) == Some(None) {
+                self.on_signaled(index, now_ms);
+                actions.push(ProcessAction::Signal(index));
+            } else if let SlotState::Alive { kill_ms, .. } = &mut slot.state {
                 *kill_ms = Some(now_ms.saturating_add(KILL_RETRY_MS));
                 actions.push(ProcessAction::Kill(index));
             }
@@ -176,11 +200,11 @@ impl ProcessSet {
     #[must_use]
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         let times = self.slots.iter().filter_map(|slot| match slot.state {
-            SlotState::Alive { kill_ms, .. } => kill_ms.or(self.stop_deadline_ms),
+            SlotState::Alive { .. } => slot.kill_due_ms().or(self.stop_deadline_ms),
             SlotState::BackingOff { until_ms } => Some(until_ms),
             SlotState::New | SlotState::Done => None,
         });
-        times.min()
+        times.chain(self.restart_all_due_ms()).min()
     }
 
     /// Whether no process is left and none will start.
@@ -193,28 +217,38 @@ impl ProcessSet {
     /// else the last one to exit. Returns `None` if no process started.
     #[must_use]
     pub(crate) fn deciding_process(&self) -> Option<usize> {
+        if self.is_pod {
+            return self.deciding_container();
+        }
         self.first_failed.or(self.last_exited)
     }
 
-    /// Whether all main processes have exited, or a process has failed permanently.
+    /// Whether all main processes have exited, or a process has failed permanently. In a Pod, only
+    /// the failure of an init container counts.
     fn should_stop(&self) -> bool {
         let mut mains = self
             .slots
             .iter()
             .filter(|slot| slot.role == ContainerRole::Main);
-        self.first_failed.is_some() || mains.all(|slot| matches!(slot.state, SlotState::Done))
+        self.first_failed.is_some()
+            || self.slots.iter().any(ProcessSlot::fails_its_pod)
+            || mains.all(|slot| matches!(slot.state, SlotState::Done))
     }
 
     fn start_actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
-        let mut actions = Vec::new();
-        let mut is_unblocked = true;
+        let mut actions = self.single_stop_actions();
+        if self.restart_all_due_ms().is_some_and(|at| at <= now_ms) {
+            self.restart_all_ms = None;
+        }
+        let mut is_unblocked = self.restart_all_ms.is_none();
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let is_due = match slot.state {
-                SlotState::New => is_unblocked,
+                SlotState::New => is_unblocked || slot.role == ContainerRole::Ephemeral,
                 SlotState::BackingOff { until_ms } => until_ms <= now_ms,
                 SlotState::Alive { .. } | SlotState::Done => false,
             };
-            if is_due {
+            if is_due && slot.pod.as_ref().is_none_or(PodSlot::has_plan) {
+                slot.pod.iter_mut().for_each(PodSlot::on_start);
                 let (since_ms, kill_ms) = (now_ms, None);
                 slot.state = SlotState::Alive { since_ms, kill_ms };
                 actions.push(ProcessAction::Start(index));
@@ -233,7 +267,7 @@ impl ProcessSet {
         let mut actions = Vec::new();
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let is_turn = match slot.role {
-                ContainerRole::Init | ContainerRole::Main => true,
+                ContainerRole::Init | ContainerRole::Main | ContainerRole::Ephemeral => true,
                 ContainerRole::Sidecar => is_late || (!has_others && last == Some(index)),
             };
             if is_turn && matches!(slot.state, SlotState::Alive { kill_ms: None, .. }) {
@@ -263,16 +297,28 @@ impl ProcessSlot {
     }
 
     /// Whether the processes that come after this one in start order may start.
-    const fn unblocks_next(&self) -> bool {
+    fn unblocks_next(&self) -> bool {
         let is_done = matches!(self.state, SlotState::Done);
         match self.role {
             ContainerRole::Init => is_done,
             ContainerRole::Sidecar => is_done || self.has_started,
-            ContainerRole::Main => true,
+            ContainerRole::Main | ContainerRole::Ephemeral => {
+                !self.is_alive() || !self.pod.as_ref().is_some_and(PodSlot::is_in_post_start)
+            }
         }
     }
 
-    fn back_off(&mut self, now_ms: u64) {
+    /// Returns the time at which the process's grace period ends, if it is being stopped.
+    fn kill_due_ms(&self) -> Option<u64> {
+        let SlotState::Alive { kill_ms, .. } = self.state else {
+            return None;
+        };
+        let from_ms = self.pod.as_ref().and_then(PodSlot::kill_from_ms);
+        Some(kill_ms?.max(from_ms.unwrap_or(0)))
+    }
+
+    /// Returns the time of the restart.
+    fn back_off(&mut self, now_ms: u64) -> u64 {
         if let SlotState::Alive { since_ms, .. } = self.state
             && now_ms.saturating_sub(since_ms) >= BACKOFF_RESET_MS
         {
@@ -281,6 +327,7 @@ impl ProcessSlot {
         let until_ms = now_ms.saturating_add(self.backoff_ms);
         self.state = SlotState::BackingOff { until_ms };
         self.backoff_ms = (2 * self.backoff_ms).clamp(BACKOFF_MS, BACKOFF_MAX_MS);
+        until_ms
     }
 
     fn kill_at(&mut self, at_ms: u64) {
@@ -291,159 +338,4 @@ impl ProcessSlot {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const GRACE: Option<u64> = Some(5_000);
-
-    fn process_set(slots: &[(ContainerRole, ProcessRestartPolicy)]) -> ProcessSet {
-        let plan = |&(role, restart): &(ContainerRole, ProcessRestartPolicy)| ProcessPlan {
-            role,
-            restart,
-            ..ProcessPlan::default()
-        };
-        ProcessSet::new(&slots.iter().map(plan).collect::<Vec<_>>(), GRACE)
-    }
-
-    /// Runs a scenario with one step per line: `TIME EVENT [PROCESS] > ACTIONS`. Events: `begins`,
-    /// `ends`, `fails`, `stop` (with its deadline) and `-`. Actions: `+` starts a process, `?`
-    /// sends its stop signal, `!` kills it.
-    fn run_scenario(processes: &mut ProcessSet, scenario: &str) {
-        for line in scenario.lines().map(str::trim) {
-            let (happens, wanted) = line.split_once('>').unwrap();
-            let words: Vec<&str> = happens.split_whitespace().collect();
-            let now_ms = words[0].parse().unwrap();
-            let number = || words[2].parse::<usize>().unwrap();
-            match words[1] {
-                "begins" => processes.on_started(number()),
-                "ends" => processes.on_exited(number(), true, now_ms),
-                "fails" => processes.on_exited(number(), false, now_ms),
-                "stop" => processes.stop(words[2].parse().unwrap()),
-                word => assert_eq!(word, "-"),
-            }
-            let actions = processes
-                .take_actions(now_ms)
-                .into_iter()
-                .map(|order| match order {
-                    ProcessAction::Start(index) => format!("+{index}"),
-                    ProcessAction::Terminate(index) => format!("?{index}"),
-                    ProcessAction::Kill(index) => format!("!{index}"),
-                });
-            let actions: Vec<String> = actions.collect();
-            assert_eq!(actions.join(" "), wanted.trim(), "{line}");
-        }
-    }
-
-    #[test]
-    fn processes_start_in_order_and_sidecars_stop_last() {
-        use ContainerRole::{Init, Main, Sidecar};
-        let always = ProcessRestartPolicy::Always;
-        let mut processes = process_set(&[
-            (Init, ProcessRestartPolicy::Never),
-            (Sidecar, always),
-            (Init, always),
-            (Sidecar, always),
-            (Main, ProcessRestartPolicy::Never),
-            (Main, ProcessRestartPolicy::Never),
-        ]);
-        run_scenario(
-            &mut processes,
-            "0 - > +0
-             1 begins 0 >
-             2 ends 0 > +1
-             3 begins 1 > +2
-             4 ends 2 > +3
-             5 begins 3 > +4 +5
-             6 ends 4 >
-             7 ends 5 > ?3
-             8 ends 3 > ?1
-             5007 - > !1
-             5008 - >
-             6007 - > !1",
-        );
-        assert!(!processes.is_over());
-        run_scenario(&mut processes, "6008 ends 1 >");
-        assert!(processes.is_over());
-        assert_eq!(processes.deciding_process(), Some(5));
-    }
-
-    #[test]
-    fn the_first_failure_ends_the_run() {
-        let never = ProcessRestartPolicy::Never;
-        let mut mains = process_set(&[(ContainerRole::Main, never), (ContainerRole::Main, never)]);
-        run_scenario(
-            &mut mains,
-            "0 - > +0 +1
-             1 fails 1 > ?0
-             2 fails 0 >",
-        );
-        assert!(mains.is_over());
-        assert_eq!(mains.deciding_process(), Some(1));
-        let mut init = process_set(&[(ContainerRole::Init, never), (ContainerRole::Main, never)]);
-        run_scenario(
-            &mut init,
-            "0 - > +0
-             1 fails 0 >",
-        );
-        assert!(init.is_over());
-        assert_eq!(init.deciding_process(), Some(0));
-    }
-
-    #[test]
-    fn a_failing_process_restarts_with_exponential_backoff() {
-        let mut processes = process_set(&[(ContainerRole::Main, ProcessRestartPolicy::OnFailure)]);
-        let mut now_ms = 0;
-        for backoff_ms in [0, 10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000] {
-            assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
-            processes.on_exited(0, false, now_ms);
-            assert_eq!(processes.wake_ms(), Some(now_ms + backoff_ms));
-            now_ms += backoff_ms;
-            let early_ms = now_ms.saturating_sub(1);
-            assert!(backoff_ms == 0 || processes.take_actions(early_ms).is_empty());
-        }
-        assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
-        now_ms += BACKOFF_RESET_MS;
-        processes.on_exited(0, false, now_ms);
-        assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
-        processes.on_exited(0, true, now_ms);
-        assert!(processes.take_actions(now_ms).is_empty());
-        assert!(processes.is_over());
-    }
-
-    #[test]
-    fn a_stopping_run_starts_nothing_and_uses_the_shortest_grace_period() {
-        let always = ProcessRestartPolicy::Always;
-        let mut processes = process_set(&[
-            (ContainerRole::Sidecar, always),
-            (ContainerRole::Main, always),
-            (ContainerRole::Main, always),
-        ]);
-        run_scenario(
-            &mut processes,
-            "0 - > +0
-             0 begins 0 > +1 +2
-             1 fails 1 > +1
-             1 fails 1 >
-             2 stop 9000 > ?2
-             3 stop 100 >
-             100 - > !0 !2
-             101 fails 2 >
-             102 fails 0 >",
-        );
-        assert!(processes.is_over());
-        assert_eq!(processes.deciding_process(), Some(2));
-    }
-
-    #[test]
-    fn a_process_stopped_by_the_supervisor_may_restart() {
-        let mut processes = process_set(&[(ContainerRole::Main, ProcessRestartPolicy::Always)]);
-        run_scenario(&mut processes, "0 - > +0");
-        processes.on_terminating(0, 0);
-        run_scenario(
-            &mut processes,
-            "4999 - >
-             5000 - > !0
-             5001 fails 0 > +0",
-        );
-    }
-}
+mod tests;

@@ -1,6 +1,7 @@
 //! The lifecycle state machine of one run: its states, events and transitions.
 
 mod enter;
+mod interrupted;
 mod reported;
 
 use serde::{Deserialize, Serialize};
@@ -37,8 +38,9 @@ pub enum RunState {
         /// start.
         kill: Option<StopReason>,
     },
-    /// The run was found on disk after an agent restart, and has not started. It waits for the
-    /// servers to confirm that its task is still bound to this agent.
+    /// The run was found on disk after an agent restart, and has not started, or it is a Pod that
+    /// was interrupted. It waits for the servers to confirm that its task is still bound to this
+    /// agent.
     Held,
     /// The run is checkpointed, and its files, images, volumes and network are being prepared.
     /// Preparation may take hours, and does not block other runs.
@@ -111,6 +113,8 @@ pub enum RunEvent {
     Started(Started),
     /// The run has ended, and its exit record is on disk.
     Ended(RunExit),
+    /// A Pod's processes are gone although it has not ended, and its records allow another start.
+    Interrupted,
     /// A stop was requested.
     Kill {
         /// The grace period, in milliseconds.
@@ -162,6 +166,7 @@ impl RunState {
             RunEvent::Fetched => self.on_fetched(),
             RunEvent::Started(started) => self.on_started(started, now_ms),
             RunEvent::Ended(end) => self.on_ended(end),
+            RunEvent::Interrupted => self.on_interrupted(),
             RunEvent::Kill { grace_ms, stop } => {
                 let deadline_ms = now_ms.saturating_add(grace_ms);
                 self.on_kill(Kill { deadline_ms, stop })

@@ -116,7 +116,8 @@ struct ReportBackoff {
 }
 
 /// Debounce interval for changes to status fields other than the state. It limits a task whose
-/// progress changes constantly to one write per second.
+/// progress changes constantly to one write per second. A Pod has none, because its phase and
+/// readiness are such fields.
 const DETAIL_DEBOUNCE_MS: u64 = 1_000;
 
 /// Backoff after the first failed report. It doubles with each further failure.
@@ -202,6 +203,11 @@ impl RunEntry {
         });
     }
 
+    /// Returns why the run must be stopped, according to the stored task.
+    pub(super) fn stored_stop(&self) -> Option<StopReason> {
+        self.stored.as_ref()?.stop
+    }
+
     /// Returns the stored state.
     pub(super) fn stored_state(&self) -> Option<TaskState> {
         self.stored.as_ref().map(|stored| stored.status.state)
@@ -216,6 +222,7 @@ impl RunEntry {
         let stored_state = StoredTaskState {
             state: stored.status.state,
             stop: stored.stop,
+            pod_policy: self.spec.pod().map(|pod| pod.restart_policy),
         };
         let Some(observed) = ObservedStatus::from_run(&self.run, &self.notes, stored_state, now_ms)
         else {
@@ -233,9 +240,8 @@ impl RunEntry {
                 self.detail_due_ms = None;
                 return ReportDue::Nothing;
             }
-            let at_ms = *self
-                .detail_due_ms
-                .get_or_insert(now_ms + DETAIL_DEBOUNCE_MS);
+            let delay_ms = self.spec.pod().map_or(DETAIL_DEBOUNCE_MS, |_| 0);
+            let at_ms = *self.detail_due_ms.get_or_insert(now_ms + delay_ms);
             if now_ms < at_ms {
                 return ReportDue::Later(at_ms);
             }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::{Task, Uri};
+use manifests::kinds::{PodSettings, RestartPolicy, Task, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use serde::{Deserialize, Serialize};
 
@@ -247,6 +247,47 @@ impl RunSpec {
         }));
         steps.push(IsolationStep::Umask { mask: 0o022 });
         confine::check_supported(&steps, features).map(|()| steps)
+    }
+
+    /// Returns the Pod's own settings, if the task runs a Pod.
+    #[must_use]
+    pub(crate) fn pod(&self) -> Option<&PodSettings> {
+        self.container_spec.as_ref()?.pod.as_deref()
+    }
+
+    /// Whether the run is a Pod that starts again after a reboot or the loss of its supervisor.
+    #[must_use]
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.pod()
+            .is_some_and(|pod| pod.restart_policy != RestartPolicy::Never)
+    }
+
+    /// Takes the parts of a Pod that can change in place from `wanted`: images, ephemeral
+    /// containers, the deadline and, if `may_resize`, resources. Returns true if any has changed.
+    pub(crate) fn update_pod(&mut self, wanted: &Self, may_resize: bool) -> bool {
+        let before = self.clone();
+        let (Some(own), Some(theirs)) = (&mut self.container_spec, &wanted.container_spec) else {
+            return false;
+        };
+        own.pod.clone_from(&theirs.pod);
+        for container in &theirs.containers {
+            let mut known = own.containers.iter_mut();
+            let Some(known) = known.find(|known| known.spec.name == container.spec.name) else {
+                own.containers.push(container.clone());
+                continue;
+            };
+            known.spec.image.clone_from(&container.spec.image);
+            if may_resize {
+                known.spec.resources.clone_from(&container.spec.resources);
+                let policy = &container.spec.resize_policy;
+                known.spec.resize_policy.clone_from(policy);
+            }
+        }
+        if may_resize {
+            self.requests = wanted.requests;
+            self.limits = wanted.limits;
+        }
+        *self != before
     }
 
     /// Whether anything must be fetched or prepared before the run can start.

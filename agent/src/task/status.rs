@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::{self, Condition};
-use manifests::kinds::TaskStatus;
+use manifests::kinds::{RestartPolicy, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use serde_json::{Value, json};
 
@@ -58,6 +58,12 @@ impl RunNotes {
         }
     }
 
+    /// Whether a container has exited and restarts.
+    fn has_restart(&self) -> bool {
+        let mut containers = self.containers.iter().flat_map(|all| &all.containers);
+        containers.any(|container| container.last_state.is_some())
+    }
+
     pub(super) fn apply(&mut self, note: RunNote) {
         match note {
             RunNote::Message(message) => (self.message, self.blocker) = (message, None),
@@ -78,6 +84,8 @@ pub(super) struct StoredTaskState {
     pub(super) state: TaskState,
     /// Why the run must be stopped, according to the stored task.
     pub(super) stop: Option<StopReason>,
+    /// The Pod's restart policy, if the task runs a Pod.
+    pub(super) pod_policy: Option<RestartPolicy>,
 }
 
 /// Everything that the agent reports about a run.
@@ -173,6 +181,7 @@ impl ObservedStatus {
         } else {
             json!(self.not_enforced)
         };
+        let pod_since_us = self.containers.as_ref().and_then(|all| all.pod_since_us);
         let mut patch = json!({
             "state": self.summary.state,
             "source": "Agent",
@@ -181,7 +190,7 @@ impl ObservedStatus {
             "message": self.summary.message,
             "exitCode": self.summary.exit_code,
             "signal": self.summary.signal,
-            "startedAt": micros(self.started_us),
+            "startedAt": micros(pod_since_us.or(self.started_us)),
             "finishedAt": micros(self.finished_us),
             "notEnforced": limits,
             "conditions": self.conditions(present),
@@ -210,7 +219,18 @@ fn summarize(
     stored: StoredTaskState,
     now_ms: u64,
 ) -> Option<TerminalStatus> {
+    let is_resumable = stored.pod_policy.is_some_and(|p| p != RestartPolicy::Never);
     let (state, reason, message) = match run {
+        // A Pod that starts again after a reboot stays Running.
+        RunState::Launching { .. } | RunState::Fetching { .. }
+            if is_resumable && (stored.state == TaskState::Running || notes.has_restart()) =>
+        {
+            (TaskState::Running, None, None)
+        }
+        // The next agent process starts this Pod again.
+        RunState::Killing { kill, .. } if is_resumable && kill.stop == StopReason::AgentStopped => {
+            (TaskState::Running, Some(kill.stop.reason()), None)
+        }
         RunState::Launching { since_ms, .. } | RunState::Fetching { since_ms }
             if now_ms >= since_ms + STARTING_AFTER_MS =>
         {
@@ -265,12 +285,19 @@ fn final_status(
     let local_reason = killed.filter(|stop| !(is_killing && stop.is_failure()));
     let stop_reason = local_reason.or(stored_reason);
     let status = end.terminal_status(stop_reason);
-    if let (Some(fault), Some(true)) = (&notes.failure, stop_reason.map(StopReason::is_failure)) {
+    let cause = stop_reason.or(end.stop_reason());
+    if let (Some(fault), Some(true)) = (&notes.failure, cause.map(StopReason::is_failure)) {
         let message = Some(fault.clone());
         return TerminalStatus { message, ..status };
     }
     if end.is_refusal() && killed.is_none() && stored.state == TaskState::Staging {
         let state = TaskState::Dropped;
+        return TerminalStatus { state, ..status };
+    }
+    // A Pod that ends with its host has failed, since nobody requested the stop.
+    let is_unrequested = !is_killing && stored.stop.is_none();
+    if stored.pod_policy.is_some() && is_unrequested && status.state == TaskState::Killed {
+        let state = TaskState::Failed;
         return TerminalStatus { state, ..status };
     }
     status

@@ -89,6 +89,10 @@ impl StopReason {
     }
 }
 
+/// How much later than its supervisor the agent kills the processes of a Pod. The supervisor may
+/// exceed the grace period by two seconds, as the kubelet does.
+pub(crate) const POD_KILL_MARGIN_MS: u64 = 3_000;
+
 /// A kill in progress: the content of a run's `killing` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -5,6 +5,7 @@ mod collect;
 mod intake;
 mod inventory;
 mod launch_queue;
+mod pods;
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -90,6 +91,11 @@ pub(crate) enum Effect {
     /// Prepare the run's files, images, volumes and network. Reply with `Fetched`, or with `Ended`
     /// on failure.
     Fetch(RunId),
+    /// Prepare what a Pod lacks, and manage its containers until it ends. Reply with `Fetched` once
+    /// a container can start and with `Started` once one has, or with `Ended` on failure.
+    ManagePod(RunId),
+    /// Apply the changeable parts of this spec to a Pod that is being managed.
+    UpdatePod(RunId, Box<RunSpec>),
     /// Start the supervisor. Reply with `Started` and later `Ended`.
     Spawn(RunId),
     /// Cancel any fetch, and record on disk that the run has ended without starting. Reply with
@@ -151,6 +157,7 @@ impl TaskManager {
         entry.keep_until_ms = now_ms.saturating_add(kept_ms);
         self.runs.insert(id.clone(), entry);
         let mut effects = Vec::new();
+        self.adopt_pod(id, &mut effects);
         self.push_effects(id, actions, &mut effects);
         effects
     }
@@ -162,6 +169,7 @@ impl TaskManager {
             Event::Synced(all) => self.on_synced(&all, now_ms, &mut effects),
             Event::Observed(observed) => self.on_observed(&observed, now_ms, &mut effects),
             Event::Deleted(uid) => self.on_deleted(&uid, now_ms, &mut effects),
+            Event::Run(id, RunEvent::Interrupted) => self.resume_pod(&id, now_ms, &mut effects),
             Event::Run(id, run_event) => self.apply(&id, run_event, now_ms, &mut effects),
             Event::Note(id, note) => {
                 if let Some(entry) = self.runs.get_mut(&id) {
@@ -232,12 +240,20 @@ impl TaskManager {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
+        let event = pods::with_kill_margin(entry, event);
+        let kill_before = pods::pod_kill(entry).filter(|_| matches!(event, RunEvent::Kill { .. }));
         let before = mem::replace(&mut entry.run, RunState::Held);
         let (kind, was_over) = (mem::discriminant(&before), before.is_over());
         let (after, actions) = before.step(event, now_ms);
         let has_changed = mem::discriminant(&after) != kind;
         let is_given_up = entry.is_abandoned && after.is_over() && !was_over;
         entry.run = after;
+        // A Pod's supervisor keeps the grace period itself, so it must learn of a shorter one.
+        if let Some((before, kill)) = kill_before.zip(pods::pod_kill(entry))
+            && before != kill
+        {
+            effects.push(Effect::Terminate(id.clone(), kill));
+        }
         if has_changed {
             entry.notes.apply(RunNote::Message(None));
             // Call `on_transition` before applying the actions. It cancels the launch timer, and an
@@ -258,10 +274,11 @@ impl TaskManager {
             return;
         };
         // A fast probe may fail before the manager learns that the command has started.
-        if !matches!(
+        let has_command = matches!(
             entry.run,
             RunState::Running { .. } | RunState::Launching { kill: None, .. }
-        ) {
+        );
+        if !has_command && !pods::is_preparing_pod(entry) {
             return;
         }
         entry.notes.apply(RunNote::Failure(failure.message));
@@ -295,6 +312,7 @@ impl TaskManager {
             };
             match action {
                 RunAction::Checkpoint => effects.push(Effect::Checkpoint(id.clone(), spec())),
+                RunAction::Fetch if self.is_pod(&id) => self.manage_pod(&id, effects),
                 RunAction::Fetch => effects.push(Effect::Fetch(id)),
                 RunAction::Spawn => effects.push(Effect::Spawn(id)),
                 RunAction::Abort(cause) => effects.push(Effect::Abort(id.clone(), spec(), cause)),
@@ -339,6 +357,11 @@ impl TaskManager {
             else {
                 continue;
             };
+            if pods::is_preparing_pod(entry) {
+                // No process is left behind, and the next agent process continues the preparation.
+                self.apply(&id, RunEvent::Interrupted, now_ms, effects);
+                continue;
+            }
             let kill_request = RunEvent::Kill {
                 grace_ms: entry.grace_ms.min(SHUTDOWN_GRACE_MAX_MS),
                 stop: StopReason::AgentStopped,

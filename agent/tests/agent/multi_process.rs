@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use agent::task::container_spec::{
-    ContainerRole, LifecycleHooks, PidNamespace, ProcessPlan, ProcessRecord, ProcessRestartPolicy,
+    ContainerRole, HookAction, LifecycleHooks, PidNamespace, ProcessPlan, ProcessRecord,
+    ProcessRestartPolicy,
 };
 use agent::task::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
 use tempfile::TempDir;
@@ -28,7 +29,9 @@ fn plan(name: &str, role: ContainerRole, script: &str) -> ProcessPlan {
         stop_signal: 15,
         restart: match role {
             ContainerRole::Sidecar => ProcessRestartPolicy::Always,
-            ContainerRole::Init | ContainerRole::Main => ProcessRestartPolicy::Never,
+            ContainerRole::Init | ContainerRole::Main | ContainerRole::Ephemeral => {
+                ProcessRestartPolicy::Never
+            }
         },
         ..ProcessPlan::default()
     }
@@ -110,8 +113,9 @@ fn exited(code: i32) -> ExitCause {
     }
 }
 
-fn hook(script: &str) -> Option<Vec<String>> {
-    Some(["sh", "-c", script].map(str::to_owned).into())
+fn hook(script: &str) -> Option<HookAction> {
+    let command = ["sh", "-c", script].map(str::to_owned);
+    Some(HookAction::Command(command.into()))
 }
 
 /// A script that runs until it gets SIGTERM, and logs that.

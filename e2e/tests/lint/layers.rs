@@ -127,7 +127,7 @@ const TABLES: &[LayerTable] = &[
                 "gpu",
                 "pressure",
             ],
-            &["executor", "volume"],
+            &["executor", "volume", "pod"],
             &["edge"],
         ],
     ),
@@ -165,14 +165,14 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src/edge",
         &[
-            &["kernel", "keyed_mutex"],
+            &["kernel", "keyed_mutex", "unverified_tls"],
             &["files"],
             &[
                 "fetch", "process", "sync", "image", "probe", "network", "volume", "gpu",
                 "pressure",
             ],
             &["http", "executor", "prepare"],
-            &["streaming"],
+            &["streaming", "pod"],
             &["runner"],
         ],
     ),

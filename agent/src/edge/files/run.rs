@@ -19,6 +19,8 @@
 //! Space for the later records is preallocated before the run starts, so that a full disk cannot
 //! prevent stopping, finishing or deleting the run.
 
+mod pod;
+
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

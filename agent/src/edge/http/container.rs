@@ -14,12 +14,7 @@ use crate::task::container_spec::{ContainerRole, RunContainer};
 /// The run has no such container, or its records cannot be read.
 pub(crate) fn resolve_name(dir: &RunDir, named: Option<&str>) -> io::Result<String> {
     let pod = dir.spec()?.and_then(|spec| spec.container_spec);
-    let pod = pod.unwrap_or_default();
-    let mut ephemeral = pod.pod.iter().flat_map(|pod| &pod.ephemeral_containers);
-    match ephemeral.find(|one| Some(one.container.name.as_str()) == named) {
-        Some(one) => Ok(one.container.name.clone()),
-        None => choose(&pod.containers, named).map_err(io::Error::other),
-    }
+    choose(&pod.unwrap_or_default().containers, named).map_err(io::Error::other)
 }
 
 /// Returns the name of the container whose log is requested and, in a Pod, its current or

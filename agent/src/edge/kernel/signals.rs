@@ -57,6 +57,8 @@ pub(crate) enum SupervisorSignal {
     Stop,
     /// SIGCHLD: a child exited.
     Child,
+    /// SIGUSR1: the agent has changed the records of a Pod.
+    Reload,
 }
 
 /// A signalfd for the signals that a supervisor handles.
@@ -64,14 +66,19 @@ pub(crate) enum SupervisorSignal {
 pub(crate) struct SupervisorSignals(SignalFd);
 
 impl SupervisorSignals {
-    /// Blocks SIGTERM, SIGINT and SIGCHLD, so that they can be read from the signalfd. New threads
-    /// and programs inherit the signal mask, so the mask must be reset before exec
+    /// Blocks the signals that a supervisor handles, so that they can be read from the signalfd. New
+    /// threads and programs inherit the signal mask, so the mask must be reset before exec
     /// (`kernel/exec.rs`).
     pub(crate) fn block() -> io::Result<Self> {
         // The kernel does not report child exits while SIGCHLD is ignored.
         set_sigchld_action(SigHandler::SigDfl)?;
         let mut handled = SigSet::empty();
-        for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
+        for signal in [
+            Signal::SIGTERM,
+            Signal::SIGINT,
+            Signal::SIGCHLD,
+            Signal::SIGUSR1,
+        ] {
             handled.add(signal);
         }
         handled.thread_block()?;
@@ -100,6 +107,8 @@ impl SupervisorSignals {
         Ok(signal.map(|signal| {
             if signal.ssi_signo == Signal::SIGCHLD as u32 {
                 SupervisorSignal::Child
+            } else if signal.ssi_signo == Signal::SIGUSR1 as u32 {
+                SupervisorSignal::Reload
             } else {
                 SupervisorSignal::Stop
             }

@@ -17,10 +17,10 @@ use crate::task::container_spec::{RunContainers, UnpackedImage};
 use crate::task::{ExitCause, RunId, RunNote, StartBlocker};
 
 /// Initial backoff after a transient pull failure. It doubles each time, as in the kubelet.
-const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
+pub(super) const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
 
 /// Maximum backoff.
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// Maximum concurrent image pulls per run.
 const CONCURRENCY: usize = 4;
@@ -121,7 +121,10 @@ impl RunPreparer {
     }
 }
 
-fn pull_request(container: &Container, credentials: &[PullSecret]) -> Option<ImageRequest> {
+pub(super) fn pull_request(
+    container: &Container,
+    credentials: &[PullSecret],
+) -> Option<ImageRequest> {
     let name = container.image.clone()?;
     Some(ImageRequest {
         policy: PullPolicy::for_image(container.image_pull_policy.as_deref(), &name),

@@ -23,9 +23,10 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{namespace, tls};
+use super::namespace;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::dial;
+use crate::edge::unverified_tls;
 use crate::probe::grpc;
 use crate::probe::spec::{ProbeAction, ProbeSpec};
 use crate::task::container_spec::RunNetwork;
@@ -125,7 +126,7 @@ impl ProbeTarget {
                 let stream = self.endpoint.connect(*port, time_limit).await?;
                 let host_port = SocketAddr::new(self.endpoint.address, *port).to_string();
                 if *is_secure {
-                    let stream = tls::connect(stream, self.endpoint.address).await;
+                    let stream = unverified_tls::connect(stream, self.endpoint.address).await;
                     let stream = stream.map_err(|error| {
                         format!("TLS handshake failed: {}", error_chain(&error))
                     })?;

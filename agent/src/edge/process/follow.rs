@@ -195,6 +195,17 @@ pub(crate) fn kill_claimant(claim: &RunClaim) -> io::Result<()> {
     Ok(())
 }
 
+/// Makes a Pod's supervisor read its directives again. A supervisor that has not claimed the run
+/// yet will read them anyway.
+pub(crate) fn notify_supervisor(dir: &RunDir) -> io::Result<()> {
+    let claim = dir.read_claim()?;
+    let descriptor = claim.as_ref().map(claimant_pidfd).transpose()?.flatten();
+    match descriptor.map(|descriptor| pidfd_send_signal(&descriptor, Signal::USR1)) {
+        None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
+        Some(Err(e)) => Err(e.into()),
+    }
+}
+
 async fn wait_until_readable(descriptor: OwnedFd) -> io::Result<()> {
     PollableFd::new(descriptor)?.readable().await
 }

@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, open};
-use rustix::process::{DumpableBehavior, Pid, chdir, fchdir, set_dumpable_behavior};
+use rustix::process::{
+    DumpableBehavior, Pid, chdir, fchdir, ioctl_tiocsctty, set_dumpable_behavior,
+};
 use rustix::stdio;
 use rustix::thread::disable_transparent_huge_pages;
 
@@ -31,6 +33,8 @@ pub(super) struct LaunchStage {
     pub(super) users: Option<Rc<UserNamespace>>,
     /// Path of the stdin FIFO, which may not exist.
     pub(super) stdin_fifo: PathBuf,
+    /// The descriptor to use as stdin instead of the FIFO.
+    pub(super) stdin: Option<OwnedFd>,
     /// The write ends of stdout and stderr.
     pub(super) outputs: [OwnedFd; 2],
     /// The pipe to which the error message is written if the launch fails. A successful exec closes
@@ -46,7 +50,11 @@ impl LaunchStage {
     /// a PID namespace, this function returns once the command has exited.
     pub(super) fn run(mut self) -> ExitCode {
         let (code, message) = match self.prepare() {
-            Ok(None) => program::exec_plan(&self.plan),
+            Ok(None) => {
+                // A controlling terminal enables Ctrl-C and job control.
+                let _no_terminal = ioctl_tiocsctty(stdio::stdin());
+                program::exec_plan(&self.plan)
+            }
             Ok(Some(command)) => {
                 let status_pipe = self.status_pipe.take();
                 drop(self);
@@ -146,7 +154,10 @@ impl LaunchStage {
             opened => opened,
         };
         let [stdout, stderr] = &self.outputs;
-        stdio::dup2_stdin(input?)?;
+        match &self.stdin {
+            Some(stdin) => stdio::dup2_stdin(stdin)?,
+            None => stdio::dup2_stdin(input?)?,
+        }
         stdio::dup2_stdout(stdout)?;
         Ok(stdio::dup2_stderr(stderr)?)
     }

@@ -3,7 +3,12 @@
 
 mod exits;
 mod hooks;
+mod http_hook;
 mod log_instances;
+mod pod;
+mod signals;
+mod stdio;
+mod termination_message;
 
 use std::fs::File;
 use std::io;
@@ -16,25 +21,26 @@ use rustix::io::{Errno, ioctl_fionbio};
 use rustix::process::{Pid, WaitOptions, wait};
 
 use self::hooks::HookProcess;
+use self::pod::SupervisedPod;
+use self::stdio::StdioOverride;
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
 use super::launch::LaunchStage;
 use super::pid_namespace::PidNamespaces;
 use super::steps::UserNamespace;
 use super::supervise::log_error;
-use super::{kill, plain, steps};
+use super::{plain, steps};
 use crate::edge::files::output::pump::LogPump;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::files::segments::LogSegments;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::procs::{self, ProcStat};
-use crate::edge::kernel::signals::{SupervisorSignal, SupervisorSignals};
+use crate::edge::kernel::signals::SupervisorSignals;
 use crate::task::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
 
-/// Delay before the supervisor itself signals the command during a host or service shutdown. In
-/// such a shutdown every process normally gets SIGTERM anyway, including the command.
-const SHUTDOWN_SIGNAL_DELAY_MS: u64 = 1_000;
+/// How soon input is offered again to a terminal whose buffer is full.
+const TERMINAL_RETRY_MS: u64 = 20;
 
 /// The processes of one run, as managed by its supervisor.
 #[derive(Debug)]
@@ -63,6 +69,8 @@ pub(super) struct SupervisedRun<'a> {
     hooks: Vec<(usize, HookKind)>,
     /// The run's OOM kill count at the previous process exit.
     oom_kills: u64,
+    /// Empty unless the run is a Pod.
+    pod: SupervisedPod,
 }
 
 /// The role of a forked child of the supervisor.
@@ -105,6 +113,16 @@ impl<'a> SupervisedRun<'a> {
         if has_plans {
             dir.ensure_process_dir()?;
         }
+        let has_users = plans
+            .iter()
+            .any(|plan| plan.steps.contains(&IsolationStep::Users));
+        let lifecycle = if spec.pod().is_some() {
+            // The directives add a Pod's containers, since some may have no plan yet.
+            plans.clear();
+            ProcessSet::for_pod(spec.grace_ms)
+        } else {
+            ProcessSet::new(&plans, spec.grace_ms)
+        };
         let mut pump = LogPump::default();
         for plan in &plans {
             let outputs = LogSegments::for_process(&spec.sandbox, dir.path(), &plan.name);
@@ -112,9 +130,6 @@ impl<'a> SupervisedRun<'a> {
         }
         // Create the user namespace before leaving the host's network namespace, because runs
         // reserve their ID ranges with abstract sockets in that network namespace.
-        let has_users = plans
-            .iter()
-            .any(|plan| plan.steps.contains(&IsolationStep::Users));
         let users = has_users
             .then(|| UserNamespace::new(single_threaded))
             .transpose();
@@ -122,8 +137,7 @@ impl<'a> SupervisedRun<'a> {
             io::Error::new(e.kind(), format!("cannot create a user namespace: {e}"))
         })?;
         steps::apply_shared(&mut plans)?;
-        let lifecycle = ProcessSet::new(&plans, spec.grace_ms);
-        Ok(Self {
+        let mut run = Self {
             dir,
             spec,
             single_threaded,
@@ -140,7 +154,12 @@ impl<'a> SupervisedRun<'a> {
             stop_at_ms: None,
             hooks: Vec::new(),
             oom_kills: 0,
-        })
+            pod: SupervisedPod::default(),
+        };
+        if run.is_pod() {
+            run.load_directives()?;
+        }
+        Ok(run)
     }
 
     /// Supervises the run until it has finished. In a forked child, returns the child's role
@@ -162,6 +181,10 @@ impl<'a> SupervisedRun<'a> {
                 }
             }
             if actions.is_empty() {
+                if self.is_pod() && self.containers.iter().all(|one| one.process.is_none()) {
+                    // Let the agent stop a Pod whose containers are all waiting.
+                    self.record_supervisor_pid(clock::now_us())?;
+                }
                 self.wait()?;
             }
         }
@@ -177,6 +200,7 @@ impl<'a> SupervisedRun<'a> {
                 }
             },
             ProcessAction::Terminate(index) => self.request_stop(index),
+            ProcessAction::Signal(index) => self.request_late_stop(index),
             ProcessAction::Kill(index) => self.containers[index].kill(),
         }
         None
@@ -186,6 +210,10 @@ impl<'a> SupervisedRun<'a> {
     /// fail.
     fn start(&mut self, index: usize) -> io::Result<Option<LaunchStage>> {
         self.mark_log_start(index);
+        self.begin_instance(index)?;
+        let own = self.pod.containers.get(index);
+        let own = own.map(|own| own.stdio.for_child()).transpose()?;
+        let StdioOverride { stdin, outputs } = own.unwrap_or_default();
         let container = &mut self.containers[index];
         let (failure, failure_writer) = io::pipe()?;
         ioctl_fionbio(&failure, true)?;
@@ -196,7 +224,7 @@ impl<'a> SupervisedRun<'a> {
         } else {
             (None, None)
         };
-        let outputs = self.pump.write_ends(index)?;
+        let outputs = outputs.map_or_else(|| self.pump.write_ends(index), Ok)?;
         let started_us = clock::now_us();
         let forked = self
             .pid_namespaces
@@ -204,6 +232,7 @@ impl<'a> SupervisedRun<'a> {
         let Some(pid) = forked else {
             return Ok(Some(LaunchStage {
                 stdin_fifo: self.dir.stdin_fifo(&container.plan.name),
+                stdin,
                 plan: container.plan.clone(),
                 single_threaded: self.single_threaded,
                 parent: Rc::clone(&self.this_process),
@@ -228,7 +257,15 @@ impl<'a> SupervisedRun<'a> {
     /// Waits for the next event and handles it.
     fn wait(&mut self) -> io::Result<()> {
         let now_ms = clock::now_ms();
-        let wake_ms = [self.lifecycle.wake_ms(), self.stop_at_ms];
+        let streams = || self.pod.containers.iter().map(|own| &own.stdio);
+        let has_input = streams().any(|stdio| stdio.has_pending_input());
+        let retry_ms = has_input.then_some(now_ms + TERMINAL_RETRY_MS);
+        let wake_ms = [
+            self.lifecycle.wake_ms(),
+            self.stop_at_ms,
+            retry_ms,
+            self.pod.resize_at_ms,
+        ];
         let wake_ms = wake_ms.into_iter().flatten().min();
         let timeout = wake_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)));
         let processes = self
@@ -237,17 +274,22 @@ impl<'a> SupervisedRun<'a> {
             .filter_map(|one| one.process.as_ref());
         let failures = processes.filter_map(|process| process.error_pipe.as_ref());
         let others = failures.map(AsFd::as_fd).chain([self.signals.as_fd()]);
+        let others = others.chain(streams().flat_map(|stdio| stdio.watched()));
         self.pump.wait(&others.collect::<Vec<_>>(), timeout);
+        for (index, own) in self.pod.containers.iter_mut().enumerate() {
+            own.stdio.copy(&mut self.pump, index);
+        }
         for index in 0..self.containers.len() {
             self.check_launch(index);
         }
         if self.handle_signals()? {
             self.reap()?;
         }
-        if self
-            .stop_at_ms
-            .is_some_and(|at_ms| at_ms <= clock::now_ms())
-        {
+        let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms());
+        if is_due(self.pod.resize_at_ms) {
+            self.resize();
+        }
+        if is_due(self.stop_at_ms) {
             self.stop_at_ms = None;
             self.stop_all();
         }
@@ -336,39 +378,6 @@ impl<'a> SupervisedRun<'a> {
         rustix::stdio::dup2_stdout(File::options().write(true).open("/dev/null")?)?;
         self.started = Some(started);
         Ok(())
-    }
-
-    /// Handles all pending signals. Returns true if a child has exited.
-    pub(super) fn handle_signals(&mut self) -> io::Result<bool> {
-        let mut has_ended = false;
-        while let Some(signal) = self.signals.read()? {
-            match signal {
-                SupervisorSignal::Child => has_ended = true,
-                SupervisorSignal::Stop => self.on_stop_signal(),
-            }
-        }
-        Ok(has_ended)
-    }
-
-    /// Handles a stop signal. The agent writes a kill record before it sends the signal. A signal
-    /// without a kill record therefore means that the host or service is shutting down.
-    fn on_stop_signal(&mut self) {
-        if self.has_plans
-            && let Ok(Some(kill)) = self.dir.kill_record()
-        {
-            self.lifecycle.stop(kill.deadline_ms);
-        } else if !self.is_shutting_down {
-            self.is_shutting_down = true;
-            self.stop_at_ms = Some(clock::now_ms() + SHUTDOWN_SIGNAL_DELAY_MS);
-        }
-    }
-
-    fn stop_all(&mut self) {
-        if self.has_plans {
-            self.lifecycle.stop_gracefully(clock::now_ms());
-        } else if let Some(started) = &self.started {
-            kill::terminate(started, self.spec);
-        }
     }
 
     /// Reaps all exited children.

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 use super::cgroup::{self, Cgroups};
 use super::downtime;
 use super::follow::{self, unless_corrupt, unless_disk_full};
-use super::{freezer, kill};
+use super::{freezer, interrupted, kill};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::files::tree;
@@ -62,10 +62,18 @@ fn recover_run(
         return Ok(None);
     }
     let spec = spec.flatten().unwrap_or_default();
+    // After a reboot, even a Pod that had no supervisor yet has lost its mounts and its network.
+    let is_host_reset = is_lost || downtime == DowntimeCause::Restarted;
+    if interrupted::may_resume(dir, &spec)? && (is_host_reset || interrupted::is_interrupted(dir)?)
+    {
+        interrupted::reset(dir, downtime)?;
+    }
     let (claimed, kill, reported) = (dir.read_claim()?, dir.kill_record()?, dir.is_reported()?);
     let end = match dir.exit()? {
         Some(end) if reported || kill.is_some() => Some(end),
         Some(end) => Some(revise_exit(dir, &end, downtime)?),
+        // If a Pod's supervisor has died just now, the run's monitor finds that out.
+        None if interrupted::may_resume(dir, &spec)? => None,
         None if is_lost => Some(mark_lost(dir, &spec, downtime)?),
         None if claimed.is_some() => follow::resolve_exit(dir, downtime)?,
         None => None,

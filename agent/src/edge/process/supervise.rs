@@ -105,7 +105,7 @@ pub(super) fn run(
 
 /// The reason why `supervise_run` returned in this process.
 enum SuperviseOutcome {
-    /// The run has finished and its exit record is written.
+    /// The run has finished and its exit record is written, or it is a Pod that starts again later.
     Finished,
     /// Another supervisor has claimed the run.
     Claimed,
@@ -140,14 +140,19 @@ fn supervise_run(
             if let Some(child) = process_set.run()? {
                 return Ok(SuperviseOutcome::Forked(child));
             }
-            finish(process_set, &spec.cgroups)?
+            let is_suspended = process_set.is_suspended()?;
+            let end = finish(process_set, &spec.cgroups)?;
+            (!is_suspended).then_some(end)
         }
         Err(e) => {
             let message = format!("the supervisor cannot start a process: {e}");
-            RunExit::without_start(ExitCause::NotPrepared { message }, clock::now_us())
+            let cause = ExitCause::NotPrepared { message };
+            Some(RunExit::without_start(cause, clock::now_us()))
         }
     };
-    write_exit_record(dir, &end)?;
+    if let Some(end) = end {
+        write_exit_record(dir, &end)?;
+    }
     // The agent reads the exit record when `exit_pipe` closes, but only trusts the record once this
     // process is gone. Leak the pipe, so that the kernel closes it at process exit.
     mem::forget(exit_pipe);

@@ -1,5 +1,7 @@
 //! Executes the task manager's effects off the main loop and reports their results as events.
 
+mod pods;
+
 use std::io;
 use std::mem;
 use std::sync::Arc;
@@ -14,11 +16,13 @@ use super::slots::{BlockingJobKind, BlockingJobSlots};
 use crate::edge::executor::ExecutorStreams;
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::{clock, host, procs};
+use crate::edge::pod::PodWorkers;
 use crate::edge::prepare::{PrepareOutcome, RunPreparer};
 use crate::edge::probe::Prober;
 use crate::edge::process::cgroup::Cgroups;
 use crate::edge::process::fork_server::ForkServer;
 use crate::edge::process::{downtime, follow, freezer, kill, prepare};
+use crate::edge::volume::LazyClient;
 use crate::task::{
     DowntimeCause, Effect, Event, ExitCause, Kill, RunEvent, RunExit, RunId, RunNote, RunSpec,
 };
@@ -35,6 +39,7 @@ pub(crate) struct EffectRunner {
     slots: Arc<BlockingJobSlots>,
     preparer: Arc<RunPreparer>,
     prober: Arc<Prober>,
+    pods: Arc<PodWorkers>,
 }
 
 /// Delay before retrying a run after a host error such as EMFILE.
@@ -53,13 +58,17 @@ impl EffectRunner {
         events: mpsc::Sender<Event>,
         streams: Arc<ExecutorStreams>,
         preparer: Arc<RunPreparer>,
+        client: LazyClient,
     ) -> Self {
         let supervisor: Arc<[String]> = supervisor.into();
         let fork_server = ForkServer::new(supervisor.clone(), data_dir.root().to_path_buf());
-        let prober = Prober::new(data_dir.clone(), &supervisor, events.clone());
+        let prober = Arc::new(Prober::new(data_dir.clone(), &supervisor, events.clone()));
+        let (dirs, sender) = (data_dir.clone(), events.clone());
+        let pods = PodWorkers::new(dirs, preparer.clone(), prober.clone(), sender, client);
         Self {
             preparer,
-            prober: Arc::new(prober),
+            prober,
+            pods: Arc::new(pods),
             data_dir,
             cgroups,
             supervisor,
@@ -74,6 +83,11 @@ impl EffectRunner {
     /// channel.
     pub(crate) fn perform(&self, effect: Effect) {
         debug!(?effect, "effect");
+        if let Effect::UpdatePod(id, spec) = effect {
+            return self.pods.update(&id, spec);
+        } else if let Effect::ManagePod(id) = effect {
+            return self.manage_pod(id);
+        }
         let this = self.clone();
         let stop = CancellationToken::new();
         // Register or cancel the fetch before spawning the async task, because the next effect may
@@ -87,6 +101,7 @@ impl EffectRunner {
             match effect {
                 Effect::Checkpoint(id, spec) => this.checkpoint(id, spec).await,
                 Effect::Fetch(id) => this.prepare(id, &stop).await,
+                Effect::ManagePod(_) | Effect::UpdatePod(..) => {}
                 Effect::Spawn(id) => this.spawn(id).await,
                 Effect::Abort(id, spec, cause) => this.abort_before_start(id, spec, cause).await,
                 Effect::Terminate(id, kill) => this.terminate(id, kill).await,
@@ -125,7 +140,9 @@ impl EffectRunner {
     pub(crate) fn monitor(&self, id: RunId) {
         let this = self.clone();
         tokio::spawn(async move {
-            this.prober.start(&id).await;
+            if !this.pods.is_managed(&id) {
+                this.prober.start(&id).await;
+            }
             this.track(id).await;
         });
     }
@@ -208,7 +225,10 @@ impl EffectRunner {
         let mut supervisor = job.await?;
         let used_fork_server = supervisor.is_from_fork_server();
         let noted = supervisor.wait_for_start().await;
-        if let (Ok(()), Ok(Some(started))) = (noted, self.data_dir.run(id).started()) {
+        // A Pod's worker reports the start itself, together with the status of the containers.
+        if !self.pods.is_managed(id)
+            && let (Ok(()), Ok(Some(started))) = (noted, self.data_dir.run(id).started())
+        {
             self.prober.start(id).await;
             self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                 .await;
@@ -225,7 +245,8 @@ impl EffectRunner {
         let mut has_error = false;
         loop {
             match self.wait_for_exit(&id, &mut has_error).await {
-                Ok(end) => return self.finish(id, end).await,
+                Ok(Some(end)) => return self.finish(id, end).await,
+                Ok(None) => return,
                 Err(error) => {
                     warn!(run = %id, %error, "cannot monitor the run; retrying");
                     let message = format!("the agent cannot monitor the run: {error}; retrying");
@@ -237,13 +258,16 @@ impl EffectRunner {
         }
     }
 
-    async fn wait_for_exit(&self, id: &RunId, has_error: &mut bool) -> io::Result<RunExit> {
+    /// Returns `None` if the run is a Pod that was interrupted and will be launched again.
+    async fn wait_for_exit(&self, id: &RunId, has_error: &mut bool) -> io::Result<Option<RunExit>> {
         let dir = self.data_dir.run(id);
         loop {
             if let Some(claim) = dir.read_claim()?
                 && follow::is_supervised(&claim)?
             {
-                if let Some(started) = follow::wait_until_started(&dir, &claim).await? {
+                if !self.pods.is_managed(id)
+                    && let Some(started) = follow::wait_until_started(&dir, &claim).await?
+                {
                     self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                         .await;
                 }
@@ -252,12 +276,15 @@ impl EffectRunner {
                 }
                 follow::wait_for_claimant_exit(&claim).await?;
             }
+            if self.reset_if_interrupted(id).await? {
+                return Ok(None);
+            }
             let run = dir.clone();
             let end = self.run_blocking(BlockingJobKind::Exit, move |_| {
                 follow::resolve_exit(&run, DowntimeCause::Crashed)
             });
             if let Some(end) = end.await? {
-                return Ok(end);
+                return Ok(Some(end));
             }
         }
     }
@@ -265,7 +292,9 @@ impl EffectRunner {
     /// Releases a run's resources and then reports its exit, so that its ports are free for the
     /// next run.
     async fn finish(&self, id: RunId, end: RunExit) {
-        self.prober.report_status(&id).await;
+        self.pods.stop(&id).await;
+        // The task manager ignores a container status that arrives after the exit.
+        self.report_containers(&id).await;
         let (preparer, run) = (self.preparer.clone(), id.clone());
         let released = tokio::spawn(async move { preparer.release(&run).await });
         // After the timeout, the release continues in the background.
@@ -444,6 +473,7 @@ mod tests {
             events,
             Arc::default(),
             preparer,
+            LazyClient::default(),
         );
         let (_open, gate) = threads::channel();
         let gate = Arc::new(Mutex::new(gate));

@@ -4,7 +4,7 @@
 //! The process keeps running when the client disconnects. Output is read from the log, so any
 //! number of clients can attach.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 
 use client::channel::{ChannelFrame, ExecResult, STDERR, STDOUT};
@@ -17,20 +17,23 @@ use tokio::task::spawn_blocking;
 
 use super::exec::{StdinWriter, forward_input};
 use super::query::StdioOptions;
+use super::terminal::Terminal;
 use super::{StreamingClient, StreamingSession};
 use crate::edge::files::run::RunDir;
+use crate::edge::http::container::resolve_log;
 use crate::edge::http::logs::{LogReadOptions, LogStream, LogStreamSelector};
+use crate::edge::process::follow;
 use crate::task::{RunExit, StopReason};
 
-/// Attaches the client until the run exits. Returns the exit status, or `None` if the client
-/// disconnected.
+/// Attaches the client until the run or the Pod's container exits. Returns the exit status, or
+/// `None` if the client disconnected.
 pub(super) async fn run(
     session: &StreamingSession,
     streams: &StdioOptions,
     conn: &StreamingClient,
     ws_reader: &mut WebSocketReader,
 ) -> Option<ExecResult> {
-    let (input, outputs) = match open(session, streams).await {
+    let (input, outputs, terminal) = match open(session, streams).await {
         Ok(opened) => opened,
         Err(error) => return Some(ExecResult::Failed(format!("cannot attach: {error}"))),
     };
@@ -38,7 +41,11 @@ pub(super) async fn run(
     let outputs = outputs.map(|(channel, log)| copy_output(channel, log.into_stream(), conn));
     tokio::select! {
         _all = join_all(outputs) => {}
-        () = forward_input(ws_reader, conn, input, None) => return None,
+        () = forward_input(ws_reader, conn, input, terminal.as_ref()) => return None,
+    }
+    if session.dir.has_pod_directives() {
+        // As with the kubelet, clients take a container's exit code from the Pod's status.
+        return Some(ExecResult::Exit(0));
     }
     let killing = session.dir.kill_record().ok().flatten();
     let stop = killing.map(|kill| kill.stop);
@@ -59,11 +66,14 @@ fn exec_result(end: Option<&RunExit>, stop: Option<StopReason>) -> ExecResult {
     }
 }
 
-async fn open(
-    session: &StreamingSession,
-    streams: &StdioOptions,
-) -> io::Result<(Option<StdinWriter>, Vec<(u8, LogStream)>)> {
-    let process = session.process_name(streams.container.as_deref())?;
+/// The container's stdin, its logs by channel, and its terminal.
+type AttachedStreams = (Option<StdinWriter>, Vec<(u8, LogStream)>, Option<Terminal>);
+
+async fn open(session: &StreamingSession, streams: &StdioOptions) -> io::Result<AttachedStreams> {
+    let (process, instance) = resolve_log(&session.dir, streams.container.as_deref(), false)?;
+    let record = session.dir.process_record(&process)?.unwrap_or_default();
+    let terminal = record.history.terminal.as_deref().map(Terminal::open_slave);
+    let terminal = terminal.transpose()?;
     let input = if streams.stdin {
         Some(Box::new(open_stdin(&session.dir, &process)?) as StdinWriter)
     } else {
@@ -85,6 +95,7 @@ async fn open(
         let logs = wanted.into_iter().map(|(channel, stream)| {
             let wanted = LogReadOptions {
                 stream,
+                instance,
                 follow: true,
                 tail_lines: Some(0),
                 ..LogReadOptions::default()
@@ -96,7 +107,7 @@ async fn open(
         });
         logs.collect::<io::Result<Vec<_>>>()
     });
-    Ok((input, opened.await.map_err(io::Error::other)??))
+    Ok((input, opened.await.map_err(io::Error::other)??, terminal))
 }
 
 /// Opens the process's stdin FIFO. This never blocks, because the process holds it open.
@@ -106,7 +117,14 @@ fn open_stdin(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
         let message = format!("container {process:?} has no stdin; set `stdin: true` on it");
         return Err(io::Error::new(ErrorKind::NotFound, message));
     }
-    pipe::OpenOptions::new().open_sender(path)
+    let sender = pipe::OpenOptions::new().open_sender(path)?;
+    if dir.has_pod_directives() {
+        // With `stdinOnce`, the supervisor now closes its own end, so that the container reaches EOF
+        // when this one is closed.
+        File::create(dir.attach_marker(process))?;
+        follow::notify_supervisor(dir)?;
+    }
+    Ok(sender)
 }
 
 /// Sends a log to the client until the run exits or the client disconnects.

@@ -103,11 +103,23 @@ async fn forward_input(
     }
 }
 
+/// Returns any running process of the run, since all of them share one network namespace.
+fn running_process(session: &StreamingSession) -> io::Result<Option<(i32, u64)>> {
+    let run = session.dir.spec()?.and_then(|spec| spec.container_spec);
+    let others = run.into_iter().flat_map(|run| run.containers);
+    let others = others.map(|container| container.spec.name);
+    for name in [session.process_name(None)?].into_iter().chain(others) {
+        if let Some(process) = session.process(&name)? {
+            return Ok(Some(process));
+        }
+    }
+    Ok(None)
+}
+
 /// Connects to a loopback port in the run's network namespace.
 pub(super) async fn connect(session: &StreamingSession, port: u16) -> io::Result<TcpStream> {
-    let process = session.process_name(None)?;
     let gone = || io::Error::other("its process is not running");
-    let (pid, ticks) = session.process(&process)?.ok_or_else(gone)?;
+    let (pid, ticks) = running_process(session)?.ok_or_else(gone)?;
     let network = File::open(format!("/proc/{pid}/ns/net"))?;
     // Check the process after opening its namespace, because another task's process may have reused
     // the PID.

@@ -16,7 +16,7 @@ use crate::edge::kernel;
 /// Major and minor number of the `ptmx` device.
 const PTMX_DEVICE: (u32, u32) = (5, 2);
 
-/// The master side of a PTY.
+/// One side of a PTY.
 #[derive(Debug)]
 pub(super) struct Terminal(OwnedFd);
 
@@ -37,6 +37,13 @@ impl Terminal {
             let _already_is = fchown(&slave, Some(owner), None);
         }
         Ok((Self(master), slave))
+    }
+
+    /// Opens the terminal of a Pod's container in order to resize it. Its supervisor holds the
+    /// master side.
+    pub(super) fn open_slave(path: &str) -> io::Result<Self> {
+        let flags = OFlags::RDONLY | OFlags::NOCTTY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+        Ok(Self(open(path, flags, Mode::empty())?))
     }
 
     /// Sets the terminal's window size.

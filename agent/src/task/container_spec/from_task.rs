@@ -129,6 +129,8 @@ fn containers(spec: &TaskSpec) -> Vec<RunContainer> {
         let all = spec.containers.iter().cloned();
         containers.extend(all.map(|container| with_role(ContainerRole::Main, container)));
     }
+    let added = spec.pod.iter().flat_map(|pod| &pod.ephemeral_containers);
+    containers.extend(added.map(|one| with_role(ContainerRole::Ephemeral, one.container.clone())));
     containers
 }
 

@@ -51,6 +51,7 @@ impl TaskManager {
         match self.runs.get_mut(&observed.id) {
             Some(entry) => {
                 if entry.observe(observed) {
+                    self.update_pod(observed, effects);
                     self.reconcile(observed, now_ms, effects);
                 }
             }

@@ -154,6 +154,7 @@ fn container_statuses_are_reported() {
             since_us: 9_000_000,
         }),
         address: Some([10, 0, 0, 2].into()),
+        pod_since_us: None,
         containers: vec![ContainerStatus {
             name: "main".to_owned(),
             ..ContainerStatus::default()

@@ -100,6 +100,13 @@ impl LogPump {
         Ok([end(2 * index)?, end(2 * index + 1)?])
     }
 
+    /// Appends output that did not come through a pipe to a process's stdout log.
+    pub(crate) fn append_stdout(&mut self, index: usize, bytes: &[u8]) {
+        if let Some(source) = self.pipes.get_mut(2 * index) {
+            source.output.append(bytes, clock::now_us());
+        }
+    }
+
     /// Blocks until one of the descriptors in `others` is readable, `timeout` elapses, or a process
     /// produces output. Any output is written to the process's log.
     pub(crate) fn wait(&mut self, others: &[BorrowedFd<'_>], timeout: Option<Duration>) {

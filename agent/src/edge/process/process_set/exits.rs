@@ -1,10 +1,11 @@
 //! Handles the exit of a container's process: cleans up after it and records how it ended.
 
-use std::fs;
+use std::{fs, mem};
 
 use rustix::process::{Signal, kill_process_group};
 
 use super::SupervisedRun;
+use super::stdio::ContainerStdio;
 use crate::edge::kernel::clock;
 use crate::edge::process::container::ContainerTermination;
 use crate::edge::process::exit_status::ProcessExit;
@@ -42,6 +43,9 @@ impl SupervisedRun<'_> {
 
     /// Records a container's termination and passes it to the state machine.
     pub(super) fn record_termination(&mut self, index: usize, termination: ContainerTermination) {
+        if let Some(own) = self.pod.containers.get_mut(index) {
+            mem::replace(&mut own.stdio, ContainerStdio::Plain).copy(&mut self.pump, index);
+        }
         self.mark_log_end(index);
         let container = &mut self.containers[index];
         container.record.running = None;
@@ -50,6 +54,15 @@ impl SupervisedRun<'_> {
         if self.has_plans {
             let is_oom = container.release_cgroups(&mut self.oom_kills);
             container.record.out_of_memory = !termination.is_success() && is_oom;
+        }
+        if self.is_pod() {
+            self.end_instance(index, &termination);
+        } else {
+            self.lifecycle
+                .on_exited(index, termination.is_success(), clock::now_ms());
+        }
+        let container = &mut self.containers[index];
+        if self.has_plans {
             let written = self
                 .dir
                 .write_process_record(&container.plan.name, &container.record);
@@ -57,8 +70,6 @@ impl SupervisedRun<'_> {
                 log_error(&format!("cannot record a process's exit: {error}"));
             }
         }
-        self.lifecycle
-            .on_exited(index, termination.is_success(), clock::now_ms());
         container.termination = Some(termination);
         // Record the supervisor's PID, so that the agent can stop the run while a process that
         // failed to launch is waiting for its retry.

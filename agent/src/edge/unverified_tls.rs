@@ -1,5 +1,5 @@
-//! TLS for HTTPS probes. Any certificate is accepted, because a certificate says nothing about the
-//! health of the probed process.
+//! TLS for HTTPS probes and lifecycle hooks. Any certificate is accepted, as in the kubelet, because
+//! a certificate says nothing about the health of the probed process.
 
 use std::io;
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ static CONFIG: LazyLock<Option<Arc<ClientConfig>>> = LazyLock::new(|| {
     Some(Arc::new(config.with_no_client_auth()))
 });
 
-pub(super) async fn connect(
+pub(crate) async fn connect(
     stream: TcpStream,
     address: IpAddr,
 ) -> io::Result<TlsStream<TcpStream>> {

@@ -1,0 +1,155 @@
+//! The slow work for a Pod, which runs beside its worker: preparing volumes and the network,
+//! building the plans of containers, and probing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use super::PodServices;
+use crate::edge::prepare::{ContainerPlanRequest, PodProgress};
+use crate::edge::probe;
+use crate::pod::state::PodState;
+use crate::probe::run_prober::DueProbe;
+use crate::task::container_spec::{PlanOrigin, PreparedResources, ProcessPlan};
+use crate::task::{ExitCause, RunId};
+
+/// Capacity of the queue of progress reports. A job sends a few per second at most.
+const PROGRESS_MAX: usize = 256;
+
+/// What a job reports.
+#[derive(Debug)]
+pub(super) enum PodJobReport {
+    /// The progress of a container's plan, or of the Pod's preparation if there is no name.
+    Progress(Option<String>, PodProgress),
+    /// The Pod's volumes and network, or `None` if their preparation was cancelled.
+    Prepared(Result<Option<Box<PreparedResources>>, ExitCause>),
+    Planned(Box<(ContainerPlanRequest, ProcessPlan)>),
+    Probed(DueProbe, Result<(), String>),
+}
+
+/// The jobs of one Pod. They are cancelled on drop.
+#[derive(Debug)]
+pub(super) struct PodJobs {
+    services: Arc<PodServices>,
+    id: RunId,
+    running: JoinSet<PodJobReport>,
+    /// The plans that are being built, by container.
+    plans: BTreeMap<String, (PlanOrigin, AbortHandle)>,
+    progress: mpsc::Sender<PodJobReport>,
+    reports: mpsc::Receiver<PodJobReport>,
+}
+
+impl PodJobs {
+    pub(super) fn new(services: Arc<PodServices>, id: RunId) -> Self {
+        let (progress, reports) = mpsc::channel(PROGRESS_MAX);
+        Self {
+            services,
+            id,
+            running: JoinSet::new(),
+            plans: BTreeMap::new(),
+            progress,
+            reports,
+        }
+    }
+
+    /// Starts preparing the Pod's volumes and network. Only `stop` ends this job, so that it leaves
+    /// nothing half created.
+    pub(super) fn prepare(&self, state: &PodState, stop: CancellationToken) {
+        let (preparer, id) = (self.services.preparer.clone(), self.id.clone());
+        let (spec, report, done) = (
+            state.spec().clone(),
+            self.reporter(None),
+            self.progress.clone(),
+        );
+        tokio::spawn(async move {
+            let prepared = Box::pin(preparer.prepare_pod(&id, &spec, &report, &stop)).await;
+            let prepared = prepared.map(|resources| resources.map(Box::new));
+            let _worker_has_stopped = done.send(PodJobReport::Prepared(prepared)).await;
+        });
+    }
+
+    /// Starts the probes that are due and the plans that are wanted, and cancels outdated plans.
+    pub(super) fn reconcile(&mut self, state: &mut PodState) {
+        let dir = self.services.data_dir.run(&self.id);
+        for due in state.prober.due_probes(probe::now()) {
+            let network = state.prepared().and_then(|all| all.network.as_ref());
+            let probe = self.services.prober.probe_in(network, &dir, due);
+            self.running.spawn(async move {
+                let (due, result) = probe.await;
+                PodJobReport::Probed(due, result)
+            });
+        }
+        let wanted = state.wanted_plans();
+        let is_outdated =
+            |name: &String, (origin, _): &mut (_, _)| wanted.get(name) != Some(origin);
+        for (name, (_, job)) in self.plans.extract_if(.., is_outdated) {
+            job.abort();
+            state.set_blocker(&name, None);
+        }
+        let Some(resources) = state.prepared() else {
+            return;
+        };
+        for container in state.containers() {
+            let name = &container.spec.name;
+            if let Some(origin) = wanted.get(name).filter(|_| !self.plans.contains_key(name)) {
+                self.plan(ContainerPlanRequest {
+                    id: self.id.clone(),
+                    spec: state.spec().clone(),
+                    container: container.clone(),
+                    origin: origin.clone(),
+                    resources: resources.clone(),
+                });
+            }
+        }
+    }
+
+    /// Waits for the next report of a job that has not been cancelled.
+    pub(super) async fn next(&mut self) -> PodJobReport {
+        loop {
+            // Progress comes first, because a job sends it before its result.
+            let report = tokio::select! {
+                biased;
+                Some(report) = self.reports.recv() => report,
+                Some(finished) = self.running.join_next() => match finished {
+                    Ok(report) => report,
+                    Err(_cancelled) => continue,
+                },
+            };
+            let is_current = match &report {
+                PodJobReport::Progress(Some(name), _) => self.plans.contains_key(name),
+                PodJobReport::Planned(planned) => {
+                    let (request, plan) = &**planned;
+                    let job = self.plans.get(&plan.name);
+                    job.is_some_and(|(origin, _)| *origin == request.origin)
+                }
+                PodJobReport::Progress(None, _)
+                | PodJobReport::Prepared(_)
+                | PodJobReport::Probed(..) => true,
+            };
+            if is_current {
+                return report;
+            }
+        }
+    }
+
+    fn plan(&mut self, mut request: ContainerPlanRequest) {
+        let (name, origin) = (request.container.spec.name.clone(), request.origin.clone());
+        let (preparer, report) = (self.services.preparer.clone(), self.reporter(Some(&name)));
+        let job = self.running.spawn(async move {
+            let plan = preparer.plan_container(&mut request, &report).await;
+            PodJobReport::Planned(Box::new((request, plan)))
+        });
+        self.plans.insert(name, (origin, job));
+    }
+
+    /// Returns a callback that drops its report if the queue is full. Jobs repeat their reports.
+    fn reporter(&self, container: Option<&str>) -> impl Fn(PodProgress) + Send + Sync + use<> {
+        let (container, sender) = (container.map(str::to_owned), self.progress.clone());
+        move |progress| {
+            let _full = sender.try_send(PodJobReport::Progress(container.clone(), progress));
+        }
+    }
+}

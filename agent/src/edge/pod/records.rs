@@ -1,0 +1,61 @@
+//! Reads and writes the records of a Pod's run.
+
+use std::io;
+
+use crate::edge::files::run::RunDir;
+use crate::edge::probe;
+use crate::edge::process::follow::{self, unless_corrupt};
+use crate::pod::state::{PodRecords, PodState};
+
+/// Reads the agent's own records. One that a power loss has corrupted counts as missing.
+pub(super) fn load(dir: &RunDir) -> io::Result<PodRecords> {
+    Ok(PodRecords {
+        spec: follow::spec_or_default(dir)?,
+        prepared: unless_corrupt(dir.prepared())?.flatten(),
+        plans: or_default(dir.plans())?,
+        directives: or_default(dir.pod_directives())?,
+        probes: or_default(dir.probe_state())?,
+    })
+}
+
+/// Passes the supervisor's records to the state.
+pub(super) fn observe(state: &mut PodState, dir: &RunDir) -> io::Result<()> {
+    for name in state.prober.names() {
+        let record = or_default(dir.process_record(&name))?;
+        state.observe(&name, record, probe::now());
+    }
+    Ok(())
+}
+
+/// Writes the records that differ from `stored`, and notifies the supervisor of those that it
+/// reads. The directives go last, because they refer to the others.
+pub(super) fn store(dir: &RunDir, stored: &PodRecords, wanted: &PodRecords) -> io::Result<()> {
+    if let Some(pod) = &wanted.spec.container_spec
+        && stored.spec != wanted.spec
+    {
+        dir.create_stdin_fifos(pod)?;
+        dir.replace_spec(&wanted.spec)?;
+    }
+    if let Some(prepared) = &wanted.prepared
+        && stored.prepared != wanted.prepared
+    {
+        dir.write_prepared(prepared)?;
+    }
+    if stored.probes != wanted.probes {
+        dir.write_probe_state(&wanted.probes)?;
+    }
+    if stored.plans != wanted.plans {
+        dir.write_plans(&wanted.plans)?;
+    }
+    if stored.directives != wanted.directives {
+        dir.write_pod_directives(&wanted.directives)?;
+    }
+    if stored.plans != wanted.plans || stored.directives != wanted.directives {
+        follow::notify_supervisor(dir)?;
+    }
+    Ok(())
+}
+
+fn or_default<T: Default>(record: io::Result<Option<T>>) -> io::Result<T> {
+    Ok(unless_corrupt(record)?.flatten().unwrap_or_default())
+}

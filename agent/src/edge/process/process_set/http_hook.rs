@@ -1,0 +1,67 @@
+//! Sends the request of an `httpGet` lifecycle hook.
+//!
+//! The request comes from a child of the supervisor, which is in the Pod's network namespace. A
+//! hook can therefore reach only the hosts that the Pod can reach.
+
+use std::io;
+use std::net::ToSocketAddrs;
+
+use bytes::Bytes;
+use http::Request;
+use http::header::{HOST, USER_AGENT};
+use http_body_util::Empty;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::edge::kernel::dial;
+use crate::edge::unverified_tls;
+use crate::task::container_spec::HttpHook;
+
+/// It starts like the kubelet's, so that servers recognize the request.
+const HOOK_USER_AGENT: &str = concat!("kube-lifecycle/stoa-", env!("CARGO_PKG_VERSION"));
+
+/// Blocks until the response begins. As in the kubelet, its status code does not matter.
+pub(super) fn send(hook: &HttpHook) -> io::Result<()> {
+    let addresses: Vec<_> = (hook.host.as_str(), hook.port).to_socket_addrs()?.collect();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_io().build()?.block_on(async {
+        let mut last_error = io::Error::other("the host name has no address");
+        for address in addresses {
+            match dial::connect_for_task(address).await {
+                Ok(stream) if hook.is_secure => {
+                    return get(unverified_tls::connect(stream, address.ip()).await?, hook).await;
+                }
+                Ok(stream) => return get(stream, hook).await,
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    })
+}
+
+async fn get<S>(stream: S, hook: &HttpHook) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let host = if hook.host.contains(':') {
+        format!("[{}]:{}", hook.host, hook.port)
+    } else {
+        format!("{}:{}", hook.host, hook.port)
+    };
+    let mut request = Request::get(&hook.path);
+    for (name, value) in [(HOST, host.as_str()), (USER_AGENT, HOOK_USER_AGENT)] {
+        if !hook.headers.iter().any(|(own, _)| name == own.as_str()) {
+            request = request.header(name, value);
+        }
+    }
+    for (name, value) in &hook.headers {
+        request = request.header(name.as_str(), value.as_str());
+    }
+    let request = request.body(Empty::<Bytes>::new());
+    let connected = http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = connected.map_err(io::Error::other)?;
+    tokio::spawn(connection);
+    let response = sender.send_request(request.map_err(io::Error::other)?);
+    response.await.map(drop).map_err(io::Error::other)
+}

@@ -1,0 +1,62 @@
+//! Handles the signals that the supervisor receives.
+
+use std::io;
+
+use super::SupervisedRun;
+use crate::edge::kernel::clock;
+use crate::edge::kernel::signals::SupervisorSignal;
+use crate::edge::process::kill;
+use crate::edge::process::supervise::log_error;
+use crate::task::POD_KILL_MARGIN_MS;
+
+/// Delay before the supervisor itself signals the command during a host or service shutdown. In
+/// such a shutdown every process normally gets SIGTERM anyway, including the command.
+const SHUTDOWN_SIGNAL_DELAY_MS: u64 = 1_000;
+
+impl SupervisedRun<'_> {
+    /// Handles all pending signals. Returns true if a child has exited.
+    pub(in crate::edge::process) fn handle_signals(&mut self) -> io::Result<bool> {
+        let mut has_ended = false;
+        while let Some(signal) = self.signals.read()? {
+            match signal {
+                SupervisorSignal::Child => has_ended = true,
+                SupervisorSignal::Stop => self.on_stop_signal(),
+                SupervisorSignal::Reload if self.is_pod() => {
+                    if let Err(error) = self.load_directives() {
+                        log_error(&format!("cannot apply the Pod's directives: {error}"));
+                    }
+                }
+                SupervisorSignal::Reload => {}
+            }
+        }
+        Ok(has_ended)
+    }
+
+    /// Handles a stop signal. The agent writes a kill record before it sends the signal. A signal
+    /// without a kill record therefore means that the host or service is shutting down.
+    fn on_stop_signal(&mut self) {
+        // A Pod's containers would restart during the delay.
+        let (margin_ms, delay_ms) = if self.is_pod() {
+            (POD_KILL_MARGIN_MS, 0)
+        } else {
+            (0, SHUTDOWN_SIGNAL_DELAY_MS)
+        };
+        if self.has_plans
+            && let Ok(Some(kill)) = self.dir.kill_record()
+        {
+            self.lifecycle
+                .stop(kill.deadline_ms.saturating_sub(margin_ms));
+        } else if !self.is_shutting_down {
+            self.is_shutting_down = true;
+            self.stop_at_ms = Some(clock::now_ms() + delay_ms);
+        }
+    }
+
+    pub(super) fn stop_all(&mut self) {
+        if self.has_plans {
+            self.lifecycle.stop_gracefully(clock::now_ms());
+        } else if let Some(started) = &self.started {
+            kill::terminate(started, self.spec);
+        }
+    }
+}

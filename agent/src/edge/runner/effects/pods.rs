@@ -1,0 +1,58 @@
+//! The effects that only the runs of Pods have.
+
+use std::io;
+
+use tracing::{info, warn};
+
+use super::{BlockingJobKind, EffectRunner, RETRY_DELAY};
+use crate::edge::pod;
+use crate::edge::process::interrupted;
+use crate::task::{DowntimeCause, Event, RunEvent, RunId, RunSpec};
+
+impl EffectRunner {
+    /// Starts a Pod's worker. It is registered on return, so that the next effect finds it.
+    pub(super) fn manage_pod(&self, id: RunId) {
+        let (this, worker) = (self.clone(), self.pods.manage(&id));
+        tokio::spawn(async move {
+            if let Some(cause) = worker.await {
+                this.abort_before_start(id, RunSpec::default(), cause).await;
+            }
+        });
+    }
+
+    /// If the run is a Pod whose supervisor has exited without ending it, makes the run ready for
+    /// another start and returns true.
+    pub(super) async fn reset_if_interrupted(&self, id: &RunId) -> io::Result<bool> {
+        let dir = self.data_dir.run(id);
+        if !dir.has_pod_directives() || !interrupted::is_interrupted(&dir)? {
+            return Ok(false);
+        }
+        info!(run = %id, "the Pod's supervisor has exited before the Pod has ended");
+        self.pods.stop(id).await;
+        let was_stopped = dir.kill_record()?.is_some();
+        self.run_blocking(BlockingJobKind::Exit, move |_| {
+            interrupted::reset(&dir, DowntimeCause::Crashed)
+        })
+        .await?;
+        self.report_containers(id).await;
+        if !was_stopped {
+            // A supervisor that keeps crashing must not keep the agent busy.
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        self.send(Event::Run(id.clone(), RunEvent::Interrupted))
+            .await;
+        Ok(true)
+    }
+
+    /// Reports the container status of a run that has no processes.
+    pub(super) async fn report_containers(&self, id: &RunId) {
+        match pod::status_notes(&self.data_dir.run(id)) {
+            Ok(notes) => {
+                for note in notes {
+                    self.send(Event::Note(id.clone(), note)).await;
+                }
+            }
+            Err(error) => warn!(run = %id, %error, "cannot read the run's container status"),
+        }
+    }
+}

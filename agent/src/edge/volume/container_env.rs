@@ -1,0 +1,59 @@
+//! The volumes of a Pod and the environments of its containers, each on their own. A container that
+//! lacks a Secret thereby keeps no other container from starting.
+
+use tokio_util::sync::CancellationToken;
+
+use super::config_client::TaskConfigSnapshot;
+use super::{PreparedVolumes, VolumeManager, task_ref};
+use crate::task::container_spec::{RunContainer, RunContainers};
+use crate::task::{RunId, RunSpec};
+use crate::volume::{self, IssuedTokens, ResolvedContent, VolumeConfigError};
+
+impl VolumeManager {
+    /// Like [`Self::prepare`], but creates only the volumes.
+    pub(crate) async fn prepare_volumes_only(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        report: &(dyn Fn(String) + Send + Sync),
+        stop: &CancellationToken,
+    ) -> Result<PreparedVolumes, String> {
+        let mut pod = spec.container_spec.clone().unwrap_or_default();
+        pod.pull_secrets.clear();
+        for container in &mut pod.containers {
+            (container.spec.env, container.spec.env_from) = (None, None);
+        }
+        self.prepare(id, spec, &pod, report, stop).await
+    }
+
+    /// Resolves one container's environment, and the Pod's pull secrets.
+    ///
+    /// # Errors
+    /// A message that names what is missing or invalid.
+    pub(crate) async fn resolve_container(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        container: &RunContainer,
+    ) -> Result<ResolvedContent, String> {
+        let pod = RunContainers {
+            containers: vec![container.clone()],
+            volumes: Vec::new(),
+            ..spec.container_spec.clone().unwrap_or_default()
+        };
+        let me = task_ref(id, spec);
+        let config = if volume::references(&pod).is_empty() {
+            Ok(TaskConfigSnapshot::default())
+        } else {
+            self.config_client.fetch(&me).await
+        };
+        let resolved = config.and_then(|config| {
+            let sources = self.config_sources(&me, config, &IssuedTokens::new());
+            volume::resolve_content(&pod, &sources, &spec.env)
+        });
+        resolved.map_err(|error| match error {
+            VolumeConfigError::Missing(text) => format!("waiting for {text}"),
+            VolumeConfigError::Invalid(text) => text,
+        })
+    }
+}

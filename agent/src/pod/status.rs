@@ -1,0 +1,141 @@
+//! Builds the status of a Pod's container, as the kubelet reports it.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus,
+    ResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::duration::Span;
+use sha2::{Digest, Sha256};
+
+use crate::probe::container_prober::ProbeResults;
+use crate::probe::container_status::{terminated, time, waiting};
+use crate::task::StartBlocker;
+use crate::task::container_spec::{
+    ContainerRole, InstanceExit, InstanceExitCause, ProcessRecord, RunContainer,
+};
+
+/// Everything that determines the status of one container.
+pub(super) struct PodContainerView<'a> {
+    pub(super) pod_uid: &'a str,
+    pub(super) container: &'a RunContainer,
+    pub(super) record: &'a ProcessRecord,
+    /// Why the container cannot start, although it is its turn.
+    pub(super) blocker: Option<&'a (StartBlocker, String)>,
+    pub(super) results: Option<ProbeResults>,
+    pub(super) has_init_containers: bool,
+    /// Whether the whole run has ended.
+    pub(super) has_ended: bool,
+}
+
+impl PodContainerView<'_> {
+    pub(super) fn status(&self) -> ContainerStatus {
+        let (record, spec) = (self.record, &self.container.spec);
+        let has_instance = record.running.is_some() || record.history.exit.is_some();
+        let (state, last_state) = self.states();
+        let results = self.results.filter(|_| state.running.is_some());
+        let is_started = results.is_some_and(|results| results.is_started);
+        let is_ready = match self.container.role {
+            ContainerRole::Init => state.terminated.as_ref().is_some_and(|e| e.exit_code == 0),
+            ContainerRole::Ephemeral => false,
+            ContainerRole::Sidecar | ContainerRole::Main => {
+                is_started && results.is_some_and(|results| results.is_ready)
+            }
+        };
+        let origin = Some(&record.history.origin).filter(|_| has_instance);
+        let image = origin.map(|origin| origin.image.clone());
+        ContainerStatus {
+            name: spec.name.clone(),
+            image: image.or(spec.image.clone()).unwrap_or_default(),
+            image_id: origin.map(|one| one.image_id.clone()).unwrap_or_default(),
+            container_id: has_instance.then(|| self.instance_id(record.restarts)),
+            ready: is_ready,
+            started: Some(is_started),
+            restart_count: i32::try_from(record.restarts).unwrap_or(i32::MAX),
+            allocated_resources: spec.resources.as_ref().and_then(|all| all.requests.clone()),
+            resources: origin.map(|applied| ResourceRequirements {
+                requests: quantities(&applied.requests),
+                limits: quantities(&applied.limits),
+                claims: None,
+            }),
+            state: Some(state),
+            last_state,
+            ..ContainerStatus::default()
+        }
+    }
+
+    /// Returns the current state and the last termination.
+    fn states(&self) -> (ContainerState, Option<ContainerState>) {
+        let (record, history) = (self.record, &self.record.history);
+        let previous = history.previous_exit.as_ref();
+        let previous = previous.map(|exit| self.exited(exit, record.restarts.saturating_sub(1)));
+        if record.running.is_some() {
+            let state = if self.has_ended {
+                self.exited(&InstanceExit::unknown(record, None), record.restarts)
+            } else if history.is_in_post_start {
+                self.not_started()
+            } else {
+                let started_at = record.started_us.and_then(time);
+                ContainerState {
+                    running: Some(ContainerStateRunning { started_at }),
+                    ..ContainerState::default()
+                }
+            };
+            return (state, previous);
+        }
+        let Some(exit) = &history.exit else {
+            return (self.not_started(), None);
+        };
+        let exited = self.exited(exit, record.restarts);
+        match history.backoff_ms.filter(|_| !self.has_ended) {
+            None => (exited, previous),
+            Some(0) => (self.not_started(), Some(exited)),
+            Some(backoff_ms) => {
+                let (backoff, name) = (Span::from_ms(backoff_ms), &self.container.spec.name);
+                let message = format!("back-off {backoff} restarting failed container={name}");
+                (waiting("CrashLoopBackOff", Some(message)), Some(exited))
+            }
+        }
+    }
+
+    fn not_started(&self) -> ContainerState {
+        match self.blocker {
+            Some((blocker, message)) => waiting(blocker.reason(), Some(message.clone())),
+            None if self.has_init_containers => waiting("PodInitializing", None),
+            None => waiting("ContainerCreating", None),
+        }
+    }
+
+    fn exited(&self, exit: &InstanceExit, instance: u32) -> ContainerState {
+        let reason = match exit.cause {
+            InstanceExitCause::Exited if exit.code == 0 => "Completed",
+            InstanceExitCause::Exited => "Error",
+            InstanceExitCause::OutOfMemory => "OOMKilled",
+            InstanceExitCause::StartError => "StartError",
+            InstanceExitCause::Unknown => "ContainerStatusUnknown",
+        };
+        terminated(ContainerStateTerminated {
+            exit_code: exit.code,
+            reason: Some(reason.to_owned()),
+            message: exit.message.clone(),
+            started_at: exit.started_us.and_then(time),
+            finished_at: exit.finished_us.and_then(time),
+            container_id: Some(self.instance_id(instance)),
+            signal: None,
+        })
+    }
+
+    /// Returns a `containerID`. Tools expect 64 hexadecimal digits after the scheme.
+    fn instance_id(&self, instance: u32) -> String {
+        let key = format!("{}/{}/{instance}", self.pod_uid, self.container.spec.name);
+        format!("stoa://{:x}", Sha256::digest(key))
+    }
+}
+
+fn quantities(texts: &BTreeMap<String, String>) -> Option<BTreeMap<String, Quantity>> {
+    let amounts = texts.iter();
+    let amounts = amounts.map(|(name, text)| (name.clone(), Quantity(text.clone())));
+    (!texts.is_empty()).then(|| amounts.collect())
+}

@@ -1,0 +1,94 @@
+//! What the task manager does only for the tasks of Pods: it passes spec changes on, and starts an
+//! interrupted Pod again.
+
+use super::{Effect, TaskManager};
+use crate::task::id::RunId;
+use crate::task::observed::ObservedTask;
+use crate::task::run::{RunEvent, RunState};
+use crate::task::run_entry::RunEntry;
+use crate::task::spec::RunSpec;
+use crate::task::stop::{Kill, POD_KILL_MARGIN_MS, StopReason};
+
+impl TaskManager {
+    pub(super) fn is_pod(&self, id: &RunId) -> bool {
+        let entry = self.runs.get(id);
+        entry.is_some_and(|entry| entry.spec.pod().is_some())
+    }
+
+    /// Starts managing a Pod. Its spec may have changed since the checkpoint.
+    pub(super) fn manage_pod(&self, id: &RunId, effects: &mut Vec<Effect>) {
+        if let Some(entry) = self.runs.get(id) {
+            let spec = Box::new(entry.spec.clone());
+            effects.push(Effect::ManagePod(id.clone()));
+            effects.push(Effect::UpdatePod(id.clone(), spec));
+        }
+    }
+
+    /// Resumes managing a recovered Pod whose supervisor is alive.
+    pub(super) fn adopt_pod(&self, id: &RunId, effects: &mut Vec<Effect>) {
+        let is_live = |run: &RunState| !run.is_over() && *run != RunState::Held;
+        if self.is_pod(id) && self.run(id).is_some_and(is_live) {
+            self.manage_pod(id, effects);
+        }
+    }
+
+    /// Takes over the changes to a Pod's spec.
+    pub(super) fn update_pod(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
+        let (id, task) = (&observed.id, &observed.task);
+        let entry = self.runs.get_mut(id);
+        let Some(entry) = entry.filter(|entry| entry.spec.pod().is_some()) else {
+            return;
+        };
+        let (agent, pids_max) = (&self.settings.agent, self.settings.pids_max);
+        let Ok(wanted) = RunSpec::new(task, id, agent, &entry.spec.sandbox, pids_max) else {
+            return;
+        };
+        // The allocator charges the task for a new size once it has admitted that size.
+        let process = task.status.as_ref().and_then(|now| now.process.as_ref());
+        let charged = process.and_then(|process| process.resources.exact().ok());
+        let is_admitted = charged.is_some() && charged == task.spec.resources.exact().ok();
+        if entry.spec.update_pod(&wanted, is_admitted) {
+            effects.push(Effect::UpdatePod(id.clone(), Box::new(entry.spec.clone())));
+        }
+    }
+
+    /// Starts an interrupted Pod again, unless it must be stopped or the agent is shutting down.
+    pub(super) fn resume_pod(&mut self, id: &RunId, now_ms: u64, effects: &mut Vec<Effect>) {
+        self.apply(id, RunEvent::Interrupted, now_ms, effects);
+        let Some(entry) = self.runs.get(id) else {
+            return;
+        };
+        let abandoned = entry.is_abandoned.then_some(StopReason::Requested);
+        let event = match abandoned.or(entry.stored_stop()) {
+            Some(stop) => RunEvent::Kill { grace_ms: 0, stop },
+            None if self.is_shutting_down || entry.stored_state().is_none() => return,
+            None => RunEvent::Confirmed { needs_fetch: true },
+        };
+        self.apply(id, event, now_ms, effects);
+    }
+}
+
+/// Whether the run is a Pod that is checkpointed and has no supervisor yet.
+pub(super) fn is_preparing_pod(entry: &RunEntry) -> bool {
+    let is_preparing = matches!(
+        entry.run,
+        RunState::Fetching { .. } | RunState::Waiting { checkpointed: true }
+    );
+    is_preparing && entry.spec.pod().is_some()
+}
+
+/// Returns the kill in progress, if the run is a Pod.
+pub(super) fn pod_kill(entry: &RunEntry) -> Option<Kill> {
+    let RunState::Killing { kill, .. } = entry.run else {
+        return None;
+    };
+    entry.spec.pod().map(|_| kill)
+}
+
+/// Extends the grace period of a Pod by [`POD_KILL_MARGIN_MS`].
+pub(super) fn with_kill_margin(entry: &RunEntry, mut event: RunEvent) -> RunEvent {
+    if let (RunEvent::Kill { grace_ms, .. }, Some(_)) = (&mut event, entry.spec.pod()) {
+        *grace_ms = grace_ms.saturating_add(POD_KILL_MARGIN_MS);
+    }
+    event
+}
