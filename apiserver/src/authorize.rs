@@ -349,6 +349,8 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         // `join` lets an agent renew its certificate. The handler checks that it requests its own
         // name.
         (GROUP, "transactions" | "join", "") => verb == "create",
+        // The handler checks that the token is bound to one of the agent's Pods.
+        ("", "serviceaccounts", "token") => verb == "create",
         ("" | "events.k8s.io", "events", "") => matches!(verb, "create" | "patch" | "update"),
         _ => false,
     }

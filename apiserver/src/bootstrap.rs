@@ -1,5 +1,5 @@
 //! The objects that every cluster starts with: Stoa's CustomResourceDefinitions, the standard
-//! namespaces, and the default roles.
+//! namespaces and classes, and the default roles.
 
 pub(crate) mod roles;
 
@@ -17,6 +17,7 @@ use crate::engine::ApiEngine;
 use crate::rbac::GROUP;
 use crate::read::ReadRevision;
 use crate::special::namespace::PROTECTED;
+use crate::strategy::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 
 /// Creates missing objects and updates our definitions in one transaction. A new leader calls this;
 /// repeating it changes nothing.
@@ -53,6 +54,7 @@ pub(crate) async fn ensure_system_objects(
         });
     let operations = namespaces
         .chain([apply_kubernetes_service()])
+        .chain(pod_classes())
         .chain(definitions);
     let operations: Vec<Value> = operations.chain(roles).collect();
     let bundle = json!({
@@ -79,6 +81,22 @@ fn operation(api_version: &str, resource: &str, name: &str, body: &Value) -> Val
 
 fn namespace(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+}
+
+/// The PriorityClasses that charts expect, and the RuntimeClass of host processes.
+fn pod_classes() -> impl Iterator<Item = Value> {
+    let priorities = SYSTEM_PRIORITIES.map(|(name, value)| {
+        let body = json!({"metadata": {"name": name}, "value": value});
+        operation("scheduling.k8s.io/v1", "priorityclasses", name, &body)
+    });
+    let process = json!({"metadata": {"name": PROCESS_RUNTIME}, "handler": PROCESS_RUNTIME});
+    let process = operation(
+        "node.k8s.io/v1",
+        "runtimeclasses",
+        PROCESS_RUNTIME,
+        &process,
+    );
+    priorities.into_iter().chain([process])
 }
 
 /// The name of the Service in `default` by which clients recognize a Kubernetes cluster.

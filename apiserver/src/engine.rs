@@ -191,7 +191,11 @@ impl ApiEngine {
         };
         let object = match call.subresource.as_deref().unwrap_or_default() {
             "" => object,
-            sub @ ("status" | "approval") if resource.has_subresource(sub) => object,
+            sub @ ("status" | "approval" | "resize" | "ephemeralcontainers")
+                if resource.has_subresource(sub) =>
+            {
+                object
+            }
             "scale" => ResponseObject::Value(scale::read(resource, &object.to_value())?),
             other if resource.has_subresource(other) => {
                 return Err(StatusError::method_not_allowed(
@@ -278,7 +282,7 @@ impl ApiEngine {
     async fn write_one(&self, call: &ResourceCall) -> Result<EngineReply, StatusError> {
         let write = parse(call)?;
         let request = WriteRequest {
-            dry_run: call.params.dry_run || is_dry_run(&write.action),
+            dry_run: call.params.dry_run || is_dry_run(&write),
             writes: std::slice::from_ref(&write),
             ..WriteRequest::from_call(call)
         };
@@ -348,8 +352,11 @@ impl ApiEngine {
     }
 }
 
-fn is_dry_run(action: &WriteAction) -> bool {
-    match action {
+fn is_dry_run(write: &ObjectWrite) -> bool {
+    match &write.action {
+        WriteAction::Create if write.subresource == "eviction" => {
+            verbs::eviction::options(write).is_ok_and(|options| options.is_dry_run())
+        }
         WriteAction::Delete(options) => options.is_dry_run(),
         WriteAction::Create | WriteAction::Update | WriteAction::Patch(_) | WriteAction::Apply => {
             false

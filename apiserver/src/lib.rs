@@ -43,6 +43,8 @@ mod ids;
 
 mod special;
 
+mod strategy;
+
 mod bootstrap;
 
 pub mod pki;

@@ -13,6 +13,8 @@ mod names;
 
 mod namespaces;
 
+mod nodes;
+
 mod quotas;
 
 mod queue;
@@ -100,6 +102,7 @@ impl StoreReconcilers {
             Box::new(definitions::DefinitionFinalizer::default()),
             Box::new(names::DefinitionNamingReconciler),
             Box::new(roles::RoleAggregationReconciler),
+            Box::new(nodes::MissingNodeReconciler),
             Box::new(quotas::QuotaReconciler::default()),
             Box::new(namespaces::NamespaceDefaultsReconciler(ca.clone())),
             Box::new(tokens::TokenReconciler {

@@ -24,6 +24,8 @@ pub(crate) mod namespace;
 
 pub(crate) mod naming;
 
+pub(crate) mod pod;
+
 pub(crate) mod pool;
 
 pub(crate) mod pool_access;
@@ -46,6 +48,8 @@ use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::{StatusCause, StatusError};
 use objects::user::User;
 use serde_json::{Value, json};
+
+use crate::strategy;
 
 /// Applies kind-specific defaults to an object before it is created.
 ///
@@ -70,6 +74,9 @@ pub(crate) fn on_create(
         SpecialKind::Lease => lease::complete(object)?,
         SpecialKind::Service => service::complete(object),
         SpecialKind::Csr => csr::on_create(resource, object, user)?,
+        SpecialKind::Typed => {
+            strategy::find(resource).map_or(Ok(()), |own| own.on_create(object))?
+        }
         SpecialKind::None | SpecialKind::Review => {}
     }
     Ok(())
@@ -97,6 +104,9 @@ pub(crate) fn on_update(
         SpecialKind::Lease => lease::complete(object)?,
         SpecialKind::Service => service::on_update(object, old),
         SpecialKind::Csr => csr::on_update(object, old),
+        SpecialKind::Typed => {
+            strategy::find(resource).map_or(Ok(()), |own| own.on_update(object, old, ""))?
+        }
         SpecialKind::None | SpecialKind::Offer | SpecialKind::Review => {}
     }
     Ok(())
@@ -123,6 +133,7 @@ pub(crate) fn check(
         SpecialKind::Lease => lease::check(object),
         SpecialKind::Service => service::check(object, old),
         SpecialKind::Csr => csr::check(object, old),
+        SpecialKind::Typed => strategy::find(resource).map_or(Vec::new(), |own| own.check(object)),
         SpecialKind::None
         | SpecialKind::ServiceAccount
         | SpecialKind::Task

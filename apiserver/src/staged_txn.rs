@@ -151,6 +151,23 @@ impl StagedTxn {
         self.write(key, StagedValue::Removed);
     }
 
+    /// The keys that the plan writes, in order, each with its new object unless it is removed.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = (&Bytes, Option<&Value>)> {
+        self.written.iter().map(
+            |key| match self.touched.get(key).map(|touched| &touched.after) {
+                Some(StagedValue::Put(object)) => (key, Some(&**object)),
+                Some(StagedValue::Removed | StagedValue::Unread | StagedValue::Parsed(_))
+                | None => (key, None),
+            },
+        )
+    }
+
+    /// True if the plan writes this key.
+    #[must_use]
+    pub(crate) fn is_written(&self, key: &Bytes) -> bool {
+        self.touched.get(key).is_some_and(|touched| touched.written)
+    }
+
     /// Guards the commit by the leader's epoch.
     pub(crate) fn require_epoch(&mut self, epoch: u64) {
         self.epochs.push(epoch);

@@ -7,8 +7,8 @@ use objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use serde_json::{Map, Value, json};
 
 use crate::call::ListPage;
-use crate::render;
 use crate::special::{csr, rbac, service};
+use crate::{render, strategy};
 
 /// How much of each object a row contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,10 +102,11 @@ fn row(
         .pointer("/metadata/name")
         .cloned()
         .unwrap_or_default();
-    let others = resource
-        .columns
-        .iter()
-        .map(|column| cell(column, &object, now));
+    let since = |then: Timestamp| human_duration(now.as_second() - then.as_second());
+    let computed = strategy::find(resource).map(|own| own.cells(&object, &since));
+    let mut computed = computed.into_iter().flatten();
+    let others = resource.columns.iter();
+    let others = others.map(|column| cell(column, &object, &mut computed, now));
     let cells: Vec<Value> = std::iter::once(name).chain(others).collect();
     let shown = match include {
         IncludeObject::None => return json!({ "cells": cells }),
@@ -119,8 +120,14 @@ fn row(
     json!({"cells": cells, "object": shown})
 }
 
-fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
+fn cell(
+    column: &Column,
+    object: &Value,
+    computed: &mut impl Iterator<Item = Value>,
+    now: Timestamp,
+) -> Value {
     match &column.source {
+        ColumnSource::Strategy => computed.next().unwrap_or_default(),
         ColumnSource::First(paths) => {
             let mut found = paths.iter().filter_map(|path| path.first(object));
             found

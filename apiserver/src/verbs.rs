@@ -19,6 +19,10 @@ pub(crate) mod fields;
 
 pub(crate) mod delete;
 
+pub(crate) mod eviction;
+
+pub(crate) mod paired;
+
 pub(crate) mod collection;
 
 pub(crate) mod sweep;
@@ -133,20 +137,27 @@ fn dispatch(
     match (&write.action, subresource) {
         (WriteAction::Create, "") => create::run(staged, write, context),
         (WriteAction::Create, "accept") => accept::accept(staged, write, context),
+        (WriteAction::Create, "eviction") => eviction::evict(staged, write, context),
+        (WriteAction::Create, "binding") if write.is_pod() => {
+            paired::pod::bind(staged, write, context)
+        }
         (WriteAction::Create, "binding") => accept::binding::bind(staged, write, context),
         (WriteAction::Create, "decline") => accept::decline(staged, write, context),
         (WriteAction::Update | WriteAction::Patch(_), "scale") => {
             scale::write(staged, write, context)
         }
-        (WriteAction::Update, "" | "status" | "finalize" | "approval") => {
-            update::run(staged, write, context)
-        }
-        (WriteAction::Patch(BodyMediaType::Apply), "" | "status" | "approval") => {
-            apply::run(staged, write, context)
-        }
-        (WriteAction::Patch(media), "" | "status" | "approval") => {
-            patch::run(staged, write, *media, context)
-        }
+        (
+            WriteAction::Update,
+            "" | "status" | "finalize" | "approval" | "resize" | "ephemeralcontainers",
+        ) => update::run(staged, write, context),
+        (
+            WriteAction::Patch(BodyMediaType::Apply),
+            "" | "status" | "approval" | "resize" | "ephemeralcontainers",
+        ) => apply::run(staged, write, context),
+        (
+            WriteAction::Patch(media),
+            "" | "status" | "approval" | "resize" | "ephemeralcontainers",
+        ) => patch::run(staged, write, *media, context),
         (WriteAction::Apply, "" | "status") => patch::apply(staged, write, context),
         (WriteAction::Delete(options), "") => delete::run(staged, write, options, context),
         (WriteAction::Create, _) => Err(write.not_allowed("create")),

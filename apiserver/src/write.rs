@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::GROUP;
 use objects::body::{BodyMediaType, ParsedBody, deserialize};
 use objects::managed::field_manager::FieldManager;
@@ -20,6 +21,7 @@ use crate::admission::webhook_calls::AdmissionContext;
 use crate::authorize::{self, Authorizer};
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
+use crate::strategy;
 
 /// Finalizer that makes the garbage collector strip owner references first.
 pub(crate) const ORPHAN: &str = "orphan";
@@ -90,6 +92,12 @@ impl ObjectWrite {
     #[must_use]
     pub fn is_task(&self) -> bool {
         self.resource.special == SpecialKind::Task && self.subresource.is_empty()
+    }
+
+    /// True for a write of a Pod or one of its subresources.
+    #[must_use]
+    pub(crate) fn is_pod(&self) -> bool {
+        strategy::is::<Pod>(&self.resource)
     }
 
     /// The same write, for the resource as it is served now.
@@ -227,7 +235,8 @@ fn not_owner_error(user: &User, resource: &ResourceDescriptor, object: &Value) -
 }
 
 impl WriteContext<'_> {
-    /// True if the agent reports this event itself, about itself or a task that is bound to it.
+    /// True if the agent reports this event itself, about itself, or a task or Pod that is bound to
+    /// it.
     fn owns_event(&self, staged: &mut StagedTxn, event: &Value) -> bool {
         if self.authorizer.is_open() {
             return true;
@@ -249,6 +258,15 @@ impl WriteContext<'_> {
                     same && self.authorizer.owns(self.user, &task)
                 })
             }
+            "Pod" if reports && about("apiVersion") == "v1" => {
+                let key = keys::object(GROUP, "tasks", Some(about("namespace")), about("name"));
+                let task = staged.peek::<Value>(&key);
+                let is_beside = metadata::text(event, "namespace") == about("namespace");
+                task.is_some_and(|task| {
+                    let same = task["spec"]["pod"]["uid"] == about("uid");
+                    is_beside && same && self.authorizer.owns(self.user, &task)
+                })
+            }
             _ => false,
         }
     }
@@ -264,7 +282,8 @@ pub struct Options {
     pub propagation_policy: Option<String>,
     /// The older spelling of Orphan.
     pub orphan_dependents: Option<bool>,
-    /// Accepted without effect: objects disappear when their finalizers are gone.
+    /// How long a Pod's containers get to stop. Other objects disappear when their finalizers are
+    /// gone.
     pub grace_period_seconds: Option<i64>,
     /// `["All"]`.
     pub dry_run: Option<Vec<String>>,

@@ -35,7 +35,7 @@ pub(crate) use pool_tree::is_within;
 pub use pool_tree::self_and_ancestors;
 pub(crate) use raw_object::RawObject;
 pub(crate) use shape::{PlacementRules, ShapeInterner, TaskShape};
-pub use task::CachedTask;
+pub use task::{CachedPodSettings, CachedTask};
 pub(crate) use task::{MesosAckState, RequeueCause};
 
 /// Finalizer on a task that is bound to an agent. The task is not deleted until that agent has

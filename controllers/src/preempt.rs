@@ -196,11 +196,12 @@ impl Preemptor {
                 continue;
             }
             for unit in queue.peek_units(cache, &framework.key, class) {
-                if self
+                let mut pods = unit.tasks.iter().filter_map(|task| task.pod.as_ref());
+                let is_nominated = self
                     .nominations
                     .values()
-                    .any(|nomination| nomination.is_for(&unit))
-                {
+                    .any(|nomination| nomination.is_for(&unit));
+                if is_nominated || pods.any(|pod| pod.never_preempts) {
                     continue;
                 }
                 if pass.searches >= SEARCHES_MAX || self.victims().count() >= VICTIMS_MAX {

@@ -32,6 +32,8 @@ mod namespaces;
 
 mod reservations;
 
+mod resize;
+
 pub(crate) mod restored;
 
 mod stranded;
@@ -68,6 +70,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(groups::GroupReconciler::default()),
         Box::new(drain::DrainReconciler::default()),
         Box::new(reservations::ReservationReconciler::default()),
+        Box::new(resize::ResizeReconciler::default()),
         Box::new(defrag::DefragReconciler::default()),
         Box::new(garbage::GarbageCollector::default()),
         Box::new(namespaces::NamespaceReconciler::default()),

@@ -23,6 +23,15 @@ pub(crate) fn for_change(delta: &ObjectDelta<CachedTask>) -> Vec<EventRecord> {
     if (state, attempt) == (new.state, new.attempt) {
         return Vec::new();
     }
+    // The agent reports the rest of a Pod's life, for each container.
+    if new.pod.is_some() {
+        let text = || format!("Successfully assigned {} to {}", new.key, agent_name(new));
+        let is_bound = state == TaskState::Pending && new.agent.is_some();
+        return is_bound
+            .then(|| record(new, false, "Scheduled", text()))
+            .into_iter()
+            .collect();
+    }
     let mut records = Vec::new();
     let ran = new.state.is_terminal() && new.exit_code.is_some();
     if ran && matches!(state, TaskState::Staging | TaskState::Starting) {
@@ -138,15 +147,22 @@ pub(crate) fn waiting_event(task: &CachedTask, why: &Explanation) -> Option<Even
     }
     let end = why.waits_for.iter().map(|end| format!("; waits for {end}"));
     let text = format!("{}{}", why.summary, end.collect::<String>());
-    Some(record(task, false, "Waiting", text))
+    Some(match task.pod {
+        Some(_) => record(task, true, "FailedScheduling", text),
+        None => record(task, false, "Waiting", text),
+    })
 }
 
 fn record(task: &CachedTask, warning: bool, reason: &'static str, message: String) -> EventRecord {
+    let (kind, uid) = task
+        .pod
+        .as_ref()
+        .map_or(("Task", &task.meta.uid), |pod| ("Pod", &pod.uid));
     EventRecord {
-        kind: "Task",
+        kind,
         namespace: task.key.namespace.to_string(),
         name: task.key.name.to_string(),
-        uid: task.meta.uid.clone(),
+        uid: uid.clone(),
         framework: Some(task.framework.clone()),
         warning,
         reason,

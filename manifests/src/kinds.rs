@@ -37,7 +37,8 @@ use kube::CustomResourceExt;
 
 pub use ability::{Ability, AbilitySet};
 pub use agent::{
-    Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, Maintenance, Reserved,
+    Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, HostDescription, Maintenance,
+    Reserved,
 };
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS};
 pub use container::{Network, Security, Volume};

@@ -26,7 +26,7 @@ impl TaskReferences {
     pub fn from_spec(task: &TaskSpec) -> Self {
         let mut found = Self::default();
         found.add_env_from(&task.env_from);
-        for container in task.init_containers.iter().chain(&task.containers) {
+        for container in task.all_containers() {
             found.add_container(container);
         }
         found.add_volumes(&task.volumes);

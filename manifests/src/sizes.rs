@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::kinds::TaskSpec;
-use crate::resources::{DISK, GPUS, Milli, PORTS, ResourceList, Resources, canonical};
+use crate::resources::{DISK, GPUS, MEM, Milli, PORTS, ResourceList, Resources, canonical};
 
 /// Returns the total requests of the task's containers.
 #[must_use]
@@ -31,6 +31,38 @@ pub fn limits(spec: &TaskSpec) -> ResourceList {
         .scalars()
         .filter(|(name, _)| *name != GPUS && is_limited_in_all(name));
     Resources::new(limits).to_list()
+}
+
+/// Returns the requests of a Pod, and the limits that apply to it as a whole. `shared` is the Pod's
+/// own `resources`, which take precedence over those of its containers.
+#[must_use]
+pub fn of_pod(
+    spec: &TaskSpec,
+    shared: Option<&ResourceRequirements>,
+    overhead: Option<&BTreeMap<String, Quantity>>,
+) -> (ResourceList, ResourceList) {
+    let limits = parse_quantities(shared.and_then(|shared| shared.limits.as_ref()));
+    let own = parse_quantities(shared.and_then(|shared| shared.requests.as_ref()));
+    let mut requests = total(spec, requests_of);
+    for (name, limit) in limits.scalars() {
+        if requests.get(name).is_zero() {
+            requests.set(name, limit);
+        }
+    }
+    own.scalars()
+        .for_each(|(name, amount)| requests.set(name, amount));
+    // Kubernetes accepts `memory: 100m`, which is a tenth of a byte.
+    for name in [MEM, DISK] {
+        let bytes = requests.get(name).get().unsigned_abs().div_ceil(1_000);
+        requests.set(
+            name,
+            Milli::from_units(bytes.cast_signed()).unwrap_or(Milli::MAX),
+        );
+    }
+    (
+        sum(&requests, &parse_quantities(overhead)).to_list(),
+        limits.to_list(),
+    )
 }
 
 fn total(spec: &TaskSpec, amounts_of: fn(&Container) -> Resources) -> Resources {

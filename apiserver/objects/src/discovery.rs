@@ -236,6 +236,11 @@ fn subresources(resource: &ResourceDescriptor) -> Vec<DiscoverySubresource<'_>> 
             kind: "TokenRequest",
             verbs: extra_verbs(name),
         },
+        "eviction" => DiscoverySubresource {
+            group: "policy",
+            kind: "Eviction",
+            ..own(name, extra_verbs(name))
+        },
         name => own(name, extra_verbs(name)),
     });
     status.into_iter().chain(scale).chain(extra).collect()
@@ -249,7 +254,8 @@ pub(crate) fn extra_verbs(name: &str) -> &'static [&'static str] {
     }
     match name {
         "finalize" => &["update"],
-        "approval" => READ_WRITE_VERBS,
+        "approval" | "ephemeralcontainers" | "resize" => READ_WRITE_VERBS,
+        "proxy" => &["create", "delete", "get", "patch", "update"],
         _ => &["create"],
     }
 }

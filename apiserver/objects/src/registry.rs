@@ -139,6 +139,8 @@ pub enum ColumnSource {
     CsrCondition,
     /// One of the columns of a Service.
     Service(ServiceColumn),
+    /// The next of the cells that the kind's strategy computes.
+    Strategy,
     /// The role of a binding.
     Role,
     /// The subjects of a binding that have this kind.
@@ -185,6 +187,8 @@ pub enum SpecialKind {
     /// No kind-specific code.
     #[default]
     None,
+    /// A kind with a typed strategy in the server's table.
+    Typed,
     /// core/v1 Namespace.
     Namespace,
     /// core/v1 ServiceAccount.
@@ -292,6 +296,7 @@ impl ResourceDescriptor {
             SpecialKind::Namespace | SpecialKind::Service => names::dns_label(name),
             SpecialKind::Rbac | SpecialKind::Csr => names::path_segment(name),
             SpecialKind::None
+            | SpecialKind::Typed
             | SpecialKind::Lease
             | SpecialKind::Admission
             | SpecialKind::ServiceAccount

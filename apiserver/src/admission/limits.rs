@@ -1,4 +1,4 @@
-//! LimitRange: default resources of a namespace's tasks, and their bounds.
+//! LimitRange: default resources of a namespace's tasks and Pods, and their bounds.
 //!
 //! Items of the type `Task` act as Kubernetes' LimitRanger does on items for containers.
 
@@ -10,13 +10,15 @@ use objects::{keys, object};
 use serde_json::{Map, Value, json};
 use store::StoreView;
 
-/// The LimitRange item type that applies to tasks. Items of other types are stored but have no
-/// effect.
+/// The LimitRange item type that applies to tasks.
 pub(crate) const TASK: &str = "Task";
 
-/// Returns the `Task` items of a namespace's LimitRanges, ordered by object name.
+/// The item type that applies to each container of a Pod.
+pub(crate) const CONTAINER: &str = "Container";
+
+/// Returns the items of one type in a namespace's LimitRanges, ordered by object name.
 #[must_use]
-pub(crate) fn task_limits(view: &StoreView, namespace: &str) -> Vec<Value> {
+pub(crate) fn items_of(view: &StoreView, namespace: &str, type_: &str) -> Vec<Value> {
     let prefix = keys::object("", LIMIT_RANGES, Some(namespace), "");
     let ranges = view.prefix(&prefix).map(|item| object::decode(&item));
     let mut found = Vec::new();
@@ -27,7 +29,7 @@ pub(crate) fn task_limits(view: &StoreView, namespace: &str) -> Vec<Value> {
         found.extend(
             all.into_iter()
                 .flatten()
-                .filter(|item| item["type"] == TASK)
+                .filter(|item| item["type"] == type_)
                 .map(Value::take),
         );
     }
@@ -73,19 +75,30 @@ pub(crate) fn violations(items: &[Value], task: &Value) -> Vec<String> {
     if let Some(memory) = requests.get(MEM) {
         limits.entry(MEM.to_owned()).or_insert(*memory);
     }
+    violations_of(items, &requests, &limits)
+}
+
+/// Returns one message for each limit that these requests and limits violate.
+#[must_use]
+pub(crate) fn violations_of(
+    items: &[Value],
+    requests: &BTreeMap<String, Milli>,
+    limits: &BTreeMap<String, Milli>,
+) -> Vec<String> {
     let mut problems = Vec::new();
     for item in items {
+        let type_ = item["type"].as_str().unwrap_or(TASK);
         for (name, least) in amounts(item.get("min")) {
             let request = (requests.get(&name), limits.get(&name));
-            problems.extend(min_violation(&name, least, request.0, request.1));
+            problems.extend(min_violation((type_, &name), least, request.0, request.1));
         }
         for (name, most) in amounts(item.get("max")) {
             let request = (requests.get(&name), limits.get(&name));
-            problems.extend(max_violation(&name, most, request.0, request.1));
+            problems.extend(max_violation((type_, &name), most, request.0, request.1));
         }
         for (name, ratio) in amounts(item.get("maxLimitRequestRatio")) {
             let request = (requests.get(&name), limits.get(&name));
-            problems.extend(ratio_violation(&name, ratio, request.0, request.1));
+            problems.extend(ratio_violation((type_, &name), ratio, request.0, request.1));
         }
     }
     problems
@@ -93,7 +106,7 @@ pub(crate) fn violations(items: &[Value], task: &Value) -> Vec<String> {
 
 /// Parses a resource list, keyed by canonical name. Skips invalid quantities, which validation
 /// reports.
-pub(super) fn amounts(list: Option<&Value>) -> BTreeMap<String, Milli> {
+pub(crate) fn amounts(list: Option<&Value>) -> BTreeMap<String, Milli> {
     let entries = list.and_then(Value::as_object).into_iter().flatten();
     let parsed = entries.filter_map(|(name, amount)| {
         let text = amount
@@ -105,13 +118,13 @@ pub(super) fn amounts(list: Option<&Value>) -> BTreeMap<String, Milli> {
 }
 
 fn min_violation(
-    name: &str,
+    (type_, name): (&str, &str),
     min: Milli,
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
     let text = |amount: Milli| amount_text(name, amount);
-    let intro = format!("minimum {name} usage per {TASK} is {}", text(min));
+    let intro = format!("minimum {name} usage per {type_} is {}", text(min));
     match (request, limit) {
         (None, _) => Some(format!("{intro}.  No request is specified")),
         (Some(request), _) if *request < min => {
@@ -123,13 +136,13 @@ fn min_violation(
 }
 
 fn max_violation(
-    name: &str,
+    (type_, name): (&str, &str),
     max: Milli,
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
     let text = |amount: Milli| amount_text(name, amount);
-    let intro = format!("maximum {name} usage per {TASK} is {}", text(max));
+    let intro = format!("maximum {name} usage per {type_} is {}", text(max));
     match (request, limit) {
         (_, None) => Some(format!("{intro}.  No limit is specified")),
         (_, Some(limit)) if *limit > max => Some(format!("{intro}, but limit is {}", text(*limit))),
@@ -141,12 +154,12 @@ fn max_violation(
 }
 
 fn ratio_violation(
-    name: &str,
+    (type_, name): (&str, &str),
     ratio: Milli,
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
-    let intro = format!("{name} max limit to request ratio per {TASK} is {ratio}");
+    let intro = format!("{name} max limit to request ratio per {type_} is {ratio}");
     let named = |amount: Option<&Milli>| amount.copied().filter(|amount| !amount.is_zero());
     let Some(request) = named(request) else {
         return Some(format!(

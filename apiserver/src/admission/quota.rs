@@ -200,7 +200,10 @@ pub(crate) fn status(
     let weighs = |measure: &QuotaMeasure| {
         matches!(
             measure,
-            QuotaMeasure::Tasks | QuotaMeasure::Requests(_) | QuotaMeasure::Limits(_)
+            QuotaMeasure::Tasks
+                | QuotaMeasure::Pods
+                | QuotaMeasure::Requests(_)
+                | QuotaMeasure::Limits(_)
         )
     };
     if measures.iter().any(|(_, measure)| weighs(measure)) {
@@ -211,6 +214,7 @@ pub(crate) fn status(
         let amount = match &measure {
             QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
             QuotaMeasure::Tasks
+            | QuotaMeasure::Pods
             | QuotaMeasure::Requests(_)
             | QuotaMeasure::Limits(_)
             | QuotaMeasure::Unsupported => cache.sum(&measure),

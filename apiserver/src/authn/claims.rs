@@ -51,6 +51,9 @@ pub struct TokenObjects {
     /// The Secret that the token is bound to. Deleting it invalidates the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<TokenObjectRef>,
+    /// The Pod that the token is bound to. Removing it invalidates the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<TokenObjectRef>,
 }
 
 /// A reference to one object, identified by its uid.
@@ -70,6 +73,7 @@ impl TokenClaims {
             namespace,
             serviceaccount,
             secret,
+            pod,
         } = &self.objects;
         let at = |plural: &str, reference: &TokenObjectRef| {
             keys::object("", plural, Some(namespace), &reference.name)
@@ -78,7 +82,8 @@ impl TokenClaims {
         let secret = secret
             .as_ref()
             .map(|secret| (at("secrets", secret), &*secret.uid));
-        std::iter::once(account).chain(secret).collect()
+        let pod = pod.as_ref().map(|pod| (at("pods", pod), &*pod.uid));
+        std::iter::once(account).chain(secret).chain(pod).collect()
     }
 
     /// The user of a token with these claims.
@@ -90,12 +95,22 @@ impl TokenClaims {
             format!("{GROUP}:{namespace}"),
             super::AUTHENTICATED.to_owned(),
         ];
-        let credential = vec![format!("JTI={}", self.jti)];
+        let pod = self
+            .objects
+            .pod
+            .iter()
+            .flat_map(|pod| [("pod-name", pod.name.clone()), ("pod-uid", pod.uid.clone())]);
+        let pod =
+            pod.map(|(key, value)| (format!("authentication.kubernetes.io/{key}"), vec![value]));
+        let credential = (
+            CREDENTIAL_ID_KEY.to_owned(),
+            vec![format!("JTI={}", self.jti)],
+        );
         User {
             name: user_name(namespace, &self.objects.serviceaccount.name),
             groups: groups.into(),
             uid: self.objects.serviceaccount.uid.clone(),
-            extra: [(CREDENTIAL_ID_KEY.to_owned(), credential)].into(),
+            extra: pod.chain([credential]).collect(),
         }
     }
 }

@@ -230,6 +230,7 @@ mod tests {
                 namespace: "ns".to_owned(),
                 serviceaccount: reference("robot", "u1"),
                 secret: secret.then(|| reference("s", "u2")),
+                pod: None,
             },
         }
     }

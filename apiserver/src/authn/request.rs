@@ -35,7 +35,7 @@ pub(crate) struct TokenRequestSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct BoundObjectReference {
-    /// `Secret`. There are no Pods and Nodes here.
+    /// `Secret` or `Pod`.
     pub kind: String,
     /// `v1`.
     pub api_version: String,
@@ -92,15 +92,15 @@ impl TokenRequestSpec {
         u64::try_from(self.expiration_seconds.unwrap_or(LIFETIME_S_DEFAULT)).unwrap_or(0)
     }
 
-    /// Returns the Secret that the token is bound to, if any.
+    /// Returns the Secret or Pod that the token is bound to, if any.
     ///
     /// # Errors
     /// 400 if the bound object is of another kind.
-    pub(crate) fn bound_secret(&self) -> Result<Option<&BoundObjectReference>, StatusError> {
+    pub(crate) fn bound_object(&self) -> Result<Option<&BoundObjectReference>, StatusError> {
         let Some(bound) = &self.bound_object_ref else {
             return Ok(None);
         };
-        if bound.api_version == "v1" && bound.kind == "Secret" {
+        if bound.api_version == "v1" && matches!(&*bound.kind, "Secret" | "Pod") {
             return Ok(Some(bound));
         }
         let (group, version) = bound
@@ -238,12 +238,13 @@ mod tests {
     fn bound_objects() {
         for (kind, version, code) in [
             ("Secret", "v1", 200),
-            ("Pod", "v1", 400),
+            ("Pod", "v1", 200),
+            ("Node", "v1", 400),
             ("Secret", "g/v1", 400),
         ] {
             let body = json!({"spec": {"boundObjectRef": {"kind": kind, "apiVersion": version, "name": "s"}}});
             let (spec, _) = TokenRequestSpec::parse(&body, "ns", "robot").unwrap();
-            let response = spec.bound_secret().map_or_else(|f| f.code(), |_| 200);
+            let response = spec.bound_object().map_or_else(|f| f.code(), |_| 200);
             assert_eq!(response, code, "{kind}");
         }
         let bound = BoundObjectReference {

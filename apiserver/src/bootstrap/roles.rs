@@ -1,6 +1,7 @@
 //! The default roles and bindings.
 
 use manifests::kinds::{KINDS, StoaKindInfo};
+use objects::registry::builtin::pod::METRICS_GROUP;
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
 use serde::Serialize;
@@ -40,6 +41,16 @@ const EDITED_CORE: &[&str] = &[
     "secrets",
     "serviceaccounts",
     "services",
+];
+
+/// The subresources that reach into a running Pod.
+const POD_ACCESS: &[&str] = &[
+    "pods/attach",
+    "pods/ephemeralcontainers",
+    "pods/exec",
+    "pods/portforward",
+    "pods/proxy",
+    "pods/resize",
 ];
 
 /// PodDisruptionBudgets. Only the controllers write their status.
@@ -200,6 +211,12 @@ fn view_rules() -> Vec<Value> {
         rule(&[""], VIEWED_CORE, READ),
         rule(&["events.k8s.io"], &["events"], READ),
         rule(&["policy"], BUDGETS, READ),
+        rule(
+            &[""],
+            &["pods", "pods/log", "pods/status", "podtemplates"],
+            READ,
+        ),
+        rule(&[METRICS_GROUP], &["pods"], READ),
         rule(&["stoa.dev"], &viewable_resources(), READ),
     ]
 }
@@ -214,6 +231,10 @@ fn edit_rules() -> Vec<Value> {
         rule(&["coordination.k8s.io"], &["leases"], READ),
         rule(&["coordination.k8s.io"], &["leases"], WRITE),
         rule(&["policy"], &["poddisruptionbudgets"], WRITE),
+        rule(&[""], &["pods", "podtemplates"], WRITE),
+        rule(&[""], &["pods/eviction"], &["create"]),
+        rule(&[""], POD_ACCESS, READ),
+        rule(&[""], POD_ACCESS, WRITE),
         rule(&["stoa.dev"], &editable_resources(), WRITE),
         rule(
             &["stoa.dev"],

@@ -63,8 +63,9 @@ fn may_grow(write: &ObjectWrite) -> bool {
         WriteAction::Delete(_) => false,
         WriteAction::Create | WriteAction::Apply => true,
         WriteAction::Update | WriteAction::Patch(_) => {
-            write.subresource.is_empty()
-                && (write.resource.create_on_update || write.resource.plural == "tasks")
+            write.subresource == "resize"
+                || write.subresource.is_empty()
+                    && (write.resource.create_on_update || write.resource.plural == "tasks")
         }
     }
 }

@@ -27,6 +27,8 @@ mod naming;
 
 mod offers;
 
+mod pods;
+
 mod policies;
 
 mod pools;

@@ -19,7 +19,7 @@ use crate::admission::webhook_calls::{AdmissionContext, WebhookCalls};
 use crate::call::{Annotations, ResourceCall, TransactionCall};
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
-use crate::verbs::PlannedResult;
+use crate::verbs::{PlannedResult, paired};
 use crate::write::{ObjectWrite, WriteContext};
 
 /// Plans a write. It is a pure function of the state, so the loop may call it many times.
@@ -158,6 +158,8 @@ impl ApiEngine {
         let mut staged = StagedTxn::new(view).with_vault(&self.vault);
         job.webhook_calls.start_run();
         let planned = (job.plan)(&mut staged, &mut context);
+        let planned =
+            planned.and_then(|results| paired::complete(&mut staged, &mut context, results));
         if let Some(annotations) = request.annotations {
             annotations.set(
                 job.webhook_calls

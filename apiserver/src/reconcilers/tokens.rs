@@ -166,6 +166,7 @@ impl TokenReconciler {
                 namespace: metadata::text(secret, "namespace").to_owned(),
                 serviceaccount: reference(account),
                 secret: Some(reference(secret)),
+                pod: None,
             };
             let issued = self
                 .issuer

@@ -161,8 +161,18 @@ fn check_pools(
     new.try_for_each(|pool| check_pool(staged, namespace, &pool))
 }
 
+/// Returns the pool of a Pod that names none: the first to which the namespace is confined.
+pub(crate) fn default_pool(staged: &mut StagedTxn, namespace: &str) -> Option<String> {
+    let own = staged.read(&keys::object("", "namespaces", None, namespace))?;
+    Some(annotation(&own)?.split(',').next()?.trim().to_owned())
+}
+
 /// Checks that the namespace may use the pool, which need not exist.
-fn check_pool(staged: &mut StagedTxn, namespace: &str, pool: &str) -> Result<(), String> {
+pub(crate) fn check_pool(
+    staged: &mut StagedTxn,
+    namespace: &str,
+    pool: &str,
+) -> Result<(), String> {
     let lineage = || std::iter::successors(Some(pool), |name| Some(name.rsplit_once('.')?.0));
     let own = staged.read(&keys::object("", "namespaces", None, namespace));
     if let Some(allowed) = own.as_deref().and_then(annotation)

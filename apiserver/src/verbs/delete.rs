@@ -9,8 +9,8 @@ use objects::status::{self, GroupResource, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, ResultBody, hooks, versions};
-use crate::special::{definition, namespace};
+use super::{PlannedResult, ResultBody, hooks, paired, versions};
+use crate::special::{definition, namespace, pod};
 use crate::staged_txn::StagedTxn;
 use crate::write::{FOREGROUND, ORPHAN, ObjectWrite, Options, WriteContext};
 
@@ -28,6 +28,16 @@ pub(crate) fn run(
     check_preconditions(write, options, &old)?;
     check_allowed(write, context)?;
     let warnings = hooks::delete(staged, write, context, &old)?;
+    if let Some(primary) = paired::primary_of(write, &old, context)? {
+        // The write's own object follows when the plan is completed.
+        let options = Options {
+            preconditions: None,
+            ..options.clone()
+        };
+        let result = run(staged, &primary, &options, context)?;
+        let warnings = [warnings, result.warnings].concat();
+        return Ok(PlannedResult::stored(write, 200, write.key(), warnings));
+    }
     let result = mark_or_remove(staged, write, options, &old, context)?;
     Ok(PlannedResult { warnings, ..result })
 }
@@ -116,7 +126,17 @@ fn mark_or_remove(
     if is_first {
         mark_deleting(&mut object, write, context);
     }
+    if write.is_pod() {
+        pod::set_grace(
+            staged,
+            &mut object,
+            old,
+            options.grace_period_seconds,
+            context.now,
+        );
+    }
     let held = !finalizers.is_empty()
+        || pod::remaining_grace_s(&object) > 0
         || (write.resource.special == SpecialKind::Namespace && !namespace::is_released(&object));
     if held {
         if object != *old {
@@ -162,6 +182,7 @@ fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext
             definition::set_step(object, definition::DefinitionDeletionStep::Pending);
         }
         SpecialKind::None
+        | SpecialKind::Typed
         | SpecialKind::ServiceAccount
         | SpecialKind::ConfigMap
         | SpecialKind::Secret

@@ -21,7 +21,7 @@ use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
 use crate::admission::{limits, policy, quota, type_checking};
 use crate::special::author::{self, is_rewritten_member};
 use crate::special::task::security;
-use crate::special::{agent, dangling, naming, pool_access};
+use crate::special::{agent, dangling, naming, pod, pool_access};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -37,10 +37,14 @@ pub(crate) fn mutate(
     old: Option<&Value>,
 ) -> Result<Vec<String>, StatusError> {
     if write.is_task() && (old.is_none() || is_rewritten_member(write, context.user)) {
-        let items = limits::task_limits(staged.view(), namespace(write));
+        let items = limits::items_of(staged.view(), namespace(write), limits::TASK);
         limits::apply_defaults(&items, object);
     }
     fill_status(staged, write, context, object, old)?;
+    let is_new_pod = write.is_pod() && old.is_none();
+    if is_new_pod {
+        pod::admission::mutate(staged, write, object)?;
+    }
     let (changed, warnings) = match sources_for(write, context) {
         Some(sources) => run_mutating(staged, write, context, sources, Some(object), old)?,
         None => (None, Vec::new()),
@@ -48,6 +52,9 @@ pub(crate) fn mutate(
     if let Some(changed) = changed {
         *object = changed;
         fill_status(staged, write, context, object, old)?;
+        if is_new_pod {
+            pod::admission::mutate(staged, write, object)?;
+        }
     }
     if sets_processes(write, context, old) {
         let before = before_rewrite(staged, write, context, old);
@@ -72,6 +79,7 @@ pub(crate) fn validate(
     old: Option<&Value>,
 ) -> Result<Vec<String>, StatusError> {
     pool_access::check(staged, write, context, object, old)?;
+    pod::check_task_write(write, context.user, object, old)?;
     let before = before_rewrite(staged, write, context, old);
     let old = before.as_ref().or(old);
     agent::check(write, context.user, object, old)?;
@@ -79,13 +87,17 @@ pub(crate) fn validate(
     if sets_processes(write, context, old) {
         warnings.extend(security::check(staged, write, context, object, old)?);
     }
+    let pod_tasks = match write.is_pod() {
+        true => pod::admission::validate(staged, write, context, object, old, &mut warnings)?,
+        false => None,
+    };
     let changed =
         |field: &str| old.is_none_or(|old| old["spec"].get(field) != object["spec"].get(field));
     if write.is_task()
         && is_enforced(write, context, old)
         && (changed("resources") || changed("limits"))
     {
-        let items = limits::task_limits(staged.view(), namespace(write));
+        let items = limits::items_of(staged.view(), namespace(write), limits::TASK);
         let problems = limits::violations(&items, object);
         if !problems.is_empty() {
             return Err(forbidden(write, object, &limits::aggregate(&problems)));
@@ -102,6 +114,16 @@ pub(crate) fn validate(
         )?);
     }
     charge(staged, write, context, object, old)?;
+    if let Some((new, old)) = &pod_tasks {
+        let change = quota::QuotaChange {
+            group: manifests::kinds::GROUP,
+            plural: "tasks",
+            namespace: namespace(write),
+            old: old.as_ref(),
+            new,
+        };
+        quota::charge(staged, &change).map_err(|text| forbidden(write, object, &text))?;
+    }
     Ok(warnings)
 }
 

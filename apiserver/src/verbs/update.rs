@@ -10,9 +10,9 @@ use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, create, delete, fields, hooks, validation, versions};
-use crate::special;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
+use crate::{special, strategy};
 
 /// Replaces the object, or its status.
 ///
@@ -143,12 +143,23 @@ pub(crate) fn merge(
                 special::service::complete_status(new);
             }
         }
+        "resize" | "ephemeralcontainers" => {
+            let spec = new["spec"].take();
+            *new = old.clone();
+            new["spec"] = spec;
+        }
         "finalize" => *new = with_finalizers(old, new),
         "approval" => {
             let approved = special::csr::on_approval(write, old, new, context)?;
             *new = with_labels_and_annotations(write, approved, new, context);
         }
-        _ => merge_main_resource(write, old, new, context)?,
+        _ => return merge_main_resource(write, old, new, context),
+    }
+    if let Some(strategy) = strategy::find(&write.resource) {
+        strategy.on_update(new, old, &write.subresource)?;
+        if write.resource.generation && new["spec"] != old["spec"] {
+            metadata::increment_generation(new);
+        }
     }
     Ok(())
 }
@@ -303,6 +314,6 @@ fn is_released(write: &ObjectWrite, object: &Value) -> bool {
     if write.resource.special == SpecialKind::Namespace {
         special::namespace::is_released(object)
     } else {
-        metadata::finalizers(object).is_empty()
+        metadata::finalizers(object).is_empty() && special::pod::remaining_grace_s(object) == 0
     }
 }

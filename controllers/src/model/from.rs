@@ -12,8 +12,9 @@ use manifests::ports::HostPortRequest;
 use manifests::resources::{ResourceList, Resources, canonical};
 
 use super::{
-    Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
-    CachedTask, MesosAckState, ObjectKey, PlacementRules, RequeueCause, ShapeInterner, TaskShape,
+    Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPodSettings, CachedPool,
+    CachedReservation, CachedTask, MesosAckState, ObjectKey, PlacementRules, RequeueCause,
+    ShapeInterner, TaskShape,
 };
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
@@ -170,6 +171,15 @@ fn mesos_ack_state(status: &kinds::TaskStatus) -> MesosAckState {
     }
 }
 
+fn pod_settings(pod: &kinds::PodSettings) -> Box<CachedPodSettings> {
+    Box::new(CachedPodSettings {
+        uid: pod.uid.clone(),
+        gated: pod.gated,
+        never_preempts: pod.never_preempts,
+        restarts: pod.restart_policy != RestartPolicy::Never,
+    })
+}
+
 impl Cacheable for CachedTask {
     type Kind = kinds::Task;
 
@@ -191,7 +201,12 @@ impl Cacheable for CachedTask {
         Self {
             max_run_ms: spec.max_run_time.map(Span::ms),
             started_ms: started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
-            is_service: spec.restart_policy == RestartPolicy::Always,
+            is_service: spec
+                .pod
+                .as_ref()
+                .map_or(spec.restart_policy, |pod| pod.restart_policy)
+                == RestartPolicy::Always,
+            pod: spec.pod.as_deref().map(pod_settings),
             requeued_by: requeue_cause(&status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),
@@ -332,6 +347,7 @@ impl Cacheable for CachedAgent {
     type Kind = kinds::Agent;
 
     fn parse(kind: kinds::Agent, now_ms: u64) -> Self {
+        let attributes = kind.placement_attributes();
         let status = kind.status.unwrap_or_default();
         let usable = if status.allocatable.is_empty() {
             &status.capacity
@@ -347,7 +363,8 @@ impl Cacheable for CachedAgent {
                 .map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
             boot_id: status.boot_id,
             unschedulable: kind.spec.unschedulable,
-            attributes: kind.spec.attributes,
+            attributes,
+            offered_attributes: kind.spec.attributes,
             abilities: AbilitySet::from_reported(status.abilities.as_deref()),
             taints: kind.spec.taints,
             drain: kind.spec.drain,

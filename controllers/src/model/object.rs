@@ -219,8 +219,10 @@ pub struct CachedAgent {
     pub boot_id: Option<String>,
     /// Cordoned.
     pub unschedulable: bool,
-    /// Attributes.
+    /// What constraints match: the agent's attributes and the labels of its Node.
     pub attributes: BTreeMap<String, String>,
+    /// The agent's own attributes, which offers list.
+    pub offered_attributes: BTreeMap<String, String>,
     /// The features that the agent supports.
     pub abilities: manifests::kinds::AbilitySet,
     /// Taints.

@@ -92,6 +92,21 @@ pub struct CachedTask {
     /// The acknowledgement state, which determines when the task can be removed. Set only for a
     /// task of a Mesos framework.
     pub mesos: Option<MesosAckState>,
+    /// Set only for the task of a Pod.
+    pub pod: Option<Box<CachedPodSettings>>,
+}
+
+/// What the controllers need to know about a task's Pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CachedPodSettings {
+    /// The Pod's uid.
+    pub uid: String,
+    /// Whether the Pod must not be placed yet.
+    pub gated: bool,
+    /// Whether the Pod waits instead of preempting.
+    pub never_preempts: bool,
+    /// Whether its containers restart, so that it may never end by itself.
+    pub restarts: bool,
 }
 
 /// The eviction after which a task is pending again.
@@ -165,6 +180,7 @@ impl CachedTask {
     /// Whether the task is pending and eligible for placement.
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        self.state == TaskState::Pending && !self.meta.deleting && !self.killed
+        let is_gated = self.pod.as_ref().is_some_and(|pod| pod.gated);
+        self.state == TaskState::Pending && !self.meta.deleting && !self.killed && !is_gated
     }
 }

@@ -76,7 +76,7 @@ impl Allocator {
             "expiresAt": ops::format_micro_time(entry.expires_ms),
         });
         if let Some(agent) = agent {
-            spec["attributes"] = json!(agent.attributes);
+            spec["attributes"] = json!(agent.offered_attributes);
         }
         if let Some(reservation) = &target.source {
             spec["reservation"] = reservation.to_string().into();

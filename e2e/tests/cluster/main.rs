@@ -16,6 +16,7 @@ mod isolation;
 mod logs;
 mod lost_agent;
 mod lost_majority;
+mod pods;
 mod quickstart;
 mod reservation;
 mod restart;

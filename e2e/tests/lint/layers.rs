@@ -68,7 +68,7 @@ const TABLES: &[LayerTable] = &[
                 "render",
                 "staged_txn",
             ],
-            &["admission", "review"],
+            &["admission", "review", "strategy"],
             &["write"],
             &["special"],
             &["verbs", "table"],

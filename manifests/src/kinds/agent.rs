@@ -92,6 +92,39 @@ pub struct AgentSpec {
     pub reserved: Vec<Reserved>,
 }
 
+impl Agent {
+    /// Returns what constraints and node selectors match: the attributes, then the object's labels,
+    /// then the operating system and architecture, in that order of precedence.
+    #[must_use]
+    pub fn placement_attributes(&self) -> BTreeMap<String, String> {
+        let host = self.status.as_ref().and_then(|status| status.host.as_ref());
+        let standard = host.into_iter().flat_map(|host| {
+            [
+                ("kubernetes.io/os", "linux"),
+                ("kubernetes.io/arch", &host.architecture),
+            ]
+        });
+        let mut all: BTreeMap<_, _> = standard
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect();
+        all.extend(self.metadata.labels.clone().unwrap_or_default());
+        all.extend(self.spec.attributes.clone());
+        all
+    }
+}
+
+/// Facts about an agent's host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HostDescription {
+    /// The CPU architecture as images name it, e.g. `amd64`.
+    pub architecture: String,
+    /// The kernel's release.
+    pub kernel_version: String,
+    /// The name of the distribution.
+    pub os_image: String,
+}
+
 /// The parameters of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -186,6 +219,9 @@ pub struct AgentStatus {
     /// Version of the agent binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// Facts about the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostDescription>,
     /// An id that changes each time the agent process starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,

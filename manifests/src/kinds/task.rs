@@ -251,6 +251,13 @@ impl Task {
 }
 
 impl TaskSpec {
+    /// Returns the init containers, the main containers, and the ephemeral containers of a Pod.
+    pub fn all_containers(&self) -> impl Iterator<Item = &Container> {
+        let ephemeral = self.pod.iter().flat_map(|pod| &pod.ephemeral_containers);
+        let declared = self.init_containers.iter().chain(&self.containers);
+        declared.chain(ephemeral.map(|one| &one.container))
+    }
+
     /// Returns true if the task has a command without an image, which sees the host's files and
     /// processes. A task in a custom executor has no command.
     #[must_use]

@@ -1,6 +1,7 @@
 //! Prepares a Pod in two stages, as the kubelet does: first what its containers share, then each
 //! container on its own. A Pod waits for what it lacks, where another task would fail.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -24,6 +25,12 @@ const RETRY_MS: (u64, u64) = (500, 10_000);
 
 /// How long a failed pull shows as `ErrImagePull` before it shows as `ImagePullBackOff`.
 const PULL_ERROR_SHOWN: Duration = Duration::from_secs(2);
+
+/// The runtime handlers that stand for what the agent does: containers on the host's kernel.
+const IMAGE_HANDLERS: [&str; 3] = ["stoa", "runc", "crun"];
+
+/// Exists if the host's kernel has SELinux enabled.
+const SELINUX_STATE: &str = "/sys/fs/selinux/enforce";
 
 /// What the preparation of a Pod or of a container reports while it lasts.
 #[derive(Debug)]
@@ -67,11 +74,31 @@ pub(crate) struct ContainerPlanRequest {
     pub(crate) resources: PreparedResources,
 }
 
+/// Returns why this agent cannot run the Pod, if it cannot.
+fn unsupported(containers: &RunContainers) -> Option<String> {
+    let pod = containers.pod.as_ref()?;
+    if pod.selinux_labels && Path::new(SELINUX_STATE).exists() {
+        return Some(
+            "this host has SELinux, and the agent cannot apply labels; remove seLinuxOptions"
+                .to_owned(),
+        );
+    }
+    let has_images = containers
+        .containers
+        .iter()
+        .any(|one| one.spec.image.is_some());
+    let handler = pod.runtime_handler.as_deref().filter(|_| has_images)?;
+    (!IMAGE_HANDLERS.contains(&handler)).then(|| {
+        let known = IMAGE_HANDLERS.join(", ");
+        format!("the agent has no runtime handler {handler:?}; use one of {known}, or runtimeClassName: process")
+    })
+}
+
 impl RunPreparer {
     /// Prepares a Pod's fetched files, volumes, GPUs and network. Returns `None` if it is cancelled.
     ///
     /// # Errors
-    /// A file cannot be fetched.
+    /// This agent cannot run the Pod, or a file cannot be fetched.
     pub(crate) async fn prepare_pod(
         &self,
         id: &RunId,
@@ -79,6 +106,9 @@ impl RunPreparer {
         report: ProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<Option<PreparedResources>, ExitCause> {
+        if let Some(message) = spec.container_spec.as_ref().and_then(unsupported) {
+            return Err(ExitCause::Invalid { message });
+        }
         let _guard = self.locks.lock(&id.to_string()).await;
         self.fetcher.register(id, stop);
         let fetched = self.fetch_files(id, spec, stop).await;

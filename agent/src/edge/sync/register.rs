@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use manifests::kinds::{Agent, AgentSpec, Reserved};
+use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
 use manifests::resources::{ResourceList, Resources};
 use serde_json::{Map, Value, json};
 
@@ -90,10 +90,31 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
         "allocatable": resources_patch(allocatable, &wanted),
         "address": registration.address,
         "version": env!("CARGO_PKG_VERSION"),
+        "host": describe_host(),
         "bootId": registration.boot_id,
         "notEnforced": not_enforced,
         "abilities": host::features().abilities(),
     })
+}
+
+fn describe_host() -> HostDescription {
+    let release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
+    let name = release
+        .lines()
+        .find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    let architecture = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    };
+    HostDescription {
+        architecture: architecture.to_owned(),
+        kernel_version: rustix::system::uname()
+            .release()
+            .to_string_lossy()
+            .into_owned(),
+        os_image: name.unwrap_or_default().trim_matches('"').to_owned(),
+    }
 }
 
 fn resources_patch(before: &ResourceList, wanted: &ResourceList) -> Value {

@@ -89,7 +89,12 @@ pub async fn dial_with_protocols(
     }
     let upgraded = hyper::upgrade::on(response).await;
     let upgraded = upgraded.map_err(kube::Error::HyperError)?;
-    Ok(split_socket(upgraded, Role::Client).await)
+    Ok(connect(upgraded).await)
+}
+
+/// Returns the client end of a WebSocket after the handshake.
+pub async fn connect(upgraded: Upgraded) -> (WebSocketWriter, WebSocketReader) {
+    split_socket(upgraded, Role::Client).await
 }
 
 /// Returns the server end of a WebSocket after the handshake.

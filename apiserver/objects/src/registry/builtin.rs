@@ -15,6 +15,8 @@ pub mod rbac;
 
 mod service;
 
+pub mod pod;
+
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -47,6 +49,7 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
             definition(),
         ];
         let all = all.into_iter().chain(event::descriptors());
+        let all = all.chain(pod::descriptors());
         let all = all.chain(rbac::descriptors());
         let all = all.chain(admission::descriptors());
         let all = all.chain(certificates::descriptors());

@@ -176,6 +176,7 @@ fn subresources(group: &str, kind: &str, version: &Value) -> Subresources {
             streams.chain(sessions).chain(["binding"]).collect()
         }
         SpecialKind::None
+        | SpecialKind::Typed
         | SpecialKind::Namespace
         | SpecialKind::ServiceAccount
         | SpecialKind::ConfigMap

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::registry::ResourceDescriptor;
 use crate::registry::view::{EVENT_SOURCE, EVENT_SOURCE_PATHS};
+use crate::registry::{ResourceDescriptor, SpecialKind};
 use crate::status::StatusError;
 
 /// One requirement on a field.
@@ -109,10 +109,13 @@ fn parse_requirement(
             path, resource,
         )));
     }
+    // These fields of Pods and Nodes are absent when they are false.
+    let is_flag = matches!(path, "spec.hostNetwork" | "spec.unschedulable");
+    let is_absent = resource.special == SpecialKind::Typed && is_flag && raw == "false";
     Ok(FieldRequirement {
         path: resource.stored_path(path).into_owned(),
         equal: op != "!=",
-        value: unescape(raw, text)?,
+        value: unescape(if is_absent { "" } else { raw }, text)?,
     })
 }
 

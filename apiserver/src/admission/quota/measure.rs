@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use manifests::lifecycle::TaskState;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, amount_text, canonical};
-use serde_json::Value;
+use manifests::{kinds::TaskSpec, sizes};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::admission::limits::amounts;
 
@@ -15,6 +17,8 @@ pub(crate) enum QuotaMeasure {
     Count(String, String),
     /// Non-terminal tasks.
     Tasks,
+    /// Pods that have not ended.
+    Pods,
     /// The sum of the requests of non-terminal tasks.
     Requests(String),
     /// The sum of the limits of non-terminal tasks.
@@ -24,10 +28,9 @@ pub(crate) enum QuotaMeasure {
 }
 
 /// Core resources whose entries may leave out `count/`.
-const CORE_RESOURCES: [&str; 7] = [
+const CORE_RESOURCES: [&str; 6] = [
     "configmaps",
     "persistentvolumeclaims",
-    "pods",
     "replicationcontrollers",
     "resourcequotas",
     "secrets",
@@ -65,6 +68,9 @@ impl QuotaMeasure {
         {
             return Some(Self::Unsupported);
         }
+        if name == "pods" {
+            return Some(Self::Pods);
+        }
         if name == "tasks" {
             return Some(Self::Tasks);
         }
@@ -94,7 +100,7 @@ impl QuotaMeasure {
                 error.to_string()
             }
         })?;
-        let counts = matches!(self, Self::Count(..) | Self::Tasks);
+        let counts = matches!(self, Self::Count(..) | Self::Tasks | Self::Pods);
         if counts && amount.get() % 1_000 != 0 {
             return Err("must be an integer".to_owned());
         }
@@ -106,7 +112,7 @@ impl QuotaMeasure {
     pub(crate) fn format(&self, amount: Milli) -> String {
         match self {
             Self::Requests(name) | Self::Limits(name) => amount_text(name, amount),
-            Self::Count(..) | Self::Tasks | Self::Unsupported => amount.to_string(),
+            Self::Count(..) | Self::Tasks | Self::Pods | Self::Unsupported => amount.to_string(),
         }
     }
 
@@ -121,9 +127,10 @@ impl QuotaMeasure {
         match self {
             Self::Count(own_group, own_plural) if own_group == group && own_plural == plural => ONE,
             Self::Tasks if live.is_some() => ONE,
+            Self::Pods if live.is_some_and(|usage| usage.is_pod) => ONE,
             Self::Requests(name) => live.map_or(Milli::ZERO, |usage| usage.request(name)),
             Self::Limits(name) => live.map_or(Milli::ZERO, |usage| usage.limit(name)),
-            Self::Count(..) | Self::Tasks | Self::Unsupported => Milli::ZERO,
+            Self::Count(..) | Self::Tasks | Self::Pods | Self::Unsupported => Milli::ZERO,
         }
     }
 
@@ -135,10 +142,10 @@ impl QuotaMeasure {
                 [CPUS, MEM].contains(&name.as_str()) && !usage.requests.contains_key(name)
             }
             Self::Limits(name) => {
-                let by_request = name == MEM && usage.requests.contains_key(MEM);
+                let by_request = !usage.is_pod && name == MEM && usage.requests.contains_key(MEM);
                 !(usage.limits.contains_key(name) || by_request)
             }
-            Self::Count(..) | Self::Tasks | Self::Unsupported => false,
+            Self::Count(..) | Self::Tasks | Self::Pods | Self::Unsupported => false,
         }
     }
 }
@@ -152,6 +159,7 @@ pub(super) const ONE: Milli = match Milli::from_units(1) {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TaskQuotaUsage {
     pub(super) live: bool,
+    is_pod: bool,
     requests: BTreeMap<String, Milli>,
     limits: BTreeMap<String, Milli>,
 }
@@ -162,10 +170,17 @@ impl TaskQuotaUsage {
     pub(crate) fn from_task(task: &Value) -> Self {
         let state = task.pointer("/status/state");
         let state: Option<TaskState> = state.and_then(|s| serde_json::from_value(s.clone()).ok());
+        let is_pod = task["spec"].get("pod").is_some();
+        let mut limits = BTreeMap::new();
+        if is_pod && let Ok(spec) = TaskSpec::deserialize(&task["spec"]) {
+            limits = amounts(Some(&json!(sizes::limits(&spec))));
+        }
+        limits.extend(amounts(task.pointer("/spec/limits")));
         Self {
+            is_pod,
             live: !state.unwrap_or_default().is_terminal(),
             requests: amounts(task.pointer("/spec/resources")),
-            limits: amounts(task.pointer("/spec/limits")),
+            limits,
         }
     }
 
@@ -177,7 +192,7 @@ impl TaskQuotaUsage {
     fn limit(&self, name: &str) -> Milli {
         let named = self.limits.get(name).copied();
         named.unwrap_or_else(|| {
-            if name == MEM {
+            if name == MEM && !self.is_pod {
                 self.request(MEM)
             } else {
                 Milli::ZERO

@@ -25,13 +25,15 @@ use rustls_pki_types::ServerName;
 use serde_json::Value;
 
 use super::join::AGENT_NAME;
+use super::pod_log;
 use super::resources::RequestInfo;
 use crate::ambient;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
-use crate::edge::transport::response;
 use crate::edge::transport::tunnels::TunnelRegistry;
+use crate::edge::transport::{response, websocket};
+use crate::special::pod::is_pod_task;
 
 /// Maximum size of an agent's error text that is passed on.
 const ERROR_BYTES_MAX: usize = 4096;
@@ -123,10 +125,7 @@ fn get_request(uri: &str, headers: &HeaderMap) -> Result<Request<Body>, String> 
 
 /// Returns the proxied subresource for this path, if there is one.
 pub(crate) fn subresource(resource_path: &ResourcePath) -> Option<&'static StreamSubresource> {
-    let is_task = resource_path.group == GROUP
-        && resource_path.version == VERSION
-        && resource_path.resource == "tasks";
-    let name = resource_path.subresource.as_deref().filter(|_| is_task)?;
+    let name = resource_path.task_subresource()?;
     task_subresources::stream_subresource(name)
 }
 
@@ -135,18 +134,29 @@ pub(crate) async fn handle(
     context: &Arc<ApiContext>,
     subresource: &StreamSubresource,
     info: RequestInfo,
+    request: axum::extract::Request,
 ) -> Result<Response, StatusError> {
-    let task = get(context, &info, "tasks", info.path.name.as_deref()).await?;
     let name = info.path.name.as_deref().unwrap_or_default();
+    let socket = websocket::upgrade_request(&request)?;
+    let task = get_task(context, &info, name).await?;
     let agent = task_agent(&task, name)?;
-    let path = agent_path(subresource, &task, &info.params)?;
+    let mut path = agent_path(subresource, &task, &info.params)?;
+    if info.path.is_pod() {
+        path += &pod_log::container_query(&task, &info.params)?;
+    }
     let (head, body) = call_agent(context, &info, agent, (&path, &HeaderMap::new()))
         .await?
         .into_parts();
     if head.status.is_success() {
         let guard = context.reauthorizer.register(info.grant);
         let guarded = guard.wrap(body, |_| Bytes::new());
-        return Ok(response::text(200, Body::new(guarded)));
+        let response = response::text(200, Body::new(guarded));
+        return Ok(match socket {
+            Some(socket) => socket
+                .binary()
+                .serve(response, context.limits.header_timeout),
+            None => response,
+        });
     }
     let text = error_text(body).await;
     Err(agent_failure(
@@ -155,6 +165,20 @@ pub(crate) async fn handle(
         name,
         &text,
     ))
+}
+
+/// Reads the Task that a request is about. A request for a Pod reaches no other Task.
+pub(crate) async fn get_task(
+    context: &ApiContext,
+    info: &RequestInfo,
+    name: &str,
+) -> Result<Value, StatusError> {
+    let missing = || StatusError::not_found(&GroupResource::new("", "pods"), name);
+    match get(context, info, "tasks", Some(name)).await {
+        Ok(task) if info.path.is_pod() && !is_pod_task(&task) => Err(missing()),
+        Err(failure) if info.path.is_pod() && failure.code() == 404 => Err(missing()),
+        found => found,
+    }
 }
 
 /// Reads the body of an agent's error response.
@@ -177,7 +201,8 @@ pub(crate) fn task_agent<'a>(task: &'a Value, name: &str) -> Result<&'a str, Sta
         } else {
             "never started"
         };
-        StatusError::bad_request(format!("task \"{name}\" {how}: {state}"))
+        let kind = if is_pod_task(task) { "pod" } else { "task" };
+        StatusError::bad_request(format!("{kind} \"{name}\" {how}: {state}"))
     })
 }
 
@@ -251,9 +276,12 @@ fn agent_path(
         .and_then(Value::as_u64)
         .unwrap_or(0);
     let attempt = match params.other("attempt") {
-        None | Some("") if params.flag("previous") => current.checked_sub(1).ok_or_else(|| {
-            StatusError::bad_request("previous: the task has run only once, or not at all")
-        })?,
+        // The containers of a Pod restart within one attempt.
+        None | Some("") if params.flag("previous") && !is_pod_task(task) => {
+            current.checked_sub(1).ok_or_else(|| {
+                StatusError::bad_request("previous: the task has run only once, or not at all")
+            })?
+        }
         None | Some("") => current,
         Some(word) => word.parse().map_err(|_digits| {
             StatusError::bad_request(format!("attempt: {word:?} is not an attempt number"))
@@ -282,6 +310,9 @@ fn agent_path(
         }
         // A plus sign would be read as a space.
         query += &format!("&{key}={}", value.replace('+', "%2B"));
+    }
+    if params.flag("previous") && is_pod_task(task) {
+        query += "&previous=true";
     }
     let (name, query) = (subresource.name, query.trim_start_matches('&'));
     Ok(format!("/v1/tasks/{uid}/{attempt}/{name}?{query}"))
@@ -339,7 +370,7 @@ async fn read(
 ) -> Result<EngineReply, StatusError> {
     let registry = context.engine.registry();
     let resource = registry
-        .lookup(&info.path.group, &info.path.version, plural)
+        .lookup(GROUP, VERSION, plural)
         .ok_or_else(StatusError::no_such_resource)?;
     let namespace = info.path.namespace.clone().filter(|_| resource.namespaced);
     let call = ResourceCall {

@@ -12,7 +12,7 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use manifests::kinds::{GROUP, VERSION};
+use manifests::kinds::GROUP;
 use objects::status::{GroupResource, StatusError};
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use serde_json::Value;
@@ -29,10 +29,7 @@ use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
 /// need `create`.
 pub(crate) fn required_verb(resource_path: &ResourcePath) -> Option<&'static str> {
-    let is_task = resource_path.group == GROUP
-        && resource_path.version == VERSION
-        && resource_path.resource == "tasks";
-    let name = resource_path.subresource.as_deref().filter(|_| is_task)?;
+    let name = resource_path.task_subresource()?;
     SESSION_SUBRESOURCES.contains(&name).then_some("create")
 }
 
@@ -59,7 +56,7 @@ pub(crate) async fn handle(
     })?;
     check_origin(request.headers())?;
     switch.enable_keepalive().map_err(StatusError::internal)?;
-    let task = agent_proxy::get(context, &info, "tasks", Some(name)).await?;
+    let task = agent_proxy::get_task(context, &info, name).await?;
     let agent = agent_proxy::task_agent(&task, name)?;
     let path = agent_path(
         &task,
@@ -155,7 +152,7 @@ mod tests {
             ("/apis/stoa.dev/v1/namespaces/a/tasks/x/log", None),
             ("/apis/stoa.dev/v1/namespaces/a/tasks/x", None),
             ("/apis/other.dev/v1/namespaces/a/tasks/x/exec", None),
-            ("/api/v1/namespaces/a/pods/x/exec", None),
+            ("/api/v1/namespaces/a/pods/x/exec", Some("create")),
         ] {
             let PathTarget::Resource(resource_path) = request_info::target(path) else {
                 panic!("{path} is no resource");

@@ -19,7 +19,9 @@ use serde_json::json;
 
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
-use super::{agent_config, agent_proxy, ca_rotation, inventory, join, token_request};
+use super::{
+    agent_config, agent_proxy, ca_rotation, inventory, join, pod_proxy, token_request, top,
+};
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
 use crate::edge::auth::join_tokens;
@@ -66,6 +68,12 @@ pub(crate) fn serves(path: &ResourcePath) -> bool {
         || agent_proxy::subresource(path).is_some()
         || exec::required_verb(path).is_some()
         || usage::serves(path)
+        || is_pod_proxy(path)
+        || top::serves(path)
+}
+
+fn is_pod_proxy(path: &ResourcePath) -> bool {
+    path.is_pod() && path.subresource.as_deref() == Some("proxy")
 }
 
 fn is_token_request(path: &ResourcePath) -> bool {
@@ -93,13 +101,19 @@ pub(crate) async fn handle(
     if usage::serves(path) {
         return usage::handle(context, &info).await;
     }
-    // Only tasks are namespaced. A permission in a namespace must not grant access to the other
+    if top::serves(path) {
+        return top::handle(context, &info).await;
+    }
+    // Only tasks and Pods are namespaced. A permission in a namespace must not grant access to the other
     // endpoints.
-    if path.namespace.is_some() != (path.resource == "tasks") {
+    if path.namespace.is_some() != (path.resource == "tasks" || path.is_pod()) {
         return Err(StatusError::no_such_resource());
     }
+    if is_pod_proxy(path) {
+        return pod_proxy::handle(context, info, request).await;
+    }
     if let Some(subresource) = agent_proxy::subresource(path).filter(|one| one.verb == info.verb) {
-        return agent_proxy::handle(context, subresource, info).await;
+        return agent_proxy::handle(context, subresource, info, request).await;
     }
     if exec::required_verb(path).is_some() {
         return exec::handle(context, info, request).await;

@@ -6,8 +6,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderValue, header};
 use jiff::Timestamp;
+use manifests::kinds::Task;
 use objects::body::{self, RawBody};
 use objects::status::{GroupResource, StatusError};
+use objects::user::{AGENTS, User};
 use objects::{keys, metadata, object};
 use serde_json::{Value, json};
 use store::StoreView;
@@ -17,9 +19,11 @@ use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::TokenParams;
 use crate::authn::request::TokenRequestSpec;
+use crate::authorize::agent_name;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::{negotiate, response};
 use crate::ids::IdSequence;
+use crate::special::pod::task_key;
 use crate::vault::Vault;
 
 /// Handles a TokenRequest.
@@ -41,12 +45,9 @@ pub(crate) async fn handle(
     let body = read_body(context, request).await?;
     let (spec, warnings) = TokenRequestSpec::parse(&body, namespace, name)?;
     context.store().barrier().await?;
-    let objects = token_objects(
-        (&context.store().view(), context.engine.vault()),
-        namespace,
-        name,
-        &spec,
-    )?;
+    let view = context.store().view();
+    check_pod(&view, &info.user, (namespace, name), &spec)?;
+    let objects = token_objects((&view, context.engine.vault()), namespace, name, &spec)?;
     let reply = issue(context, objects, &spec)?;
     let mut response = response::value(201, &reply);
     response::add_warnings(&mut response, warnings.iter());
@@ -81,18 +82,55 @@ fn token_objects(
         })
     };
     let serviceaccount = find("serviceaccounts", name)?;
-    let bound = spec.bound_secret()?;
-    let secret = bound
-        .map(|bound| find("secrets", &bound.name))
-        .transpose()?;
-    if let (Some(bound), Some(secret)) = (bound, &secret) {
-        bound.check_uid(&secret.uid)?;
+    let (mut secret, mut pod) = (None, None);
+    if let Some(bound) = spec.bound_object()? {
+        let (slot, plural) = if bound.kind == "Pod" {
+            (&mut pod, "pods")
+        } else {
+            (&mut secret, "secrets")
+        };
+        bound.check_uid(&slot.insert(find(plural, &bound.name)?).uid)?;
     }
     Ok(TokenObjects {
         namespace: namespace.to_owned(),
         serviceaccount,
         secret,
+        pod,
     })
+}
+
+/// Checks that a token for a Pod is for the Pod's own account. An agent gets only such tokens, for
+/// the Pods that it runs.
+fn check_pod(
+    view: &StoreView,
+    user: &User,
+    (namespace, account): (&str, &str),
+    spec: &TokenRequestSpec,
+) -> Result<(), StatusError> {
+    let bound = spec
+        .bound_object_ref
+        .as_ref()
+        .filter(|bound| bound.kind == "Pod");
+    let task = bound.and_then(|bound| view.get(&task_key(namespace, &bound.name)));
+    let task = task.and_then(|item| object::decode_as::<Task>(&item.value));
+    let (agent, pod) = task
+        .map(|task| (task.spec.agent, task.spec.pod))
+        .unwrap_or_default();
+    let is_own = pod.map(|pod| pod.service_account_name == account);
+    if user.is_in(AGENTS)
+        && (is_own != Some(true) || agent.is_none() || agent.as_deref() != agent_name(user))
+    {
+        let text =
+            "an agent may request only tokens that are bound to its own Pods, for their accounts";
+        return Err(StatusError::forbidden_text(text));
+    }
+    if is_own == Some(false) {
+        let text = format!(
+            "cannot bind token for serviceaccount {account:?} to a pod that runs as another"
+        );
+        return Err(StatusError::bad_request(text));
+    }
+    Ok(())
 }
 
 fn uid((view, vault): (&StoreView, &Vault), key: &Bytes) -> Option<String> {

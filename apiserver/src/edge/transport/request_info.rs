@@ -1,6 +1,7 @@
 //! Parses URLs as `requestinfo.go` of k8s.io/apiserver does.
 
 use http::Method;
+use manifests::kinds::{GROUP, VERSION};
 
 /// The target of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +59,21 @@ pub(crate) struct ResourcePath {
     pub(crate) watch: bool,
 }
 
+impl ResourcePath {
+    /// True for a path at or below the resource `pods`.
+    pub(crate) fn is_pod(&self) -> bool {
+        (&*self.group, &*self.version, &*self.resource) == ("", "v1", "pods")
+    }
+
+    /// Returns the subresource of a Task or a Pod. Both are served by the Task's agent.
+    pub(crate) fn task_subresource(&self) -> Option<&str> {
+        let is_task = (&*self.group, &*self.version, &*self.resource) == (GROUP, VERSION, "tasks");
+        self.subresource
+            .as_deref()
+            .filter(|_| is_task || self.is_pod())
+    }
+}
+
 /// Parses a path. Repeated and trailing slashes are ignored.
 pub(crate) fn target(path: &str) -> PathTarget {
     let Some(words) = segments(path) else {
@@ -111,6 +127,12 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> PathTarget {
     let (name, rest) = match rest {
         [] => (None, rest),
         [name, rest @ ..] => (Some((*name).to_owned()), rest),
+    };
+    // The rest of a path through a Pod's proxy belongs to the Pod.
+    let rest = if *resource == "pods" && rest.first() == Some(&"proxy") {
+        &rest[..1]
+    } else {
+        rest
     };
     PathTarget::Resource(ResourcePath {
         group: group.to_owned(),
@@ -217,7 +239,7 @@ mod tests {
             ),
             (
                 "/api/v1/namespaces/a/pods/p/proxy/x/y",
-                "/v1 pods a p proxy/x/y",
+                "/v1 pods a p proxy",
             ),
             ("/apis/g/v/rs/system%3Anode", "g/v rs - system:node -"),
             ("/apis/g/v/rs/a%2Fb", "Unknown"),

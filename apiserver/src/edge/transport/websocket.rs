@@ -49,6 +49,7 @@ pub(crate) struct WebSocketUpgrade {
     upgrade: ProtocolUpgrade,
     accept: HeaderValue,
     protocol: Option<HeaderValue>,
+    is_binary: bool,
 }
 
 /// Parses the request's WebSocket handshake. Returns `None` if it does not request an upgrade or
@@ -67,6 +68,7 @@ pub(crate) fn upgrade_request(request: &Request) -> Result<Option<WebSocketUpgra
         upgrade,
         accept,
         protocol,
+        is_binary: false,
     }))
 }
 
@@ -120,6 +122,16 @@ fn handshake(headers: &HeaderMap) -> Result<(HeaderValue, Option<HeaderValue>), 
 }
 
 impl WebSocketUpgrade {
+    /// Sends the response's bytes as they come, in binary frames, as kube-apiserver does for logs.
+    pub(crate) fn binary(self) -> Self {
+        let protocol = self.protocol.filter(|protocol| protocol == "binary.k8s.io");
+        Self {
+            protocol,
+            is_binary: true,
+            ..self
+        }
+    }
+
     /// Accepts the WebSocket and sends the watch over it. `timeout` is how long the client may go
     /// without reading.
     pub(crate) fn serve(self, watch: Response, timeout: Duration) -> Response {
@@ -127,10 +139,11 @@ impl WebSocketUpgrade {
             upgrade,
             accept,
             protocol,
+            is_binary,
         } = self;
         let body = watch.into_body();
         let mut response = upgrade.accept(PROTOCOL, move |upgraded| {
-            serve_socket(upgraded, body, timeout)
+            serve_socket(upgraded, body, timeout, is_binary)
         });
         let headers = response.headers_mut();
         headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
@@ -143,7 +156,7 @@ impl WebSocketUpgrade {
 
 type WatchSocket = WebSocketStream<TokioIo<Upgraded>>;
 
-async fn serve_socket(upgraded: Upgraded, body: Body, timeout: Duration) {
+async fn serve_socket(upgraded: Upgraded, body: Body, timeout: Duration, is_binary: bool) {
     let config = WebSocketConfig::default()
         .max_message_size(Some(MESSAGE_BYTES_MAX))
         .max_frame_size(Some(MESSAGE_BYTES_MAX));
@@ -151,6 +164,7 @@ async fn serve_socket(upgraded: Upgraded, body: Body, timeout: Duration) {
     let mut socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
     let session = WebSocketSession {
         timeout,
+        is_binary,
         last_received: Instant::now(),
     };
     if session.run(&mut socket, body).await.is_some() {
@@ -173,6 +187,7 @@ async fn close(socket: &mut WatchSocket) -> std::io::Result<()> {
 
 struct WebSocketSession {
     timeout: Duration,
+    is_binary: bool,
     /// When the client last sent anything.
     last_received: Instant,
 }
@@ -186,8 +201,10 @@ impl WebSocketSession {
             tokio::select! {
                 chunk = body.frame() => {
                     let Some(Ok(chunk)) = chunk else { return Some(()) };
-                    if let Ok(lines) = chunk.into_data() {
-                        self.send_lines(socket, &lines).await?;
+                    match chunk.into_data() {
+                        Ok(bytes) if self.is_binary => self.send(socket, Message::Binary(bytes)).await?,
+                        Ok(lines) => self.send_lines(socket, &lines).await?,
+                        Err(_trailers) => {}
                     }
                 }
                 message = socket.next() => match message?.ok()? {

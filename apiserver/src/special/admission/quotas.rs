@@ -35,7 +35,7 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
             .get(field)
             .is_none_or(|value| value.is_null() || value.as_array().is_some_and(Vec::is_empty));
         if !empty {
-            const TEXT: &str = "scopes apply to Pods, which Stoa does not have";
+            const TEXT: &str = "scopes are not supported; use one namespace for each quota";
             causes.push(StatusCause::forbidden(format!("spec.{field}"), TEXT));
         }
     }

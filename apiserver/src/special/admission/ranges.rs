@@ -7,7 +7,7 @@ use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 use super::{amounts_as_text, duplicate, items, items_mut, set_default, str_field};
-use crate::admission::limits::TASK;
+use crate::admission::limits::{CONTAINER, TASK};
 
 const LISTS: [&str; 5] = [
     "min",
@@ -23,7 +23,10 @@ pub(super) fn complete(object: &mut Value) {
         for list in LISTS {
             amounts_as_text(item.get_mut(list));
         }
-        if item.get("type").is_some_and(|type_| type_ == TASK) {
+        if item
+            .get("type")
+            .is_some_and(|type_| type_ == TASK || type_ == CONTAINER)
+        {
             default_from(item, "max", "default");
             default_from(item, "default", "defaultRequest");
             default_from(item, "min", "defaultRequest");

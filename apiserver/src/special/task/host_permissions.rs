@@ -10,7 +10,7 @@ use objects::user::RequestAttributes;
 
 use super::pod_security::BASELINE_CAPABILITIES;
 use super::process;
-use crate::write::{ObjectWrite, WriteContext};
+use crate::write::WriteContext;
 
 /// To do what root may do on the host.
 pub(crate) const PRIVILEGED: &str = "privileged";
@@ -36,17 +36,16 @@ const LISTED_MAX: usize = 20;
 /// Returns a message that lists the permissions that these specs need and the requester lacks. Each
 /// spec comes with its path.
 pub(super) fn missing_permissions(
-    write: &ObjectWrite,
+    namespace: &str,
     context: &WriteContext<'_>,
     specs: &[(String, TaskSpec)],
 ) -> Option<String> {
     let missing = specs.iter().flat_map(|(path, spec)| {
         let needs = required_permissions(spec).into_iter();
-        let denied = needs.filter(|(permission, _)| !may_use(write, context, permission));
+        let denied = needs.filter(|(permission, _)| !may_use(namespace, context, permission));
         denied.map(move |(permission, field)| format!("{path}.{field} needs {permission}"))
     });
     let (missing, user) = (join_findings(missing)?, &context.requester().name);
-    let namespace = write.namespace.as_deref().unwrap_or_default();
     Some(format!(
         "{missing}, which user {user:?} may not use in namespace {namespace:?}; a role grants it by the verb use on that \
          resource of {GROUP}"
@@ -60,14 +59,14 @@ pub(super) fn join_findings(mut findings: impl Iterator<Item = String>) -> Optio
     (!first.is_empty()).then(|| first.join(", "))
 }
 
-/// True if the requester has this permission in the namespace of the write.
-pub(super) fn may_use(write: &ObjectWrite, context: &WriteContext<'_>, permission: &str) -> bool {
+/// True if the requester has this permission in the namespace.
+pub(super) fn may_use(namespace: &str, context: &WriteContext<'_>, permission: &str) -> bool {
     let attrs = RequestAttributes {
         verb: "use".to_owned(),
         group: GROUP.to_owned(),
         version: VERSION.to_owned(),
         resource: permission.to_owned(),
-        namespace: write.namespace.clone().unwrap_or_default(),
+        namespace: namespace.to_owned(),
         ..RequestAttributes::default()
     };
     context
@@ -81,6 +80,10 @@ fn required_permissions(spec: &TaskSpec) -> BTreeMap<&'static str, String> {
     // With cgroup v2 the agent does not restrict devices, so a device node would open the host's disks.
     let is_common = |name: &str| name != "MKNOD" && BASELINE_CAPABILITIES.contains(&name);
     let mut needs = vec![(HOST_PATHS, process::host_paths(spec).into_iter().next())];
+    needs.push((
+        PRIVILEGED,
+        process::host_kernel_fields(spec).into_iter().next(),
+    ));
     for process in process::all(spec) {
         needs.push((PRIVILEGED, process.privileged().or(process.unconfined())));
         needs.push((CAPABILITIES, process.adds_beyond(is_common)));

@@ -110,6 +110,8 @@ impl PodSecurityLevel {
         }
         let paths = process::host_paths(spec).into_iter();
         found.extend(paths.map(|field| format!("{field} must not name a path of the host")));
+        let shared = process::host_kernel_fields(spec).into_iter();
+        found.extend(shared.map(|field| format!("{field} must not affect the host")));
         let processes = process::all(spec);
         let has_image = processes.iter().any(|process| process.image.is_some());
         for process in processes {

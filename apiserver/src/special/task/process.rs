@@ -8,6 +8,22 @@ use manifests::validate::uris::{self, UriSource};
 /// The prefixes of image references on the agent's disk.
 const LOCAL_IMAGES: [&str; 3] = ["oci:", "oci-archive:", "docker-archive:"];
 
+/// The kernel parameters that Kubernetes' baseline level allows.
+const SAFE_SYSCTLS: [&str; 12] = [
+    "kernel.shm_rmid_forced",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+];
+
 /// The command of a task, or one of its containers.
 pub(super) struct TaskProcessSpec<'a> {
     /// Its path in the spec, with a final dot; empty for the command.
@@ -29,22 +45,43 @@ pub(super) fn all(spec: &TaskSpec) -> Vec<TaskProcessSpec<'_>> {
         own: None,
         spec,
     });
-    let lists = [
-        ("initContainers", &spec.init_containers),
-        ("containers", &spec.containers),
+    let ephemeral = spec.pod.iter().flat_map(|pod| &pod.ephemeral_containers);
+    let lists: [(&str, Vec<&Container>); 3] = [
+        ("initContainers", spec.init_containers.iter().collect()),
+        ("containers", spec.containers.iter().collect()),
+        (
+            "ephemeralContainers",
+            ephemeral.map(|one| &one.container).collect(),
+        ),
     ];
     let containers = lists.into_iter().flat_map(|(list, containers)| {
-        containers
-            .iter()
-            .enumerate()
-            .map(move |(n, own)| TaskProcessSpec {
-                path: format!("{list}[{n}]."),
-                image: own.image.as_deref(),
-                own: Some(own),
-                spec,
-            })
+        let numbered = containers.into_iter().enumerate();
+        numbered.map(move |(n, own)| TaskProcessSpec {
+            path: format!("{list}[{n}]."),
+            image: own.image.as_deref(),
+            own: Some(own),
+            spec,
+        })
     });
     command.into_iter().chain(containers).collect()
+}
+
+/// The fields by which a Pod shares the host's namespaces, or sets kernel parameters that can affect
+/// other Pods.
+pub(super) fn host_kernel_fields(spec: &TaskSpec) -> Vec<String> {
+    let Some(pod) = &spec.pod else {
+        return Vec::new();
+    };
+    let shared = [("hostPID", pod.host_pid), ("hostIPC", pod.host_ipc)].into_iter();
+    let shared = shared
+        .filter(|(_, is_set)| *is_set)
+        .map(|(field, _)| field.to_owned());
+    let sysctls = pod.sysctls.iter().enumerate();
+    let sysctls =
+        sysctls.filter(|(_, sysctl)| !SAFE_SYSCTLS.contains(&&*sysctl.name.replace('/', ".")));
+    shared
+        .chain(sysctls.map(|(n, _)| format!("securityContext.sysctls[{n}]")))
+        .collect()
 }
 
 /// The fields by which a task reads files of the host: `hostPath` volumes, local `uris`, and local images.

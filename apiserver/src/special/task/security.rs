@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::SeccompProfile;
 use manifests::kinds::{GROUP, TaskSpec};
 use manifests::lifecycle;
 use objects::registry::ResourceDescriptor;
@@ -14,7 +15,7 @@ use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::host_permissions::{self, AGENT_USERS};
+use super::host_permissions::{self, AGENT_USERS, PRIVILEGED};
 use super::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use super::process::{self, namespace_user_conflict};
 use crate::authorize::is_superuser;
@@ -46,8 +47,9 @@ pub(crate) fn confine(
     object: &mut Value,
     old: Option<&Value>,
 ) {
-    let is_enforced = levels(staged, write).enforce > PodSecurityLevel::Privileged;
-    if !is_enforced && host_permissions::may_use(write, context, AGENT_USERS) {
+    let namespace = write.namespace.as_deref().unwrap_or_default();
+    let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
+    if !is_enforced && host_permissions::may_use(namespace, context, AGENT_USERS) {
         return;
     }
     for (pointer, _, spec) in changed_specs(&write.resource, object, old) {
@@ -67,6 +69,33 @@ pub(crate) fn confine(
     }
 }
 
+/// Confines the Task of a new Pod like any other. Kubernetes' default of no seccomp filter needs the
+/// permission `privileged`; everybody else gets the default filter.
+pub(crate) fn confine_pod(
+    staged: &mut StagedTxn,
+    namespace: &str,
+    context: &WriteContext<'_>,
+    spec: &mut TaskSpec,
+) {
+    let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
+    let lacks =
+        |permission| is_enforced || !host_permissions::may_use(namespace, context, permission);
+    if !spec.has_host_command() {
+        if lacks(PRIVILEGED) {
+            let profile = SeccompProfile {
+                type_: "RuntimeDefault".to_owned(),
+                localhost_profile: None,
+            };
+            spec.security_context
+                .get_or_insert_default()
+                .seccomp_profile
+                .get_or_insert(profile);
+        }
+    } else if lacks(AGENT_USERS) && namespace_user_conflict(spec).is_none() {
+        spec.namespace_user = Some(true);
+    }
+}
+
 /// Checks the processes that a write creates or changes. Returns warnings.
 ///
 /// # Errors
@@ -78,15 +107,41 @@ pub(crate) fn check(
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, StatusError> {
-    let (resource, name) = (&write.resource, metadata::text(object, "name"));
-    let levels = levels(staged, write);
+    let specs = || {
+        let changed = changed_specs(&write.resource, object, old).into_iter();
+        changed.map(|(_, path, spec)| (path, spec)).collect()
+    };
+    check_specs(
+        staged,
+        write,
+        context,
+        metadata::text(object, "name"),
+        specs,
+    )
+}
+
+/// Like [`check`], for these specs, each with its path.
+///
+/// # Errors
+/// As for [`check`].
+pub(crate) fn check_specs(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    name: &str,
+    specs: impl FnOnce() -> Vec<(String, TaskSpec)>,
+) -> Result<Vec<String>, StatusError> {
+    let (resource, namespace) = (
+        &write.resource,
+        write.namespace.as_deref().unwrap_or_default(),
+    );
+    let levels = levels(staged, namespace);
     if levels == PodSecurityLevels::default() && is_superuser(context.requester()) {
         return Ok(Vec::new());
     }
-    let specs = changed_specs(resource, object, old).into_iter();
-    let specs: Vec<(String, TaskSpec)> = specs.map(|(_, path, spec)| (path, spec)).collect();
+    let specs = specs();
     let forbidden = |text: &str| StatusError::forbidden(&resource.group_resource(), name, text);
-    if let Some(text) = host_permissions::missing_permissions(write, context, &specs) {
+    if let Some(text) = host_permissions::missing_permissions(namespace, context, &specs) {
         return Err(forbidden(&text));
     }
     if let Some(text) = violations(levels.audit, &specs)
@@ -103,8 +158,7 @@ pub(crate) fn check(
     Ok(warning.into_iter().collect())
 }
 
-fn levels(staged: &mut StagedTxn, write: &ObjectWrite) -> PodSecurityLevels {
-    let name = write.namespace.as_deref().unwrap_or_default();
+fn levels(staged: &mut StagedTxn, name: &str) -> PodSecurityLevels {
     let namespace = staged.read(&keys::object("", "namespaces", None, name));
     namespace
         .map(|found| PodSecurityLevels::from_namespace(&found))

@@ -48,7 +48,12 @@ impl Resource {
 
     /// True if each tenant has an object `x` of it. Only the allocator makes offers: A's Mesos framework gets them.
     pub(super) fn has_sample(&self) -> bool {
-        self.namespaced && self.has_verb("list") && self.plural != "offers"
+        self.namespaced && self.has_verb("watch") && self.plural != "offers"
+    }
+
+    /// The name of that object. A Pod cannot share its name with a Task.
+    pub(super) fn sample_name(&self) -> &'static str {
+        if self.plural == "pods" { "p" } else { "x" }
     }
 
     pub(super) fn collection(&self, namespace: Option<&str>) -> String {
@@ -101,8 +106,11 @@ pub(super) async fn requests(
 ) -> TestResult<Vec<IsolationRequest>> {
     let mut all = Vec::new();
     for resource in resources {
-        if resource.has_verb("list") {
+        if resource.has_verb("watch") {
             all.extend(read_requests(admin, resource).await?);
+        } else if resource.has_verb("list") {
+            let collections = [Some(B), Some(A), None].map(|place| resource.collection(place));
+            all.extend(collections.map(IsolationRequest::get));
         }
         all.extend(object_requests(resource));
     }
@@ -158,7 +166,7 @@ async fn read_requests(
         let root = root(&resource.group_version);
         let legacy = collection.replacen(&root, &format!("{root}/watch"), 1);
         all.extend(
-            ["", "/x"]
+            [String::new(), format!("/{}", resource.sample_name())]
                 .map(|name| IsolationRequest::get(format!("{legacy}{name}?timeoutSeconds=2"))),
         );
     }
@@ -177,7 +185,11 @@ async fn selectors(
         format!("fieldSelector=metadata.namespace!%3D{B}"),
     ];
     let list = connect::get_json(admin, &format!("{in_a}?limit=10")).await?;
-    let wanted = if resource.namespaced { "x" } else { A };
+    let wanted = if resource.namespaced {
+        resource.sample_name()
+    } else {
+        A
+    };
     let object = items(&list["items"]).find(|one| one["metadata"]["name"] == wanted);
     let mut fields = Vec::new();
     collect_string_fields("", object.unwrap_or(&list["items"][0]), &mut fields);
@@ -210,7 +222,11 @@ fn collect_string_fields(path: &str, value: &Value, found: &mut Vec<String>) {
 /// succeed, are dry runs.
 fn object_requests(resource: &Resource) -> Vec<IsolationRequest> {
     let mut all = Vec::new();
-    let name = if resource.namespaced { "x" } else { A };
+    let name = if resource.namespaced {
+        resource.sample_name()
+    } else {
+        A
+    };
     // The body names namespace A, whatever the path.
     let body = json!({"metadata": {"name": name, "namespace": A, "labels": {"app": "taken"}}});
     for namespace in [Some(B), Some(A), None] {

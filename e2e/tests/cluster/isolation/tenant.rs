@@ -19,8 +19,8 @@ pub(super) struct IsolationTenant {
     /// Token of the service account `x`, which administers the namespace and may run Mesos
     /// frameworks.
     pub(super) token: String,
-    /// Group version and plural of each object `x`.
-    objects: Vec<(String, String)>,
+    /// Group version, plural and name of each sample.
+    objects: Vec<(String, String, &'static str)>,
 }
 
 /// Returns the fields that a valid object needs besides its metadata. Kinds that need none have no
@@ -29,12 +29,16 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
     let resources = json!({"cpus": "0.1", "mem": "32Mi"});
     let script = format!("echo {marker}; exec sleep 600");
     let task = json!({"framework": "x", "command": ["sh", "-c", script], "resources": resources});
+    let container = json!({"name": "main", "command": task["command"]});
+    let pod = json!({"runtimeClassName": "process", "containers": [container]});
     let about = json!({"kind": "Task", "name": "x", "namespace": namespace});
     match (resource.group_version.as_str(), resource.plural.as_str()) {
         (_, "tasks") => json!({"spec": task}),
         (_, "taskgroups") => {
             json!({"spec": {"framework": "x", "tasks": [{"name": marker, "spec": task}]}})
         }
+        (_, "pods") => json!({"spec": pod}),
+        (_, "podtemplates") => json!({"template": {"spec": pod}}),
         (_, "frameworks") => json!({"spec": {"pool": namespace}}),
         (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
         (_, "services") => json!({"spec": {"ports": [{"port": 80}]}}),
@@ -74,7 +78,7 @@ impl IsolationTenant {
         name: &'static str,
         marker: &str,
     ) -> TestResult<Self> {
-        let named = json!({"metadata": {"name": name, "annotations": {"marker": marker}}});
+        let named = json!({"metadata": {"name": name, "annotations": {"marker": marker, "stoa.dev/pools": name}}});
         create(admin, "/api/v1/namespaces", &named).await?;
         let pool = json!({"metadata": {"name": name}, "spec": {"namespaces": [name]}});
         create(admin, "/apis/stoa.dev/v1/resourcepools", &pool).await?;
@@ -82,9 +86,14 @@ impl IsolationTenant {
         for resource in resources.iter().filter(|one| one.has_sample()) {
             let mut object = sample(resource, name, marker);
             let marks = json!({"app": "x", "marker": marker});
-            object["metadata"] = json!({"name": "x", "labels": marks, "annotations": marks});
+            object["metadata"] =
+                json!({"name": resource.sample_name(), "labels": marks, "annotations": marks});
             create(admin, &resource.collection(Some(name)), &object).await?;
-            objects.push((resource.group_version.clone(), resource.plural.clone()));
+            objects.push((
+                resource.group_version.clone(),
+                resource.plural.clone(),
+                resource.sample_name(),
+            ));
         }
         let mut frameworks = binding(name, "stoa:mesos-frameworks");
         frameworks["metadata"] = json!({"name": marker});
@@ -92,12 +101,16 @@ impl IsolationTenant {
         create(admin, &path, &frameworks).await?;
         let path = format!("/api/v1/namespaces/{name}/serviceaccounts/x/token");
         let issued = create(admin, &path, &json!({"spec": {}})).await?;
-        wait::until("both tasks to run", Duration::from_secs(60), async || {
-            let path = format!("/apis/stoa.dev/v1/namespaces/{name}/tasks");
-            let path = format!("{path}?fieldSelector=status.state=Running");
-            let running = connect::get_json(admin, &path).await?;
-            error::ensure(running["items"][1].is_object(), || running.to_string())
-        })
+        wait::until(
+            "the three tasks to run",
+            Duration::from_secs(60),
+            async || {
+                let path = format!("/apis/stoa.dev/v1/namespaces/{name}/tasks");
+                let path = format!("{path}?fieldSelector=status.state=Running");
+                let running = connect::get_json(admin, &path).await?;
+                error::ensure(running["items"][2].is_object(), || running.to_string())
+            },
+        )
         .await?;
         Ok(Self {
             name,
@@ -113,9 +126,9 @@ impl IsolationTenant {
         loop {
             let round = format!("{:?}", rounds.tick().await);
             let body = json!({"metadata": {"annotations": {ROUND_ANNOTATION: round}}});
-            let patch = |(version, plural): &(String, String)| {
+            let patch = |(version, plural, name): &(String, String, &str)| {
                 json!({
-                    "apiVersion": version, "resource": plural, "namespace": self.name, "name": "x",
+                    "apiVersion": version, "resource": plural, "namespace": self.name, "name": name,
                     "verb": "patch", "body": body,
                 })
             };
@@ -144,7 +157,7 @@ impl IsolationTenant {
                     object["metadata"][field].take();
                 }
                 object["metadata"]["annotations"][ROUND_ANNOTATION].take();
-                let stable = ["state", "attempt", "endedAt"];
+                let stable = ["state", "attempt", "endedAt", "startTime"];
                 object["status"] = json!(stable.map(|field| &object["status"][field]));
                 found.insert(format!("{collection}/{name}"), object);
             }

@@ -29,10 +29,13 @@ pub struct PodSettings {
     /// If true, the Pod never preempts other tasks (`preemptionPolicy: Never`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub never_preempts: bool,
-    /// The agent that the Pod names in `spec.nodeName`. Cordons and `NoSchedule` taints do not keep
-    /// the Pod from it.
+    /// The handler of the Pod's RuntimeClass. An agent fails a Pod whose handler it does not have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node_name: Option<String>,
+    pub runtime_handler: Option<String>,
+    /// If true, the Pod sets SELinux labels. As under containerd they have no effect on a host without
+    /// SELinux. An agent on a host with SELinux fails the Pod, because it cannot apply them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub selinux_labels: bool,
     /// How long the Pod may be active on its agent, including pulls. It can be shortened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_deadline: Option<Span>,

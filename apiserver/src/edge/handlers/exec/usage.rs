@@ -52,9 +52,18 @@ pub(crate) async fn handle(
         let gr = GroupResource::new(GROUP, "usage");
         return Err(StatusError::method_not_allowed(&gr, info.verb));
     }
-    let namespace = info.path.namespace.as_deref();
+    let agents = queried_agents(context, info).await?;
+    let agents = measure(context, agents, info.path.namespace.as_deref()).await;
+    response::object(200, &UsageList { agents })
+}
+
+/// Returns all agents, or for a request in a namespace those that run its tasks.
+pub(crate) async fn queried_agents(
+    context: &ApiContext,
+    info: &RequestInfo,
+) -> Result<Vec<Value>, StatusError> {
     let mut agents = agent_proxy::list(context, info, "agents").await?;
-    if namespace.is_some() {
+    if info.path.namespace.is_some() {
         let tasks = agent_proxy::list(context, info, "tasks").await?;
         let theirs: BTreeSet<&str> = tasks.iter().filter_map(running_agent).collect();
         agents.retain(|agent| {
@@ -62,6 +71,15 @@ pub(crate) async fn handle(
             name.is_some_and(|name| theirs.contains(name))
         });
     }
+    Ok(agents)
+}
+
+/// Queries these agents. Returns their usage by name, restricted to the namespace if one is given.
+pub(crate) async fn measure(
+    context: &ApiContext,
+    agents: Vec<Value>,
+    namespace: Option<&str>,
+) -> Vec<AgentUsage> {
     let queries = agents.into_iter().map(|agent| agent_usage(context, agent));
     let all: Vec<AgentUsage> = stream::iter(queries)
         .buffer_unordered(CONCURRENCY)
@@ -75,7 +93,7 @@ pub(crate) async fn handle(
             .collect(),
     };
     agents.sort_by(|one, other| one.agent.cmp(&other.agent));
-    response::object(200, &UsageList { agents })
+    agents
 }
 
 /// The agent on which a task runs, if it does.

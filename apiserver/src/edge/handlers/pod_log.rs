@@ -1,0 +1,52 @@
+//! Chooses the container whose log `GET .../pods/NAME/log` returns, with Kubernetes' errors.
+
+use manifests::kinds::Task;
+use objects::params::Params;
+use objects::status::StatusError;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// Returns what the agent's query lacks to name the container.
+///
+/// # Errors
+/// 400 if the choice is ambiguous, or the container does not exist or has never started.
+pub(super) fn container_query(task: &Value, params: &Params) -> Result<String, StatusError> {
+    let task = Task::deserialize(task).map_err(StatusError::internal)?;
+    let pod = task.metadata.name.as_deref().unwrap_or_default();
+    let given = params.other("container").filter(|name| !name.is_empty());
+    let names: Vec<&str> = task.spec.all_containers().map(|one| &*one.name).collect();
+    let name = match (given, &task.spec.containers[..]) {
+        (Some(name), _) if names.contains(&name) => name,
+        (Some(name), _) => {
+            return Err(StatusError::bad_request(format!(
+                "container {name} is not valid for pod {pod}"
+            )));
+        }
+        (None, [only]) => &only.name,
+        (None, _) => {
+            let text = format!(
+                "a container name must be specified for pod {pod}, choose one of: [{}]",
+                names.join(" ")
+            );
+            return Err(StatusError::bad_request(text));
+        }
+    };
+    let run = task.status.unwrap_or_default();
+    let status = run
+        .containers
+        .into_iter()
+        .find(|one| one.name == name)
+        .unwrap_or_default();
+    let state = status.state.unwrap_or_default();
+    let has_run = status
+        .last_state
+        .is_some_and(|last| last.terminated.is_some());
+    if !has_run && state.running.is_none() && state.terminated.is_none() {
+        let reason = state.waiting.and_then(|waiting| waiting.reason);
+        let reason = reason.as_deref().unwrap_or("ContainerCreating");
+        return Err(StatusError::bad_request(format!(
+            "container {name:?} in pod {pod:?} is waiting to start: {reason}"
+        )));
+    }
+    Ok(given.map_or_else(|| format!("&container={name}"), |_| String::new()))
+}

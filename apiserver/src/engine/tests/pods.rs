@@ -1,0 +1,247 @@
+//! Pods and Nodes: each changes in one transaction with its Task or Agent.
+
+use objects::status::StatusError;
+use objects::user::{CONTROLLERS, User};
+use serde_json::{Value, json};
+
+use super::rig::{EngineFixture, json_body, task};
+
+fn pod(name: &str) -> Value {
+    let resources = json!({"requests": {"cpu": "1"}});
+    let container = json!({"name": "c", "image": "app", "resources": resources});
+    json!({"metadata": {"name": name, "labels": {"app": "a"}}, "spec": {"containers": [container]}})
+}
+
+/// Writes a subresource of a Task as the system does.
+async fn write_task(
+    fixture: &EngineFixture,
+    name: &str,
+    (verb, subresource): (&str, &str),
+    body: Value,
+) {
+    let operation = json!({
+        "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": name,
+        "verb": verb, "subresource": subresource, "body": body,
+    });
+    let user = User::new("controllers", CONTROLLERS);
+    fixture
+        .transaction_as(user, json!({"operations": [operation]}))
+        .await
+        .unwrap();
+}
+
+async fn report(fixture: &EngineFixture, name: &str, state: &str, container_state: Value) {
+    let is_ready = state == "Running";
+    let container = json!({"name": "c", "image": "app", "imageID": "", "restartCount": 0, "ready": is_ready, "state": container_state});
+    let status = json!({"status": {"state": state, "containers": [container]}});
+    write_task(fixture, name, ("patch", "status"), status).await;
+}
+
+async fn start(fixture: &EngineFixture, name: &str) {
+    fixture.create("pods", pod(name)).await.unwrap();
+    write_task(fixture, name, ("create", "binding"), json!({"agent": "a1"})).await;
+    report(fixture, name, "Running", json!({"running": {}})).await;
+}
+
+async fn evict(fixture: &EngineFixture, name: &str) -> Result<Value, StatusError> {
+    let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+    let reply = fixture.object("pods", |call| {
+        call.name = Some(name.into());
+        call.subresource = Some("eviction".into());
+        call.body = json_body(&body);
+    });
+    reply.await
+}
+
+async fn assert_gone(fixture: &EngineFixture, name: &str) {
+    for plural in ["pods", "tasks"] {
+        assert_eq!(
+            fixture.get(plural, name).await.unwrap_err().code(),
+            404,
+            "{plural}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_pod_shows_its_task_until_both_are_removed() {
+    let fixture = EngineFixture::start().await;
+    start(&fixture, "p").await;
+    let running = fixture.get("pods", "p").await.unwrap();
+    assert_eq!(running["spec"]["nodeName"], "a1");
+    assert_eq!(running["status"]["phase"], "Running");
+    let deleted = fixture.delete("pods", "p", json!({})).await.unwrap();
+    assert_eq!(deleted["metadata"]["deletionGracePeriodSeconds"], 30);
+    for (requested, granted) in [(5, "5s"), (60, "5s")] {
+        fixture
+            .delete("pods", "p", json!({"gracePeriodSeconds": requested}))
+            .await
+            .unwrap();
+        let spec = fixture.get("tasks", "p").await.unwrap()["spec"].take();
+        assert_eq!(spec["killed"], true);
+        assert_eq!(spec["killPolicy"]["gracePeriod"], granted);
+    }
+    report(
+        &fixture,
+        "p",
+        "Killed",
+        json!({"terminated": {"exitCode": 143}}),
+    )
+    .await;
+    assert_gone(&fixture, "p").await;
+}
+
+#[tokio::test]
+async fn the_task_of_a_pod_changes_only_with_the_pod() {
+    let fixture = EngineFixture::start().await;
+    fixture.create("pods", pod("p")).await.unwrap();
+    let label = json!({"metadata": {"labels": {"app": "b"}}});
+    let refused = fixture.merge("tasks", "p", "", label.clone()).await;
+    assert_eq!(refused.unwrap_err().code(), 403);
+    fixture.merge("pods", "p", "", label).await.unwrap();
+    let own = fixture.get("tasks", "p").await.unwrap();
+    assert_eq!(own["metadata"]["labels"]["app"], "b");
+    assert_eq!(own["spec"]["framework"], "pods.default");
+    fixture.delete("tasks", "p", json!({})).await.unwrap();
+    assert_gone(&fixture, "p").await;
+
+    fixture.create("tasks", task("t")).await.unwrap();
+    assert_eq!(
+        fixture.create("pods", pod("t")).await.unwrap_err().code(),
+        409
+    );
+    let mut forged = task("forged");
+    forged["spec"]["pod"] = json!({"uid": "u"});
+    assert_eq!(
+        fixture.create("tasks", forged).await.unwrap_err().code(),
+        422
+    );
+}
+
+#[tokio::test]
+async fn a_finalizer_keeps_a_stopped_pod_and_its_task() {
+    let fixture = EngineFixture::start().await;
+    start(&fixture, "p").await;
+    let finalizers = |list| json!({"metadata": {"finalizers": list}});
+    fixture
+        .merge("pods", "p", "", finalizers(json!(["example.com/keep"])))
+        .await
+        .unwrap();
+    fixture.delete("pods", "p", json!({})).await.unwrap();
+    report(
+        &fixture,
+        "p",
+        "Killed",
+        json!({"terminated": {"exitCode": 0}}),
+    )
+    .await;
+    assert_eq!(
+        fixture.get("pods", "p").await.unwrap()["status"]["phase"],
+        "Succeeded"
+    );
+    fixture
+        .merge("pods", "p", "", finalizers(Value::Null))
+        .await
+        .unwrap();
+    assert_gone(&fixture, "p").await;
+}
+
+#[tokio::test]
+async fn evictions_stop_at_the_budget_without_waiting_for_its_status() {
+    let fixture = EngineFixture::start().await;
+    start(&fixture, "p").await;
+    start(&fixture, "q").await;
+    let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "a"}}});
+    fixture
+        .create(
+            "poddisruptionbudgets",
+            json!({"metadata": {"name": "b"}, "spec": spec}),
+        )
+        .await
+        .unwrap();
+    assert_eq!(
+        evict(&fixture, "p").await.unwrap_err().code(),
+        429,
+        "not counted yet"
+    );
+    let status = json!({"status": {"observedGeneration": 1, "desiredHealthy": 1, "currentHealthy": 2, "expectedPods": 2, "disruptionsAllowed": 1}});
+    fixture
+        .merge("poddisruptionbudgets", "b", "status", status)
+        .await
+        .unwrap();
+    evict(&fixture, "p").await.unwrap();
+    assert_eq!(
+        fixture.get("tasks", "p").await.unwrap()["spec"]["killed"],
+        true
+    );
+    assert_eq!(evict(&fixture, "q").await.unwrap_err().code(), 429);
+}
+
+#[tokio::test]
+async fn quotas_count_pods_and_their_resizes() {
+    let fixture = EngineFixture::start().await;
+    let quota =
+        json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1", "requests.cpu": "2"}}});
+    fixture.create("resourcequotas", quota).await.unwrap();
+    start(&fixture, "p").await;
+    assert_eq!(
+        fixture
+            .create("pods", pod("second"))
+            .await
+            .unwrap_err()
+            .code(),
+        403
+    );
+    for (cpu, code) in [("3", 403), ("2", 200)] {
+        let mut resized = fixture.get("pods", "p").await.unwrap();
+        resized["spec"]["containers"][0]["resources"]["requests"]["cpu"] = cpu.into();
+        let reply = fixture.put("pods", "resize", resized).await;
+        assert_eq!(
+            reply.map_or_else(|failure| failure.code(), |_| 200),
+            code,
+            "{cpu}"
+        );
+    }
+    let quota = fixture.get("resourcequotas", "q").await.unwrap();
+    assert_eq!(
+        quota["status"]["used"],
+        json!({"pods": "1", "requests.cpu": "2"})
+    );
+}
+
+#[tokio::test]
+async fn a_change_of_a_node_is_a_change_of_its_agent() {
+    let fixture = EngineFixture::start().await;
+    let agent = json!({"metadata": {"name": "a1"}, "spec": {"attributes": {"rack": "r1"}}});
+    fixture.create("agents", agent).await.unwrap();
+    let taints = json!([{"key": "gpu", "effect": "NoSchedule"}]);
+    let change = json!({"metadata": {"labels": {"disk": "ssd"}}, "spec": {"unschedulable": true, "taints": taints}});
+    let node = fixture.merge("nodes", "a1", "", change).await.unwrap();
+    assert_eq!(
+        node["metadata"]["labels"],
+        json!({"disk": "ssd", "kubernetes.io/hostname": "a1", "rack": "r1"})
+    );
+    let agent = fixture.get("agents", "a1").await.unwrap();
+    assert_eq!(agent["metadata"]["labels"], json!({"disk": "ssd"}));
+    assert_eq!(
+        (&agent["spec"]["unschedulable"], &agent["spec"]["taints"]),
+        (&json!(true), &taints)
+    );
+    let reported = json!({"metadata": {"labels": {"rack": "r2"}}});
+    assert_eq!(
+        fixture
+            .merge("nodes", "a1", "", reported)
+            .await
+            .unwrap_err()
+            .code(),
+        422
+    );
+    fixture.delete("nodes", "a1", json!({})).await.unwrap();
+    for plural in ["nodes", "agents"] {
+        assert_eq!(
+            fixture.get(plural, "a1").await.unwrap_err().code(),
+            404,
+            "{plural}"
+        );
+    }
+}

@@ -1,0 +1,234 @@
+//! The strategies of typed built-in kinds: their defaults, validation, update rules and table
+//! cells. To add a kind, implement [`KindStrategy`] and list it in [`STRATEGIES`].
+
+mod causes;
+
+mod quantity;
+
+mod classes;
+
+pub(crate) mod node;
+
+pub(crate) mod pod;
+
+use std::fmt::Display;
+use std::marker::PhantomData;
+
+use jiff::Timestamp;
+use k8s_openapi::Resource;
+use k8s_openapi::api::core::v1::{Node, Pod, PodTemplate};
+use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::api::scheduling::v1::PriorityClass;
+use objects::metadata;
+use objects::registry::{ResourceDescriptor, SpecialKind};
+use objects::status::{StatusCause, StatusError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use causes::FieldCauses;
+
+/// The typed kinds. Their descriptors have [`SpecialKind::Typed`].
+const STRATEGIES: [&dyn JsonStrategy; 5] = [
+    &TypedKind::<Pod>(PhantomData),
+    &TypedKind::<PodTemplate>(PhantomData),
+    &TypedKind::<Node>(PhantomData),
+    &TypedKind::<PriorityClass>(PhantomData),
+    &TypedKind::<RuntimeClass>(PhantomData),
+];
+
+/// Fields that are not pointers in Go, so that `false` and 0 mean the same as leaving them out.
+const OMITTED_IF_ZERO: [&str; 16] = [
+    "failureThreshold",
+    "globalDefault",
+    "hostIPC",
+    "hostNetwork",
+    "hostPID",
+    "hostPort",
+    "initialDelaySeconds",
+    "periodSeconds",
+    "readOnly",
+    "stdin",
+    "stdinOnce",
+    "successThreshold",
+    "timeoutSeconds",
+    "tty",
+    "unschedulable",
+    "observedGeneration",
+];
+
+/// Maps whose keys users choose. Their entries are kept as they are.
+const USER_MAPS: [&str; 7] = [
+    "annotations",
+    "labels",
+    "limits",
+    "matchLabels",
+    "nodeSelector",
+    "overhead",
+    "requests",
+];
+
+/// Formats how long ago a time was, as kubectl does.
+pub(crate) type AgeFormatter<'a> = &'a dyn Fn(Timestamp) -> String;
+
+/// The rules of one kind, as in the `strategy.go` files of Kubernetes. They cannot change metadata.
+trait KindStrategy: Resource + Serialize + DeserializeOwned {
+    /// Fills in what a request leaves out.
+    fn set_defaults(&mut self) {}
+
+    /// Sets what only the server sets in a new object, and reports what a new object may not have.
+    fn prepare_create(&mut self, _causes: &mut FieldCauses) {}
+
+    /// Restores what a write to this subresource does not change, and reports what it may not.
+    fn prepare_update(&mut self, _old: &Self, _subresource: &str, _causes: &mut FieldCauses) {}
+
+    /// Reports every invalid field.
+    fn validate(&self, causes: &mut FieldCauses);
+
+    /// Returns the cells of the columns whose source is the strategy, in order.
+    fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
+        Vec::new()
+    }
+}
+
+/// A [`KindStrategy`] over JSON, in which the verbs work.
+pub(crate) trait JsonStrategy {
+    /// The kind's name.
+    fn kind(&self) -> &'static str;
+
+    /// Defaults and prepares a new object. Fails as `on_update` does.
+    fn on_create(&self, object: &mut Value) -> Result<(), StatusError>;
+
+    /// Defaults and prepares an object that replaces `old`. Fails with 400 if it does not decode,
+    /// and with 422 for a change that is not allowed.
+    fn on_update(&self, new: &mut Value, old: &Value, subresource: &str)
+    -> Result<(), StatusError>;
+
+    /// Validates an object.
+    fn check(&self, object: &Value) -> Vec<StatusCause>;
+
+    /// See [`KindStrategy::cells`].
+    fn cells(&self, object: &Value, age: AgeFormatter<'_>) -> Vec<Value>;
+}
+
+/// Returns the strategy of a resource, if it is a typed kind.
+#[must_use]
+pub(crate) fn find(resource: &ResourceDescriptor) -> Option<&'static dyn JsonStrategy> {
+    let is_typed = resource.special == SpecialKind::Typed;
+    let mut all = STRATEGIES.into_iter();
+    all.find(|strategy| is_typed && strategy.kind() == resource.kind)
+}
+
+/// Returns true if the resource is this typed kind.
+#[must_use]
+pub(crate) fn is<T: Resource>(resource: &ResourceDescriptor) -> bool {
+    resource.special == SpecialKind::Typed && resource.kind == T::KIND
+}
+
+/// Decodes an object into its type.
+///
+/// # Errors
+/// 400 with the decoder's message.
+pub(crate) fn decode<T: Resource + DeserializeOwned>(object: &Value) -> Result<T, StatusError> {
+    T::deserialize(object).map_err(undecodable::<T>)
+}
+
+fn undecodable<T: Resource>(problem: impl Display) -> StatusError {
+    let (kind, version) = (T::KIND, T::VERSION);
+    StatusError::bad_request(format!(
+        "{kind} in version {version:?} cannot be handled as a {kind}: {problem}"
+    ))
+}
+
+/// Replaces everything in `object` but its metadata with the content of `typed`.
+pub(crate) fn encode_into(object: &mut Value, typed: &impl Serialize) {
+    let metadata = object["metadata"].take();
+    *object = serde_json::to_value(typed).expect("a typed object is plain data");
+    object["metadata"] = metadata;
+}
+
+struct TypedKind<T>(PhantomData<T>);
+
+impl<T: KindStrategy> TypedKind<T> {
+    fn decode_with_defaults(object: &mut Value) -> Result<T, StatusError> {
+        omit_zero_values(object);
+        if let Some(problem) = quantity::find_malformed(object) {
+            return Err(undecodable::<T>(problem.trim_start_matches('.')));
+        }
+        let mut typed: T = decode(object)?;
+        typed.set_defaults();
+        Ok(typed)
+    }
+
+    fn reject(object: &Value, causes: FieldCauses) -> Result<(), StatusError> {
+        if causes.is_empty() {
+            return Ok(());
+        }
+        let name = metadata::text(object, "name");
+        Err(StatusError::invalid(T::GROUP, T::KIND, name, causes.into()))
+    }
+}
+
+impl<T: KindStrategy> JsonStrategy for TypedKind<T> {
+    fn kind(&self) -> &'static str {
+        T::KIND
+    }
+
+    fn on_create(&self, object: &mut Value) -> Result<(), StatusError> {
+        let mut typed = Self::decode_with_defaults(object)?;
+        let mut causes = FieldCauses::default();
+        typed.prepare_create(&mut causes);
+        encode_into(object, &typed);
+        Self::reject(object, causes)
+    }
+
+    fn on_update(
+        &self,
+        new: &mut Value,
+        old: &Value,
+        subresource: &str,
+    ) -> Result<(), StatusError> {
+        let mut typed = Self::decode_with_defaults(new)?;
+        let mut causes = FieldCauses::default();
+        typed.prepare_update(&decode(old)?, subresource, &mut causes);
+        encode_into(new, &typed);
+        Self::reject(old, causes)
+    }
+
+    fn check(&self, object: &Value) -> Vec<StatusCause> {
+        let mut causes = FieldCauses::default();
+        // `on_create` and `on_update` have rejected an object that does not decode.
+        if let Ok(typed) = T::deserialize(object) {
+            typed.validate(&mut causes);
+        }
+        causes.into()
+    }
+
+    fn cells(&self, object: &Value, age: AgeFormatter<'_>) -> Vec<Value> {
+        T::deserialize(object).map_or(Vec::new(), |typed| typed.cells(age))
+    }
+}
+
+/// Removes the values that Go's encoder omits. A spec then equals itself after it has passed through
+/// a Go client, which the checks of immutable fields rely on.
+fn omit_zero_values(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(omit_zero_values),
+        Value::Object(fields) => fields.retain(|name, value| {
+            let is_user_map = USER_MAPS.contains(&name.as_str());
+            if !is_user_map && name != "metadata" {
+                omit_zero_values(value);
+            }
+            match value {
+                Value::Null => false,
+                Value::String(text) => !text.is_empty(),
+                Value::Array(items) => !items.is_empty(),
+                Value::Object(entries) => !(is_user_map && entries.is_empty()),
+                Value::Bool(_) | Value::Number(_) => {
+                    (*value != false && *value != 0) || !OMITTED_IF_ZERO.contains(&name.as_str())
+                }
+            }
+        }),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}

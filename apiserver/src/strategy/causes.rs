@@ -1,0 +1,128 @@
+//! `FieldCauses`: collects the invalid fields of an object, with Kubernetes' paths and wording.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use manifests::names;
+use objects::status::StatusCause;
+use serde::Serialize;
+use serde_json::json;
+
+/// Checks a name. Returns the problem, if any.
+pub(super) type NameRule = fn(&str) -> Option<String>;
+
+/// The invalid fields of an object.
+#[derive(Debug, Default)]
+pub(super) struct FieldCauses(Vec<StatusCause>);
+
+impl From<FieldCauses> for Vec<StatusCause> {
+    fn from(causes: FieldCauses) -> Self {
+        causes.0
+    }
+}
+
+impl FieldCauses {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn required(&mut self, path: impl Into<String>, detail: &str) {
+        self.0.push(StatusCause::required(path, detail));
+    }
+
+    pub(super) fn forbidden(&mut self, path: impl Into<String>, detail: &str) {
+        self.0.push(StatusCause::forbidden(path, detail));
+    }
+
+    pub(super) fn invalid(&mut self, path: impl Into<String>, value: impl Serialize, detail: &str) {
+        self.0
+            .push(StatusCause::invalid(path, &json!(value), detail));
+    }
+
+    pub(super) fn duplicate(&mut self, path: impl Into<String>, value: &str) {
+        self.0.push(StatusCause::new(
+            path,
+            format!("Duplicate value: {value:?}"),
+        ));
+    }
+
+    pub(super) fn not_found(&mut self, path: impl Into<String>, value: &str) {
+        self.0
+            .push(StatusCause::new(path, format!("Not found: {value:?}")));
+    }
+
+    /// Rejects a field that Kubernetes has and Stoa does not act on, if it is set.
+    pub(super) fn unsupported(&mut self, path: impl Into<String>, is_set: bool, advice: &str) {
+        if is_set {
+            self.forbidden(path, &format!("not supported by Stoa; {advice}"));
+        }
+    }
+
+    /// Checks that a value, if present, is one of `allowed`.
+    pub(super) fn one_of(
+        &mut self,
+        path: impl Into<String>,
+        value: Option<&str>,
+        allowed: &[&str],
+    ) {
+        if let Some(value) = value.filter(|value| !allowed.contains(value)) {
+            let allowed = allowed.join("\", \"");
+            let text = format!("Unsupported value: {value:?}: supported values: \"{allowed}\"");
+            self.0.push(StatusCause::new(path, text));
+        }
+    }
+
+    /// Checks a name, if present.
+    pub(super) fn name(&mut self, path: impl Into<String>, value: Option<&str>, rule: NameRule) {
+        if let Some(problem) = value.and_then(rule) {
+            self.invalid(path, value, &problem);
+        }
+    }
+
+    /// Checks a name that must not be empty.
+    pub(super) fn required_name(&mut self, path: impl Into<String>, value: &str, rule: NameRule) {
+        match value {
+            "" => self.required(path, ""),
+            _ => self.name(path, Some(value), rule),
+        }
+    }
+
+    /// Checks that a number, if present, is within a range.
+    pub(super) fn within(
+        &mut self,
+        path: impl Into<String>,
+        value: Option<impl Into<i64>>,
+        range: RangeInclusive<i64>,
+    ) {
+        let outside = value.map(Into::into).filter(|value| !range.contains(value));
+        if let Some(value) = outside {
+            let detail = match range.into_inner() {
+                (min, i64::MAX) => format!("must be greater than or equal to {min}"),
+                (min, max) => format!("must be between {min} and {max}, inclusive"),
+            };
+            self.invalid(path, value, &detail);
+        }
+    }
+
+    /// Checks the keys and values of labels.
+    pub(super) fn labels(&mut self, path: &str, labels: Option<&BTreeMap<String, String>>) {
+        for (key, value) in labels.into_iter().flatten() {
+            self.name(path, Some(key), names::label_key);
+            self.name(path, Some(value), names::label_value);
+        }
+    }
+}
+
+/// Iterates over an optional list, with the path of each item.
+pub(super) fn indexed<'a, T>(
+    path: &str,
+    list: Option<&'a Vec<T>>,
+) -> impl Iterator<Item = (String, &'a T)> + use<'a, T> {
+    let path = path.to_owned();
+    let items = list.into_iter().flatten().enumerate();
+    items.map(move |(n, item)| (format!("{path}[{n}]"), item))
+}

@@ -1,0 +1,271 @@
+//! Node: a view of the Agent with the same name. `view` derives it, and `apply` turns a change of
+//! the Node into a change of the Agent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use k8s_openapi::api::core::v1::{
+    Node, NodeAddress, NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::kinds::{Agent, AgentPhase, AgentStatus};
+use manifests::names;
+use manifests::resources::ResourceList;
+use objects::status::StatusCause;
+use serde_json::Value;
+
+use super::causes::{FieldCauses, indexed};
+use super::pod::placement::EFFECTS;
+use super::quantity::{self, Quantities};
+use super::{AgeFormatter, KindStrategy};
+
+/// The version of the kubelet whose behaviour the agent has. Tools parse this field.
+const KUBELET_VERSION: &str = "v1.35.0+stoa";
+
+/// The number of addresses on an agent's bridge by default. Pods on the host's network need none.
+const PODS_MAX: &str = "2045";
+
+const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
+
+impl KindStrategy for Node {
+    fn set_defaults(&mut self) {
+        self.spec.get_or_insert_default();
+    }
+
+    fn prepare_update(&mut self, old: &Self, subresource: &str, causes: &mut FieldCauses) {
+        let is_changed = subresource == "status" && self.status != old.status;
+        causes.unsupported(
+            "status",
+            is_changed,
+            "the agent reports it; set resources with stoa agent --resources",
+        );
+    }
+
+    fn validate(&self, causes: &mut FieldCauses) {
+        let spec = self.spec.clone().unwrap_or_default();
+        let mut seen = BTreeSet::new();
+        for (path, taint) in indexed("spec.taints", spec.taints.as_ref()) {
+            causes.required_name(format!("{path}.key"), &taint.key, names::label_key);
+            causes.name(
+                format!("{path}.value"),
+                taint.value.as_deref(),
+                names::label_value,
+            );
+            causes.one_of(format!("{path}.effect"), Some(&taint.effect), &EFFECTS);
+            if !seen.insert((&taint.key, &taint.effect)) {
+                causes.duplicate(path, &taint.key);
+            }
+        }
+        let rest = NodeSpec {
+            taints: None,
+            unschedulable: None,
+            ..spec
+        };
+        causes.unsupported(
+            "spec",
+            rest != NodeSpec::default(),
+            "a Node has only taints and unschedulable",
+        );
+        causes.unsupported(
+            "metadata.finalizers",
+            self.metadata.finalizers.is_some(),
+            "set them on the Agent",
+        );
+        causes.unsupported(
+            "metadata.ownerReferences",
+            self.metadata.owner_references.is_some(),
+            "set them on the Agent",
+        );
+    }
+
+    /// Status, Roles, Version, Internal-IP, External-IP, OS-Image, Kernel-Version, Container-Runtime.
+    fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
+        let status = self.status.clone().unwrap_or_default();
+        let is_ready = status
+            .conditions
+            .iter()
+            .flatten()
+            .any(|one| one.type_ == "Ready" && one.status == "True");
+        let mut state = if is_ready { "Ready" } else { "NotReady" }.to_owned();
+        if self
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.unschedulable == Some(true))
+        {
+            state += ",SchedulingDisabled";
+        }
+        let labels = self.metadata.labels.iter().flatten();
+        let roles: Vec<&str> = labels
+            .filter_map(|(key, _)| key.strip_prefix(ROLE_PREFIX))
+            .collect();
+        let ip = status
+            .addresses
+            .into_iter()
+            .flatten()
+            .find(|one| one.type_ == "InternalIP");
+        let info = status.node_info.unwrap_or_default();
+        let cells = [
+            state,
+            roles.join(","),
+            info.kubelet_version,
+            ip.map(|ip| ip.address).unwrap_or_default(),
+            String::new(),
+            info.os_image,
+            info.kernel_version,
+            info.container_runtime_version,
+        ];
+        cells
+            .map(|text| {
+                if text.is_empty() {
+                    "<none>".into()
+                } else {
+                    text.into()
+                }
+            })
+            .into()
+    }
+}
+
+/// Updates a Node to show its Agent.
+pub(crate) fn view(node: &mut Node, agent: &Agent) {
+    node.metadata.labels = Some(labels(agent));
+    node.metadata
+        .annotations
+        .clone_from(&agent.metadata.annotations);
+    node.metadata
+        .deletion_timestamp
+        .clone_from(&agent.metadata.deletion_timestamp);
+    node.spec = Some(NodeSpec {
+        unschedulable: agent.spec.unschedulable.then_some(true),
+        taints: Some(agent.spec.taints.clone()).filter(|all| !all.is_empty()),
+        ..NodeSpec::default()
+    });
+    let name = agent.metadata.name.clone().unwrap_or_default();
+    node.status = Some(status(name, &agent.status.clone().unwrap_or_default()));
+}
+
+/// Copies what users may change from a Node to its Agent. Returns the labels that cannot change,
+/// because the agent reports them. A new Node need not repeat those.
+pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusCause> {
+    let spec = node.spec.clone().unwrap_or_default();
+    agent.spec.unschedulable = spec.unschedulable == Some(true);
+    agent.spec.taints = spec.taints.unwrap_or_default();
+    agent
+        .metadata
+        .annotations
+        .clone_from(&node.metadata.annotations);
+    agent.metadata.labels = None;
+    let (reported, mut own) = (
+        labels(agent),
+        node.metadata.labels.clone().unwrap_or_default(),
+    );
+    let mut causes = FieldCauses::default();
+    for (key, value) in reported {
+        if own.remove(&key).map_or(!is_new, |given| given != value) {
+            let text = format!(
+                "the agent reports {value:?}; restart it with another --attribute or --name"
+            );
+            causes.forbidden(format!("metadata.labels[{key}]"), &text);
+        }
+    }
+    agent.metadata.labels = Some(own).filter(|all| !all.is_empty());
+    causes.into()
+}
+
+/// Returns the IP address in an agent's status.
+#[must_use]
+pub(crate) fn host_ip(status: &AgentStatus) -> Option<String> {
+    let address: SocketAddr = status.address.as_ref()?.parse().ok()?;
+    Some(address.ip().to_string())
+}
+
+fn labels(agent: &Agent) -> BTreeMap<String, String> {
+    let mut all = agent.placement_attributes();
+    all.extend(
+        agent
+            .metadata
+            .name
+            .clone()
+            .map(|name| ("kubernetes.io/hostname".to_owned(), name)),
+    );
+    all.retain(|key, value| {
+        names::label_key(key)
+            .or(names::label_value(value))
+            .is_none()
+    });
+    all
+}
+
+fn status(name: String, status: &AgentStatus) -> NodeStatus {
+    let host = status.host.clone().unwrap_or_default();
+    let addresses = [("InternalIP", host_ip(status)), ("Hostname", Some(name))].into_iter();
+    let addresses = addresses.filter_map(|(type_, address)| {
+        Some(NodeAddress {
+            type_: type_.to_owned(),
+            address: address?,
+        })
+    });
+    NodeStatus {
+        addresses: Some(addresses.collect()),
+        capacity: Some(resources(&status.capacity)),
+        allocatable: Some(resources(&status.allocatable)),
+        conditions: Some(conditions(status)),
+        node_info: Some(NodeSystemInfo {
+            architecture: host.architecture,
+            kernel_version: host.kernel_version,
+            os_image: host.os_image,
+            operating_system: "linux".to_owned(),
+            kubelet_version: KUBELET_VERSION.to_owned(),
+            container_runtime_version: status
+                .version
+                .as_ref()
+                .map(|version| format!("stoa://{version}"))
+                .unwrap_or_default(),
+            ..NodeSystemInfo::default()
+        }),
+        ..NodeStatus::default()
+    }
+}
+
+fn resources(list: &ResourceList) -> Quantities {
+    let mut all = quantity::from_list(list);
+    all.insert("pods".to_owned(), Quantity(PODS_MAX.to_owned()));
+    all
+}
+
+fn conditions(status: &AgentStatus) -> Vec<NodeCondition> {
+    let (ready, reason, message) = match status.phase {
+        AgentPhase::Ready => ("True", "KubeletReady", "the agent sends heartbeats"),
+        AgentPhase::Registering => (
+            "False",
+            "KubeletNotReady",
+            "the agent has sent no heartbeat yet",
+        ),
+        AgentPhase::Unreachable => (
+            "Unknown",
+            "NodeStatusUnknown",
+            "the agent has stopped sending heartbeats",
+        ),
+    };
+    let ready = NodeCondition {
+        type_: "Ready".to_owned(),
+        status: ready.to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_transition_time: status.since.clone(),
+        last_heartbeat_time: None,
+    };
+    let others = status
+        .conditions
+        .iter()
+        .filter(|one| one.kind != "Ready")
+        .map(|one| NodeCondition {
+            type_: one.kind.clone(),
+            status: one.status.clone(),
+            reason: one.reason.clone(),
+            message: one.message.clone(),
+            last_transition_time: one.last_transition_time.clone(),
+            last_heartbeat_time: None,
+        });
+    others.chain([ready]).collect()
+}

@@ -1,0 +1,198 @@
+//! Validates the probes and lifecycle hooks of a container.
+
+use k8s_openapi::api::core::v1::{
+    Container, ExecAction, HTTPGetAction, LifecycleHandler, PodSpec, Probe, TCPSocketAction,
+};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::container::{PORTS, port_name};
+use crate::strategy::causes::FieldCauses;
+
+pub(super) fn validate(
+    causes: &mut FieldCauses,
+    path: &str,
+    container: &Container,
+    spec: &PodSpec,
+) {
+    for (field, probe) in probes(container) {
+        let Some(probe) = probe else { continue };
+        let path = format!("{path}.{field}");
+        common(causes, &path, probe);
+        let is_readiness = field == "readinessProbe";
+        if !is_readiness && probe.success_threshold != Some(1) {
+            causes.invalid(
+                format!("{path}.successThreshold"),
+                probe.success_threshold,
+                "must be 1",
+            );
+        }
+        if let Some(seconds) = probe
+            .termination_grace_period_seconds
+            .filter(|_| is_readiness)
+        {
+            causes.invalid(
+                format!("{path}.terminationGracePeriodSeconds"),
+                seconds,
+                "must not be set for readinessProbes",
+            );
+        }
+    }
+    let Some(lifecycle) = &container.lifecycle else {
+        return;
+    };
+    let grace_s = spec.termination_grace_period_seconds.unwrap_or(0);
+    for (field, handler) in [
+        ("postStart", &lifecycle.post_start),
+        ("preStop", &lifecycle.pre_stop),
+    ] {
+        if let Some(handler) = handler {
+            hook(
+                causes,
+                &format!("{path}.lifecycle.{field}"),
+                handler,
+                grace_s,
+            );
+        }
+    }
+}
+
+/// Rejects the probes and hooks of a container that cannot have any.
+pub(super) fn forbid(causes: &mut FieldCauses, path: &str, container: &Container, detail: &str) {
+    let probes = probes(container).map(|(field, probe)| (field, probe.is_some()));
+    for (field, is_set) in probes
+        .into_iter()
+        .chain([("lifecycle", container.lifecycle.is_some())])
+    {
+        if is_set {
+            causes.forbidden(format!("{path}.{field}"), detail);
+        }
+    }
+}
+
+fn probes(container: &Container) -> [(&'static str, Option<&Probe>); 3] {
+    [
+        ("livenessProbe", container.liveness_probe.as_ref()),
+        ("readinessProbe", container.readiness_probe.as_ref()),
+        ("startupProbe", container.startup_probe.as_ref()),
+    ]
+}
+
+fn common(causes: &mut FieldCauses, path: &str, probe: &Probe) {
+    let (exec, http, tcp) = (
+        probe.exec.as_ref(),
+        probe.http_get.as_ref(),
+        probe.tcp_socket.as_ref(),
+    );
+    action(
+        causes,
+        path,
+        (exec, http, tcp),
+        ("grpc", probe.grpc.is_some()),
+    );
+    causes.within(
+        format!("{path}.grpc.port"),
+        probe.grpc.as_ref().map(|grpc| grpc.port),
+        PORTS,
+    );
+    for (field, value) in [
+        ("initialDelaySeconds", probe.initial_delay_seconds),
+        ("timeoutSeconds", probe.timeout_seconds),
+        ("periodSeconds", probe.period_seconds),
+        ("successThreshold", probe.success_threshold),
+        ("failureThreshold", probe.failure_threshold),
+    ] {
+        causes.within(format!("{path}.{field}"), value, 0..=i64::MAX);
+    }
+    causes.within(
+        format!("{path}.terminationGracePeriodSeconds"),
+        probe.termination_grace_period_seconds,
+        1..=i64::MAX,
+    );
+}
+
+fn hook(causes: &mut FieldCauses, path: &str, hook: &LifecycleHandler, grace_s: i64) {
+    let (exec, http, tcp) = (
+        hook.exec.as_ref(),
+        hook.http_get.as_ref(),
+        hook.tcp_socket.as_ref(),
+    );
+    action(
+        causes,
+        path,
+        (exec, http, tcp),
+        ("sleep", hook.sleep.is_some()),
+    );
+    causes.within(
+        format!("{path}.sleep"),
+        hook.sleep.as_ref().map(|sleep| sleep.seconds),
+        0..=grace_s,
+    );
+    causes.unsupported(
+        format!("{path}.tcpSocket"),
+        tcp.is_some(),
+        "such a hook always fails in Kubernetes too",
+    );
+}
+
+/// The actions that probes and hooks have in common.
+type CommonActions<'a> = (
+    Option<&'a ExecAction>,
+    Option<&'a HTTPGetAction>,
+    Option<&'a TCPSocketAction>,
+);
+
+/// Checks that exactly one action is set. `own` is the action that only probes or only hooks have.
+fn action(
+    causes: &mut FieldCauses,
+    path: &str,
+    (exec, http, tcp): CommonActions<'_>,
+    own: (&str, bool),
+) {
+    let all = [
+        ("exec", exec.is_some()),
+        ("httpGet", http.is_some()),
+        ("tcpSocket", tcp.is_some()),
+        own,
+    ];
+    let mut given = all.into_iter().filter(|(_, is_set)| *is_set);
+    if given.next().is_none() {
+        causes.required(path, "must specify a handler type");
+    }
+    for (field, _) in given {
+        causes.forbidden(
+            format!("{path}.{field}"),
+            "may not specify more than 1 handler type",
+        );
+    }
+    if exec.is_some_and(|exec| exec.command.is_none()) {
+        causes.required(format!("{path}.exec.command"), "");
+    }
+    if let Some(tcp) = tcp {
+        port(causes, format!("{path}.tcpSocket.port"), &tcp.port);
+    }
+    let Some(http) = http else { return };
+    port(causes, format!("{path}.httpGet.port"), &http.port);
+    causes.one_of(
+        format!("{path}.httpGet.scheme"),
+        http.scheme.as_deref(),
+        &["HTTP", "HTTPS"],
+    );
+    for header in http.http_headers.iter().flatten() {
+        causes.name(
+            format!("{path}.httpGet.httpHeaders"),
+            Some(&header.name),
+            |name| {
+                let is_valid =
+                    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+                (!is_valid).then(|| "a header name consists of letters, digits and '-'".to_owned())
+            },
+        );
+    }
+}
+
+fn port(causes: &mut FieldCauses, path: String, port: &IntOrString) {
+    match port {
+        IntOrString::Int(number) => causes.within(path, Some(*number), PORTS),
+        IntOrString::String(name) => causes.name(path, Some(name), port_name),
+    }
+}

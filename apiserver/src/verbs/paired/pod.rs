@@ -1,0 +1,301 @@
+//! Keeps a Pod in step with its Task: the Task's spec follows the Pod, and the Pod's status follows
+//! the Task.
+
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::{Binding, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use manifests::kinds::{
+    Agent, Framework, FrameworkSpec, GROUP, ResourcePool, ResourcePoolSpec, Task, TaskStatus,
+};
+use manifests::lifecycle::{self, TaskState};
+use manifests::names;
+use mesos::names::DEFAULT_POOL;
+use objects::keys;
+use objects::status::{GroupResource, StatusError};
+
+use super::{RemovedObjects, new_metadata, put, remove};
+use crate::special::pod::{admission, is_pod_task, read_task, task_key, updated_task_spec};
+use crate::special::pool_access;
+use crate::staged_txn::StagedTxn;
+use crate::strategy::pod::status;
+use crate::strategy::pod::task::PodAnnotations;
+use crate::strategy::{self, node};
+use crate::verbs::{PlannedResult, eviction, versions};
+use crate::write::{ObjectWrite, WriteContext};
+
+/// Brings the Pod and the Task with this name into step, after a plan has written either.
+pub(super) fn sync(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    (namespace, name): (&str, &str),
+    removed: &mut RemovedObjects,
+) -> Result<(), StatusError> {
+    let (pod_key, task_key) = (
+        keys::object("", "pods", Some(namespace), name),
+        task_key(namespace, name),
+    );
+    let Some(stored) = staged.read(&pod_key) else {
+        if staged
+            .read(&task_key)
+            .is_some_and(|task| is_pod_task(&task))
+        {
+            remove(staged, &task_key, removed);
+        }
+        return Ok(());
+    };
+    let mut pod: Pod = strategy::decode(&stored)?;
+    let is_task_written = staged.is_written(&task_key);
+    let mut task = match read_task(staged, &stored) {
+        Some(task) => task,
+        None => new_task(staged, context, &pod, (namespace, name))?,
+    };
+    if start_eviction(&mut pod, &task, context) || staged.is_written(&pod_key) {
+        update_task(&mut task, &pod);
+        put(staged, &task_key, &task);
+    }
+    let run = task.status.take().unwrap_or_default();
+    let spec = pod.spec.get_or_insert_default();
+    spec.node_name = task.spec.agent.clone().or(spec.node_name.take());
+    // A status that a client has written stays until the Task changes, as with a kubelet.
+    let observed = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.observed_generation);
+    if is_task_written || spec.readiness_gates.is_some() || observed != pod.metadata.generation {
+        let host_ip = host_ip(staged, &pod, &task);
+        pod.status = Some(status::derive(
+            &pod,
+            (&task.spec, &run),
+            host_ip,
+            context.now,
+        ));
+    }
+    let is_stopped = pod.metadata.deletion_timestamp.is_some() && !run.state.is_active();
+    if is_stopped {
+        pod.metadata.deletion_grace_period_seconds = Some(0);
+    }
+    put(staged, &pod_key, &pod);
+    if is_stopped && pod.metadata.finalizers.is_none() {
+        remove(staged, &pod_key, removed);
+        remove(staged, &task_key, removed);
+    }
+    Ok(())
+}
+
+fn host_ip(staged: &StagedTxn, pod: &Pod, task: &Task) -> Option<String> {
+    let known = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.host_ip.clone());
+    known.or_else(|| {
+        let agent: Agent = staged.peek(&keys::object(
+            GROUP,
+            "agents",
+            None,
+            task.spec.agent.as_ref()?,
+        ))?;
+        node::host_ip(&agent.status?)
+    })
+}
+
+/// Starts to delete a Pod whose Task the controllers have evicted, because a Pod never moves.
+/// Returns true if it did.
+fn start_eviction(pod: &mut Pod, task: &Task, context: &WriteContext<'_>) -> bool {
+    let run = task
+        .status
+        .as_ref()
+        .filter(|run| lifecycle::is_evicted(run));
+    let eviction = run.and_then(|run| run.eviction.as_ref());
+    let Some(eviction) = eviction.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
+        return false;
+    };
+    let reason = match &*eviction.reason {
+        "Drained" => "DeletionByTaintManager",
+        _ => "PreemptionByScheduler",
+    };
+    status::mark_disrupted(
+        pod,
+        reason,
+        eviction.message.as_deref().unwrap_or_default(),
+        context.now,
+    );
+    let grace_s = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.termination_grace_period_seconds);
+    let grace_s = grace_s.unwrap_or(0).clamp(1, i32::MAX.into());
+    pod.metadata.deletion_timestamp = Some(Time(context.now + SignedDuration::from_secs(grace_s)));
+    pod.metadata.deletion_grace_period_seconds = Some(grace_s);
+    true
+}
+
+fn update_task(task: &mut Task, pod: &Pod) {
+    let mut spec = updated_task_spec(pod, &task.spec);
+    spec.killed |= pod.status.as_ref().is_some_and(status::has_ended) && !is_terminal(task);
+    if spec != task.spec {
+        task.metadata.generation = task.metadata.generation.map(|generation| generation + 1);
+    }
+    task.spec = spec;
+    task.metadata.labels.clone_from(&pod.metadata.labels);
+    task.metadata
+        .annotations
+        .clone_from(&pod.metadata.annotations);
+    let is_gated = task
+        .spec
+        .pod
+        .as_ref()
+        .is_some_and(|settings| settings.gated);
+    if let Some(run) = task
+        .status
+        .as_mut()
+        .filter(|run| run.state == TaskState::Pending)
+    {
+        run.reason = is_gated.then(|| "SchedulingGated".to_owned());
+        run.message = is_gated.then(|| {
+            "the Pod has scheduling gates, or waits for the scheduler that it names".to_owned()
+        });
+    }
+}
+
+fn is_terminal(task: &Task) -> bool {
+    task.status
+        .as_ref()
+        .is_some_and(|run| run.state.is_terminal())
+}
+
+fn new_task(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    pod: &Pod,
+    (namespace, name): (&str, &str),
+) -> Result<Task, StatusError> {
+    let pods = GroupResource::new("", "pods");
+    if staged
+        .read(&task_key(namespace, name))
+        .is_some_and(|task| !is_pod_task(&task))
+    {
+        let text = "a Task has this name, and a Pod runs as the Task of its own name; rename the Pod or delete the Task";
+        return Err(StatusError::conflict(&pods, name, text));
+    }
+    let mut spec = admission::new_task_spec(staged, context, pod);
+    let pool = PodAnnotations::of(pod)
+        .pool
+        .or_else(|| pool_access::default_pool(staged, namespace));
+    let framework = ensure_framework(
+        staged,
+        context,
+        namespace,
+        pool.as_deref().unwrap_or(DEFAULT_POOL),
+    );
+    spec.framework = framework.map_err(|text| StatusError::forbidden(&pods, name, &text))?;
+    let queued_at = context.now + SignedDuration::from_micros(context.queued_count);
+    context.queued_count += 1;
+    Ok(Task {
+        metadata: new_metadata(context, Some(namespace), name),
+        spec,
+        status: Some(TaskStatus {
+            queued_at: Some(MicroTime(queued_at)),
+            ..TaskStatus::default()
+        }),
+    })
+}
+
+/// Returns the name of the Framework under which a namespace's Pods wait for a pool. Creates it, and
+/// the default pool, when the first Pod needs them.
+fn ensure_framework(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    namespace: &str,
+    pool: &str,
+) -> Result<String, String> {
+    // The status of both changes all the time, so their existence does not guard the commit.
+    let exists = |staged: &StagedTxn, key| {
+        staged.is_written(key) || staged.view().revision_of(key).is_some()
+    };
+    let name = format!("pods.{pool}");
+    let key = keys::object(GROUP, "frameworks", Some(namespace), &name);
+    if !exists(staged, &key) {
+        pool_access::check_pool(staged, namespace, pool)?;
+        let spec = FrameworkSpec {
+            pool: pool.to_owned(),
+            ..FrameworkSpec::default()
+        };
+        let metadata = new_metadata(context, Some(namespace), &name);
+        put(
+            staged,
+            &key,
+            &Framework {
+                metadata,
+                spec,
+                status: None,
+            },
+        );
+    }
+    let key = keys::object(GROUP, "resourcepools", None, pool);
+    if pool == DEFAULT_POOL && !exists(staged, &key) {
+        let (metadata, spec) = (
+            new_metadata(context, None, pool),
+            ResourcePoolSpec {
+                weight: 1.0,
+                ..ResourcePoolSpec::default()
+            },
+        );
+        put(
+            staged,
+            &key,
+            &ResourcePool {
+                metadata,
+                spec,
+                status: None,
+            },
+        );
+    }
+    Ok(name)
+}
+
+/// `POST .../pods/NAME/binding`: names the node of a Pod. The allocator places it there once the node
+/// has capacity.
+///
+/// # Errors
+/// 400 for an invalid target, 404, 409 if the Pod has a node or cannot have one yet.
+pub(crate) fn bind(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let binding: Binding = strategy::decode(&write.input.value)?;
+    let is_node = binding
+        .target
+        .kind
+        .as_deref()
+        .is_none_or(|kind| matches!(kind, "" | "Node"));
+    let target = binding
+        .target
+        .name
+        .filter(|name| is_node && names::dns_subdomain(name).is_none());
+    let target = target.ok_or_else(|| StatusError::bad_request("target must name a Node"))?;
+    let mut pod: Pod = strategy::decode(&*versions::existing(staged, write, context)?)?;
+    let spec = pod.spec.get_or_insert_default();
+    let problem = match &spec.node_name {
+        _ if binding
+            .metadata
+            .uid
+            .is_some_and(|uid| Some(uid) != pod.metadata.uid) =>
+        {
+            "it has another uid".to_owned()
+        }
+        Some(node) => format!("pod {} is already assigned to node {node:?}", write.name),
+        None if pod.metadata.deletion_timestamp.is_some() => "it is being deleted".to_owned(),
+        None if spec.scheduling_gates.is_some() => "it has scheduling gates".to_owned(),
+        None => {
+            spec.node_name = Some(target);
+            put(staged, &write.key(), &pod);
+            return Ok(eviction::success(write, Vec::new()));
+        }
+    };
+    Err(StatusError::conflict(
+        &GroupResource::new("", "pods/binding"),
+        &write.name,
+        &problem,
+    ))
+}

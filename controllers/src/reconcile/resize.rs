@@ -1,0 +1,138 @@
+//! Admits the new requests of a running Pod once its agent and its pool have capacity. The agent
+//! applies a resize only after the run's charged resources equal the requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::resources::Resources;
+use serde_json::{Value, json};
+
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
+use crate::effect::WriteOutcome;
+use crate::ledger::{ChargeOwner, ResourceSource};
+use crate::model::{CachedTask, ObjectKey, ObjectName, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache};
+
+/// The delay before a write that failed is tried again.
+const RETRY_MS: u64 = 200;
+
+/// Reconciles the tasks of Pods whose requests differ from what they are charged.
+#[derive(Debug, Default)]
+pub(super) struct ResizeReconciler {
+    resizing: BTreeSet<ObjectKey>,
+    in_flight: BTreeMap<ObjectKey, AssumedResize>,
+}
+
+/// Growth that is charged to the agent until the cache shows whether its write succeeded.
+#[derive(Debug)]
+struct AssumedResize {
+    agent: ObjectName,
+    owner: ChargeOwner,
+    source: ResourceSource,
+    growth: Resources,
+    /// The version of the task that the write is conditional on.
+    version: u64,
+    retry_ms: Option<u64>,
+}
+
+fn is_resizing(task: &CachedTask) -> bool {
+    task.pod.is_some()
+        && task.is_active()
+        && task.charged_resources().without_ports() != task.shape.resources
+}
+
+impl Reconciler for ResizeReconciler {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Task(delta) = change
+            && let Some(task) = delta.new.as_ref().filter(|task| is_resizing(task))
+        {
+            self.resizing.insert(task.key.clone());
+        }
+    }
+
+    fn reconcile(&mut self, mut cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let (cache, mut result) = (cluster.cache, ReconcileResult::default());
+        // Any newer version of the task either has the write, or makes it fail.
+        self.in_flight.retain(|key, assumed| {
+            let is_open = cache
+                .tasks
+                .get(key)
+                .is_some_and(|task| task.meta.version == assumed.version);
+            if !is_open {
+                cluster.ledger.release(
+                    &assumed.agent,
+                    &assumed.owner,
+                    &assumed.source,
+                    &assumed.growth,
+                );
+            }
+            is_open
+        });
+        self.resizing
+            .retain(|key| cache.tasks.get(key).is_some_and(|task| is_resizing(task)));
+        for task in self.resizing.iter().filter_map(|key| cache.tasks.get(key)) {
+            let is_due = match self.in_flight.get_mut(&task.key) {
+                Some(assumed) => assumed.retry_ms.take_if(|at_ms| *at_ms <= now_ms).is_some(),
+                None => assume(&mut cluster, task).is_some_and(|assumed| {
+                    self.in_flight.insert(task.key.clone(), assumed).is_none()
+                }),
+            };
+            result.writes.extend(is_due.then(|| charge_write(task)));
+        }
+        result.wake_ms = self
+            .in_flight
+            .values()
+            .filter_map(|assumed| assumed.retry_ms)
+            .min();
+        result
+    }
+
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        if let Some(assumed) = self
+            .in_flight
+            .get_mut(&about.key)
+            .filter(|_| !outcome.is_ok())
+        {
+            assumed.retry_ms = Some(now_ms + RETRY_MS);
+        }
+    }
+}
+
+/// Charges the task's growth to its agent, if the agent and the pool have capacity for it.
+fn assume(cluster: &mut ReconcileContext<'_>, task: &CachedTask) -> Option<AssumedResize> {
+    let (agent, source) = (task.agent.clone()?, task.reservation.clone());
+    let growth = task
+        .shape
+        .resources
+        .saturating_sub(task.charged_resources());
+    let pool = cluster.cache.charged_pool(task)?;
+    let fits = cluster.ledger.get(&agent)?.free(&source).contains(&growth)
+        && cluster.shares.within_limits(pool, &growth).is_ok()
+        && cluster
+            .shares
+            .withheld_excess(pool, cluster.ledger.free(), &growth)
+            .is_zero();
+    if !fits && !growth.is_zero() {
+        return None;
+    }
+    let owner = ChargeOwner::Task(task.meta.uid.clone());
+    cluster.ledger.charge(&agent, &owner, &source, &growth);
+    Some(AssumedResize {
+        agent,
+        owner,
+        source,
+        growth,
+        version: task.meta.version,
+        retry_ms: None,
+    })
+}
+
+/// Sets the run's charged resources to the requests. The patch leaves its ports alone.
+fn charge_write(task: &CachedTask) -> ReconcileWrite {
+    let mut resources = json!(task.shape.resources.to_list());
+    for (name, _) in task.charged_resources().scalars() {
+        if resources.get(name).is_none() {
+            resources[name] = Value::Null;
+        }
+    }
+    ReconcileWrite::status_if_unchanged(task, &json!({"process": {"resources": resources}}))
+}
