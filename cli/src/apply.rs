@@ -220,7 +220,7 @@ fn stage(kind: &str) -> usize {
     match kind {
         "Namespace" => 0,
         "CustomResourceDefinition" => 1,
-        "ConfigMap" | "Secret" | "ServiceAccount" => 2,
+        "ConfigMap" | "Secret" | "ServiceAccount" | "PriorityClass" | "RuntimeClass" => 2,
         _ => StoaKindInfo::lookup(kind).map_or(STAGE_LAST, |row| row.stage),
     }
 }

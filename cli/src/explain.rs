@@ -4,6 +4,7 @@
 //! For a pending task they come from the scheduler (`status.waiting`) and are not recomputed.
 
 pub(crate) mod agent;
+mod container;
 pub(crate) mod deletion;
 pub(crate) mod pool;
 pub(crate) mod queue;
@@ -20,7 +21,15 @@ pub(crate) fn task(task: &Task) -> Vec<String> {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
     let name = task.metadata.name.as_deref().unwrap_or_default();
-    let mut lines = vec![format!("task/{name} {}", headline(task, status))];
+    let kind = if task.spec.pod.is_some() {
+        "pod"
+    } else {
+        "task"
+    };
+    let mut lines = vec![format!("{kind}/{name} {}", headline(task, status))];
+    if task.spec.pod.is_some() {
+        lines.extend(status.containers.iter().filter_map(container::problem));
+    }
     if status.state == TaskState::Pending
         && let Some(waiting) = &status.waiting
     {
@@ -42,6 +51,10 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
         .or(task.spec.agent.as_deref())
         .unwrap_or("no agent");
     match status.state {
+        TaskState::Pending if task.spec.pod.as_ref().is_some_and(|pod| pod.gated) => {
+            "is pending: it has scheduling gates, or waits for the scheduler that it names"
+                .to_owned()
+        }
         TaskState::Pending => match &status.waiting {
             Some(waiting) => format!("is pending: {}", waiting.summary),
             None => "is pending: the scheduler has not considered it yet".to_owned(),
@@ -101,6 +114,7 @@ fn restart_suffix(task: &Task, status: &TaskStatus) -> String {
     };
     let next = match (restart_note(task, status), task.spec.restart_policy) {
         (Some(another), _) => another,
+        (None, _) if task.spec.pod.is_some() => "",
         (None, RestartPolicy::Never) => "; it will not be restarted (restartPolicy Never)",
         (None, RestartPolicy::OnFailure | RestartPolicy::Always) => "; it will not be restarted",
     };

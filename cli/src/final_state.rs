@@ -10,6 +10,7 @@
 //!
 //! A task that will be retried is not final. `lifecycle::should_retry` decides that.
 
+use k8s_openapi::api::core::v1::Pod;
 use manifests::condition::Condition;
 use manifests::kinds::{Task, TaskGroup, TaskGroupStatus, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, is_success, should_retry, terminal_conditions};
@@ -105,7 +106,7 @@ pub(crate) enum StatusFinality {
     Final(FinalResult, Vec<Condition>),
 }
 
-/// Returns whether the object's status is final. Only tasks and groups have a final state.
+/// Returns whether the object's status is final. Only tasks, groups and Pods have a final state.
 pub(crate) fn finality(kind: &str, object: &Value) -> StatusFinality {
     match kind {
         "Task" => read::<Task>(object).map_or(StatusFinality::Open, |task| task_finality(&task)),
@@ -119,6 +120,20 @@ pub(crate) fn finality(kind: &str, object: &Value) -> StatusFinality {
                 // A group that finished under release 59ace76 has a phase but no conditions.
                 StatusFinality::Final(end, terminal_conditions(state, None, None, None))
             })
+        }
+        "Pod" => read(object).map_or(StatusFinality::Open, |pod| pod_finality(&pod)),
+        _ => StatusFinality::Open,
+    }
+}
+
+fn pod_finality(pod: &Pod) -> StatusFinality {
+    let status = pod.status.clone().unwrap_or_default();
+    match status.phase.as_deref() {
+        Some("Succeeded") => StatusFinality::Final(FinalResult::Succeeded, Vec::new()),
+        Some("Failed") => {
+            let reason = status.reason.map(|reason| format!(": {reason}"));
+            let text = format!("Failed{}", reason.unwrap_or_default());
+            StatusFinality::Final(FinalResult::Failed(text), Vec::new())
         }
         _ => StatusFinality::Open,
     }

@@ -190,6 +190,7 @@ fn core_kinds() -> Vec<DiscoveredKind> {
         row("", "Secret", "secrets", "secret", true),
         row("", "ServiceAccount", "serviceaccounts", "sa", true),
         row("", "Event", "events", "ev", true),
+        row("", "Pod", "pods", "po", true),
         row("coordination.k8s.io", "Lease", "leases", "lease", true),
         row(
             "apiextensions.k8s.io",

@@ -189,6 +189,9 @@ impl PlacementObstacle {
     #[must_use]
     pub(crate) fn message(&self) -> Option<String> {
         match self {
+            Self::MissingAbility(Ability::Images) => Some(
+                "cannot run images; start it as root, or run host processes (in a Pod, with runtimeClassName: process)".to_owned(),
+            ),
             Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
             Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
             Self::Tainted(taint) => {

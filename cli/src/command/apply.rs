@@ -267,7 +267,7 @@ async fn wait_for_tasks(
     Err(CliError::new(progress.summary()).hint(lines.join("\n")))
 }
 
-/// Returns what to wait for in this object: a task, or the tasks of a group.
+/// Returns what to wait for in this object: a task, the task of a Pod, or the tasks of a group.
 pub(crate) fn progress_target(object: &Value, namespace: &str) -> Option<ProgressTarget> {
     let key = |name: String| TrackedKey {
         namespace: namespace.to_owned(),
@@ -275,7 +275,7 @@ pub(crate) fn progress_target(object: &Value, namespace: &str) -> Option<Progres
     };
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     match object["kind"].as_str() {
-        Some("Task") => Some(ProgressTarget::Task(key(name.to_owned()))),
+        Some("Task" | "Pod") => Some(ProgressTarget::Task(key(name.to_owned()))),
         Some("TaskGroup") => {
             let members = object["spec"]["tasks"].as_array().into_iter().flatten();
             let members = members.filter_map(|member| {

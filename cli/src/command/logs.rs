@@ -8,6 +8,7 @@ use manifests::duration::Span;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
+use super::task_stream;
 use super::wait::{self, WaitGoal};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
@@ -143,14 +144,10 @@ fn task_path(namespace: &str, name: &str) -> String {
 }
 
 fn task_name(word: &str) -> CliResult<&str> {
-    let Some((kind, name)) = word.split_once('/') else {
-        return Ok(word);
-    };
-    if ["task", "tasks", "tk", "task.stoa.dev", "tasks.stoa.dev"].contains(&kind) {
-        return Ok(name);
-    }
-    Err(CliError::usage(format!("{word} has no logs"))
-        .hint("only tasks have logs: specify TASK or task/TASK"))
+    task_stream::parse_task_name(word).map_err(|_kind| {
+        CliError::usage(format!("{word} has no logs"))
+            .hint("only tasks and Pods have logs: specify TASK, task/TASK or pod/POD")
+    })
 }
 
 /// Returns the number of the latest attempt.

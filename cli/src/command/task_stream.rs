@@ -28,15 +28,27 @@ pub(super) struct TaskStream {
     pub(super) reader: WebSocketReader,
 }
 
-/// Parses a task name given as NAME or task/NAME.
+/// The spellings of Task, and of Pod, whose Task has the same name.
+const TASK_KINDS: [&str; 8] = [
+    "task",
+    "tasks",
+    "tk",
+    "task.stoa.dev",
+    "tasks.stoa.dev",
+    "pod",
+    "pods",
+    "po",
+];
+
+/// Parses a task name given as NAME, task/NAME or pod/NAME.
 pub(super) fn parse_task_name(word: &str) -> CliResult<&str> {
     let Some((kind, name)) = word.split_once('/') else {
         return Ok(word);
     };
-    if ["task", "tasks", "tk", "task.stoa.dev", "tasks.stoa.dev"].contains(&kind) {
+    if TASK_KINDS.contains(&kind) {
         return Ok(name);
     }
-    Err(CliError::usage(format!("{word} is not a task")).hint("specify TASK or task/TASK"))
+    Err(CliError::usage(format!("{word} is not a task")).hint("specify TASK, task/TASK or pod/POD"))
 }
 
 /// Opens a session on a task's `exec`, `attach` or `portforward` subresource.

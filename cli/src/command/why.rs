@@ -34,6 +34,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     for (kind, name) in target::parse_named(&kinds, &args.words)? {
         let path = kind.object_path(&cluster.namespace, &name);
         let object = cluster.fetch(CliRequest::get(path)).await?;
+        // A Pod is explained by its Task, and a Node by its Agent.
+        let (kind, object) = match (&*kind.group, &*kind.kind) {
+            ("", "Pod") => paired(&cluster, kinds.resolve("tasks.stoa.dev")?, &name).await?,
+            ("", "Node") => paired(&cluster, kinds.resolve("agents.stoa.dev")?, &name).await?,
+            _ => (kind, object),
+        };
         let mut lines = match kind.kind.as_str() {
             "Task" => explain_task(&cluster, &kinds, &object).await?,
             "TaskGroup" => explain_group(&cluster, &kinds, &object).await?,
@@ -54,6 +60,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         lines.try_for_each(|line| output::line(&format!("  {line}")))?;
     }
     Ok(())
+}
+
+async fn paired(
+    cluster: &ClusterConnection,
+    kind: &DiscoveredKind,
+    name: &str,
+) -> CliResult<(DiscoveredKind, Value)> {
+    let path = kind.object_path(&cluster.namespace, name);
+    Ok((kind.clone(), cluster.fetch(CliRequest::get(path)).await?))
 }
 
 fn decode<K: serde::de::DeserializeOwned>(object: &Value) -> CliResult<K> {

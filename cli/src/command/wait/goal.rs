@@ -234,6 +234,7 @@ fn known_conditions(kind: &str, object: &Value) -> Vec<String> {
             "Stalled",
         ],
         "TaskGroup" => &["Created", "Complete", "Failed", "Reconciling", "Stalled"],
+        "Pod" => &["PodScheduled", "Initialized", "ContainersReady", "Ready"],
         _ => &[],
     };
     let mut known: Vec<String> = usual.iter().map(|&name| name.to_owned()).collect();
