@@ -166,8 +166,13 @@ fn mark_lost(dir: &RunDir, spec: &RunSpec, downtime: DowntimeCause) -> io::Resul
     let claimed = RunClaim::for_current_process(true).and_then(|claim| dir.claim(&claim));
     unless_disk_full(claimed, true)?;
     let end = lost_exit(downtime, started, clock::now_us());
-    // A supervisor whose claim is corrupt may be alive, and record the kill above right now.
-    unless_disk_full(dir.write_exit_concurrently(&end), ())?;
+    let written = if downtime == DowntimeCause::Rebooted {
+        dir.write_exit(&end)
+    } else {
+        // A supervisor whose claim is corrupt may be alive, and record the kill above right now.
+        dir.write_exit_concurrently(&end)
+    };
+    unless_disk_full(written, ())?;
     Ok(end)
 }
 
