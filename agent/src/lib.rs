@@ -5,8 +5,8 @@
 //! agent, and every exit status is kept until the servers have stored it.
 //!
 //! Start reading at `task/run.rs` (the lifecycle of one run), then `task/task_manager.rs` (all
-//! runs), `task/confine.rs`, `edge/process/supervise.rs` and `edge/runner.rs`. For Mesos executors,
-//! start at `executor.rs`.
+//! runs), `task/confine.rs`, `edge/process/supervise.rs` and `edge/runner.rs`. For Pods, start at
+//! `pod.rs`, and for Mesos executors at `executor.rs`.
 //!
 //! Tests: the run lifecycle is tested as a table of every state × event. Supervisors, adoption and
 //! kills are tested with real processes in `tests/agent`.

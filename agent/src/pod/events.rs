@@ -8,7 +8,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::probe::container_status::time;
 use crate::probe::run_prober::ProbeTime;
 use crate::task::RunSpec;
-use crate::task::container_spec::{ContainerRole, InstanceExitCause, ProcessRecord};
+use crate::task::container_spec::{
+    ContainerHistory, ContainerRole, InstanceExitCause, ProcessRecord,
+};
 
 /// How many events of each type a Pod may record at once. Same as in the kubelet.
 const BURST: u64 = 25;
@@ -64,19 +66,34 @@ impl PodEvent {
 
     /// Returns the events that lie between two records of a container.
     pub(super) fn between(name: &str, before: &ProcessRecord, now: &ProcessRecord) -> Vec<Self> {
-        let fresh = ProcessRecord::default();
-        let before = if before.restarts == now.restarts {
-            before
-        } else {
-            &fresh
+        let known = |instance: u32| {
+            (before.has_instance() && before.restarts == instance).then_some(&before.history)
         };
-        let (old, new) = (&before.history, &now.history);
+        let mut events = Vec::new();
+        // The first restart is immediate, so the end of the previous instance may be new too.
+        if let (Some(previous), true) = (&now.history.previous, before.restarts < now.restarts) {
+            events = Self::of_instance(name, known(now.restarts - 1), previous);
+        }
+        if now.has_instance() {
+            events.extend(Self::of_instance(name, known(now.restarts), &now.history));
+        }
+        events
+    }
+
+    /// Returns the events of one instance since its history was `known`.
+    fn of_instance(
+        name: &str,
+        known: Option<&ContainerHistory>,
+        new: &ContainerHistory,
+    ) -> Vec<Self> {
+        let empty = ContainerHistory::default();
+        let old = known.unwrap_or(&empty);
         let normal = |reason, text: &str| Self::normal(name, reason, &format!("{text} {name}"));
         let warning = |reason, text: &str| Self::warning(Some(name), reason, text);
         let exit = new.exit.as_ref();
         let refusal = exit.filter(|exit| exit.cause == InstanceExitCause::StartError);
         let mut events = Vec::new();
-        if *before == fresh && *now != fresh {
+        if known.is_none() {
             events.push(normal("Created", "Created container"));
             events.push(match refusal.and_then(|exit| exit.message.as_ref()) {
                 Some(message) => warning("Failed", &format!("Error: {message}")),
@@ -182,6 +199,32 @@ fn involved_object(spec: &RunSpec, container: Option<&str>) -> ObjectReference {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_event_is_lost_if_an_instance_ends_between_two_records() {
+        let first = ProcessRecord {
+            running: Some((1, 1)),
+            ..ProcessRecord::default()
+        };
+        let mut second = first.clone();
+        second.restarts = 1;
+        second.history.previous = Some(Box::new(ContainerHistory {
+            is_stopping: true,
+            ..ContainerHistory::default()
+        }));
+        let none = ProcessRecord::default();
+        for (before, now, wanted) in [
+            (&none, &none, ""),
+            (&none, &first, "Created Started"),
+            (&first, &second, "Killing Created Started"),
+            (&none, &second, "Created Started Killing Created Started"),
+            (&second, &second, ""),
+        ] {
+            let events = PodEvent::between("web", before, now);
+            let reasons: Vec<&str> = events.iter().map(|event| event.reason).collect();
+            assert_eq!(reasons.join(" "), wanted);
+        }
+    }
 
     #[test]
     fn repetitions_are_counted_and_limited_apart_from_other_types() {

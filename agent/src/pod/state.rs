@@ -91,12 +91,13 @@ impl PodState {
     }
 
     /// Returns the containers that need a new plan, each with the origin of that plan.
-    pub(crate) fn wanted_plans(&self) -> BTreeMap<String, PlanOrigin> {
+    pub(crate) fn wanted_plans(&self, now: ProbeTime) -> BTreeMap<String, PlanOrigin> {
         let containers = self.containers().iter().filter(|_| !self.is_stopping);
         let wanted = containers.filter_map(|container| {
             let name = &container.spec.name;
-            let next =
-                PlanOrigin::next(self.planned(name), &container.spec, &self.own.spec.limits)?;
+            let due = self.next_env(name).filter(|(_, at_us)| *at_us <= now.us);
+            let (due, limits) = (due.map(|(instance, _)| instance), &self.own.spec.limits);
+            let next = PlanOrigin::next(self.planned(name), &container.spec, limits, due)?;
             Some((name.clone(), next))
         });
         wanted.collect()
@@ -196,10 +197,16 @@ impl PodState {
         })
     }
 
-    /// Returns the time of the next probe or of the deadline, in milliseconds.
-    pub(crate) fn wake_ms(&self, now: ProbeTime) -> Option<u64> {
-        let times = [self.prober.wake_ms(), self.deadline_ms(now)];
-        times.into_iter().flatten().min()
+    /// Returns the time of the next probe or restart, or of the deadline, in milliseconds. `since`
+    /// must not be later than the last call to [`Self::wanted_plans`].
+    pub(crate) fn wake_ms(&self, since: ProbeTime) -> Option<u64> {
+        let restarts = self.containers().iter().map(|container| {
+            let (_, at_us) = self.next_env(&container.spec.name)?;
+            let left_us = u64::try_from(at_us - since.us).ok().filter(|us| *us > 0)?;
+            Some(since.ms + left_us.div_ceil(1_000))
+        });
+        let times = [self.prober.wake_ms(), self.deadline_ms(since)];
+        restarts.chain(times).flatten().min()
     }
 
     /// Returns the status to report. `has_ended` means that the run has ended.
@@ -233,6 +240,17 @@ impl PodState {
             pod_since_us: Some(self.own.directives.since_us),
             ..report
         }
+    }
+
+    /// If a container's environment must be read again for its restart, returns the next instance
+    /// and the end of the backoff in Unix microseconds.
+    fn next_env(&self, name: &str) -> Option<(u32, i64)> {
+        let mut directives = self.own.directives.containers.iter();
+        directives.find(|one| one.name == name && one.rereads_env)?;
+        let record = self.processes.get(name)?;
+        let backoff_us = i64::try_from(record.history.backoff_ms? * 1_000).ok()?;
+        let finished_us = record.history.exit.as_ref()?.finished_us?;
+        Some((record.restarts + 1, finished_us + backoff_us))
     }
 
     fn planned(&self, name: &str) -> Option<&PlanOrigin> {

@@ -33,7 +33,7 @@ pub(super) struct PodContainerView<'a> {
 impl PodContainerView<'_> {
     pub(super) fn status(&self) -> ContainerStatus {
         let (record, spec) = (self.record, &self.container.spec);
-        let has_instance = record.running.is_some() || record.history.exit.is_some();
+        let has_instance = record.has_instance();
         let (state, last_state) = self.states();
         let results = self.results.filter(|_| state.running.is_some());
         let is_started = results.is_some_and(|results| results.is_started);
@@ -55,21 +55,30 @@ impl PodContainerView<'_> {
             started: Some(is_started),
             restart_count: i32::try_from(record.restarts).unwrap_or(i32::MAX),
             allocated_resources: spec.resources.as_ref().and_then(|all| all.requests.clone()),
-            resources: origin.map(|applied| ResourceRequirements {
-                requests: quantities(&applied.requests),
-                limits: quantities(&applied.limits),
-                claims: None,
-            }),
+            resources: has_instance.then(|| self.resources()),
             state: Some(state),
             last_state,
             ..ContainerStatus::default()
         }
     }
 
+    /// Returns the resources that are in effect. Only a running container can lag behind its spec.
+    fn resources(&self) -> ResourceRequirements {
+        if self.record.running.is_none() {
+            return self.container.spec.resources.clone().unwrap_or_default();
+        }
+        let applied = &self.record.history.origin;
+        ResourceRequirements {
+            requests: quantities(&applied.requests),
+            limits: quantities(&applied.limits),
+            claims: None,
+        }
+    }
+
     /// Returns the current state and the last termination.
     fn states(&self) -> (ContainerState, Option<ContainerState>) {
         let (record, history) = (self.record, &self.record.history);
-        let previous = history.previous_exit.as_ref();
+        let previous = history.previous.as_ref().and_then(|one| one.exit.as_ref());
         let previous = previous.map(|exit| self.exited(exit, record.restarts.saturating_sub(1)));
         if record.running.is_some() {
             let state = if self.has_ended {

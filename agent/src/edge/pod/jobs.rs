@@ -82,7 +82,7 @@ impl PodJobs {
                 PodJobReport::Probed(due, result)
             });
         }
-        let wanted = state.wanted_plans();
+        let wanted = state.wanted_plans(probe::now());
         let is_outdated =
             |name: &String, (origin, _): &mut (_, _)| wanted.get(name) != Some(origin);
         for (name, (_, job)) in self.plans.extract_if(.., is_outdated) {

@@ -75,11 +75,12 @@ pub(super) async fn run(
         if let Some(wanted) = updates.borrow_and_update().as_deref() {
             worker.state.update_spec(wanted);
         }
+        let since = now();
         let retry_ms = worker.reconcile().await.err().map(|error| {
             warn!(run = %id, %error, "cannot manage the Pod; retrying");
             clock::now_ms() + RETRY_DELAY_MS
         });
-        let wake_ms = retry_ms.or(worker.state.wake_ms(now()));
+        let wake_ms = retry_ms.or(worker.state.wake_ms(since));
         tokio::select! {
             biased;
             () = stop.cancelled() => break,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::kinds::{PodSettings, RestartPolicy};
+use manifests::references::TaskReferences;
 use serde::{Deserialize, Serialize};
 
 use super::{ContainerRole, ProcessRecord, ProcessRestartPolicy, RunContainer};
@@ -45,6 +46,9 @@ pub struct ContainerDirective {
     pub started_instance: Option<u32>,
     /// The last instance that failed a liveness or startup probe.
     pub unhealthy: Option<UnhealthyInstance>,
+    /// Whether the container's environment comes from objects that can change. The agent then
+    /// builds a new plan for each restart.
+    pub rereads_env: bool,
     /// Whether the container's standard streams are a terminal.
     pub has_terminal: bool,
     /// Whether stdin is closed when the first attached client disconnects.
@@ -101,6 +105,8 @@ pub enum RestartScope {
 pub struct PlanOrigin {
     /// Increases with each change that needs a restart of the container.
     pub revision: u32,
+    /// The instance for which the environment was last read again, or 0.
+    pub instance: u32,
     /// The image name, or empty for a host process.
     pub image: String,
     /// The value for the container's `imageID`.
@@ -121,8 +127,8 @@ pub struct ContainerHistory {
     pub origin: PlanOrigin,
     /// How the current instance ended.
     pub exit: Option<InstanceExit>,
-    /// How the instance before it ended.
-    pub previous_exit: Option<InstanceExit>,
+    /// The history of the instance before it, without that one's own predecessor.
+    pub previous: Option<Box<Self>>,
     /// The backoff after `exit`, in milliseconds. `None` if the container does not restart.
     pub backoff_ms: Option<u64>,
     /// Whether the `postStart` hook is still running.
@@ -176,6 +182,8 @@ impl ContainerDirective {
     pub(crate) fn new(container: &RunContainer, pod: &PodSettings) -> Self {
         let spec = &container.spec;
         let message_policy = spec.termination_message_policy.as_deref();
+        let mut references = TaskReferences::default();
+        references.add_container(spec);
         Self {
             name: spec.name.clone(),
             role: container.role,
@@ -183,10 +191,19 @@ impl ContainerDirective {
             has_startup_probe: spec.startup_probe.is_some(),
             started_instance: None,
             unhealthy: None,
+            rereads_env: !references.is_empty(),
             has_terminal: spec.tty == Some(true),
             stdin_once: spec.stdin == Some(true) && spec.stdin_once == Some(true),
             falls_back_to_log: message_policy == Some("FallbackToLogsOnError"),
         }
+    }
+}
+
+impl ProcessRecord {
+    /// Whether a Pod's container has ever been started.
+    #[must_use]
+    pub(crate) const fn has_instance(&self) -> bool {
+        self.running.is_some() || self.history.exit.is_some()
     }
 }
 
@@ -256,12 +273,14 @@ impl RestartRules {
 
 impl PlanOrigin {
     /// Returns the origin of a container's next plan, or `None` if the plan that was built from
-    /// `current` is up to date. The image ID of a new image is left empty.
+    /// `current` is up to date. The image ID of a new image is left empty. `due` is the instance
+    /// that is waiting for its environment, if any.
     #[must_use]
     pub(crate) fn next(
         current: Option<&Self>,
         container: &Container,
         pod: &CgroupLimits,
+        due: Option<u32>,
     ) -> Option<Self> {
         let resources = container.resources.clone().unwrap_or_default();
         let texts = |list: Option<BTreeMap<String, Quantity>>| -> BTreeMap<String, String> {
@@ -269,6 +288,7 @@ impl PlanOrigin {
             amounts.map(|(name, amount)| (name, amount.0)).collect()
         };
         let mut next = Self {
+            instance: due.or(current.map(|one| one.instance)).unwrap_or(0),
             image: container.image.clone().unwrap_or_default(),
             requests: texts(resources.requests),
             limits: texts(resources.limits),
@@ -348,14 +368,14 @@ mod tests {
             }))
         };
         let pod = CgroupLimits::default();
-        let first = PlanOrigin::next(None, &spec("a", "1", "1Gi"), &pod).unwrap();
+        let first = PlanOrigin::next(None, &spec("a", "1", "1Gi"), &pod, None).unwrap();
         for (changed, revision) in [
             (spec("a", "1", "1Gi"), None),
             (spec("a", "2", "1Gi"), Some(0)),
             (spec("a", "1", "2Gi"), Some(1)),
             (spec("b", "1", "1Gi"), Some(1)),
         ] {
-            let next = PlanOrigin::next(Some(&first), &changed, &pod);
+            let next = PlanOrigin::next(Some(&first), &changed, &pod, None);
             assert_eq!(next.map(|next| next.revision), revision, "{changed:?}");
         }
     }

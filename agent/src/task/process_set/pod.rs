@@ -10,6 +10,10 @@ use crate::task::container_spec::{
 /// Minimum time between the stop signal and SIGKILL, however long the preStop hook took.
 const GRACE_AFTER_SIGNAL_MS: u64 = 2_000;
 
+/// How long a restart waits for the agent to read the container's environment again. After that,
+/// the container gets its old one, so that it also restarts while the agent or the servers are down.
+const ENV_TIMEOUT_MS: u64 = 5_000;
+
 /// The state of a container that only a Pod needs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PodSlot {
@@ -95,6 +99,13 @@ impl ProcessSet {
             pod.instance.is_unhealthy = true;
             pod.stop_by(now_ms.saturating_add(unhealthy.grace_ms.unwrap_or(grace_ms)));
         }
+        if let SlotState::BackingOff { until_ms } = &mut slot.state
+            && directive.rereads_env
+            && plan.map(|plan| plan.origin.instance) > pod.number
+        {
+            // The agent builds this plan only after the backoff.
+            *until_ms = now_ms;
+        }
         if pod.is_outdated() {
             pod.stop_by(now_ms.saturating_add(grace_ms));
             if matches!(slot.state, SlotState::BackingOff { .. }) {
@@ -136,6 +147,7 @@ impl ProcessSet {
         let pod = slot.pod.as_mut()?;
         pod.has_failed = code != 0;
         let (scope, is_outdated) = (pod.restart_scope(code), pod.is_outdated());
+        let rereads_env = pod.directive.rereads_env;
         let is_ephemeral = slot.role == ContainerRole::Ephemeral;
         if self.stop_deadline_ms.is_some() || is_ephemeral {
             slot.state = SlotState::Done;
@@ -156,6 +168,9 @@ impl ProcessSet {
         let until_ms = slot.back_off(now_ms);
         if scope == RestartScope::Pod {
             self.restart_all(until_ms, now_ms);
+        } else if rereads_env {
+            let until_ms = until_ms.saturating_add(ENV_TIMEOUT_MS);
+            slot.state = SlotState::BackingOff { until_ms };
         }
         Some(until_ms - now_ms)
     }

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
+use std::mem;
 use std::os::unix::fs::PermissionsExt;
 
 use super::SupervisedRun;
@@ -186,14 +187,16 @@ impl SupervisedRun<'_> {
         if let Some(plan) = &own.next_plan {
             container.plan = plan.clone();
         }
-        let (plan, previous_exit) = (&container.plan, container.record.history.exit.take());
+        let (plan, mut previous) = (&container.plan, mem::take(&mut container.record.history));
+        previous.previous = None;
+        let previous = previous.exit.is_some().then(|| Box::new(previous));
         container.termination = None;
         container.record = ProcessRecord {
-            restarts: container.record.restarts + u32::from(previous_exit.is_some()),
+            restarts: container.record.restarts + u32::from(previous.is_some()),
             history: ContainerHistory {
                 origin: plan.origin.clone(),
                 is_in_post_start: plan.hooks.started.is_some(),
-                previous_exit,
+                previous,
                 ..ContainerHistory::default()
             },
             ..ProcessRecord::default()

@@ -63,6 +63,7 @@ impl PodScenario {
         let (directive, plan) = &mut self.containers[index];
         match event {
             "plan" => plan.origin.revision = number,
+            "env" => plan.origin.instance = number,
             "probed" => directive.started_instance = Some(number),
             "unhealthy" => {
                 directive.unhealthy = Some(UnhealthyInstance {
@@ -86,6 +87,7 @@ fn parse_container(text: &str) -> (ContainerDirective, ProcessPlan, bool) {
             "always" => directive.restart.policy = ProcessRestartPolicy::Always,
             "on-failure" => directive.restart.policy = ProcessRestartPolicy::OnFailure,
             "probe" => directive.has_startup_probe = true,
+            "env" => directive.rereads_env = true,
             "hook" => plan.hooks.started = Some(HookAction::Sleep { sleep_ms: 1 }),
             "restarts-all" => directive.restart.rules.push(ExitCodeRule {
                 codes: vec![9],
@@ -165,6 +167,20 @@ fn a_new_plan_restarts_a_container_whatever_its_policy_and_backoff() {
          4 exits 1 1 > +1
          5 exits 1 1 >
          6 plan 1 1 > +1",
+    );
+}
+
+#[test]
+fn a_restart_waits_a_few_seconds_for_its_environment() {
+    PodScenario::new("main always env").run(
+        "0 - > +0
+         1 exits 0 1 >
+         2 env 0 0 >
+         3 env 0 1 > +0
+         4 exits 0 1 >
+         5 env 0 1 >
+         15003 - >
+         15004 - > +0",
     );
 }
 
