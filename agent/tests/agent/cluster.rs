@@ -37,6 +37,7 @@ struct FakeStore {
     agent: Option<Value>,
     heartbeats: u64,
     transactions: u64,
+    events: Vec<Value>,
 }
 
 /// One server of the fake cluster.
@@ -279,6 +280,18 @@ impl FakeCluster {
         states
     }
 
+    /// Returns the events of a Pod's container, each as its reason, in order.
+    pub(crate) fn event_reasons(&self, container: &str) -> Vec<String> {
+        let suffix = format!("{{{container}}}");
+        let store = self.store.lock().unwrap();
+        let own = store.events.iter().filter(|event| {
+            let path = event["involvedObject"]["fieldPath"].as_str();
+            path.is_some_and(|path| path.ends_with(&suffix))
+        });
+        own.map(|event| event["reason"].as_str().unwrap().to_owned())
+            .collect()
+    }
+
     pub(crate) fn agent(&self) -> Option<Value> {
         self.store.lock().unwrap().agent.clone()
     }
@@ -350,9 +363,15 @@ async fn serve(listener: TcpListener, cluster: Arc<FakeCluster>, server: Arc<Fak
 fn router(cluster: Arc<FakeCluster>) -> Router {
     Router::new()
         .route("/version", get(async || "{}"))
+        .route("/api/v1/namespaces/default/events", post(record_event))
+        .route(
+            "/api/v1/namespaces/default/events/{name}",
+            patch(record_event),
+        )
         .route("/apis/stoa.dev/v1/join", post(join))
         .route("/apis/stoa.dev/v1/tasks", get(tasks))
         .route("/apis/stoa.dev/v1/transactions", post(transaction))
+        .route("/apis/stoa.dev/v1/agents/{name}/config", post(config))
         .route("/apis/stoa.dev/v1/agents", post(create_agent))
         .route(
             "/apis/stoa.dev/v1/agents/{name}",
@@ -509,6 +528,30 @@ async fn transaction(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Re
     }
     let response = json!({"apiVersion": "stoa.dev/v1", "kind": "TransactionResult", "revision": store.version.to_string(), "results": results});
     axum::Json(response).into_response()
+}
+
+/// Serves the annotations of tasks. There are no ConfigMaps or Secrets.
+async fn config(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {
+    let request: Value = serde_json::from_slice(&body).unwrap();
+    let store = cluster.store.lock().unwrap();
+    let results = request["tasks"].as_array().unwrap().iter().map(|wanted| {
+        let mut all = store.tasks.iter().map(|task| &task["metadata"]);
+        let Some(metadata) = all.find(|metadata| metadata["uid"] == wanted["uid"]) else {
+            return json!({"type": "notYours"});
+        };
+        let annotations = metadata["annotations"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
+        json!({"type": "changed", "version": "1", "labels": {}, "annotations": annotations})
+    });
+    axum::Json(json!({"tasks": results.collect::<Vec<_>>(), "objects": {}})).into_response()
+}
+
+async fn record_event(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {
+    let event: Value = serde_json::from_slice(&body).unwrap();
+    cluster.store.lock().unwrap().events.push(event.clone());
+    axum::Json(event).into_response()
 }
 
 async fn create_agent(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Response {

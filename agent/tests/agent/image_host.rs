@@ -160,7 +160,7 @@ pub(crate) fn pod(settings: Value, spec: Value) -> Value {
 }
 
 /// Adds fields to an object. Lists are concatenated, except `command`.
-fn extended(mut object: Value, fields: Value) -> Value {
+pub(crate) fn extended(mut object: Value, fields: Value) -> Value {
     let Value::Object(fields) = fields else {
         panic!("{fields}");
     };

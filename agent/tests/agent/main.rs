@@ -24,7 +24,12 @@ mod multi_process;
 mod namespace_user;
 mod network;
 mod paused;
+mod pod_host;
+mod pod_images;
 mod pod_isolation;
+mod pod_lifecycle;
+mod pod_recovery;
+mod pod_streams;
 mod servers;
 mod service;
 mod supervisor;
@@ -142,6 +147,29 @@ fn trials() -> Vec<Trial> {
             a_failed_process_is_restarted
             exec_joins_the_environment_of_the_process
         }
+        pod_lifecycle {
+            a_container_restarts_alone_and_backs_off
+            a_restart_reads_the_environment_again
+            a_failed_container_fails_the_pod_once_the_others_have_ended
+            containers_start_in_order_and_sidecars_stop_last
+            a_failed_init_container_keeps_the_others_from_starting
+            hooks_send_requests_and_sleep
+            a_failed_post_start_hook_restarts_its_container
+            probes_act_on_their_own_container
+            a_deadline_ends_a_running_or_a_waiting_pod
+            an_ephemeral_container_runs_once_beside_the_others
+        }
+        pod_recovery {
+            no_container_runs_twice_however_often_the_agent_dies
+            a_pod_starts_again_after_a_reboot_unless_its_policy_is_never
+            a_pod_starts_again_after_the_loss_of_its_supervisor
+            a_pod_that_stops_with_its_agent_starts_again_with_the_next
+        }
+        pod_streams {
+            the_unversioned_protocol_reports_only_failures
+            stdin_once_ends_with_the_input_of_the_first_client
+            attach_reaches_the_terminal_and_ends_with_its_container
+        }
         upgrade {
             a_checkpoint_of_the_first_release_is_launched
             a_pipe_as_output_does_not_block_the_launch
@@ -162,6 +190,13 @@ fn trials() -> Vec<Trial> {
             the_volumes_of_an_image_are_writable_on_a_read_only_root
             hosts_is_a_writable_copy_on_the_host_network
             a_launch_error_names_the_missing_capability_or_file
+        }
+        pod_images {
+            a_restart_and_a_reboot_keep_the_volumes_but_not_the_root
+            nothing_leaks_however_often_the_agent_dies
+            a_new_image_restarts_only_its_container
+            a_container_is_resized_in_place_or_by_a_restart
+            an_ephemeral_container_sees_the_processes_of_its_target
         }
         pod_isolation {
             a_pod_has_the_defaults_of_kubernetes

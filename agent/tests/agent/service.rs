@@ -33,14 +33,14 @@ fn until_gated(sandbox: &Path) {
     wait::until_true("the command has begun", || sandbox.join("go").exists());
 }
 
-fn pid_of(host: &TestHost, name: &str, file: &str) -> i64 {
+pub(crate) fn pid_of(host: &TestHost, name: &str, file: &str) -> i64 {
     let text = fs::read(host.run_dir(name, 0).join(file)).unwrap();
     serde_json::from_slice::<Value>(&text).unwrap()["pid"]
         .as_i64()
         .unwrap()
 }
 
-fn send_signal(signal: &str, pid: i64) {
+pub(crate) fn send_signal(signal: &str, pid: i64) {
     assert!(
         Command::new("kill")
             .args([signal, &pid.to_string()])
@@ -50,7 +50,7 @@ fn send_signal(signal: &str, pid: i64) {
     );
 }
 
-fn is_alive(pid: i64) -> bool {
+pub(crate) fn is_alive(pid: i64) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     !stat.is_empty() && !stat.contains(") Z ")
 }

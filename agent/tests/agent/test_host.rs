@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use agent::{AgentRunError, Handle, Options, Service};
 use bytes::Bytes;
+use client::channel::ChannelFrame;
+use client::edge::socket;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::CertificateDer;
@@ -168,6 +170,41 @@ impl TestHost {
         let handle = self.agent.as_ref().unwrap().handle.clone();
         self.servers
             .block_on(get(&self.cluster, handle.address(), organisation, path))
+    }
+
+    /// Opens an exec or attach stream of a task, sends `input`, and returns what arrives on each
+    /// channel until the agent closes the stream.
+    pub(crate) fn stream(
+        &self,
+        name: &str,
+        (request, protocol): (&str, &str),
+        input: &[ChannelFrame],
+    ) -> [String; 4] {
+        let address = self.agent.as_ref().unwrap().handle.address();
+        let path = format!("/v1/tasks/{}/0/{request}", self.cluster.uid(name));
+        let exchange = async {
+            let stream = TokioIo::new(connect(&self.cluster, address, "stoa:servers").await);
+            let (mut sender, connection) =
+                hyper::client::conn::http1::handshake(stream).await.unwrap();
+            tokio::spawn(connection.with_upgrades());
+            let send =
+                move |request: http::Request<kube::client::Body>| sender.send_request(request);
+            let client = kube::Client::new(tower::service_fn(send), "default");
+            let opened = socket::dial_with_protocols(&client, &path, protocol).await;
+            let (mut writer, mut reader) = opened.unwrap();
+            for frame in input {
+                writer.send_frame(frame).await.unwrap();
+            }
+            let mut channels = <[String; 4]>::default();
+            while let Some(frame) = reader.recv_frame().await {
+                if let ChannelFrame::Data(channel, data) = frame {
+                    channels[usize::from(channel)] += &String::from_utf8_lossy(&data);
+                }
+            }
+            channels
+        };
+        let limited = async { tokio::time::timeout(wait::TIMEOUT, Box::pin(exchange)).await };
+        self.servers.block_on(limited).unwrap()
     }
 }
 

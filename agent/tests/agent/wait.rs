@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Polls `check` until it succeeds. Panics with its last error on timeout.
 pub(crate) fn until<T>(mut check: impl FnMut() -> Result<T, String>) -> T {

@@ -1,0 +1,127 @@
+//! The life of Pods whose containers have images, volumes and cgroups.
+
+use serde_json::{Value, json};
+
+use super::image_host::{ImageHost, pod};
+use super::pod_host::{await_file, exited, waiting};
+use super::pod_recovery::{assert_nothing_is_left, crash_until, reboot};
+use super::wait;
+
+const IDLE: &str = "trap 'exit 0' TERM; echo up; sleep 1000 & wait";
+
+/// Starts the Pod with an emptyDir volume, which each container mounts at `/data`.
+fn start_with_volume(host: &ImageHost, policy: &str, scripts: &[(&str, &str)]) {
+    let fields = json!({
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+        "terminationMessagePath": "/dev/termination-log",
+    });
+    let container = |(name, script): &(&str, &str)| host.container(name, script, fields.clone());
+    let containers: Vec<Value> = scripts.iter().map(container).collect();
+    let volumes = json!({"volumes": [{"name": "data", "emptyDir": {}}]});
+    host.start(
+        "p",
+        &containers,
+        pod(json!({"restartPolicy": policy}), volumes),
+    );
+}
+
+pub(crate) fn a_restart_and_a_reboot_keep_the_volumes_but_not_the_root() {
+    let mut host = ImageHost::new();
+    let script = format!(
+        "test -e /old && echo old root; touch /old; echo x >> /data/runs; wc -l < /data/runs
+         mkdir /data/once 2> /dev/null && printf bye > /dev/termination-log && exit 1; {IDLE}"
+    );
+    start_with_volume(&host, "Always", &[("main", &script)]);
+    let status = host.host.until_instance("main", 1);
+    assert_eq!(status["lastState"]["terminated"]["message"], "bye");
+    host.until_output("p", "main", "1\n2\nup\n");
+    host.host.until_events("main", "Pulled Created Started");
+    reboot(&mut host.host);
+    host.until_output("p", "main", "1\n2\nup\n3\nup\n");
+    host.host.until_instance("main", 2);
+    host.stop("p", "20s");
+    assert_nothing_is_left(&host.host);
+}
+
+pub(crate) fn nothing_leaks_however_often_the_agent_dies() {
+    let mut host = ImageHost::new();
+    let second = format!("{}; cat /data/runs", await_file("/data/runs"));
+    let first = "echo ran >> /data/new; mv /data/new /data/runs; echo once";
+    start_with_volume(&host, "Never", &[("first", first), ("second", &second)]);
+    crash_until(&mut host.host, |host| host.file("../reported") == "true");
+    assert_eq!(host.until_ended("p")["state"], "Finished");
+    assert_eq!(host.output("p", "first"), "once\n");
+    assert_eq!(host.output("p", "second"), "ran\n");
+    assert_nothing_is_left(&host.host);
+}
+
+pub(crate) fn a_new_image_restarts_only_its_container() {
+    let host = ImageHost::new();
+    let other = ImageHost::with_image(&json!({"Env": ["VERSION=2"]}), |_| {});
+    let script = format!("echo ${{VERSION-1}}; {IDLE}");
+    let mut containers = [
+        host.container("main", &script, json!({})),
+        host.container("kept", IDLE, json!({})),
+        host.container("late", IDLE, json!({"image": "oci:/no/such/layout:1"})),
+    ];
+    host.start("p", &containers, pod(json!({}), json!({})));
+    host.until_output("p", "main", "1\nup\n");
+    let first = host.host.until_instance("main", 0);
+    host.host.until_container("late", &waiting("ErrImagePull"));
+    let image = other.container("", "", json!({}))["image"].clone();
+    (containers[0]["image"], containers[2]["image"]) = (image.clone(), image.clone());
+    host.host.change_pod(&json!({"containers": containers}));
+    host.until_output("p", "main", "1\nup\n2\nup\n");
+    let second = host.host.until_instance("main", 1);
+    assert_eq!(second["image"], image);
+    assert_ne!(second["imageID"], first["imageID"]);
+    host.host.until_instance("late", 0);
+    host.host.until_instance("kept", 0);
+    host.stop("p", "0s");
+}
+
+pub(crate) fn a_container_is_resized_in_place_or_by_a_restart() {
+    let host = ImageHost::new();
+    let sized = |memory: &str| {
+        let resources = json!({"limits": {"memory": memory}});
+        let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+        let restarts = json!({"resources": resources, "resizePolicy": policy});
+        [
+            host.container("stays", IDLE, json!({"resources": resources})),
+            host.container("restarts", IDLE, restarts),
+        ]
+    };
+    let requests = json!({"resources": {"mem": "128Mi"}});
+    host.start("p", &sized("64Mi"), pod(json!({}), requests));
+    host.until_output("p", "restarts", "up\n");
+    let requests = json!({"mem": "256Mi"});
+    let resized = json!({
+        "spec": {"containers": sized("128Mi"), "resources": requests},
+        "status": {"process": {"digest": "p", "resources": requests}},
+    });
+    host.host.cluster.put("p", &resized);
+    for (name, restarts) in [("stays", 0), ("restarts", 1)] {
+        let resources = json!({"limits": {"memory": "128Mi"}});
+        let wanted = json!({"restartCount": restarts, "resources": resources});
+        host.host.until_container(name, &wanted);
+        let script = "cd /sys/fs/cgroup; cat memory/memory.limit_in_bytes || cat memory.max";
+        assert_eq!(host.exec("p", name, script), "134217728\n");
+    }
+    host.stop("p", "0s");
+}
+
+pub(crate) fn an_ephemeral_container_sees_the_processes_of_its_target() {
+    let host = ImageHost::new();
+    let main = host.container("main", "exec sleep 1000", json!({}));
+    host.start("p", &[main], pod(json!({}), json!({})));
+    host.exec("p", "main", "grep -x sleep /proc/1/comm");
+    let debug = host.container("debug", "cat /proc/1/comm", json!({}));
+    let added = json!([{"container": debug, "target": "main"}]);
+    host.host
+        .change_pod(&json!({"pod": {"ephemeralContainers": added}}));
+    host.host.until_container("debug", &exited(0));
+    assert_eq!(host.output("p", "debug"), "sleep\n");
+    host.host.cluster.delete("p");
+    wait::until_true("the end", || host.host.file("../reported") == "true");
+    assert_nothing_is_left(&host.host);
+}

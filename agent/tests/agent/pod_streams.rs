@@ -1,0 +1,54 @@
+//! Exec in a Pod's containers, and attach to their stdin and terminal.
+
+use client::channel::{ChannelFrame, PROTOCOLS, STDIN, UNVERSIONED_PROTOCOL, resize};
+use serde_json::json;
+
+use super::pod_host::{exited, process};
+use super::test_host::TestHost;
+
+const ATTACH: (&str, &str) = ("attach?stdin=true&stdout=true", PROTOCOLS[0]);
+
+fn input(text: &'static str) -> ChannelFrame {
+    ChannelFrame::Data(STDIN, text.into())
+}
+
+pub(crate) fn the_unversioned_protocol_reports_only_failures() {
+    let host = TestHost::started();
+    let main = process("main", "exec sleep 1000", json!({}));
+    host.start_pod("Never", json!({"containers": [main]}));
+    host.until_state("p", "Running");
+    let exec = |command: &str| {
+        let request = format!("exec?stdout=1&command={command}");
+        host.stream("p", (&request, UNVERSIONED_PROTOCOL), &[])
+    };
+    assert_eq!(exec("echo&command=hello"), ["", "hello\n", "", ""]);
+    assert_eq!(exec("false")[3], "command terminated with exit code 1");
+}
+
+pub(crate) fn stdin_once_ends_with_the_input_of_the_first_client() {
+    let host = TestHost::started();
+    let fields = json!({"stdin": true, "stdinOnce": true});
+    let main = process("main", "cat; echo end", fields);
+    host.start_pod("Never", json!({"containers": [main]}));
+    host.until_state("p", "Running");
+    let frames = [input("hello\n"), ChannelFrame::End(STDIN)];
+    assert_eq!(host.stream("p", ATTACH, &frames)[1], "hello\nend\n");
+    host.until_state("p", "Finished");
+}
+
+pub(crate) fn attach_reaches_the_terminal_and_ends_with_its_container() {
+    let host = TestHost::started();
+    let script = "read word; echo $word $TERM $(stty size < /dev/tty); exit 3";
+    let containers = [
+        process("main", script, json!({"stdin": true, "tty": true})),
+        process("other", "exec sleep 1000", json!({})),
+    ];
+    host.start_pod("Never", json!({"containers": containers}));
+    host.until_state("p", "Running");
+    host.until_instance("main", 0);
+    let request = format!("{}&tty=true", ATTACH.0);
+    let frames = [resize(100, 40), input("hello\n")];
+    let output = host.stream("p", (&request, ATTACH.1), &frames);
+    assert_eq!(output[1], "hello\r\nhello xterm 40 100\r\n");
+    host.until_container("main", &exited(3));
+}
