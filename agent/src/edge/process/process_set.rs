@@ -35,7 +35,7 @@ use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::files::segments::LogSegments;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
-use crate::edge::kernel::procs::{self, ProcStat};
+use crate::edge::kernel::procs;
 use crate::edge::kernel::signals::SupervisorSignals;
 use crate::task::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
 
@@ -332,28 +332,24 @@ impl<'a> SupervisedRun<'a> {
             None
         };
         // A command that has already exited may be missing from `/proc`. Fall back to its init
-        // process, which is still visible because it has not been reaped.
+        // process. If that has just been reaped too, the start time 0 matches no process.
         let command = child.and_then(|pid| procs::stat(pid).ok());
-        let command = command.map_or_else(|| procs::stat(child_pid), Ok)?;
-        container.record.running = Some((command.pid, command.start_ticks));
+        let command = command.map_or_else(|| procs::stat(child_pid), Ok);
+        let (pid, ticks) = match command {
+            Ok(stat) => (stat.pid, stat.start_ticks),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => (child_pid, 0),
+            Err(e) => return Err(e),
+        };
+        container.record.running = Some((pid, ticks));
         container.record.started_us = Some(at_us);
         container.record.refused = None;
         if self.has_plans {
             container.record.restarts += u32::from(container.termination.is_some());
             self.dir
                 .write_process_record(&container.plan.name, &container.record)?;
-        }
-        if self.has_plans {
             self.record_supervisor_pid(at_us)?;
         } else {
-            let ProcStat {
-                pid, start_ticks, ..
-            } = command;
-            self.record_start(Started {
-                pid,
-                ticks: start_ticks,
-                at_us,
-            })?;
+            self.record_start(Started { pid, ticks, at_us })?;
         }
         self.lifecycle.on_started(index);
         if self.containers[index].plan.hooks.started.is_some() {
