@@ -57,6 +57,8 @@ chmod 1777 /new/var/tmp
 mount -t proc none /new/proc
 mount -t sysfs none /new/sys
 mount -t cgroup2 none /new/sys/fs/cgroup
+# As systemd does.
+echo +cpu +memory +pids > /new/sys/fs/cgroup/cgroup.subtree_control
 mount -t tmpfs none /new/run
 mount --move /dev /new/dev
 mkdir -p /new/dev/pts

@@ -1,9 +1,11 @@
 //! What the program of an image can rely on, as under runc: its process, its files and its errors.
 
 use std::fs;
-use std::os::unix::fs::{chown, symlink};
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::path::PathBuf;
 
 use rustix::fs::{XattrFlags, setxattr};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde_json::json;
 
 use super::image_host::{ImageHost, create_dir, pod};
@@ -46,13 +48,62 @@ pub(crate) fn a_user_has_its_groups_working_directory_and_default_signals() {
     assert_eq!(host.run("strict", "id -G", json!({}), strict), "1000 7\n");
 }
 
-pub(crate) fn a_real_time_signal_stops_a_program() {
+pub(crate) fn the_output_and_variables_of_a_program_are_in_proc_1() {
+    let host = ImageHost::with_image(&json!({"Env": ["OWN=value"]}), |_| {});
+    let script = "tr '\\0' '\\n' < /proc/1/environ | grep ^OWN= > /proc/1/fd/1
+                  ! head -c 1 /proc/1/maps /proc/1/task/1/environ -q 2> /dev/null | grep -a ''";
+    for (name, spec) in [
+        ("root", json!({})),
+        ("user", json!({"user": "app"})),
+        ("mapped", json!({"hostUsers": false})),
+    ] {
+        let output = host.run(name, script, json!({}), spec);
+        assert_eq!(output, "OWN=value\n", "{name}");
+    }
+}
+
+pub(crate) fn the_stop_signal_is_the_containers_or_else_the_images() {
     let host = ImageHost::with_image(&json!({"StopSignal": "SIGRTMIN+3"}), |_| {});
-    let script = "trap 'echo stopped; exit 0' 37; echo up; sleep 1000 & wait";
-    host.start("t", &[host.container("main", script, json!({}))], json!({}));
-    host.until_output("t", "main", "up\n");
-    host.stop("t", "20s");
-    assert_eq!(host.output("t", "main"), "up\nstopped\n");
+    let script = "for n in 10 15 37; do trap \"echo $n; exit 0\" $n; done
+                  echo up; sleep 1000 & wait";
+    let own = || json!({"lifecycle": {"stopSignal": "SIGUSR1"}});
+    for (name, container, spec, wanted) in [
+        ("image", json!({}), json!({}), "up\n37\n"),
+        ("task", own(), json!({}), "up\n10\n"),
+        ("pod", own(), pod(json!({}), json!({})), "up\n10\n"),
+    ] {
+        host.start(name, &[host.container("main", script, container)], spec);
+        host.until_output(name, "main", "up\n");
+        host.stop(name, "20s");
+        assert_eq!(host.output(name, "main"), wanted, "{name}");
+    }
+}
+
+/// A tmpfs that is unmounted on drop.
+struct MountedTmpfs(PathBuf);
+
+impl Drop for MountedTmpfs {
+    fn drop(&mut self) {
+        unmount(&self.0, UnmountFlags::DETACH).unwrap();
+    }
+}
+
+pub(crate) fn submounts_are_read_only_on_request_and_in_a_task() {
+    let dir = tempfile::tempdir().unwrap();
+    let inner = create_dir(dir.path().join("inner"), 0o755);
+    mount("tmpfs", &inner, "tmpfs", MountFlags::empty(), c"size=4k").unwrap();
+    let _mounted = MountedTmpfs(inner);
+    let modes = ["Disabled", "Enabled", "IfPossible", "unset"].map(|name| {
+        let (path, mode) = (format!("/v/{name}"), (name != "unset").then_some(name));
+        json!({"name": "v", "mountPath": path, "readOnly": true, "recursiveReadOnly": mode})
+    });
+    let mounts = || json!({"volumeMounts": modes});
+    let spec = || json!({"volumes": [{"name": "v", "hostPath": {"path": dir.path()}}]});
+    let script = "cd /v; for at in * */inner; do touch $at/a 2> /dev/null && echo $at; done; true";
+    let host = ImageHost::new();
+    assert_eq!(host.run("t", script, mounts(), spec()), "Disabled/inner\n");
+    let writable = host.run("p", script, mounts(), pod(json!({}), spec()));
+    assert_eq!(writable, "Disabled/inner\nunset/inner\n");
 }
 
 pub(crate) fn a_user_writes_to_its_sub_path() {
@@ -112,9 +163,11 @@ pub(crate) fn hosts_is_a_writable_copy_on_the_host_network() {
     ImageHost::new().run("t", script, mounts, spec);
 }
 
-pub(crate) fn a_launch_error_names_the_missing_capability_or_file() {
+pub(crate) fn an_error_names_what_the_program_lacks() {
     let host = ImageHost::with_image(&json!({}), |root| {
         fs::copy("/usr/bin/true", root.join("ping")).unwrap();
+        fs::write(root.join("sigsys"), "#!/bin/sh\nkill -SYS $$\n").unwrap();
+        fs::set_permissions(root.join("sigsys"), fs::Permissions::from_mode(0o755)).unwrap();
         // `cap_net_raw=ep`.
         let xattr = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes);
         let (name, flags) = ("security.capability", XattrFlags::empty());
@@ -123,6 +176,11 @@ pub(crate) fn a_launch_error_names_the_missing_capability_or_file() {
     for (name, program, wanted) in [
         ("ping", "/ping", "/ping has the file capabilities NET_RAW,"),
         ("missing", "/none", "there is no such file in the image"),
+        (
+            "foreign",
+            "/sigsys",
+            "a 32-bit program needs seccompProfile",
+        ),
     ] {
         let container = host.container("main", "", json!({"command": [program]}));
         host.start(name, &[container], json!({}));

@@ -2,11 +2,13 @@
 //! runs them on v2.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
 use super::image_host::{ImageHost, pod};
+use super::test_host::TestHost;
 
 /// Defines `show V1-FILE V2-FILE`, which prints a file of the container's cgroup.
 const SHOW: &str = "show() { cat /sys/fs/cgroup/$1 2>/dev/null || cat /sys/fs/cgroup/$2; };";
@@ -71,18 +73,16 @@ pub(crate) fn the_memory_limit_kills_only_its_container() {
     host.until_status_has("p", "OOMKilled");
     host.exec("p", "other", "grep -x sleep /proc/1/comm");
     assert_eq!(host.output("p", "other"), "up\n");
-    if is_v2() {
-        host.exec("p", "other", "grep -x 1 /sys/fs/cgroup/memory.oom.group");
-    }
     host.stop("p", "0s");
 }
 
 pub(crate) fn the_cpu_limit_throttles() {
-    let script = format!(
-        "{SHOW} until show cpu/cpu.stat cpu.stat | grep -q '^nr_throttled [1-9]'; do :; done"
-    );
-    let container = limited(&json!({"cpu": "50m"}));
-    ImageHost::new().run("p", &script, container, pod(json!({}), json!({})));
+    let script = "cd /sys/fs/cgroup; test -d cpu && cd cpu
+                  while :; do while read name count; do
+                      test $name = nr_throttled && test $count -gt 0 && exit 0
+                  done < cpu.stat; done";
+    let container = limited(&json!({"cpu": "200m"}));
+    ImageHost::new().run("p", script, container, pod(json!({}), json!({})));
 }
 
 pub(crate) fn the_pids_limit_stops_forks() {
@@ -109,7 +109,7 @@ pub(crate) fn only_the_standard_devices_can_be_opened() {
     assert_eq!(host.run("pod", script, mknod(), spec), denied);
 }
 
-/// The JVM reads its memory limit only if it finds these controllers.
+/// The JVM reads its memory limit only if it also finds cpuset and cpuacct.
 pub(crate) fn a_runtime_finds_its_memory_limit() {
     let mut script = format!("{SHOW} show memory/memory.limit_in_bytes memory.max");
     let own = fs::read_to_string("/proc/self/cgroup").unwrap();
@@ -121,4 +121,67 @@ pub(crate) fn a_runtime_finds_its_memory_limit() {
     let spec = json!({"resources": {"mem": "256Mi"}});
     let seen = ImageHost::new().run("t", &script, json!({}), spec);
     assert_eq!(seen, "268435456\n");
+}
+
+/// Returns the host's Java, if it is in `/usr`, which the image has.
+pub(crate) fn find_java() -> Result<PathBuf, String> {
+    let java = fs::canonicalize("/usr/bin/java").ok();
+    java.filter(|java| java.starts_with("/usr"))
+        .ok_or_else(|| "there is no Java in /usr".to_owned())
+}
+
+pub(crate) fn java_sizes_its_heap_by_the_memory_limit() {
+    // Debian's Java has symlinks to its configuration in `/etc`.
+    let etc = fs::read_dir("/etc").unwrap().flatten();
+    let names = etc.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+    for (index, dir) in names.filter(|name| name.starts_with("java")).enumerate() {
+        let (name, path) = (format!("v{index}"), Path::new("/etc").join(dir));
+        volumes.push(json!({"name": name, "hostPath": {"path": path}}));
+        mounts.push(json!({"name": name, "mountPath": path, "readOnly": true}));
+    }
+    let script = format!(
+        "{} -XX:+PrintFlagsFinal -version | sed -n 's/.* MaxHeapSize *:*= *\\([0-9]*\\).*/\\1/p'",
+        find_java().unwrap().display()
+    );
+    let spec = json!({"resources": {"cpus": "1", "mem": "256Mi"}, "volumes": volumes});
+    let heap = ImageHost::new().run("t", &script, json!({"volumeMounts": mounts}), spec);
+    assert!(heap.trim().parse::<u64>().unwrap() < 256 << 20, "{heap}");
+}
+
+pub(crate) fn has_only_v2() -> Result<(), String> {
+    is_v2()
+        .then_some(())
+        .ok_or_else(|| "this host has cgroup v1; use e2e/vm.sh".to_owned())
+}
+
+pub(crate) fn an_oom_kill_ends_the_whole_container() {
+    let host = ImageHost::new();
+    // Only the subshell exceeds the limit.
+    let script = "(x=x; while :; do x=$x$x; done); exec sleep 1000";
+    for (name, spec) in [
+        ("task", json!({"resources": {"mem": "32Mi"}})),
+        ("pod", pod(json!({}), json!({}))),
+    ] {
+        let container = host.container("main", script, limited(&json!({"memory": "32Mi"})));
+        host.start(name, &[container], spec);
+        let status = host.until_ended(name);
+        assert_eq!(status["reason"], "MemoryLimit", "{status}");
+    }
+}
+
+/// As for an agent in a container, whose processes are in the top cgroup of its cgroup namespace.
+pub(crate) fn processes_in_the_delegated_cgroup_move_to_a_leaf() {
+    let mut host = TestHost::new();
+    let mut process = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    let top = Path::new("/sys/fs/cgroup").join(&host.groups.name);
+    fs::write(top.join("cgroup.procs"), process.id().to_string()).unwrap();
+    host.start();
+    let spec = json!({"command": ["true"], "resources": {"mem": "64Mi"}});
+    host.cluster.put("t", &json!({"spec": spec}));
+    let status = host.until_state("t", "Finished");
+    assert_eq!(status["notEnforced"], Value::Null);
+    let moved = fs::read_to_string(top.join("stoa-agent/cgroup.procs")).unwrap();
+    assert_eq!(moved.trim(), process.id().to_string());
+    process.wait().unwrap();
 }

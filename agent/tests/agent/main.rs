@@ -179,17 +179,20 @@ fn trials() -> Vec<Trial> {
         }
     };
     let allowed = isolate::can_isolate();
+    let containers = allowed.clone().and_then(|()| cgroups::can_limit_memory());
     trials.extend(supported_trials! {
-        allowed.clone().and_then(|()| cgroups::can_limit_memory());
+        containers.clone();
         image_runtime {
             a_program_is_pid_1_on_request_or_if_it_is_an_init_system
             a_user_has_its_groups_working_directory_and_default_signals
-            a_real_time_signal_stops_a_program
+            the_output_and_variables_of_a_program_are_in_proc_1
+            the_stop_signal_is_the_containers_or_else_the_images
+            submounts_are_read_only_on_request_and_in_a_task
             a_user_writes_to_its_sub_path
             a_volume_is_mounted_inside_a_read_only_volume
             the_volumes_of_an_image_are_writable_on_a_read_only_root
             hosts_is_a_writable_copy_on_the_host_network
-            a_launch_error_names_the_missing_capability_or_file
+            an_error_names_what_the_program_lacks
         }
         pod_images {
             a_restart_and_a_reboot_keep_the_volumes_but_not_the_root
@@ -204,6 +207,7 @@ fn trials() -> Vec<Trial> {
             containers_share_memory_and_on_request_their_processes
             a_pod_may_have_the_namespaces_of_the_host
             a_sysctl_applies_to_the_pod
+            a_pod_may_have_a_user_namespace
         }
         limits {
             each_container_of_a_pod_has_its_own_limits_and_usage
@@ -212,6 +216,17 @@ fn trials() -> Vec<Trial> {
             the_pids_limit_stops_forks
             only_the_standard_devices_can_be_opened
             a_runtime_finds_its_memory_limit
+        }
+    });
+    trials.extend(supported_trials! {
+        containers.clone().and(limits::find_java().map(drop));
+        limits { java_sizes_its_heap_by_the_memory_limit }
+    });
+    trials.extend(supported_trials! {
+        containers.and(limits::has_only_v2());
+        limits {
+            an_oom_kill_ends_the_whole_container
+            processes_in_the_delegated_cgroup_move_to_a_leaf
         }
     });
     for (name, test) in isolate::TESTS.into_iter().chain(namespace_user::TESTS) {

@@ -68,9 +68,26 @@ pub(crate) fn a_pod_may_have_the_namespaces_of_the_host() {
 }
 
 pub(crate) fn a_sysctl_applies_to_the_pod() {
-    let name = "kernel.shm_rmid_forced";
-    let settings = json!({"sysctls": [{"name": name, "value": "1"}]});
-    let script = "cat /proc/sys/kernel/shm_rmid_forced";
-    let seen = ImageHost::new().run("p", script, json!({}), pod(settings, json!({})));
-    assert_eq!(seen, "1\n");
+    let settings = json!({"sysctls": [
+        {"name": "kernel.shm_rmid_forced", "value": "1"},
+        {"name": "net/core/somaxconn", "value": "777"},
+    ]});
+    let files = ["kernel/shm_rmid_forced", "net/core/somaxconn"];
+    let on_host = || files.map(|file| fs::read(format!("/proc/sys/{file}")).unwrap());
+    let before = on_host();
+    let script = format!("cd /proc/sys; cat {}", files.join(" "));
+    let spec = pod(settings, json!({"network": {"mode": "None"}}));
+    assert_eq!(
+        ImageHost::new().run("p", &script, json!({}), spec),
+        "1\n777\n"
+    );
+    assert_eq!(on_host(), before);
+}
+
+pub(crate) fn a_pod_may_have_a_user_namespace() {
+    let host = ImageHost::with_image(&json!({"Volumes": {"/data": {}}}), |_| {});
+    let script = "touch /data/a /dev/shm/a; echo $$ $(stat -c %u / /data /data/a /dev/shm/a)
+                  read inside outside count < /proc/1/uid_map; echo $count";
+    let spec = pod(json!({}), json!({"hostUsers": false}));
+    assert_eq!(host.run("p", script, json!({}), spec), "1 0 0 0 0\n65536\n");
 }

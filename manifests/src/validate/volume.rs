@@ -165,11 +165,13 @@ impl SemanticValidator {
                 .push(FieldError::forbidden(expression.path, reason));
         }
         let depth = mount.field("recursiveReadOnly");
-        if !matches!(depth.text(), None | Some("" | "Disabled")) {
-            self.errors.push(FieldError::forbidden(
-                depth.path,
-                "not supported; use readOnly",
-            ));
+        self.enum_value(&depth, &["Disabled", "IfPossible", "Enabled"]);
+        // Mounts that propagate from the host later would be writable.
+        let is_possible =
+            mount.field("readOnly").value == true && propagation.text() != Some("HostToContainer");
+        if matches!(depth.text(), Some("IfPossible" | "Enabled")) && !is_possible {
+            let reason = "requires readOnly: true, and no mountPropagation";
+            self.errors.push(FieldError::forbidden(depth.path, reason));
         }
     }
 }

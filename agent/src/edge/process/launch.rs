@@ -117,6 +117,10 @@ impl LaunchStage {
         // command with ptrace access could take over that more privileged process.
         drop(gate_writer);
         io::copy(&mut gate, &mut io::sink())?;
+        if is_confined(&self.plan) {
+            // The command can run without them, and some kernels forbid such mounts.
+            let _files_stay_closed = steps::replace_init_files();
+        }
         Ok(None)
     }
 

@@ -4,6 +4,7 @@
 mod cgroup_mounts;
 mod devices;
 mod identity;
+mod init_files;
 mod mount_points;
 mod root;
 mod user_namespace;
@@ -29,6 +30,7 @@ use crate::task::{IsolationStep, RlimitResource, UnsharedNamespace};
 
 pub(super) use self::devices::reopen_dev_null;
 pub(super) use self::identity::{drop_init_capabilities, drop_privileges, home_dir};
+pub(super) use self::init_files::replace_init_files;
 pub(super) use self::root::enter_empty_root;
 pub(super) use self::user_namespace::UserNamespace;
 

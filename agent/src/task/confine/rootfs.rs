@@ -117,6 +117,9 @@ pub struct BindMount {
     pub inner: PathBuf,
     /// Whether the mount is read-only.
     pub read_only: bool,
+    /// Whether the mounts below a read-only mount stay writable (`recursiveReadOnly: Disabled`).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub writable_submounts: bool,
     /// Whether mounts made later on the host propagate into this mount (`HostToContainer`).
     pub follows: bool,
     /// Whether to skip the mount if the host path does not exist.

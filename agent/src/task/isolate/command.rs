@@ -175,7 +175,9 @@ impl PlanContext<'_> {
         let from_image = self.image.map(|image| image.config.stop_signal.as_str());
         let named = own.or(from_image).filter(|name| !name.is_empty());
         named.map_or(Ok(SIGTERM), |name| {
-            parse_signal(name).ok_or_else(|| format!("there is no signal {name:?}"))
+            parse_signal(name).ok_or_else(|| {
+                format!("there is no signal {name:?}; set lifecycle.stopSignal, e.g. to SIGTERM")
+            })
         })
     }
 }

@@ -163,7 +163,11 @@ impl PlanContext<'_> {
         } else {
             self.prepared.volumes.get(SHM_VOLUME)?
         };
-        Some(mount(at, writable(source)))
+        let bind = BindMount {
+            optional: true,
+            ..BindMount::from_path(source)
+        };
+        Some(mount(at, MountSource::Bind(bind)))
     }
 
     fn network_files(&self, privileges: &ContainerPrivileges) -> Vec<RootfsMount> {
@@ -265,8 +269,13 @@ impl PlanContext<'_> {
         let mounts = self.container.spec.volume_mounts.iter().flatten();
         let mut places = mounts.map(|other| self.mount_path(other));
         let has_nested = places.any(|place| place != at && place.starts_with(&at));
+        let is_recursive = match wanted.recursive_read_only.as_deref() {
+            None | Some("") => self.pod_settings().is_none(),
+            Some(mode) => mode != "Disabled",
+        };
         let source = BindMount {
             inner,
+            writable_submounts: !is_recursive && !is_managed,
             has_mount_points: is_managed && (has_nested || at == Path::new("/etc")),
             read_only: is_managed || wanted.read_only.unwrap_or(false),
             follows,

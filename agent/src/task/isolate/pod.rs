@@ -12,20 +12,16 @@ use crate::task::confine::{IsolationStep, OomPriority};
 use crate::task::container_spec::PidNamespace;
 use crate::task::limits::{CONTAINER_CGROUP_PREFIX, CgroupLimits};
 
-/// The sysctls that affect only the Pod that sets them. The kubelet allows the same ones by default.
-const SAFE_SYSCTLS: [&str; 12] = [
+/// The sysctls of an IPC namespace, other than `fs.mqueue.*` (see `ipc_namespaces(7)`).
+const IPC_SYSCTLS: [&str; 8] = [
+    "kernel.msgmax",
+    "kernel.msgmnb",
+    "kernel.msgmni",
+    "kernel.sem",
     "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.tcp_wmem",
+    "kernel.shmall",
+    "kernel.shmmax",
+    "kernel.shmmni",
 ];
 
 /// The paths of init systems, which refuse to run unless they are PID 1. s6-overlay is `/init`.
@@ -129,19 +125,21 @@ impl PlanContext<'_> {
         wanted.map(|sysctl| self.sysctl(sysctl)).collect()
     }
 
+    /// Accepts only a sysctl of the Pod's own namespaces. Some of those let a Pod exhaust the host's
+    /// memory, so the server requires a permission for all but the safe ones.
     fn sysctl(&self, sysctl: &Sysctl) -> Result<IsolationStep, String> {
+        // Every dot becomes a slash in the path, so the path cannot contain `..`.
         let name = sysctl.name.replace('/', ".");
-        if !SAFE_SYSCTLS.contains(&name.as_str()) {
-            return Err(format!(
-                "securityContext.sysctls: {name} is forbidden, because it can affect other Pods; \
-                 the allowed ones are {}",
-                SAFE_SYSCTLS.join(", ")
-            ));
-        }
         let (is_own, namespace) = if name.starts_with("net.") {
             (self.prepared.network.is_some(), "network")
-        } else {
+        } else if name.starts_with("fs.mqueue.") || IPC_SYSCTLS.contains(&name.as_str()) {
             (self.has_own_ipc(), "IPC")
+        } else {
+            return Err(format!(
+                "securityContext.sysctls: {name} is forbidden, because it applies to the whole \
+                 host; a Pod can set net.*, fs.mqueue.*, {}",
+                IPC_SYSCTLS.join(", ")
+            ));
         };
         if !is_own {
             return Err(format!(

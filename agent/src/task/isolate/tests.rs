@@ -614,8 +614,10 @@ fn a_pod_chooses_the_pid_namespace() {
 #[test]
 fn a_pod_sets_no_sysctl_that_affects_the_host() {
     for (name, words) in [
-        ("kernel.core_pattern", "it can affect other Pods"),
-        ("net/ipv4/../../kernel/panic", "it can affect other Pods"),
+        ("kernel.core_pattern", "it applies to the whole host"),
+        ("vm/max_map_count", "it applies to the whole host"),
+        ("fs.mqueue.msg_max", "the host's IPC namespace"),
+        ("net.core.somaxconn", "the host's network namespace"),
         ("net/ipv4/tcp_syncookies", "the host's network namespace"),
         ("kernel.shm_rmid_forced", "the host's IPC namespace"),
     ] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
-    Container, DownwardAPIVolumeFile, KeyToPath, ProjectedVolumeSource, Volume,
+    Container, DownwardAPIVolumeFile, KeyToPath, ProjectedVolumeSource, Volume, VolumeMount,
 };
 use manifests::names;
 use manifests::resources::Milli;
@@ -281,11 +281,22 @@ pub(super) fn mounts(
             mount.mount_propagation.as_deref(),
             &["HostToContainer", "None"],
         );
-        causes.one_of(
-            format!("{list}.recursiveReadOnly"),
-            mount.recursive_read_only.as_deref(),
-            &["Disabled", "IfPossible"],
-        );
+        recursive_read_only(causes, &format!("{list}.recursiveReadOnly"), mount);
+    }
+}
+
+fn recursive_read_only(causes: &mut FieldCauses, path: &str, mount: &VolumeMount) {
+    let mode = mount.recursive_read_only.as_deref();
+    causes.one_of(path, mode, &["Disabled", "Enabled", "IfPossible"]);
+    if !matches!(mode, Some("Enabled" | "IfPossible")) {
+        return;
+    }
+    if mount.read_only != Some(true) {
+        causes.forbidden(path, "requires readOnly: true");
+    }
+    // Mounts that propagate from the host later would be writable.
+    if !matches!(mount.mount_propagation.as_deref(), None | Some("None")) {
+        causes.forbidden(path, "requires mountPropagation: None");
     }
 }
 
@@ -309,4 +320,31 @@ fn file_path(path: &str) -> Option<String> {
         path.starts_with("..")
             .then(|| "must not start with '..'".to_owned())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recursively_read_only_mount_is_read_only_and_private() {
+        for (mode, read_only, propagation, errors) in [
+            ("Enabled", true, "None", 0),
+            ("IfPossible", true, "None", 0),
+            ("Disabled", false, "HostToContainer", 0),
+            ("Enabled", false, "None", 1),
+            ("IfPossible", true, "HostToContainer", 1),
+            ("Always", true, "None", 1),
+        ] {
+            let mount = VolumeMount {
+                recursive_read_only: Some(mode.to_owned()),
+                read_only: Some(read_only),
+                mount_propagation: Some(propagation.to_owned()),
+                ..VolumeMount::default()
+            };
+            let mut causes = FieldCauses::default();
+            recursive_read_only(&mut causes, "mount", &mount);
+            assert_eq!(causes.len(), errors, "{mount:?}");
+        }
+    }
 }

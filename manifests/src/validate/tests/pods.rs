@@ -19,7 +19,7 @@ fn pod_fields_are_accepted() {
     let container = json!({
         "name": "web", "image": "app:1", "ports": [{"name": "http", "containerPort": 80}],
         "env": [{"name": "A", "value": "b"}, {"name": "P", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}],
-        "volumeMounts": [{"name": "data", "mountPath": "/data", "subPath": "x", "readOnly": true}],
+        "volumeMounts": [{"name": "data", "mountPath": "/data", "subPath": "x", "readOnly": true, "recursiveReadOnly": "Enabled"}],
         "readinessProbe": probe, "lifecycle": {"preStop": {"exec": {"command": ["sync"]}}},
         "securityContext": {"runAsUser": 7, "procMount": "Default"},
         "terminationMessagePath": "/dev/termination-log", "resources": {"requests": {"cpu": "1"}},
@@ -200,6 +200,10 @@ fn volumes_need_one_source_and_distinct_mount_paths() {
         (
             mounts(json!([{"name": "v", "mountPath": "/v", "subPath": "/x"}])),
             "spec.volumeMounts[0].subPath: Invalid",
+        ),
+        (
+            mounts(json!([{"name": "v", "mountPath": "/v", "recursiveReadOnly": "Enabled"}])),
+            "spec.volumeMounts[0].recursiveReadOnly: Forbidden: requires readOnly",
         ),
     ]);
 }

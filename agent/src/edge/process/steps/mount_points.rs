@@ -19,7 +19,7 @@ use crate::edge::kernel::raw::{self, MountChange};
 use crate::task::rootfs::BindMount;
 
 /// `MOUNT_ATTR_*`.
-pub(super) const READ_ONLY: u64 = 1;
+const READ_ONLY: u64 = 1;
 const NO_SUID: u64 = 2;
 const NO_DEVICES: u64 = 4;
 
@@ -137,28 +137,34 @@ pub(super) fn open_bind(
             found => found?,
         }
     };
-    let mut set = NO_SUID;
-    set |= if bind.read_only && !bind.has_mount_points {
-        READ_ONLY
-    } else {
-        0
-    };
-    set |= if bind.devices { 0 } else { NO_DEVICES };
     let change = MountChange {
-        set,
+        set: NO_SUID | if bind.devices { 0 } else { NO_DEVICES },
         clear: 0,
         propagation: if bind.follows { 0 } else { PRIVATE },
         recursive: true,
         idmap_userns: None,
     };
     let opened = clone_tree(&inner, change)?;
+    if bind.read_only && !bind.has_mount_points {
+        raw::mount_setattr(&opened, read_only(!bind.writable_submounts))?;
+    }
     match users.map_or(Ok(()), |users| idmap(&opened, users)) {
         // Continue without ID mapping. The files then appear to belong to `nobody`, but
-        // world-readable files can still be read.
-        Err(e) if e.kind() == ErrorKind::Unsupported && bind.read_only => {}
+        // world-readable files can still be read. The only optional mount that is writable is
+        // `/dev/shm`, in which every user may create files.
+        Err(e) if e.kind() == ErrorKind::Unsupported && (bind.read_only || bind.optional) => {}
         idmapped => idmapped?,
     }
     Ok(Some(opened))
+}
+
+/// Returns the change that makes a mount read-only, and its submounts too if `recursive` is set.
+pub(super) fn read_only(recursive: bool) -> MountChange<'static> {
+    MountChange {
+        set: READ_ONLY,
+        recursive,
+        ..MountChange::default()
+    }
 }
 
 /// ID-maps a detached mount to a user namespace.

@@ -17,8 +17,8 @@ use rustix::process::{chdir, fchdir, pivot_root, umask};
 use rustix::thread::UnshareFlags;
 
 use super::mount_points::{
-    self, ContainerRoot, MountPointKind, READ_ONLY, attach_at, clone_tree, fd_path,
-    mount_point_kind,
+    self, ContainerRoot, MountPointKind, attach_at, clone_tree, fd_path, mount_point_kind,
+    read_only,
 };
 use super::user_namespace::UserNamespace;
 use super::{cgroup_mounts, devices, writable_layer};
@@ -70,11 +70,6 @@ fn mount_all(
     users: Option<&UserNamespace>,
 ) -> io::Result<()> {
     let mut rootfs = open_base(&tree.base, users)?;
-    let read_only = |recursive| MountChange {
-        set: READ_ONLY,
-        recursive,
-        ..MountChange::default()
-    };
     if tree.read_only && !tree.has_layers() {
         raw::mount_setattr(&rootfs.root, read_only(true))?;
     }
@@ -294,12 +289,7 @@ fn remount_read_only(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
     let Some(found) = rootfs.find(at)? else {
         return Ok(());
     };
-    let change = MountChange {
-        set: READ_ONLY,
-        recursive: true,
-        ..MountChange::default()
-    };
-    attach_at(&clone_tree(&found, change)?, &found)
+    attach_at(&clone_tree(&found, read_only(true))?, &found)
 }
 
 /// Makes `root` the root directory with `pivot_root(".", ".")`. That call stacks the old root on

@@ -30,7 +30,7 @@ const STATUS_FIELDS: [&str; 11] = [
 const READ_ONLY_REASON: &str = "the mount that masks a file is also read-only";
 
 /// Intended differences and their reasons. A trailing `*` matches any suffix.
-const INTENDED_DIFFERENCES: [(&str, &str); 10] = [
+const INTENDED_DIFFERENCES: [(&str, &str); 11] = [
     (
         "mount /",
         "the root is nodev, since images should not contain devices",
@@ -40,6 +40,10 @@ const INTENDED_DIFFERENCES: [(&str, &str); 10] = [
         "the task's network configuration files; runc leaves them to its caller",
     ),
     ("mount /mnt/stoa/sandbox", "only tasks have a sandbox"),
+    (
+        "mount /proc/1/*",
+        "the command's files replace those of init",
+    ),
     (
         "mount /proc/acpi",
         "the empty directory that masks it is noexec and nodev",
