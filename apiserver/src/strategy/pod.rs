@@ -25,7 +25,9 @@ pub(crate) mod task;
 
 pub(crate) mod status;
 
-use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec, PodTemplate};
+use k8s_openapi::api::core::v1::{
+    Container, EphemeralContainer, Pod, PodSpec, PodTemplate, Toleration,
+};
 use manifests::names;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -46,6 +48,12 @@ pub(crate) const PREEMPTION_POLICIES: [&str; 2] = ["PreemptLowerPriority", "Neve
 pub(crate) const SYSTEM_PRIORITIES: [(&str, i32); 2] = [
     ("system-cluster-critical", 2_000_000_000),
     ("system-node-critical", 2_000_001_000),
+];
+
+/// The taints that every Pod tolerates for five minutes.
+const NODE_TAINTS: [&str; 2] = [
+    "node.kubernetes.io/not-ready",
+    "node.kubernetes.io/unreachable",
 ];
 
 impl KindStrategy for Pod {
@@ -113,6 +121,26 @@ impl KindStrategy for PodTemplate {
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
         columns::template_cells(&self.template.clone().unwrap_or_default())
+    }
+}
+
+/// Adds the tolerations that Kubernetes' admission gives a Pod when it is created or replaced.
+pub(crate) fn default_tolerations(spec: &mut PodSpec) {
+    let all = spec.tolerations.get_or_insert_default();
+    for key in NODE_TAINTS {
+        let covers = |one: &Toleration| {
+            one.key.as_deref().is_none_or(|own| own == key)
+                && one.effect.as_deref().is_none_or(|own| own == "NoExecute")
+        };
+        if !all.iter().any(covers) {
+            all.push(Toleration {
+                key: Some(key.to_owned()),
+                operator: Some("Exists".to_owned()),
+                effect: Some("NoExecute".to_owned()),
+                toleration_seconds: Some(300),
+                value: None,
+            });
+        }
     }
 }
 

@@ -14,7 +14,8 @@ use kube::client::Body;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use super::exchange;
 use crate::channel::{ChannelFrame, PROTOCOLS};
@@ -175,7 +176,12 @@ impl WebSocketReader {
 /// Closes a WebSocket gracefully, so that everything sent is delivered.
 pub async fn close_gracefully(mut writer: WebSocketWriter, mut reader: WebSocketReader) {
     let handshake = async {
-        writer.0.close().await.ok()?;
+        // client-go reports a close without the status "normal" as the failure of the command.
+        let normal = CloseFrame {
+            code: CloseCode::Normal,
+            reason: "".into(),
+        };
+        writer.0.send(Message::Close(Some(normal))).await.ok()?;
         while reader.socket.next().await?.is_ok() {}
         Some(())
     };

@@ -119,6 +119,16 @@ async fn the_task_of_a_pod_changes_only_with_the_pod() {
 }
 
 #[tokio::test]
+async fn replaced_tolerations_keep_the_default_ones() {
+    let fixture = EngineFixture::start().await;
+    fixture.create("pods", pod("p")).await.unwrap();
+    let patch = json!({"spec": {"tolerations": [{"key": "gpu", "operator": "Exists"}]}});
+    let changed = fixture.merge("pods", "p", "", patch).await.unwrap();
+    assert_eq!(changed["metadata"]["generation"], 2);
+    assert_eq!(changed["spec"]["tolerations"].as_array().unwrap().len(), 3);
+}
+
+#[tokio::test]
 async fn a_finalizer_keeps_a_stopped_pod_and_its_task() {
     let fixture = EngineFixture::start().await;
     start(&fixture, "p").await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{
-    LimitRangeItem, Pod, PodSpec, ServiceAccount, Toleration, Volume, VolumeMount,
+    LimitRangeItem, Pod, PodSpec, ServiceAccount, Volume, VolumeMount,
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
@@ -29,12 +29,6 @@ const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
 
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The taints that every Pod tolerates for five minutes.
-const NODE_TAINTS: [&str; 2] = [
-    "node.kubernetes.io/not-ready",
-    "node.kubernetes.io/unreachable",
-];
-
 /// The Task that a quota is charged for, and the one that it replaces.
 pub(crate) type ChargedTasks = (Value, Option<Value>);
 
@@ -54,7 +48,7 @@ pub(crate) fn mutate(
     );
     let spec = pod.spec.get_or_insert_default();
     limit_defaults(staged, namespace, spec);
-    default_tolerations(spec);
+    pod::default_tolerations(spec);
     service_account(staged, (namespace, uid), spec)
         .and_then(|()| priority(staged, spec))
         .and_then(|()| runtime_class(staged, spec))
@@ -196,25 +190,6 @@ fn limit_violations(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Vec
         &total,
     ));
     problems
-}
-
-fn default_tolerations(spec: &mut PodSpec) {
-    let all = spec.tolerations.get_or_insert_default();
-    for key in NODE_TAINTS {
-        let covers = |one: &Toleration| {
-            one.key.as_deref().is_none_or(|own| own == key)
-                && one.effect.as_deref().is_none_or(|own| own == "NoExecute")
-        };
-        if !all.iter().any(covers) {
-            all.push(Toleration {
-                key: Some(key.to_owned()),
-                operator: Some("Exists".to_owned()),
-                effect: Some("NoExecute".to_owned()),
-                toleration_seconds: Some(300),
-                value: None,
-            });
-        }
-    }
 }
 
 fn service_account(

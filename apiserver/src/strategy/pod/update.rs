@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, Toleration};
 
 use super::task::PodAnnotations;
-use super::{containers, containers_mut, is_sidecar, resources};
+use super::{containers, containers_mut, default_tolerations, is_sidecar, resources};
 use crate::strategy::causes::FieldCauses;
 
 const IMMUTABLE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
@@ -25,7 +25,10 @@ pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut 
         }
         "resize" => resize(spec, before, causes),
         "ephemeralcontainers" => add_ephemeral_containers(spec, before, causes),
-        _ => check_spec(spec, before, causes),
+        _ => {
+            default_tolerations(spec);
+            check_spec(spec, before, causes);
+        }
     }
     if subresource != "status" {
         pod.status.clone_from(&old.status);
