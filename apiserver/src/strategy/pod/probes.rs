@@ -8,6 +8,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::container::{PORTS, port_name};
 use crate::strategy::causes::FieldCauses;
 
+/// The values of a probe's `host` that mean the Pod itself.
+const OWN_HOSTS: [&str; 4] = ["", "localhost", "127.0.0.1", "::1"];
+
 pub(super) fn validate(
     causes: &mut FieldCauses,
     path: &str,
@@ -89,6 +92,17 @@ fn common(causes: &mut FieldCauses, path: &str, probe: &Probe) {
         (exec, http, tcp),
         ("grpc", probe.grpc.is_some()),
     );
+    // The agent probes from the host's network. A hook may have a host, because it runs in the Pod's.
+    for (field, host) in [
+        ("httpGet", http.and_then(|http| http.host.as_deref())),
+        ("tcpSocket", tcp.and_then(|tcp| tcp.host.as_deref())),
+    ] {
+        causes.unsupported(
+            format!("{path}.{field}.host"),
+            host.is_some_and(|host| !OWN_HOSTS.contains(&host)),
+            "omit it to probe the Pod's own address, set a Host header, or use an exec probe",
+        );
+    }
     causes.within(
         format!("{path}.grpc.port"),
         probe.grpc.as_ref().map(|grpc| grpc.port),
@@ -194,5 +208,29 @@ fn port(causes: &mut FieldCauses, path: String, port: &IntOrString) {
     match port {
         IntOrString::Int(number) => causes.within(path, Some(*number), PORTS),
         IntOrString::String(name) => causes.name(path, Some(name), port_name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_hook_may_connect_to_another_host() {
+        for (host, rejected) in [("localhost", 0), ("192.0.2.1", 2), ("example.org", 2)] {
+            let action = json!({"port": 80, "host": host, "scheme": "HTTP"});
+            let container = json!({
+                "name": "main",
+                "readinessProbe": {"httpGet": action},
+                "livenessProbe": {"tcpSocket": {"port": 80, "host": host}, "successThreshold": 1},
+                "lifecycle": {"preStop": {"httpGet": action}},
+            });
+            let container: Container = from_value(container).unwrap();
+            let mut causes = FieldCauses::default();
+            validate(&mut causes, "main", &container, &PodSpec::default());
+            assert_eq!(causes.len(), rejected, "{causes:?}");
+        }
     }
 }
