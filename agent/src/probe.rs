@@ -4,6 +4,7 @@
 //! This module is pure. `edge/probe.rs` runs the probes and reports to the task manager.
 
 pub(crate) mod grpc;
+pub(crate) mod redirect;
 pub(crate) mod spec;
 
 pub(crate) mod container_prober;

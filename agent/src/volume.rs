@@ -66,7 +66,24 @@ pub(crate) fn references(pod: &RunContainers) -> TaskReferences {
 pub(crate) fn needs_refresh(pod: &RunContainers) -> bool {
     let mut found = TaskReferences::default();
     found.add_volumes(&pod.volumes);
-    !found.is_empty() || !tokens::projected_tokens(pod).is_empty()
+    !found.is_empty() || !tokens::projected_tokens(pod).is_empty() || shows_resources(pod)
+}
+
+/// Whether any volume shows resources that can change. Only a Pod's containers can be resized.
+pub(crate) fn shows_resources(run: &RunContainers) -> bool {
+    let direct = run
+        .volumes
+        .iter()
+        .filter_map(|one| one.downward_api.as_ref()?.items.as_ref());
+    let projected = run
+        .volumes
+        .iter()
+        .filter_map(|one| one.projected.as_ref()?.sources.as_ref());
+    let projected = projected
+        .flatten()
+        .filter_map(|one| one.downward_api.as_ref()?.items.as_ref());
+    let mut files = direct.chain(projected).flatten();
+    run.pod.is_some() && files.any(|file| file.resource_field_ref.is_some())
 }
 
 /// Whether any volume shows the task's labels or annotations.

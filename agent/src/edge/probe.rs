@@ -134,6 +134,7 @@ impl Prober {
             dir: dir.clone(),
             name: name.to_owned(),
             supervisor: Arc::clone(&self.supervisor),
+            follows_redirects: dir.has_pod_directives(),
         }
     }
 
@@ -573,6 +574,7 @@ mod tests {
             let check = probe_specs(&container, &[], true).remove(0);
             let shared = Arc::clone(&watch.shared);
             let target = ProbeTarget {
+                follows_redirects: false,
                 endpoint: ProbeEndpoint::from_network(None),
                 dir: shared.data_dir.run(&watch.id),
                 name: "main".to_owned(),

@@ -50,7 +50,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// change reaches the volume's files within a minute.
 const CHECKS_PER_REFRESH: u32 = 3;
 
-/// Interval between polls for the few runs whose volumes show their labels or annotations.
+/// Interval between polls for the few runs whose volumes show their labels, annotations or
+/// resources.
 const METADATA_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of size checks between two scans for leftover volumes of finished runs.
@@ -259,6 +260,9 @@ impl VolumeManager {
                 biased;
                 _ = ticks.tick() => {}
                 _ = metadata_ticks.tick() => {
+                    if self.reload_resources() {
+                        self.refresh(volume::shows_resources).await;
+                    }
                     self.refresh(volume::shows_metadata).await;
                     continue;
                 }

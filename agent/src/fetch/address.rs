@@ -91,6 +91,13 @@ impl FetchUrl {
         format!("{scheme}://{host_port}/")
     }
 
+    /// Returns the host and the port. An IPv6 address is in brackets.
+    pub(crate) fn host_and_port(&self) -> (&str, u16) {
+        let default = if self.is_secure() { 443 } else { 80 };
+        let host = self.uri.host().unwrap_or_default();
+        (host, self.uri.port_u16().unwrap_or(default))
+    }
+
     /// Returns the path and query for the request line.
     pub(crate) fn path(&self) -> &str {
         let path = self.uri.path_and_query();

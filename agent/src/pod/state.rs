@@ -95,7 +95,9 @@ impl PodState {
         let containers = self.containers().iter().filter(|_| !self.is_stopping);
         let wanted = containers.filter_map(|container| {
             let name = &container.spec.name;
-            let due = self.next_env(name).filter(|(_, at_us)| *at_us <= now.us);
+            let due = self
+                .next_restart(name)
+                .filter(|(_, at_us)| *at_us <= now.us);
             let (due, limits) = (due.map(|(instance, _)| instance), &self.own.spec.limits);
             let next = PlanOrigin::next(self.planned(name), &container.spec, limits, due)?;
             Some((name.clone(), next))
@@ -201,7 +203,7 @@ impl PodState {
     /// must not be later than the last call to [`Self::wanted_plans`].
     pub(crate) fn wake_ms(&self, since: ProbeTime) -> Option<u64> {
         let restarts = self.containers().iter().map(|container| {
-            let (_, at_us) = self.next_env(&container.spec.name)?;
+            let (_, at_us) = self.next_restart(&container.spec.name)?;
             let left_us = u64::try_from(at_us - since.us).ok().filter(|us| *us > 0)?;
             Some(since.ms + left_us.div_ceil(1_000))
         });
@@ -242,11 +244,11 @@ impl PodState {
         }
     }
 
-    /// If a container's environment must be read again for its restart, returns the next instance
-    /// and the end of the backoff in Unix microseconds.
-    fn next_env(&self, name: &str) -> Option<(u32, i64)> {
+    /// If a container's restart needs a new environment or a pull, returns the next instance and
+    /// the end of the backoff in Unix microseconds.
+    fn next_restart(&self, name: &str) -> Option<(u32, i64)> {
         let mut directives = self.own.directives.containers.iter();
-        directives.find(|one| one.name == name && one.rereads_env)?;
+        directives.find(|one| one.name == name && (one.rereads_env || one.always_pulls))?;
         let record = self.processes.get(name)?;
         let backoff_us = i64::try_from(record.history.backoff_ms? * 1_000).ok()?;
         let finished_us = record.history.exit.as_ref()?.finished_us?;

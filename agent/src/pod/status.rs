@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus,
-    ResourceRequirements,
+    ResourceRequirements, VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::duration::Span;
@@ -46,6 +46,7 @@ impl PodContainerView<'_> {
         };
         let origin = Some(&record.history.origin).filter(|_| has_instance);
         let image = origin.map(|origin| origin.image.clone());
+        let mounts = spec.volume_mounts.as_ref();
         ContainerStatus {
             name: spec.name.clone(),
             image: image.or(spec.image.clone()).unwrap_or_default(),
@@ -56,6 +57,7 @@ impl PodContainerView<'_> {
             restart_count: i32::try_from(record.restarts).unwrap_or(i32::MAX),
             allocated_resources: spec.resources.as_ref().and_then(|all| all.requests.clone()),
             resources: has_instance.then(|| self.resources()),
+            volume_mounts: mounts.map(|all| all.iter().map(mount_status).collect()),
             state: Some(state),
             last_state,
             ..ContainerStatus::default()
@@ -100,7 +102,9 @@ impl PodContainerView<'_> {
         let exited = self.exited(exit, record.restarts);
         match history.backoff_ms.filter(|_| !self.has_ended) {
             None => (exited, previous),
-            Some(0) => (self.not_started(), Some(exited)),
+            Some(backoff_ms) if backoff_ms == 0 || self.blocker.is_some() => {
+                (self.not_started(), Some(exited))
+            }
             Some(backoff_ms) => {
                 let (backoff, name) = (Span::from_ms(backoff_ms), &self.container.spec.name);
                 let message = format!("back-off {backoff} restarting failed container={name}");
@@ -140,6 +144,21 @@ impl PodContainerView<'_> {
     fn instance_id(&self, instance: u32) -> String {
         let key = format!("{}/{}/{instance}", self.pod_uid, self.container.spec.name);
         format!("stoa://{:x}", Sha256::digest(key))
+    }
+}
+
+fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {
+    let read_only = mount.read_only.filter(|is_set| *is_set);
+    let recursive = match mount.recursive_read_only.as_deref() {
+        Some("Enabled" | "IfPossible") => "Enabled",
+        Some(_) | None => "Disabled",
+    };
+    VolumeMountStatus {
+        name: mount.name.clone(),
+        mount_path: mount.mount_path.clone(),
+        read_only,
+        recursive_read_only: read_only.map(|_| recursive.to_owned()),
+        volume_status: None,
     }
 }
 

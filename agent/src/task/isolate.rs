@@ -22,6 +22,7 @@ pub(crate) use self::command::port_variables;
 pub(crate) use self::expand::expand;
 pub(crate) use self::files::SANDBOX;
 pub(crate) use self::namespace_user::command_steps;
+pub(crate) use self::pod::forbidden_sysctl;
 pub(crate) use self::pod_lifecycle::pod_container_plan;
 use self::privileges::ContainerPrivileges;
 use super::confine::{self, HostFeatures, IsolationStep, UnsharedNamespace};

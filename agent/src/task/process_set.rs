@@ -201,7 +201,9 @@ impl ProcessSet {
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         let times = self.slots.iter().filter_map(|slot| match slot.state {
             SlotState::Alive { .. } => slot.kill_due_ms().or(self.stop_deadline_ms),
-            SlotState::BackingOff { until_ms } => Some(until_ms),
+            SlotState::BackingOff { until_ms } => {
+                Some(until_ms).filter(|_| slot.pod.as_ref().is_none_or(PodSlot::has_plan))
+            }
             SlotState::New | SlotState::Done => None,
         });
         times.chain(self.restart_all_due_ms()).min()

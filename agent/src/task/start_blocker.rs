@@ -20,6 +20,8 @@ pub enum StartBlocker {
     /// The host cannot provide a network, volume or port that the containers need.
     #[serde(rename = "surroundings")]
     HostSetup,
+    /// A Pod sets a sysctl that would affect the host.
+    Sysctl,
 }
 
 impl StartBlocker {
@@ -33,6 +35,7 @@ impl StartBlocker {
             Self::ImageAbsent => "ErrImageNeverPull",
             Self::Config => "CreateContainerConfigError",
             Self::HostSetup => "CreateContainerError",
+            Self::Sysctl => "SysctlForbidden",
         }
     }
 }

@@ -18,7 +18,7 @@ use super::wait;
 
 pub(crate) struct ImageHost {
     pub(crate) host: TestHost,
-    layout: TempDir,
+    pub(crate) layout: TempDir,
 }
 
 impl ImageHost {

@@ -156,6 +156,8 @@ fn trials() -> Vec<Trial> {
             hooks_send_requests_and_sleep
             a_failed_post_start_hook_restarts_its_container
             probes_act_on_their_own_container
+            an_http_probe_follows_ten_redirects
+            a_forbidden_sysctl_or_an_unknown_runtime_handler_ends_the_pod
             a_deadline_ends_a_running_or_a_waiting_pod
             an_ephemeral_container_runs_once_beside_the_others
         }
@@ -198,6 +200,7 @@ fn trials() -> Vec<Trial> {
             a_restart_and_a_reboot_keep_the_volumes_but_not_the_root
             nothing_leaks_however_often_the_agent_dies
             a_new_image_restarts_only_its_container
+            a_restart_pulls_again_if_the_policy_is_always
             a_container_is_resized_in_place_or_by_a_restart
             an_ephemeral_container_sees_the_processes_of_its_target
         }

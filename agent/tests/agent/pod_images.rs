@@ -1,5 +1,7 @@
 //! The life of Pods whose containers have images, volumes and cgroups.
 
+use std::fs;
+
 use serde_json::{Value, json};
 
 use super::image_host::{ImageHost, pod};
@@ -80,19 +82,67 @@ pub(crate) fn a_new_image_restarts_only_its_container() {
     host.stop("p", "0s");
 }
 
+pub(crate) fn a_restart_pulls_again_if_the_policy_is_always() {
+    let mut host = ImageHost::new();
+    let script = format!(
+        "echo ${{VERSION-1}}; {}; rm /dev/shm/$NAME",
+        await_file("/dev/shm/$NAME")
+    );
+    let [main, kept] = [("main", "Always"), ("kept", "IfNotPresent")].map(|(name, policy)| {
+        let fields = json!({"imagePullPolicy": policy, "env": [{"name": "NAME", "value": name}]});
+        host.container(name, &script, fields)
+    });
+    let always = json!({"restartPolicy": "Always"});
+    let idle = host.container("idle", IDLE, json!({}));
+    host.start("p", &[main, kept, idle], pod(always, json!({})));
+    host.host.until_instance("idle", 0);
+    host.until_output("p", "kept", "1\n");
+    let first = host.host.until_instance("main", 0);
+    let mount = json!({"name": "usr", "mountPath": "/usr", "readOnly": true, "recursiveReadOnly": "Disabled"});
+    assert_eq!(first["volumeMounts"], json!([mount]));
+    let other = ImageHost::with_image(&json!({"Env": ["VERSION=2"]}), |_| {});
+    let (layout, moved) = (host.layout.path().to_owned(), other.layout.path());
+    fs::remove_dir_all(&layout).unwrap();
+    fs::rename(moved, &layout).unwrap();
+    host.exec("p", "idle", "touch /dev/shm/main /dev/shm/kept");
+    host.until_output("p", "main", "1\n2\n");
+    host.until_output("p", "kept", "1\n1\n");
+    host.host.until_instance("kept", 1);
+    assert_ne!(
+        host.host.until_instance("main", 1)["imageID"],
+        first["imageID"]
+    );
+    fs::remove_dir_all(&layout).unwrap();
+    reboot(&mut host.host);
+    host.host
+        .until_container("main", &waiting("ImagePullBackOff"));
+    host.host.until_instance("kept", 2);
+    assert_eq!(host.output("p", "main"), "1\n2\n");
+    host.stop("p", "0s");
+}
+
 pub(crate) fn a_container_is_resized_in_place_or_by_a_restart() {
     let host = ImageHost::new();
     let sized = |memory: &str| {
         let resources = json!({"limits": {"memory": memory}});
         let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
         let restarts = json!({"resources": resources, "resizePolicy": policy});
+        let mounts = json!([{"name": "info", "mountPath": "/info"}]);
         [
-            host.container("stays", IDLE, json!({"resources": resources})),
+            host.container(
+                "stays",
+                IDLE,
+                json!({"resources": resources, "volumeMounts": mounts}),
+            ),
             host.container("restarts", IDLE, restarts),
         ]
     };
-    let requests = json!({"resources": {"mem": "128Mi"}});
-    host.start("p", &sized("64Mi"), pod(json!({}), requests));
+    let limit = json!({"containerName": "stays", "resource": "limits.memory", "divisor": "1Mi"});
+    let info = json!({"items": [{"path": "limit", "resourceFieldRef": limit}]});
+    let volumes = json!([{"name": "info", "downwardAPI": info}]);
+    let spec = json!({"resources": {"mem": "128Mi"}, "volumes": volumes});
+    host.start("p", &sized("64Mi"), pod(json!({}), spec));
+    assert_eq!(host.exec("p", "stays", "cat /info/limit"), "64");
     host.until_output("p", "restarts", "up\n");
     let requests = json!({"mem": "256Mi"});
     let resized = json!({
@@ -107,6 +157,7 @@ pub(crate) fn a_container_is_resized_in_place_or_by_a_restart() {
         let script = "cd /sys/fs/cgroup; cat memory/memory.limit_in_bytes || cat memory.max";
         assert_eq!(host.exec("p", name, script), "134217728\n");
     }
+    host.exec("p", "stays", "grep -x 128 /info/limit");
     host.stop("p", "0s");
 }
 

@@ -6,7 +6,7 @@ use std::thread;
 
 use serde_json::json;
 
-use super::image_host::extended;
+use super::image_host::{extended, pod};
 use super::pod_host::{await_file, exec, exited, logged, process, waiting};
 use super::test_host::TestHost;
 
@@ -203,6 +203,66 @@ pub(crate) fn probes_act_on_their_own_container() {
     host.until_events("live", "Unhealthy Killing Started");
     host.touch("ready");
     host.until_container("ready", &json!({"ready": true, "restartCount": 0}));
+}
+
+pub(crate) fn an_http_probe_follows_ten_redirects() {
+    let host = TestHost::started();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let get = json!({"port": listener.local_addr().unwrap().port(), "path": "/0"});
+    let probe = json!({"httpGet": get, "periodSeconds": 1, "timeoutSeconds": 60});
+    let main = process("main", "exec sleep 1000", json!({"startupProbe": probe}));
+    // The first probe fails after one redirect. The second gets nothing but redirects.
+    let server = thread::spawn(move || {
+        let paths = (1..=13).map(|count| {
+            let (mut stream, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let status = if count == 2 { 500 } else { 302 };
+            let response = format!("HTTP/1.1 {status} \r\nLocation: /{count}\r\n\r\n");
+            stream.write_all(response.as_bytes()).unwrap();
+            head[0].split(' ').nth(1).unwrap().to_owned()
+        });
+        paths.collect::<String>()
+    });
+    host.start_pod("Always", json!({"containers": [main]}));
+    host.until_events("main", "Unhealthy");
+    host.until_container("main", &json!({"started": true, "restartCount": 0}));
+    assert_eq!(server.join().unwrap(), "/0/1/0/3/4/5/6/7/8/9/10/11/12");
+}
+
+pub(crate) fn a_forbidden_sysctl_or_an_unknown_runtime_handler_ends_the_pod() {
+    let sysctl = |name: &str| json!({"sysctls": [{"name": name, "value": "1"}]});
+    let handler = json!({"runtimeHandler": "kata"});
+    for (settings, state, reason, words) in [
+        (
+            sysctl("vm.no_such"),
+            "Failed",
+            "SysctlForbidden",
+            "the whole host",
+        ),
+        (
+            sysctl("net.no_such"),
+            "Failed",
+            "SysctlForbidden",
+            "the host's network",
+        ),
+        (
+            handler,
+            "Error",
+            "TaskInvalid",
+            "no runtime handler \"kata\"",
+        ),
+    ] {
+        let host = TestHost::started();
+        let main = process("main", "true", json!({"image": "oci:/no/such/layout:1"}));
+        host.change_pod(&pod(settings, json!({"containers": [main]})));
+        let status = host.until_state("p", state);
+        assert_eq!(status["reason"], reason, "{status}");
+        assert!(
+            status["message"].as_str().unwrap().contains(words),
+            "{status}"
+        );
+    }
 }
 
 pub(crate) fn a_deadline_ends_a_running_or_a_waiting_pod() {

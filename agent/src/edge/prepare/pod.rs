@@ -17,7 +17,7 @@ use crate::pod::events::PodEvent;
 use crate::task::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
-use crate::task::isolate::pod_container_plan;
+use crate::task::isolate::{forbidden_sysctl, pod_container_plan};
 use crate::task::{ExitCause, RunId, RunSpec, StartBlocker};
 
 /// Initial and maximum backoff after a failure other than a failed pull, in milliseconds.
@@ -109,6 +109,10 @@ impl RunPreparer {
         if let Some(message) = spec.container_spec.as_ref().and_then(unsupported) {
             return Err(ExitCause::Invalid { message });
         }
+        if let Some(message) = spec.container_spec.as_ref().and_then(forbidden_sysctl) {
+            let obstacle = StartBlocker::Sysctl;
+            return Err(ExitCause::NotProvisioned { obstacle, message });
+        }
         let _guard = self.locks.lock(&id.to_string()).await;
         self.fetcher.register(id, stop);
         let fetched = self.fetch_files(id, spec, stop).await;
@@ -170,6 +174,9 @@ impl RunPreparer {
         report: ProgressFn<'_>,
     ) -> ProcessPlan {
         let name = request.container.spec.name.clone();
+        if request.origin.image_id.is_empty() {
+            request.resources.images.remove(&name);
+        }
         let mut backoff = Backoff::exponential(RETRY_MS.0, RETRY_MS.1);
         let mut pull_backoff = BACKOFF_INITIAL;
         loop {
@@ -217,9 +224,8 @@ impl RunPreparer {
         let name = &container.spec.name;
         let content = self.volumes.resolve_container(id, spec, container).await;
         let content = content.map_err(config)?;
-        let present = resources.images.get(name).map(|image| &image.name);
         if let Some(wanted) = pull_request(&container.spec, &content.pull_secrets)
-            && present != Some(&wanted.name)
+            && !resources.images.contains_key(name)
         {
             let image = self.pull_once(id, name, &wanted, report).await?;
             resources.images.insert(name.clone(), image);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::error_chain;
-use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
+use http::header::{CONTENT_TYPE, HOST, LOCATION, TE, USER_AGENT};
 use http::{Method, Request};
 use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper::client::conn::{http1, http2};
@@ -28,6 +28,7 @@ use crate::edge::files::run::RunDir;
 use crate::edge::kernel::dial;
 use crate::edge::unverified_tls;
 use crate::probe::grpc;
+use crate::probe::redirect::{HttpProbeUrl, REDIRECTS_MAX};
 use crate::probe::spec::{ProbeAction, ProbeSpec};
 use crate::task::container_spec::RunNetwork;
 
@@ -71,6 +72,8 @@ pub(super) struct ProbeTarget {
     pub(super) name: String,
     /// The executable that enters a container, with its leading arguments.
     pub(super) supervisor: Arc<[String]>,
+    /// Whether HTTP probes follow redirects, as those of a Pod do.
+    pub(super) follows_redirects: bool,
 }
 
 /// Maximum bytes of an exec probe's output that are captured.
@@ -123,17 +126,12 @@ impl ProbeTarget {
                 path,
                 headers,
             } => {
-                let stream = self.endpoint.connect(*port, time_limit).await?;
-                let host_port = SocketAddr::new(self.endpoint.address, *port).to_string();
-                if *is_secure {
-                    let stream = unverified_tls::connect(stream, self.endpoint.address).await;
-                    let stream = stream.map_err(|error| {
-                        format!("TLS handshake failed: {}", error_chain(&error))
-                    })?;
-                    http_get(stream, "https", &host_port, path, headers).await
-                } else {
-                    http_get(stream, "http", &host_port, path, headers).await
-                }
+                let first = HttpProbeUrl {
+                    is_secure: *is_secure,
+                    address: SocketAddr::new(self.endpoint.address, *port),
+                    path: path.clone(),
+                };
+                self.http(first, headers, time_limit).await
             }
             ProbeAction::Grpc { port, service } => {
                 let stream = self.endpoint.connect(*port, time_limit).await?;
@@ -143,6 +141,34 @@ impl ProbeTarget {
             }
             ProbeAction::Invalid(reason) => Err(reason.clone()),
         }
+    }
+
+    /// Runs an HTTP probe. A redirect that is not followed counts as success.
+    async fn http(
+        &self,
+        mut url: HttpProbeUrl,
+        headers: &[(String, String)],
+        time_limit: Duration,
+    ) -> Result<(), String> {
+        for _ in 0..=REDIRECTS_MAX {
+            let stream = self
+                .endpoint
+                .connect(url.address.port(), time_limit)
+                .await?;
+            let next = if url.is_secure {
+                let stream = unverified_tls::connect(stream, self.endpoint.address).await;
+                let stream = stream
+                    .map_err(|error| format!("TLS handshake failed: {}", error_chain(&error)))?;
+                http_get(stream, &url, headers).await?
+            } else {
+                http_get(stream, &url, headers).await?
+            };
+            match next.filter(|_| self.follows_redirects) {
+                Some(next) => url = next,
+                None => break,
+            }
+        }
+        Ok(())
     }
 
     /// Runs a command in the container of the probed process. Dropping the future terminates the
@@ -231,24 +257,22 @@ fn output_suffix(output: &[u8]) -> String {
     })
 }
 
-/// Sends an HTTP GET. A redirect counts as success and is not followed.
+/// Sends an HTTP GET. Returns the target of a redirect to the same host.
 async fn http_get<S>(
     stream: S,
-    scheme: &str,
-    host_port: &str,
-    path: &str,
+    url: &HttpProbeUrl,
     headers: &[(String, String)],
-) -> Result<(), String>
+) -> Result<Option<HttpProbeUrl>, String>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let address = format!("{scheme}://{host_port}{path}");
-    let broken = |error: &dyn std::fmt::Display| format!("no response from {address}: {error}");
+    let host_port = url.address.to_string();
+    let broken = |error: &dyn std::fmt::Display| format!("no response from {url}: {error}");
     let connected = http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = connected.map_err(|error| broken(&error_chain(&error)))?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let mut request = Request::get(path);
-    for (name, value) in [(HOST, host_port), (USER_AGENT, PROBE_USER_AGENT)] {
+    let mut request = Request::get(&url.path);
+    for (name, value) in [(HOST, host_port.as_str()), (USER_AGENT, PROBE_USER_AGENT)] {
         if !headers.iter().any(|(own, _)| name == own.as_str()) {
             request = request.header(name, value);
         }
@@ -257,15 +281,16 @@ where
         request = request.header(name.as_str(), value.as_str());
     }
     let request = request.body(Empty::<Bytes>::new());
-    let request = request.map_err(|error| format!("invalid request to {address}: {error}"))?;
+    let request = request.map_err(|error| format!("invalid request to {url}: {error}"))?;
     let response = sender.send_request(request).await;
-    let status = response
-        .map_err(|error| broken(&error_chain(&error)))?
-        .status();
+    let response = response.map_err(|error| broken(&error_chain(&error)))?;
+    let status = response.status();
     if status.is_success() || status.is_redirection() {
-        Ok(())
+        let location = response.headers().get(LOCATION);
+        let location = location.and_then(|location| location.to_str().ok());
+        Ok(location.and_then(|location| url.redirect(status.as_u16(), location)))
     } else {
-        Err(format!("HTTP {} from {address}", status.as_u16()))
+        Err(format!("HTTP {} from {url}", status.as_u16()))
     }
 }
 
@@ -331,6 +356,7 @@ mod tests {
             dir: RunDir::new("/run".into()),
             name: "main".to_owned(),
             supervisor: FAKE_SUPERVISOR.map(str::to_owned).into(),
+            follows_redirects: false,
         };
         requested.probe(&check).await
     }

@@ -12,7 +12,7 @@ use super::{MISSING_BACKOFF_MS, TrackedVolumes, VolumeManager, task_ref};
 use crate::image::login::PullSecret;
 use crate::task::RunId;
 use crate::task::container_spec::RunContainers;
-use crate::volume::{IssuedTokens, VolumeConfigError};
+use crate::volume::{self, IssuedTokens, VolumeConfigError};
 
 impl VolumeManager {
     /// Polls a run's pull Secrets until they differ from `known`, and returns them. Never returns
@@ -68,6 +68,24 @@ impl VolumeManager {
                 tracked.version.clear();
             }
         }
+    }
+
+    /// Reads the containers of the Pods whose volumes show resources from their checkpoints again.
+    /// Returns true if any have changed. The next refresh writes their files.
+    pub(super) fn reload_resources(&self) -> bool {
+        let mut has_changed = false;
+        for (id, old) in self.tracked_runs(volume::shows_resources) {
+            let spec = self.data_dir.run(&id).spec().ok().flatten();
+            if let Some(pod) = spec.and_then(|spec| spec.container_spec)
+                && pod.containers != old.pod.containers
+                && let Some(tracked) = self.tracked().get_mut(&id)
+            {
+                tracked.pod = Arc::new(pod);
+                tracked.version.clear();
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     /// Polls for changes to the sources of the runs that `select` accepts, and updates their files.

@@ -49,6 +49,8 @@ pub struct ContainerDirective {
     /// Whether the container's environment comes from objects that can change. The agent then
     /// builds a new plan for each restart.
     pub rereads_env: bool,
+    /// Whether the image is pulled again for each restart. The restart waits for the new plan.
+    pub always_pulls: bool,
     /// Whether the container's standard streams are a terminal.
     pub has_terminal: bool,
     /// Whether stdin is closed when the first attached client disconnects.
@@ -105,7 +107,7 @@ pub enum RestartScope {
 pub struct PlanOrigin {
     /// Increases with each change that needs a restart of the container.
     pub revision: u32,
-    /// The instance for which the environment was last read again, or 0.
+    /// The instance for whose restart the plan was last built again, or 0.
     pub instance: u32,
     /// The image name, or empty for a host process.
     pub image: String,
@@ -192,6 +194,7 @@ impl ContainerDirective {
             started_instance: None,
             unhealthy: None,
             rereads_env: !references.is_empty(),
+            always_pulls: always_pulls(spec),
             has_terminal: spec.tty == Some(true),
             stdin_once: spec.stdin == Some(true) && spec.stdin_once == Some(true),
             falls_back_to_log: message_policy == Some("FallbackToLogsOnError"),
@@ -273,8 +276,8 @@ impl RestartRules {
 
 impl PlanOrigin {
     /// Returns the origin of a container's next plan, or `None` if the plan that was built from
-    /// `current` is up to date. The image ID of a new image is left empty. `due` is the instance
-    /// that is waiting for its environment, if any.
+    /// `current` is up to date. The image ID is left empty if the image must be pulled. `due` is
+    /// the instance that is waiting for its environment or image, if any.
     #[must_use]
     pub(crate) fn next(
         current: Option<&Self>,
@@ -307,11 +310,16 @@ impl PlanOrigin {
         });
         let has_new_image = next.image != current.image;
         next.revision = current.revision + u32::from(has_new_image || restarts_for_resize);
-        if !has_new_image {
+        let pulls_again = next.instance != current.instance && always_pulls(container);
+        if !has_new_image && !pulls_again {
             next.image_id.clone_from(&current.image_id);
         }
         (next != *current).then_some(next)
     }
+}
+
+fn always_pulls(container: &Container) -> bool {
+    container.image.is_some() && container.image_pull_policy.as_deref() == Some("Always")
 }
 
 #[cfg(test)]

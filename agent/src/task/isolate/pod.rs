@@ -9,7 +9,7 @@ use manifests::sizes::{limits_of, requests_of};
 
 use super::PlanContext;
 use crate::task::confine::{IsolationStep, OomPriority};
-use crate::task::container_spec::PidNamespace;
+use crate::task::container_spec::{NetworkMode, PidNamespace, RunContainers};
 use crate::task::limits::{CONTAINER_CGROUP_PREFIX, CgroupLimits};
 
 /// The sysctls of an IPC namespace, other than `fs.mqueue.*` (see `ipc_namespaces(7)`).
@@ -122,31 +122,43 @@ impl PlanContext<'_> {
     /// Returns the steps that set the Pod's sysctls.
     pub(super) fn sysctls(&self) -> Result<Vec<IsolationStep>, String> {
         let wanted = self.pod_settings().into_iter().flat_map(|pod| &pod.sysctls);
-        wanted.map(|sysctl| self.sysctl(sysctl)).collect()
+        let (own_network, own_ipc) = (self.prepared.network.is_some(), self.has_own_ipc());
+        wanted
+            .map(|sysctl| sysctl_step(sysctl, own_network, own_ipc))
+            .collect()
     }
+}
 
-    /// Accepts only a sysctl of the Pod's own namespaces. Some of those let a Pod exhaust the host's
-    /// memory, so the server requires a permission for all but the safe ones.
-    fn sysctl(&self, sysctl: &Sysctl) -> Result<IsolationStep, String> {
-        // Every dot becomes a slash in the path, so the path cannot contain `..`.
-        let name = sysctl.name.replace('/', ".");
-        let (is_own, namespace) = if name.starts_with("net.") {
-            (self.prepared.network.is_some(), "network")
-        } else if name.starts_with("fs.mqueue.") || IPC_SYSCTLS.contains(&name.as_str()) {
-            (self.has_own_ipc(), "IPC")
-        } else {
-            return Err(format!(
-                "securityContext.sysctls: {name} is forbidden, because it applies to the whole \
+/// Returns why a Pod may not set one of its sysctls, if it may not.
+pub(crate) fn forbidden_sysctl(run: &RunContainers) -> Option<String> {
+    let pod = run.pod.as_ref()?;
+    let own_network = run.network != NetworkMode::Host;
+    let own_ipc = !pod.host_ipc && run.containers.iter().all(|one| one.spec.image.is_some());
+    let mut sysctls = pod.sysctls.iter();
+    sysctls.find_map(|sysctl| sysctl_step(sysctl, own_network, own_ipc).err())
+}
+
+/// Accepts only a sysctl of the Pod's own namespaces. Some of those let a Pod exhaust the host's
+/// memory, so the server requires a permission for all but the safe ones.
+fn sysctl_step(sysctl: &Sysctl, own_network: bool, own_ipc: bool) -> Result<IsolationStep, String> {
+    // Every dot becomes a slash in the path, so the path cannot contain `..`.
+    let name = sysctl.name.replace('/', ".");
+    let (is_own, namespace) = if name.starts_with("net.") {
+        (own_network, "network")
+    } else if name.starts_with("fs.mqueue.") || IPC_SYSCTLS.contains(&name.as_str()) {
+        (own_ipc, "IPC")
+    } else {
+        return Err(format!(
+            "securityContext.sysctls: {name} is forbidden, because it applies to the whole \
                  host; a Pod can set net.*, fs.mqueue.*, {}",
-                IPC_SYSCTLS.join(", ")
-            ));
-        };
-        if !is_own {
-            return Err(format!(
-                "securityContext.sysctls: {name} is forbidden in the host's {namespace} namespace"
-            ));
-        }
-        let value = sysctl.value.clone();
-        Ok(IsolationStep::Sysctl { name, value })
+            IPC_SYSCTLS.join(", ")
+        ));
+    };
+    if !is_own {
+        return Err(format!(
+            "securityContext.sysctls: {name} is forbidden in the host's {namespace} namespace"
+        ));
     }
+    let value = sysctl.value.clone();
+    Ok(IsolationStep::Sysctl { name, value })
 }

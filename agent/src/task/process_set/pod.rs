@@ -20,6 +20,8 @@ pub(super) struct PodSlot {
     directive: ContainerDirective,
     /// The revision of the container's plan. The container cannot start without a plan.
     revision: Option<u32>,
+    /// The instance for which the plan was built.
+    planned_instance: Option<u32>,
     has_post_start: bool,
     /// The number of the last instance, if the container has ever started.
     number: Option<u32>,
@@ -41,6 +43,9 @@ struct InstanceState {
     stop_by_ms: Option<u64>,
     /// The earliest time for SIGKILL. It is set once the stop signal has been sent.
     kill_from_ms: Option<u64>,
+    /// Whether it ended without a restart, before another container restarted the whole Pod. The
+    /// agent does not expect its next instance, and builds no plan for it.
+    was_final: bool,
 }
 
 impl ProcessSet {
@@ -92,6 +97,7 @@ impl ProcessSet {
         let Some(pod) = &mut slot.pod else { return };
         pod.directive = directive.clone();
         pod.revision = plan.map(|plan| plan.origin.revision).or(pod.revision);
+        pod.planned_instance = plan.map(|plan| plan.origin.instance);
         pod.has_post_start = plan.is_some_and(|plan| plan.hooks.started.is_some());
         let unhealthy = directive.unhealthy;
         let unhealthy = unhealthy.filter(|unhealthy| Some(unhealthy.instance) == pod.number);
@@ -101,7 +107,7 @@ impl ProcessSet {
         }
         if let SlotState::BackingOff { until_ms } = &mut slot.state
             && directive.rereads_env
-            && plan.map(|plan| plan.origin.instance) > pod.number
+            && pod.planned_instance > pod.number
         {
             // The agent builds this plan only after the backoff.
             *until_ms = now_ms;
@@ -184,6 +190,7 @@ impl ProcessSet {
             };
             pod.instance.kill_from_ms = Some(now_ms);
             pod.instance.is_running = false;
+            pod.instance.was_final |= matches!(slot.state, SlotState::Done);
             slot.has_started = false;
             if slot.is_alive() {
                 slot.kill_at(now_ms);
@@ -255,8 +262,11 @@ impl ProcessSlot {
 }
 
 impl PodSlot {
-    pub(super) const fn has_plan(&self) -> bool {
-        self.revision.is_some()
+    /// Whether the next instance has a plan. As in the kubelet, a restart waits for its pull.
+    pub(super) fn has_plan(&self) -> bool {
+        let is_planned = self.planned_instance > self.number || self.is_outdated();
+        let awaits_pull = self.directive.always_pulls && !is_planned && !self.instance.was_final;
+        self.revision.is_some() && !awaits_pull
     }
 
     /// Begins the next instance.

@@ -63,7 +63,7 @@ impl PodScenario {
         let (directive, plan) = &mut self.containers[index];
         match event {
             "plan" => plan.origin.revision = number,
-            "env" => plan.origin.instance = number,
+            "env" | "pulled" => plan.origin.instance = number,
             "probed" => directive.started_instance = Some(number),
             "unhealthy" => {
                 directive.unhealthy = Some(UnhealthyInstance {
@@ -88,6 +88,7 @@ fn parse_container(text: &str) -> (ContainerDirective, ProcessPlan, bool) {
             "on-failure" => directive.restart.policy = ProcessRestartPolicy::OnFailure,
             "probe" => directive.has_startup_probe = true,
             "env" => directive.rereads_env = true,
+            "pulls" => directive.always_pulls = true,
             "hook" => plan.hooks.started = Some(HookAction::Sleep { sleep_ms: 1 }),
             "restarts-all" => directive.restart.rules.push(ExitCodeRule {
                 codes: vec![9],
@@ -181,6 +182,29 @@ fn a_restart_waits_a_few_seconds_for_its_environment() {
          5 env 0 1 >
          15003 - >
          15004 - > +0",
+    );
+}
+
+#[test]
+fn a_restart_waits_for_its_pull_unless_the_image_is_new() {
+    PodScenario::new("main always pulls").run(
+        "0 - > +0
+         1 exits 0 1 >
+         900000 - >
+         900001 pulled 0 1 > +0
+         900002 exits 0 1 >
+         900003 plan 0 1 > +0",
+    );
+}
+
+#[test]
+fn a_finished_container_does_not_wait_for_a_pull_when_all_restart() {
+    PodScenario::new("init never pulls, main restarts-all pulls").run(
+        "0 - > +0
+         1 exits 0 0 > +1
+         2 exits 1 9 > +0
+         3 exits 0 0 >
+         4 pulled 1 1 > +1",
     );
 }
 
