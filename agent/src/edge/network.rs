@@ -163,6 +163,15 @@ impl NetworkManager {
         self.remove(id).await
     }
 
+    /// Tears down the networks of all runs. None of them may have a process.
+    pub(crate) async fn release_all(&self) {
+        for id in self.blocking(Inner::list_runs).await.unwrap_or_default() {
+            if let Err(error) = self.release(&id).await {
+                warn!(run = %id, %error, "cannot tear down the run's network");
+            }
+        }
+    }
+
     async fn remove(&self, id: &RunId) -> io::Result<()> {
         let run = id.clone();
         let record = self.blocking(move |inner| inner.disconnect(&run)).await?;

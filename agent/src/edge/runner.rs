@@ -242,7 +242,7 @@ impl Service {
         not_enforced.extend(volume::not_enforced());
         not_enforced.extend(host::features().missing());
         let name = self.options.name.clone();
-        components.spawn(preparer.run_maintenance().map(Ok));
+        components.spawn(preparer.clone().run_maintenance().map(Ok));
         components.spawn(self.connect(
             not_enforced,
             events,
@@ -261,10 +261,13 @@ impl Service {
             },
         };
         cgroups.close();
-        if outcome? && let Some(client) = client.get() {
+        if outcome? {
             // Stop the heartbeats first, so that no heartbeat is sent after the shutdown notice.
             components.shutdown().await;
-            shutdown_notice::send(client, &name).await;
+            preparer.release_stopped_pods().await;
+            if let Some(client) = client.get() {
+                shutdown_notice::send(client, &name).await;
+            }
         }
         Ok(())
     }

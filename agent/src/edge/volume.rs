@@ -247,6 +247,16 @@ impl VolumeManager {
         self.provisioner.dirs.remove(id)
     }
 
+    /// Unmounts the volumes of all runs, and keeps their data on disk.
+    pub(crate) fn unmount_all(&self) {
+        for id in &self.provisioner.dirs.list_runs() {
+            self.tracked().remove(id);
+            if let Err(error) = self.provisioner.dirs.unmount(id) {
+                warn!(run = %id, %error, "cannot unmount the run's volumes");
+            }
+        }
+    }
+
     /// Recovers the existing volumes, then runs forever: refreshes files, checks sizes and removes
     /// leftovers.
     pub(crate) async fn run_maintenance(self: Arc<Self>) {

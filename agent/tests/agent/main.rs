@@ -199,6 +199,7 @@ fn trials() -> Vec<Trial> {
         pod_images {
             a_restart_and_a_reboot_keep_the_volumes_but_not_the_root
             nothing_leaks_however_often_the_agent_dies
+            a_pod_that_stops_with_its_agent_leaves_no_mounts_and_keeps_its_data
             a_new_image_restarts_only_its_container
             a_restart_pulls_again_if_the_policy_is_always
             a_container_is_resized_in_place_or_by_a_restart

@@ -45,6 +45,36 @@ pub(crate) fn a_restart_and_a_reboot_keep_the_volumes_but_not_the_root() {
     assert_nothing_is_left(&host.host);
 }
 
+pub(crate) fn a_pod_that_stops_with_its_agent_leaves_no_mounts_and_keeps_its_data() {
+    let mut host = ImageHost::new();
+    host.host.stop();
+    host.host
+        .start_with(|options| options.kill_tasks_on_exit = true);
+    let mounts = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "memory", "mountPath": "/memory"}]});
+    let script = format!("echo x >> /data/runs; wc -l < /data/runs; {IDLE}");
+    let volumes = json!({"volumes": [
+        {"name": "data", "emptyDir": {"sizeLimit": "32Mi"}},
+        {"name": "memory", "emptyDir": {"medium": "Memory"}},
+    ]});
+    let containers = [host.container("main", &script, mounts)];
+    host.start(
+        "p",
+        &containers,
+        pod(json!({"restartPolicy": "Always"}), volumes),
+    );
+    host.until_output("p", "main", "1\nup\n");
+    host.host.stop();
+    let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
+    assert!(
+        !table.contains(host.host.data.path().to_str().unwrap()),
+        "{table}"
+    );
+    host.host.start();
+    host.until_output("p", "main", "1\nup\n2\nup\n");
+    host.stop("p", "20s");
+    assert_nothing_is_left(&host.host);
+}
+
 pub(crate) fn nothing_leaks_however_often_the_agent_dies() {
     let mut host = ImageHost::new();
     let second = format!("{}; cat /data/runs", await_file("/data/runs"));

@@ -1,18 +1,22 @@
 //! Prepares a Pod in two stages, as the kubelet does: first what its containers share, then each
 //! container on its own. A Pod waits for what it lacks, where another task would fail.
 
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Backoff;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use super::images::{BACKOFF_INITIAL, BACKOFF_MAX, pull_request};
 use super::{PrepareOutcome, RunPreparer};
 use crate::edge::image::ImageRequest;
 use crate::edge::kernel::host;
+use crate::edge::process::interrupted;
 use crate::pod::events::PodEvent;
 use crate::task::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
@@ -130,6 +134,19 @@ impl RunPreparer {
             stop.run_until_cancelled(backoff.sleep()).await;
         }
         Ok(None)
+    }
+
+    /// Releases the networks and mounts of the Pods that have stopped with the agent, so that its
+    /// directory can be removed. The next agent creates them again, as after a reboot.
+    pub(crate) async fn release_stopped_pods(&self) {
+        let (data_dir, volumes) = (self.data_dir.clone(), self.volumes.clone());
+        let unmounted = spawn_blocking(move || {
+            interrupted::forget_preparations(&data_dir).map(|()| volumes.unmount_all())
+        });
+        match unmounted.await.map_err(io::Error::other).flatten() {
+            Ok(()) => self.networks.release_all().await,
+            Err(error) => warn!(%error, "cannot release the mounts and networks of stopped Pods"),
+        }
     }
 
     /// Makes one attempt, and reports its failure.

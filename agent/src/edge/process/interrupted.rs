@@ -5,6 +5,7 @@ use std::io;
 
 use super::follow::{self, unless_corrupt, unless_disk_full};
 use super::{cgroup, freezer, kill};
+use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::clock;
 use crate::task::container_spec::{ContainerDirective, ContainerRole, InstanceExit};
@@ -53,6 +54,17 @@ pub(crate) fn reset(dir: &RunDir, downtime: DowntimeCause) -> io::Result<()> {
         downtime,
         DowntimeCause::Rebooted | DowntimeCause::Restarted
     ))
+}
+
+/// Makes every Pod that has stopped with the agent prepare its volumes and network again.
+pub(crate) fn forget_preparations(data_dir: &AgentDataDir) -> io::Result<()> {
+    for entry in std::fs::read_dir(data_dir.root().join("tasks"))? {
+        let dir = RunDir::new(entry?.path());
+        if dir.has_pod_directives() && may_resume(&dir, &follow::spec_or_default(&dir)?)? {
+            dir.release_claim(true)?;
+        }
+    }
+    Ok(())
 }
 
 /// Records that a container is not running, and whether it starts again.

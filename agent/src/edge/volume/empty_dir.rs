@@ -83,6 +83,7 @@ impl EmptyDirProvisioner {
         let failed = |error: io::Error| format!("cannot create the emptyDir: {error}");
         let is_new = create_dir(path, 0o700).map_err(failed)?;
         let is_ready = !is_new && is_mounted(path).map_err(failed)?;
+        let image = path.with_extension("img");
         let measured = match source.medium.as_deref() {
             Some("Memory") if is_ready => None,
             Some("Memory") => {
@@ -90,6 +91,12 @@ impl EmptyDirProvisioner {
                 mount_tmpfs(path, bytes).map_err(|error| {
                     format!("emptyDir.medium Memory: this agent cannot mount a tmpfs: {error}")
                 })?;
+                None
+            }
+            // A Pod starts again after a reboot, and keeps its data.
+            None | Some("") if !is_ready && !is_new && image.exists() => {
+                loop_mount(&image, path)
+                    .map_err(|error| format!("cannot mount the emptyDir again: {error}"))?;
                 None
             }
             None | Some("") if is_ready || !is_new => limit.filter(|_| !is_ready),

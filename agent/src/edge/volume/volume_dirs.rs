@@ -77,6 +77,16 @@ impl VolumeDirs {
     /// Removes a run's volumes after unmounting everything in them. Idempotent.
     pub(super) fn remove(&self, id: &RunId) -> io::Result<()> {
         unmount_and_remove(&self.disk_dir(id))?;
+        self.remove_tmpfs_dir(id)
+    }
+
+    /// Leaves of a run's volumes what a reboot would leave: the data on disk, and no mounts.
+    pub(super) fn unmount(&self, id: &RunId) -> io::Result<()> {
+        unmount_below(&self.disk_dir(id))?;
+        self.remove_tmpfs_dir(id)
+    }
+
+    fn remove_tmpfs_dir(&self, id: &RunId) -> io::Result<()> {
         let _guard = self
             .tmpfs_lock
             .lock()
@@ -144,10 +154,15 @@ fn unmount_and_remove(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         found => _ = found?,
     }
+    unmount_below(dir)?;
+    remove_tree(dir)
+}
+
+fn unmount_below(dir: &Path) -> io::Result<()> {
     for _ in 0..MOUNTS_MAX {
         let table = fs::read("/proc/self/mountinfo")?;
         let Some(point) = mounts_below(&table, dir).into_iter().next() else {
-            return remove_tree(dir);
+            return Ok(());
         };
         unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     }
