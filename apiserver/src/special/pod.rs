@@ -5,7 +5,7 @@ pub(crate) mod admission;
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Toleration};
 use manifests::kinds::{GROUP, Task, TaskSpec};
 use objects::status::StatusError;
 use objects::user::User;
@@ -54,7 +54,11 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
     };
     spec.killed |= old.killed;
     if old.agent.is_some() {
+        // `nodeName` is set now, but the rules that follow from it concern only the placement.
         spec.constraints.clone_from(&old.constraints);
+        let is_for_placement = |one: &Toleration| one.effect.as_deref() == Some("NoSchedule");
+        spec.tolerations
+            .retain(|one| !is_for_placement(one) || old.tolerations.contains(one));
     }
     if let (Some(new), Some(old)) = (&mut spec.pod, &old.pod) {
         new.runtime_handler.clone_from(&old.runtime_handler);

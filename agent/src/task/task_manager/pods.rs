@@ -46,6 +46,7 @@ impl TaskManager {
         // The allocator charges the task for a new size once it has admitted that size.
         let process = task.status.as_ref().and_then(|now| now.process.as_ref());
         let charged = process.and_then(|process| process.resources.exact().ok());
+        let charged = charged.map(|all| all.without_ports());
         let is_admitted = charged.is_some() && charged == task.spec.resources.exact().ok();
         if entry.spec.update_pod(&wanted, is_admitted) {
             effects.push(Effect::UpdatePod(id.clone(), Box::new(entry.spec.clone())));
