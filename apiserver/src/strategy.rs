@@ -130,7 +130,9 @@ pub(crate) fn is<T: Resource>(resource: &ResourceDescriptor) -> bool {
 /// # Errors
 /// 400 with the decoder's message.
 pub(crate) fn decode<T: Resource + DeserializeOwned>(object: &Value) -> Result<T, StatusError> {
-    T::deserialize(object).map_err(undecodable::<T>)
+    // Tracking the path costs time, so only a failure is decoded with it.
+    T::deserialize(object)
+        .or_else(|_| serde_path_to_error::deserialize(object).map_err(undecodable::<T>))
 }
 
 fn undecodable<T: Resource>(problem: impl Display) -> StatusError {

@@ -4,8 +4,8 @@
 //! For a pending task they come from the scheduler (`status.waiting`) and are not recomputed.
 
 pub(crate) mod agent;
-mod container;
 pub(crate) mod deletion;
+pub(crate) mod pod;
 pub(crate) mod pool;
 pub(crate) mod queue;
 
@@ -28,7 +28,7 @@ pub(crate) fn task(task: &Task) -> Vec<String> {
     };
     let mut lines = vec![format!("{kind}/{name} {}", headline(task, status))];
     if task.spec.pod.is_some() {
-        lines.extend(status.containers.iter().filter_map(container::problem));
+        lines.extend(status.containers.iter().filter_map(pod::container_problem));
     }
     if status.state == TaskState::Pending
         && let Some(waiting) = &status.waiting
@@ -52,8 +52,10 @@ fn headline(task: &Task, status: &TaskStatus) -> String {
         .unwrap_or("no agent");
     match status.state {
         TaskState::Pending if task.spec.pod.as_ref().is_some_and(|pod| pod.gated) => {
-            "is pending: it has scheduling gates, or waits for the scheduler that it names"
-                .to_owned()
+            format!(
+                "is pending: {}",
+                status.message.as_deref().unwrap_or_default()
+            )
         }
         TaskState::Pending => match &status.waiting {
             Some(waiting) => format!("is pending: {}", waiting.summary),

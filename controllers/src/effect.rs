@@ -3,6 +3,7 @@
 use manifests::bundle::TransactionOperation;
 use serde_json::Value;
 
+use crate::model::CachedTask;
 use crate::model::{ObjectKey, ObjectRef, OwnerRef};
 
 /// Sequence number of a transaction.
@@ -110,6 +111,24 @@ pub struct EventRecord {
     pub reason: &'static str,
     /// Human-readable message.
     pub message: String,
+}
+
+impl EventRecord {
+    /// Returns a `Normal` Event about a task, or about its Pod if it has one.
+    pub(crate) fn for_task(task: &CachedTask, reason: &'static str, message: String) -> Self {
+        let pod = task.pod.as_ref();
+        let (kind, uid) = pod.map_or(("Task", &task.meta.uid), |pod| ("Pod", &pod.uid));
+        Self {
+            kind,
+            namespace: task.key.namespace.to_string(),
+            name: task.key.name.to_string(),
+            uid: uid.clone(),
+            framework: Some(task.framework.clone()),
+            warning: false,
+            reason,
+            message,
+        }
+    }
 }
 
 /// An action for the I/O layer to perform.

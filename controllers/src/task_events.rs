@@ -154,18 +154,8 @@ pub(crate) fn waiting_event(task: &CachedTask, why: &Explanation) -> Option<Even
 }
 
 fn record(task: &CachedTask, warning: bool, reason: &'static str, message: String) -> EventRecord {
-    let (kind, uid) = task
-        .pod
-        .as_ref()
-        .map_or(("Task", &task.meta.uid), |pod| ("Pod", &pod.uid));
     EventRecord {
-        kind,
-        namespace: task.key.namespace.to_string(),
-        name: task.key.name.to_string(),
-        uid: uid.clone(),
-        framework: Some(task.framework.clone()),
         warning,
-        reason,
-        message,
+        ..EventRecord::for_task(task, reason, message)
     }
 }

@@ -9,7 +9,7 @@ pub(crate) mod health;
 pub(crate) mod inventory;
 pub(crate) mod join;
 pub(crate) mod metrics;
-mod pod_log;
+mod pod_container;
 mod pod_proxy;
 pub(crate) mod process_stats;
 pub(crate) mod resources;

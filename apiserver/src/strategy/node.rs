@@ -174,7 +174,7 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
 
 /// Returns the IP address in an agent's status.
 #[must_use]
-pub(crate) fn host_ip(status: &AgentStatus) -> Option<String> {
+pub(super) fn host_ip(status: &AgentStatus) -> Option<String> {
     let address: SocketAddr = status.address.as_ref()?.parse().ok()?;
     Some(address.ip().to_string())
 }

@@ -40,7 +40,7 @@ pub(super) fn evict(
     let options = options(write)?;
     let mut stored = Value::clone(&*versions::existing(staged, write, context)?);
     let task = read_task(staged, &stored).filter(|_| !metadata::is_deleting(&stored));
-    if let Some(task) = task.filter(|task| state(task) == TaskState::Running) {
+    if let Some(task) = task.filter(|_| stored["status"]["phase"] == "Running") {
         let prefix = keys::object(
             "policy",
             "poddisruptionbudgets",

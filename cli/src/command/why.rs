@@ -35,10 +35,18 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         let path = kind.object_path(&cluster.namespace, &name);
         let object = cluster.fetch(CliRequest::get(path)).await?;
         // A Pod is explained by its Task, and a Node by its Agent.
-        let (kind, object) = match (&*kind.group, &*kind.kind) {
-            ("", "Pod") => paired(&cluster, kinds.resolve("tasks.stoa.dev")?, &name).await?,
-            ("", "Node") => paired(&cluster, kinds.resolve("agents.stoa.dev")?, &name).await?,
-            _ => (kind, object),
+        let (kind, object, pod) = match (&*kind.group, &*kind.kind) {
+            ("", "Pod") => {
+                let (kind, task) =
+                    paired(&cluster, kinds.resolve("tasks.stoa.dev")?, &name).await?;
+                (kind, task, Some(object))
+            }
+            ("", "Node") => {
+                let (kind, agent) =
+                    paired(&cluster, kinds.resolve("agents.stoa.dev")?, &name).await?;
+                (kind, agent, None)
+            }
+            _ => (kind, object, None),
         };
         let mut lines = match kind.kind.as_str() {
             "Task" => explain_task(&cluster, &kinds, &object).await?,
@@ -54,6 +62,9 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             "Agent" => related.explain_agent(&decode(&object)?).await,
             _ => Vec::new(),
         });
+        if let Some(pod) = &pod {
+            lines.extend(related.explain_pod(&decode(pod)?).await);
+        }
         lines.extend(explain_deletion(&cluster, &kinds, &object).await?);
         let mut lines = lines.into_iter();
         output::line(&lines.next().unwrap_or_default())?;

@@ -3,6 +3,7 @@
 
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::resources::Ratio;
+use manifests::resources::Resources;
 
 use super::agent_scan::{AgentRemedy, ClosestAgent};
 
@@ -68,6 +69,9 @@ pub(super) fn summarise(
 fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang: bool) -> String {
     let free = format!("{wanted} to become free");
     match closest.map(|closest| closest.remedy) {
+        Some(AgentRemedy::Properties) if wanted == Resources::default().to_string() => {
+            return "an agent that meets its constraints".to_owned();
+        }
         Some(AgentRemedy::Size | AgentRemedy::Properties) => {
             return format!("an agent that meets its constraints and has {wanted}");
         }

@@ -44,7 +44,7 @@ pub(super) fn eviction_message(
 
 /// Returns the Event for a victim.
 pub(super) fn victim_event(task: &CachedTask, cause: EvictionCause, message: &str) -> EventRecord {
-    record(
+    EventRecord::for_task(
         task,
         cause.as_str(),
         format!("run {} is {message}", task.attempt + 1),
@@ -69,18 +69,5 @@ pub(super) fn preemptor_event(unit: &SchedulingUnit, plan: &PreemptionPlan) -> O
     }
     let agents: Vec<&str> = plan.needed.keys().map(|agent| &**agent).collect();
     let text = format!("frees capacity on {}: preempts {named}", agents.join(", "));
-    Some(record(task, "Preempts", text))
-}
-
-fn record(task: &CachedTask, reason: &'static str, message: String) -> EventRecord {
-    EventRecord {
-        kind: "Task",
-        namespace: task.key.namespace.to_string(),
-        name: task.key.name.to_string(),
-        uid: task.meta.uid.clone(),
-        framework: Some(task.framework.clone()),
-        warning: false,
-        reason,
-        message,
-    }
+    Some(EventRecord::for_task(task, "Preempts", text))
 }

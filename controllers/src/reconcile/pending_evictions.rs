@@ -70,16 +70,11 @@ impl PendingEvictions {
             let pending = task.agent.clone().map(|agent| (agent, first.key.clone()));
             self.0
                 .extend(pending.map(|pending| (task.key.clone(), pending)));
-            result.records.push(EventRecord {
-                kind: "Task",
-                namespace: task.key.namespace.to_string(),
-                name: task.key.name.to_string(),
-                uid: task.meta.uid.clone(),
-                framework: Some(task.framework.clone()),
-                warning: false,
-                reason: reason.as_str(),
-                message: message.to_owned(),
-            });
+            result.records.push(EventRecord::for_task(
+                task,
+                reason.as_str(),
+                message.to_owned(),
+            ));
         }
         result.writes.push(ReconcileWrite {
             object: object_ref(&***first),

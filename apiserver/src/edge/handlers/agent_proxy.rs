@@ -25,7 +25,7 @@ use rustls_pki_types::ServerName;
 use serde_json::Value;
 
 use super::join::AGENT_NAME;
-use super::pod_log;
+use super::pod_container;
 use super::resources::RequestInfo;
 use crate::ambient;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
@@ -142,7 +142,7 @@ pub(crate) async fn handle(
     let agent = task_agent(&task, name)?;
     let mut path = agent_path(subresource, &task, &info.params)?;
     if info.path.is_pod() {
-        path += &pod_log::container_query(&task, &info.params)?;
+        path += &pod_container::container_query(&task, &info.params)?;
     }
     let (head, body) = call_agent(context, &info, agent, (&path, &HeaderMap::new()))
         .await?

@@ -18,8 +18,8 @@ use objects::task_subresources::SESSION_SUBRESOURCES;
 use serde_json::Value;
 use tokio::io::copy_bidirectional;
 
-use super::agent_proxy;
 use super::resources::RequestInfo;
+use super::{agent_proxy, pod_container};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
@@ -58,6 +58,9 @@ pub(crate) async fn handle(
     switch.enable_keepalive().map_err(StatusError::internal)?;
     let task = agent_proxy::get_task(context, &info, name).await?;
     let agent = agent_proxy::task_agent(&task, name)?;
+    if info.path.is_pod() && subresource == "exec" {
+        pod_container::check_running(&task, &info.params)?;
+    }
     let path = agent_path(
         &task,
         subresource,

@@ -102,6 +102,8 @@ async fn the_task_of_a_pod_changes_only_with_the_pod() {
     let own = fixture.get("tasks", "p").await.unwrap();
     assert_eq!(own["metadata"]["labels"]["app"], "b");
     assert_eq!(own["spec"]["framework"], "pods.default");
+    let pool = fixture.get("resourcepools", "default").await.unwrap();
+    assert_eq!(pool["spec"]["preemption"], "LowerPriority");
     fixture.delete("tasks", "p", json!({})).await.unwrap();
     assert_gone(&fixture, "p").await;
 
@@ -185,6 +187,38 @@ async fn evictions_stop_at_the_budget_without_waiting_for_its_status() {
         true
     );
     assert_eq!(evict(&fixture, "q").await.unwrap_err().code(), 429);
+}
+
+#[tokio::test]
+async fn a_task_is_ready_only_while_its_pod_is() {
+    let fixture = EngineFixture::start().await;
+    start(&fixture, "p").await;
+    let is_ready = async || fixture.get("tasks", "p").await.unwrap()["status"]["ready"] == true;
+    assert!(is_ready().await);
+    let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+    let container = json!({"name": "c", "image": "app", "imageID": "", "restartCount": 1, "ready": false, "state": waiting});
+    write_task(
+        &fixture,
+        "p",
+        ("patch", "status"),
+        json!({"status": {"containers": [container]}}),
+    )
+    .await;
+    assert!(!is_ready().await);
+}
+
+#[tokio::test]
+async fn a_value_of_the_wrong_type_is_reported_with_its_path() {
+    let fixture = EngineFixture::start().await;
+    let mut wrong = pod("p");
+    wrong["spec"]["containers"][0]["name"] = false.into();
+    let failure = fixture.create("pods", wrong).await.unwrap_err();
+    assert!(
+        failure
+            .message()
+            .contains("spec.containers[0].name: invalid type"),
+        "{failure:?}"
+    );
 }
 
 #[tokio::test]

@@ -138,10 +138,14 @@ fn baseline_violations(
 ) -> impl Iterator<Item = String> + use<> {
     let has_image = process.image.is_some();
     let field = |name: &str, is_violated: bool| is_violated.then(|| name.to_owned());
+    let (network_field, network_rule) = match spec.pod {
+        Some(_) => ("hostNetwork", "must not be true"),
+        None => ("network.mode", "must not be Host"),
+    };
     violated([
         (
-            field("network.mode", has_image && ports::uses_host_network(spec)),
-            "must not be Host",
+            field(network_field, has_image && ports::uses_host_network(spec)),
+            network_rule,
         ),
         (
             field(

@@ -2,15 +2,16 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, HostIP, Pod,
-    PodCondition, PodIP, PodSpec, PodStatus,
+    Container, ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
+    HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{TaskSpec, TaskStatus};
+use manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports;
 
-use super::{is_sidecar, resources};
+use super::{containers, is_sidecar, resources};
+use crate::strategy::node;
 
 /// The reasons for which a Task ends that apply to the Pod as a whole.
 const POD_REASONS: [&str; 2] = ["DeadlineExceeded", "Evicted"];
@@ -18,13 +19,13 @@ const POD_REASONS: [&str; 2] = ["DeadlineExceeded", "Evicted"];
 /// A condition's reason and message if it is false, and `None` if it is true.
 type UnmetCondition = Option<(&'static str, Option<String>)>;
 
-/// Returns the status of a Pod whose Task has this spec and status. `host_ip` is the address of the
+/// Returns the status of a Pod whose Task has this spec and status. `agent` reads the status of the
 /// Task's agent. Conditions that others have written are kept.
 #[must_use]
 pub(crate) fn derive(
     pod: &Pod,
     (task, run): (&TaskSpec, &TaskStatus),
-    host_ip: Option<String>,
+    agent: &dyn Fn() -> Option<AgentStatus>,
     now: Timestamp,
 ) -> PodStatus {
     let (spec, mut status) = (
@@ -49,6 +50,7 @@ pub(crate) fn derive(
     status
         .start_time
         .get_or_insert(Time(run.bound_at.as_ref().map_or(now, |at| at.0)));
+    let host_ip = status.host_ip.take().or_else(|| node::host_ip(&agent()?));
     let own_ip = if ports::uses_host_network(task) {
         host_ip.clone()
     } else {
@@ -61,23 +63,60 @@ pub(crate) fn derive(
     set_containers(&mut status, &spec, run);
     set_phase(&mut status, &spec, run);
     conditions.set_all(&mut status, &spec, run);
-    let charged = run
-        .process
-        .as_ref()
-        .and_then(|process| process.resources.exact().ok());
-    let is_deferred = run.state.is_active()
-        && charged.map(|all| all.without_ports()) != task.resources.exact().ok();
-    if is_deferred {
-        conditions.announce(
-            &mut status,
-            "PodResizePending",
-            "Deferred",
-            "the node or the pool has no capacity for the new requests yet",
-        );
-    } else if let Some(all) = &mut status.conditions {
-        all.retain(|one| one.type_ != "PodResizePending");
+    let resize = resize_condition(&spec, (task, run), agent);
+    let is_current = |type_: &str| resize.is_some_and(|(own, ..)| own == type_);
+    let all = status.conditions.get_or_insert_default();
+    all.retain(|one| !one.type_.starts_with("PodResize") || is_current(&one.type_));
+    if let Some((type_, reason, message)) = resize {
+        conditions.announce(&mut status, type_, reason, message);
     }
     status
+}
+
+/// Returns the type, reason and message of the condition of a resize that has not finished.
+fn resize_condition(
+    spec: &PodSpec,
+    (task, run): (&TaskSpec, &TaskStatus),
+    agent: &dyn Fn() -> Option<AgentStatus>,
+) -> Option<(&'static str, &'static str, &'static str)> {
+    let process = run.process.as_ref().filter(|_| run.state.is_active())?;
+    let (charged, wanted) = (
+        process.resources.exact().ok()?,
+        task.resources.exact().ok()?,
+    );
+    if charged.without_ports() != wanted {
+        let total = agent().and_then(|own| own.allocatable.exact().ok());
+        return Some(match total.is_some_and(|total| !total.contains(&wanted)) {
+            true => (
+                "PodResizePending",
+                "Infeasible",
+                "the new requests exceed the node's capacity",
+            ),
+            false => (
+                "PodResizePending",
+                "Deferred",
+                "the node or the pool has no capacity for the new requests yet",
+            ),
+        });
+    }
+    let is_outdated = |container: &Container| {
+        let mut all = run
+            .containers
+            .iter()
+            .filter(|own| own.name == container.name);
+        let is_running = |own: &&ContainerStatus| {
+            own.state
+                .as_ref()
+                .is_some_and(|state| state.running.is_some())
+        };
+        all.find(is_running)
+            .is_some_and(|own| own.resources.is_some() && own.resources != container.resources)
+    };
+    containers(spec).any(is_outdated).then_some((
+        "PodResizeInProgress",
+        "",
+        "the agent has not applied the new resources yet",
+    ))
 }
 
 /// Adds the condition that reports to controllers that the system ends the Pod.

@@ -191,10 +191,20 @@ fn task_container(
     container
 }
 
+/// Returns what keeps the scheduler from placing the Pod yet, if anything does.
+#[must_use]
+pub(crate) fn gate(spec: &PodSpec) -> Option<String> {
+    if let Some(gates) = &spec.scheduling_gates {
+        let names: Vec<&str> = gates.iter().map(|gate| &*gate.name).collect();
+        return Some(format!("it has the scheduling gates {}", names.join(", ")));
+    }
+    let scheduler = spec.scheduler_name.as_deref()?;
+    (spec.node_name.is_none() && scheduler != DEFAULT_SCHEDULER)
+        .then(|| format!("it waits for the scheduler {scheduler} to bind it"))
+}
+
 fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
     let security = spec.security_context.clone().unwrap_or_default();
-    let awaits_binding =
-        spec.node_name.is_none() && spec.scheduler_name.as_deref() != Some(DEFAULT_SCHEDULER);
     let ephemeral = spec
         .ephemeral_containers
         .iter()
@@ -210,7 +220,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         uid: pod.metadata.uid.clone().unwrap_or_default(),
         restart_policy: convert::<RestartPolicy>(&spec.restart_policy),
         service_account_name: spec.service_account_name.clone().unwrap_or_default(),
-        gated: spec.scheduling_gates.is_some() || awaits_binding,
+        gated: gate(spec).is_some(),
         never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
         runtime_handler: None,
         selinux_labels: labels.any(|own| *own != SELinuxOptions::default()),

@@ -5,7 +5,8 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Binding, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::kinds::{
-    Agent, Framework, FrameworkSpec, GROUP, ResourcePool, ResourcePoolSpec, Task, TaskStatus,
+    Agent, Framework, FrameworkSpec, GROUP, Preemption, ResourcePool, ResourcePoolSpec, Task,
+    TaskStatus,
 };
 use manifests::lifecycle::{self, TaskState};
 use manifests::names;
@@ -17,9 +18,9 @@ use super::{RemovedObjects, new_metadata, put, remove};
 use crate::special::pod::{admission, is_pod_task, read_task, task_key, updated_task_spec};
 use crate::special::pool_access;
 use crate::staged_txn::StagedTxn;
+use crate::strategy;
 use crate::strategy::pod::status;
-use crate::strategy::pod::task::PodAnnotations;
-use crate::strategy::{self, node};
+use crate::strategy::pod::task::{self, PodAnnotations};
 use crate::verbs::{PlannedResult, eviction, versions};
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -53,7 +54,6 @@ pub(super) fn sync(
         update_task(&mut task, &pod);
         put(staged, &task_key, &task);
     }
-    let run = task.status.take().unwrap_or_default();
     let spec = pod.spec.get_or_insert_default();
     spec.node_name = task.spec.agent.clone().or(spec.node_name.take());
     // A status that a client has written stays until the Task changes, as with a kubelet.
@@ -61,15 +61,12 @@ pub(super) fn sync(
         .status
         .as_ref()
         .and_then(|status| status.observed_generation);
-    if is_task_written || spec.readiness_gates.is_some() || observed != pod.metadata.generation {
-        let host_ip = host_ip(staged, &pod, &task);
-        pod.status = Some(status::derive(
-            &pod,
-            (&task.spec, &run),
-            host_ip,
-            context.now,
-        ));
+    let is_outdated =
+        is_task_written || spec.readiness_gates.is_some() || observed != pod.metadata.generation;
+    if is_outdated && update_status(staged, &mut pod, &mut task, context) {
+        put(staged, &task_key, &task);
     }
+    let run = task.status.unwrap_or_default();
     let is_stopped = pod.metadata.deletion_timestamp.is_some() && !run.state.is_active();
     if is_stopped {
         pod.metadata.deletion_grace_period_seconds = Some(0);
@@ -82,20 +79,23 @@ pub(super) fn sync(
     Ok(())
 }
 
-fn host_ip(staged: &StagedTxn, pod: &Pod, task: &Task) -> Option<String> {
-    let known = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.host_ip.clone());
-    known.or_else(|| {
-        let agent: Agent = staged.peek(&keys::object(
-            GROUP,
-            "agents",
-            None,
-            task.spec.agent.as_ref()?,
-        ))?;
-        node::host_ip(&agent.status?)
-    })
+/// Derives the Pod's status. Disruption budgets count ready Tasks, so the Task is ready only if the
+/// Pod is. Returns true if that has changed the Task.
+fn update_status(
+    staged: &StagedTxn,
+    pod: &mut Pod,
+    task: &mut Task,
+    context: &WriteContext<'_>,
+) -> bool {
+    let agent = || {
+        let key = keys::object(GROUP, "agents", None, task.spec.agent.as_ref()?);
+        staged.peek::<Agent>(&key)?.status
+    };
+    let run = task.status.get_or_insert_default();
+    let derived = status::derive(pod, (&task.spec, run), &agent, context.now);
+    let ready = Some(status::is_true(&derived, "Ready"));
+    pod.status = Some(derived);
+    run.state == TaskState::Running && std::mem::replace(&mut run.ready, ready) != ready
 }
 
 /// Starts to delete a Pod whose Task the controllers have evicted, because a Pod never moves.
@@ -140,20 +140,11 @@ fn update_task(task: &mut Task, pod: &Pod) {
     task.metadata
         .annotations
         .clone_from(&pod.metadata.annotations);
-    let is_gated = task
-        .spec
-        .pod
-        .as_ref()
-        .is_some_and(|settings| settings.gated);
-    if let Some(run) = task
-        .status
-        .as_mut()
-        .filter(|run| run.state == TaskState::Pending)
-    {
-        run.reason = is_gated.then(|| "SchedulingGated".to_owned());
-        run.message = is_gated.then(|| {
-            "the Pod has scheduling gates, or waits for the scheduler that it names".to_owned()
-        });
+    let gate = pod.spec.as_ref().and_then(task::gate);
+    let run = task.status.as_mut();
+    if let Some(run) = run.filter(|run| run.state == TaskState::Pending) {
+        run.reason = gate.as_ref().map(|_| "SchedulingGated".to_owned());
+        run.message = gate;
     }
 }
 
@@ -237,6 +228,7 @@ fn ensure_framework(
             new_metadata(context, None, pool),
             ResourcePoolSpec {
                 weight: 1.0,
+                preemption: Preemption::LowerPriority,
                 ..ResourcePoolSpec::default()
             },
         );

@@ -1,6 +1,7 @@
 //! Context for `stoa why` from related objects: pools, the queue and the agent. Omits what the user
 //! may not read.
 
+use k8s_openapi::api::core::v1::Pod;
 use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
@@ -9,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
 use crate::exit::CliResult;
 use crate::explain::queue::{self, ExplainedQueueOrder, Price};
-use crate::explain::{agent, pool};
+use crate::explain::{agent, pod, pool};
 use crate::kinds::Kinds;
 
 /// If a framework has more pending tasks than this, they are not listed to compute a queue
@@ -58,6 +59,21 @@ impl<'a> RelatedObjects<'a> {
         }
         lines.extend(levels.iter().map(pool::usage_line));
         lines
+    }
+
+    /// Explains what only the Pod and its events show.
+    pub(super) async fn explain_pod(&self, own: &Pod) -> Vec<String> {
+        let uid = own.metadata.uid.as_deref().unwrap_or_default();
+        let fields = format!("involvedObject.uid={uid},type=Warning");
+        let Ok(kind) = self.kinds.resolve("events") else {
+            return Vec::new();
+        };
+        let path = with_query(
+            &kind.collection_path(Some(&self.cluster.namespace)),
+            &[("fieldSelector", &fields)],
+        );
+        let warnings = self.cluster.fetch(CliRequest::get(path)).await;
+        pod::notes(own, warnings.map(items).unwrap_or_default())
     }
 
     async fn queue_position(

@@ -4,7 +4,8 @@
 //! hook can therefore reach only the hosts that the Pod can reach.
 
 use std::io;
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
@@ -13,6 +14,8 @@ use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep};
 
 use crate::edge::kernel::dial;
 use crate::edge::unverified_tls;
@@ -21,14 +24,17 @@ use crate::task::container_spec::HttpHook;
 /// It starts like the kubelet's, so that servers recognize the request.
 const HOOK_USER_AGENT: &str = concat!("kube-lifecycle/stoa-", env!("CARGO_PKG_VERSION"));
 
+/// How long a refused connection is tried again.
+const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Blocks until the response begins. As in the kubelet, its status code does not matter.
 pub(super) fn send(hook: &HttpHook) -> io::Result<()> {
     let addresses: Vec<_> = (hook.host.as_str(), hook.port).to_socket_addrs()?.collect();
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_io().build()?.block_on(async {
+    runtime.enable_all().build()?.block_on(async {
         let mut last_error = io::Error::other("the host name has no address");
         for address in addresses {
-            match dial::connect_for_task(address).await {
+            match connect(address).await {
                 Ok(stream) if hook.is_secure => {
                     return get(unverified_tls::connect(stream, address.ip()).await?, hook).await;
                 }
@@ -38,6 +44,22 @@ pub(super) fn send(hook: &HttpHook) -> io::Result<()> {
         }
         Err(last_error)
     })
+}
+
+/// A `postStart` hook runs sooner after the start than under a kubelet, often before the server listens.
+async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let deadline = Instant::now() + REFUSED_TIMEOUT;
+    loop {
+        match dial::connect_for_task(address).await {
+            Err(error)
+                if error.kind() == io::ErrorKind::ConnectionRefused
+                    && Instant::now() < deadline =>
+            {
+                sleep(REFUSED_TIMEOUT / 20).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 async fn get<S>(stream: S, hook: &HttpHook) -> io::Result<()>

@@ -1,4 +1,4 @@
-//! Chooses the container whose log `GET .../pods/NAME/log` returns, with Kubernetes' errors.
+//! Checks the container that a request for a Pod's `log` or `exec` names, with Kubernetes' errors.
 
 use manifests::kinds::Task;
 use objects::params::Params;
@@ -49,4 +49,25 @@ pub(super) fn container_query(task: &Value, params: &Params) -> Result<String, S
         )));
     }
     Ok(given.map_or_else(|| format!("&container={name}"), |_| String::new()))
+}
+
+/// Checks that the named container is not waiting and has not ended.
+///
+/// # Errors
+/// 400.
+pub(super) fn check_running(task: &Value, params: &Params) -> Result<(), StatusError> {
+    let task = Task::deserialize(task).map_err(StatusError::internal)?;
+    let mut all = task.status.iter().flat_map(|run| &run.containers);
+    let named = all.find(|one| params.other("container") == Some(&one.name));
+    match named.filter(|one| {
+        one.state
+            .as_ref()
+            .is_some_and(|state| state.running.is_none())
+    }) {
+        Some(stopped) => Err(StatusError::bad_request(format!(
+            "container {:?} is not running",
+            stopped.name
+        ))),
+        None => Ok(()),
+    }
 }
