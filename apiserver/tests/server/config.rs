@@ -1,4 +1,5 @@
-//! Agents receive the ConfigMaps and Secrets that their own tasks reference, and no others.
+//! Agents receive the ConfigMaps and Secrets that their own tasks reference, and the tokens of their
+//! own Pods, and no others.
 
 use std::time::Duration;
 
@@ -188,4 +189,45 @@ async fn the_audit_log_lists_the_objects_read_but_not_their_data() {
     );
     // Both in plaintext and in its JSON encoding.
     assert!(!text.contains("hunter2") && !text.contains("aHVudGVyMg"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_gets_tokens_only_for_its_own_pods() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    let core = |path: &str| format!("/api/v1/namespaces/default/{path}");
+    for name in ["own", "other"] {
+        create(
+            &admin,
+            &core("serviceaccounts"),
+            &json!({"metadata": {"name": name}}),
+        )
+        .await;
+    }
+    for name in ["t", "unbound"] {
+        let spec =
+            json!({"serviceAccountName": "own", "containers": [{"name": "c", "image": "app"}]});
+        create(
+            &admin,
+            &core("pods"),
+            &json!({"metadata": {"name": name}, "spec": spec}),
+        )
+        .await;
+    }
+    bind_task(&server, "127.0.0.1:1").await;
+    for (agent, account, pod, expected) in [
+        ("a1", "own", Some("t"), 201),
+        ("a1", "own", None, 403),
+        ("a1", "own", Some("unbound"), 403),
+        ("a1", "other", Some("t"), 403),
+        ("a2", "own", Some("t"), 403),
+    ] {
+        let client = server.as_subject(&CertSubject::Agent(agent.into())).await;
+        let bound = pod.map(|name| json!({"apiVersion": "v1", "kind": "Pod", "name": name}));
+        let body = json!({"spec": {"boundObjectRef": bound}}).to_string();
+        let path = core(&format!("serviceaccounts/{account}/token"));
+        let (code, reply) = raw(&client, "POST", &path, &[JSON], body).await;
+        assert_eq!(code, expected, "{agent} {account} {pod:?}: {reply}");
+    }
+    server.stop().await;
 }

@@ -82,6 +82,12 @@ async fn logs_come_from_the_agent() {
     assert_eq!(code, 400);
     let message = waiting["message"].as_str().unwrap();
     assert!(message.contains("waiting to start"), "{message}");
+    let as_pod = "/api/v1/namespaces/default/pods/t/log";
+    assert_eq!(
+        raw(&admin, "GET", as_pod, &[], "").await.0,
+        404,
+        "a permission on Pods reaches no other Task"
+    );
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     bind_task(&server, &listener.local_addr().unwrap().to_string()).await;

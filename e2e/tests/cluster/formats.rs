@@ -49,6 +49,7 @@ fn check_opens(format: &str, task: &str, output: &str) {
         let client = up.client().await?;
         assert_objects_unchanged(&client, &expected).await?;
         assert_eq!(log(&client, task).await?, output);
+        wait_for_nodes(&client).await?;
         write(&client).await?;
         up.stop().await?;
 
@@ -66,6 +67,25 @@ fn check_opens(format: &str, task: &str, output: &str) {
 fn split(line: &str) -> Option<(String, String)> {
     let (object, fingerprint) = line.rsplit_once('\t')?;
     Some((object.to_owned(), fingerprint.to_owned()))
+}
+
+/// Agents that were stored before Stoa served Nodes get theirs.
+async fn wait_for_nodes(client: &Client) -> TestResult<()> {
+    let count = async |path| {
+        TestResult::Ok(
+            connect::get_json(client, path).await?["items"]
+                .as_array()
+                .map(Vec::len),
+        )
+    };
+    wait::until("a Node for each Agent", TIMEOUT, async || {
+        let counts = (
+            count("/api/v1/nodes").await?,
+            count("/apis/stoa.dev/v1/agents").await?,
+        );
+        error::ensure(counts.0 == counts.1, || format!("{counts:?}"))
+    })
+    .await
 }
 
 async fn write(client: &Client) -> TestResult<()> {

@@ -199,3 +199,19 @@ async fn relay((mut writer, mut reader): (WebSocketWriter, WebSocketReader), str
         _ = download => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pod_gets_its_path_and_no_credentials() {
+        let uri = "/api/v1/namespaces/a/pods/p:80/proxy/x/y%20z/?q=1".parse();
+        assert_eq!(pod_uri(&uri.unwrap()), "/x/y%20z/?q=1");
+        let names = ["authorization", "cookie", "impersonate-user", "accept"];
+        let header = |name| (HeaderName::from_static(name), HeaderValue::from_static("x"));
+        let mut headers = HeaderMap::from_iter(names.map(header));
+        strip(&mut headers);
+        assert_eq!(headers.keys().collect::<Vec<_>>(), [header::ACCEPT]);
+    }
+}
