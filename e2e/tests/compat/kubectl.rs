@@ -24,7 +24,9 @@ pub(crate) fn newer_version_works_unmodified(dir: &Path) {
 /// Runs all sessions with the installed kubectl, or with `program`.
 async fn run_sessions(program: Option<&Path>) -> TestResult<()> {
     let sessions = session::load("kubectl")?;
-    let cluster = TestCluster::start(ClusterConfig::new(3, 1).resources("cpus=4;mem=4Gi")).await?;
+    // A Pod listens on the agent's port, and other clusters run on this host.
+    let resources = format!("cpus=4;mem=4Gi;ports=[{0}-{0}]", host::free_port()?);
+    let cluster = TestCluster::start(ClusterConfig::new(3, 1).resources(&resources)).await?;
     let dir = cluster.root().join("tools");
     let dirs: Vec<PathBuf> = program
         .map(|program| path_dir(&dir, program))
