@@ -48,6 +48,13 @@ pub(crate) async fn handle(
             request.method().as_str(),
         ));
     }
+    // These errors come first: kubectl retries a refused WebSocket with SPDY, and shows only the
+    // second error.
+    let task = agent_proxy::get_task(context, &info, name).await?;
+    let agent = agent_proxy::task_agent(&task, name)?;
+    if info.path.is_pod() && subresource == "exec" {
+        pod_container::check_running(&task, &info.params)?;
+    }
     let switch = ProtocolUpgrade::from_request(PROTOCOL, &request).ok_or_else(|| {
         StatusError::bad_request(format!(
             "{subresource} requires a WebSocket upgrade over HTTP/1.1 (Upgrade: websocket) with the \
@@ -56,11 +63,6 @@ pub(crate) async fn handle(
     })?;
     check_origin(request.headers())?;
     switch.enable_keepalive().map_err(StatusError::internal)?;
-    let task = agent_proxy::get_task(context, &info, name).await?;
-    let agent = agent_proxy::task_agent(&task, name)?;
-    if info.path.is_pod() && subresource == "exec" {
-        pod_container::check_running(&task, &info.params)?;
-    }
     let path = agent_path(
         &task,
         subresource,
