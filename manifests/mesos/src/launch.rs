@@ -99,7 +99,7 @@ pub fn task(
     spec.kill_policy = kill_policy(&info["kill_policy"]);
     spec.mesos = Some(MesosTask {
         task: Some(info.clone()),
-        executor: None,
+        ..MesosTask::default()
     });
     Ok(spec)
 }
@@ -125,8 +125,8 @@ pub fn executor(info: &Value) -> Result<TaskSpec, TaskInfoError> {
     spec.kill_policy =
         kill_policy(&serde_json::json!({"grace_period": info["shutdown_grace_period"]}));
     spec.mesos = Some(MesosTask {
-        task: None,
         executor: Some(info.clone()),
+        ..MesosTask::default()
     });
     Ok(spec)
 }

@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::task::TaskSpec;
+
 /// The Mesos description of a task or executor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -19,6 +21,28 @@ pub struct MesosTask {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub executor: Option<Value>,
+    /// For a task of a task group: the Task of its default executor, in the same namespace and
+    /// framework and on the same agent. The task starts after it and shares its network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1))]
+    pub parent: Option<String>,
+}
+
+impl TaskSpec {
+    /// Returns true for the default executor of task groups, whose process the agent supplies.
+    #[must_use]
+    pub fn is_default_executor(&self) -> bool {
+        let info = self.mesos.as_ref().and_then(|own| own.executor.as_ref());
+        let has_program =
+            !self.command.is_empty() || self.image.is_some() || !self.containers.is_empty();
+        info.is_some_and(|info| info["type"] == "DEFAULT") && !has_program
+    }
+
+    /// Returns the name of the default executor's Task, for a task of a task group.
+    #[must_use]
+    pub fn mesos_parent(&self) -> Option<&str> {
+        self.mesos.as_ref()?.parent.as_deref()
+    }
 }
 
 /// An undelivered message between a framework and its executor.

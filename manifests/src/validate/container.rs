@@ -109,7 +109,10 @@ impl SemanticValidator {
                 }
             }
         } else {
-            self.command(&spec.field("command"), is_set(&spec.field("image")));
+            // The agent supplies the process of a default executor.
+            let is_default_executor = spec.value["mesos"]["executor"]["type"] == "DEFAULT";
+            let is_optional = is_default_executor || is_set(&spec.field("image"));
+            self.command(&spec.field("command"), is_optional);
             self.process(spec, spec);
         }
         self.containers(spec, has_containers);

@@ -13,6 +13,7 @@ impl SemanticValidator {
             self.errors.push(FieldError::forbidden(pod.path, reason));
         }
         self.program(spec);
+        self.mesos_parent(spec);
         self.volumes(&spec.field("volumes"));
         self.env(&spec.field("env"));
         self.uris(&spec.field("uris"));
@@ -35,6 +36,17 @@ impl SemanticValidator {
             && backoff > max
         {
             self.invalid(&longest, &format!("is less than backoff, {backoff}"));
+        }
+    }
+
+    /// Executors do not nest, and a task has only one.
+    fn mesos_parent(&mut self, spec: &ValueAtPath<'_>) {
+        let parent = spec.field("mesos").field("parent");
+        let has_other =
+            !spec.value["executor"].is_null() || !spec.value["mesos"]["executor"].is_null();
+        if !parent.value.is_null() && has_other {
+            let reason = "may not be set together with spec.executor or spec.mesos.executor";
+            self.errors.push(FieldError::forbidden(parent.path, reason));
         }
     }
 

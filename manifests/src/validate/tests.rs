@@ -124,6 +124,11 @@ fn each_rule_has_its_error_message() {
         ),
         (
             "Task",
+            json!({"spec": {"mesos": {"parent": "e", "executor": {}}}}),
+            "spec.mesos.parent: Forbidden: may not be set together with spec.executor or spec.mesos.executor",
+        ),
+        (
+            "Task",
             json!({"spec": {"command": [""]}}),
             "spec.command[0]: Invalid value: \"\": the program name must not be empty",
         ),

@@ -92,6 +92,9 @@ pub struct TaskStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub report: Option<Value>,
+    /// For a task of a Mesos task group: the container id of its default executor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent_container_id: Option<String>,
     /// For an executor: undelivered messages from its framework.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inbox: Vec<Letter>,
