@@ -1,6 +1,8 @@
 //! The ACCEPT call: launches tasks on offers, and sends a status update for each task that cannot
 //! be launched.
 
+mod executors;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use client::{Backoff, FailureStatus, TransactionOutcome};
 use kube::Api;
 use kube::api::DeleteParams;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
-use manifests::kinds::{API_VERSION, Acceptance, AcceptedTask, Offer, OfferSpec, Task};
+use manifests::kinds::{API_VERSION, Acceptance, AcceptedTask, Offer, OfferSpec};
 use mesos::{launch, names};
 use serde_json::{Value, json};
 
@@ -17,7 +19,7 @@ use super::calls::{SchedulerCallContext, ids, parse_refuse_seconds};
 use super::now_s;
 use super::subresources::status_code;
 use crate::operator;
-use crate::scheduler::accept::{self, AcceptPlan, ResolvedExecutor};
+use crate::scheduler::accept::{self, AcceptPlan};
 use crate::scheduler::session::{GROUP_LABEL, SchedulerSession};
 use crate::scheduler::{check, events};
 
@@ -142,58 +144,6 @@ impl SchedulerCallContext<'_> {
         let capabilities = self.stream.with_session(SchedulerSession::capabilities);
         if let Some(status) = mesos::status::for_framework(status, capabilities) {
             self.stream.send_event(&events::update(&status));
-        }
-    }
-
-    /// Resolves the executors that the tasks refer to.
-    async fn resolve_executors(
-        &self,
-        agent: &str,
-        operations: &[Value],
-    ) -> kube::Result<BTreeMap<String, ResolvedExecutor>> {
-        let mut executors = BTreeMap::new();
-        for (executor, _) in accept::executors(&self.stream.framework, operations) {
-            let resolved = self.resolve_executor(agent, &executor).await?;
-            executors.insert(executor, resolved);
-        }
-        Ok(executors)
-    }
-
-    /// Returns the running executor with this id, or else the name for a new one.
-    ///
-    /// Executor names contain a run number. The session is checked first, because garbage
-    /// collection deletes the oldest terminated runs. A search from run 0 could stop at a deleted
-    /// run, miss the running executor and start a duplicate.
-    async fn resolve_executor(
-        &self,
-        agent: &str,
-        executor: &str,
-    ) -> kube::Result<ResolvedExecutor> {
-        let numbered = |run| names::executor(&self.stream.framework, agent, executor, run);
-        self.stream.wait_for_task_list().await;
-        let running = self.stream.with_session(|session| {
-            session
-                .executor_task_name(agent, executor)
-                .map(str::to_owned)
-        });
-        let mut name = running.unwrap_or_else(|| numbered(0));
-        let (tasks, mut run) = (self.tasks(), 0);
-        loop {
-            if !self
-                .stream
-                .with_session(|session| session.is_terminal(&name))
-            {
-                let Some(task) = tasks.get_opt(&name).await? else {
-                    return Ok(ResolvedExecutor::New { name });
-                };
-                if is_usable(&task) {
-                    let info = task.spec.mesos.and_then(|own| own.executor);
-                    let info = info.unwrap_or_default();
-                    return Ok(ResolvedExecutor::Running { name, info });
-                }
-            }
-            run += 1;
-            name = numbered(run);
         }
     }
 
@@ -351,14 +301,6 @@ impl SchedulerCallContext<'_> {
             Err(error) => Err(error),
         }
     }
-}
-
-/// Returns true if an executor can accept tasks.
-fn is_usable(task: &Task) -> bool {
-    let state = task.status.as_ref().map(|status| status.state);
-    !state.unwrap_or_default().is_terminal()
-        && !task.spec.killed
-        && task.metadata.deletion_timestamp.is_none()
 }
 
 /// Returns the object name of a task to launch.

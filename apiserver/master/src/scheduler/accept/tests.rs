@@ -1,6 +1,7 @@
 //! Tests of which tasks an ACCEPT launches and which it rejects.
 
 use super::*;
+use crate::scheduler::session::GROUP_LABEL;
 
 fn offer() -> OfferSpec {
     serde_json::from_value(json!({
