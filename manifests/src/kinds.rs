@@ -40,7 +40,7 @@ pub use agent::{
     Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, HostDescription, Maintenance,
     Reserved,
 };
-pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS};
+pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};
 pub use container::{Network, Security, Volume};
 pub use framework::{
     Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, Scheduler,

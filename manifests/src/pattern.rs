@@ -72,6 +72,15 @@ thread_local! {
     static CACHE: RefCell<BTreeMap<String, Option<Regex>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
+/// Checks that a constraint can use the pattern.
+///
+/// # Errors
+/// The pattern is invalid or too large.
+pub fn check_constraint(pattern: &str) -> Result<(), Error> {
+    translate(pattern)?;
+    compile(&format!("^(?:{pattern})$"), CONSTRAINT_BYTES_MAX).map(drop)
+}
+
 /// Returns true if the pattern matches the whole text. An invalid pattern matches nothing.
 #[must_use]
 pub(crate) fn matches_whole(pattern: &str, text: &str) -> bool {

@@ -249,7 +249,7 @@ impl SemanticValidator {
         let Some(text) = name.text().filter(|text| !text.is_empty()) else {
             return;
         };
-        if text.len() > 253 || !text.split('.').all(is_label) {
+        if crate::names::dns_subdomain(text).is_some() {
             self.invalid(
                 name,
                 "a pool name must consist of lower case letters, digits and '-', with dots \

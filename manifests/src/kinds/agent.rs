@@ -216,6 +216,9 @@ pub struct AgentStatus {
     /// `host:port` of the agent's HTTPS endpoint, which serves logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// The IP address to which the agent resolves its host, if `address` has a host name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ip: Option<String>,
     /// Version of the agent binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,

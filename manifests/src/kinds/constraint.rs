@@ -11,6 +11,9 @@ use crate::pattern;
 /// Topology keys whose domain is the agent itself instead of an attribute.
 pub const HOST_TOPOLOGY_KEYS: [&str; 2] = ["agent", "kubernetes.io/hostname"];
 
+/// In offer constraints: the attribute that holds the host part of an agent's address.
+pub const HOSTNAME_ATTRIBUTE: &str = "mesos.stoa.dev/hostname";
+
 /// A requirement on an agent's attribute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -20,7 +23,8 @@ pub struct Constraint {
     pub attribute: String,
     /// How the attribute is compared with the values.
     pub operator: ConstraintOperator,
-    /// The values for In and NotIn, a single number for Gt and Lt, or the patterns for Matches.
+    /// The values for In and NotIn, a single number for Gt and Lt, or the patterns for Matches
+    /// and DoesNotMatch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
 }
@@ -41,11 +45,15 @@ impl Constraint {
             ConstraintOperator::DoesNotExist => value.is_none(),
             ConstraintOperator::Gt => self.compares(value, Ordering::Greater),
             ConstraintOperator::Lt => self.compares(value, Ordering::Less),
-            ConstraintOperator::Matches => value.is_some_and(|value| {
-                let mut patterns = self.values.iter();
-                patterns.any(|pattern| pattern::matches_whole(pattern, value))
-            }),
+            ConstraintOperator::Matches => self.matches(value),
+            ConstraintOperator::DoesNotMatch => !self.matches(value),
         }
+    }
+
+    /// Returns true if the attribute is present and one of the patterns matches all of it.
+    fn matches(&self, value: Option<&str>) -> bool {
+        let mut patterns = self.values.iter();
+        value.is_some_and(|value| patterns.any(|pattern| pattern::matches_whole(pattern, value)))
     }
 
     /// Returns true if the attribute and the first value are numbers that compare as `order`.
@@ -77,4 +85,7 @@ pub enum ConstraintOperator {
     Lt,
     /// One of the values, a regular expression, matches the whole attribute.
     Matches,
+    /// None of the values, which are regular expressions, matches the whole attribute, or the
+    /// attribute is absent.
+    DoesNotMatch,
 }

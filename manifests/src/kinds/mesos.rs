@@ -21,6 +21,12 @@ pub struct MesosTask {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub executor: Option<Value>,
+    /// The framework's Mesos id, if that is not the name of the Framework. The server sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub framework_id: Option<String>,
+    /// The IP address of the task's agent. The server sets it when it binds the task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent_ip: Option<String>,
     /// For a task of a task group: the Task of its default executor, in the same namespace and
     /// framework and on the same agent. The task starts after it and shares its network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,6 +71,9 @@ pub struct Connection {
     /// The server that the framework is connected to.
     #[serde(default)]
     pub server: String,
+    /// The region of that server. Only a `REGION_AWARE` framework gets offers from other regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
     /// Whether the framework is currently connected.
     #[serde(default)]
     pub connected: bool,

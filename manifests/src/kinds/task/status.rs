@@ -54,6 +54,10 @@ pub struct TaskStatus {
     /// When the last run ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<MicroTime>,
+    /// For a task of a Mesos framework: the time of its last status update. Only the server sets
+    /// this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub updated_at: Option<MicroTime>,
     /// The earliest time at which the next run may start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before: Option<Time>,
