@@ -18,6 +18,8 @@ pub mod group;
 
 pub(crate) mod reservation;
 
+pub(crate) mod volume;
+
 pub(crate) mod offer;
 
 pub mod agent;
@@ -49,8 +51,8 @@ pub use group::{
     Author, GroupMember, GroupPlacement, MemberStatus, TaskGroup, TaskGroupSpec, TaskGroupStatus,
 };
 pub use mesos::{Connection, Letter, MesosTask};
-pub use offer::OfferStatus;
 pub use offer::{Acceptance, AcceptedTask, Launched, Offer, OfferPhase, OfferSpec, Refusal};
+pub use offer::{Conversion, OfferStatus, OfferedReservation, OfferedVolume};
 pub use pool::{
     Preemption, QueuePolicy, Quota, ResourcePool, ResourcePoolSpec, ResourcePoolStatus, Strategy,
 };
@@ -60,6 +62,9 @@ pub use revocation::{Revocation, RevocationSpec};
 pub use task::{
     DebugContainer, Eviction, KillPolicy, PodSettings, Process, RestartPolicy, Retry, Task,
     TaskSpec, TaskStatus, Unreachable, Uri,
+};
+pub use volume::{
+    VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeReference, VolumeSpec, VolumeStatus,
 };
 
 /// The API group of Stoa's kinds.
@@ -90,6 +95,11 @@ pub const KINDS: &[StoaKindInfo] = &[
         stage: 4,
         ready_condition: Some("Bound"),
         ..StoaKindInfo::new("Reservation", Reservation::crd)
+    },
+    StoaKindInfo {
+        stage: 4,
+        ready_condition: Some("Ready"),
+        ..StoaKindInfo::new("Volume", VolumeObject::crd)
     },
     StoaKindInfo {
         is_editable: false,

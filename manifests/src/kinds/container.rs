@@ -94,6 +94,9 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<HostPathVolumeSource>")]
     pub host_path: Option<HostPathVolumeSource>,
+    /// A Volume, which outlives the task. The task runs on the Volume's agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub persistent: Option<super::VolumeReference>,
     /// Fields of the task, exposed as files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "downwardAPI")]

@@ -146,6 +146,11 @@ pub struct FrameworkStatus {
     /// For a Mesos framework: the state of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,
+    /// For a Mesos framework: the results of its offer operations (`OperationStatus`) that it has not
+    /// acknowledged yet, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "crate::schema::any_objects")]
+    pub operations: Vec<Value>,
     /// When the framework ended permanently, because it was torn down or disconnected for longer
     /// than `failoverTimeout`. Its tasks are stopped, and it cannot subscribe again.
     #[serde(default, skip_serializing_if = "Option::is_none")]

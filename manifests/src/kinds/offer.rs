@@ -6,9 +6,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::agent::Maintenance;
 use super::task::TaskSpec;
+use super::volume::VolumeSpec;
 use crate::resources::ResourceList;
 
 /// Resources of one agent, offered to one framework until the offer expires. Only the allocator
@@ -60,12 +62,59 @@ pub struct OfferSpec {
     /// The reservation (`namespace/name`) these resources come from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<String>,
+    /// For a Mesos framework: the part of `resources` that each reservation provides. The rest is
+    /// unreserved.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reserved: Vec<OfferedReservation>,
+    /// For a Mesos framework: the Volumes that its tasks may mount. `resources` excludes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<OfferedVolume>,
     /// The agent's next maintenance window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<Maintenance>,
     /// The allocator withdraws the offer after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<MicroTime>,
+}
+
+/// The part of an offer that comes from one reservation.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OfferedReservation {
+    /// The reservation, as `namespace/name`. An agent's static reservation has no namespace.
+    pub reservation: String,
+    /// The reservation's pool.
+    pub pool: String,
+    /// The offered resources.
+    pub resources: ResourceList,
+    /// The reservation's `spec.mesos`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "crate::schema::any_objects")]
+    pub mesos: Vec<Value>,
+}
+
+/// A Volume in an offer.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OfferedVolume {
+    /// The Volume's name, in the offer's namespace.
+    pub name: String,
+    /// The Volume's spec.
+    pub spec: VolumeSpec,
+}
+
+/// A Reservation or Volume that was created or enlarged from the resources of an offer. The
+/// allocator keeps them charged until it has observed this generation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Conversion {
+    /// `Reservation` or `Volume`.
+    pub kind: String,
+    /// The object's name, in the offer's namespace.
+    pub name: String,
+    /// The object's `metadata.generation`. The server sets it.
+    #[serde(default)]
+    pub generation: i64,
 }
 
 /// The outcome of an offer.
@@ -78,6 +127,9 @@ pub struct OfferStatus {
     /// The tasks that were launched when the offer was accepted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub launched: Vec<Launched>,
+    /// The Reservations and Volumes that took resources of the offer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conversions: Vec<Conversion>,
     /// The framework that accepted it, if that is one of `spec.sharedWith`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_by: Option<String>,
@@ -139,6 +191,14 @@ pub struct Acceptance {
     /// combined resources.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub offers: Vec<String>,
+    /// Reservations and Volumes that earlier operations of the same transaction have created or
+    /// enlarged. They take their resources from the offers, with immediate effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conversions: Vec<Conversion>,
+    /// Entries to append to the framework's `status.operations`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "crate::schema::any_objects")]
+    pub operations: Vec<Value>,
     /// How long the unused resources are not offered again, in seconds. Default 5, as in Mesos.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refuse_seconds: Option<f64>,
@@ -162,6 +222,9 @@ pub struct AcceptedTask {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub spec: Option<TaskSpec>,
+    /// The part of the task's resources that each reservation (`namespace/name`) provides.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reserved: BTreeMap<String, ResourceList>,
 }
 
 /// Body of `POST .../offers/NAME/decline`.

@@ -61,6 +61,11 @@ pub struct ReservationSpec {
     pub agent_selector: AgentSelector,
     /// The resources to reserve on each chosen agent.
     pub resources: ResourceList,
+    /// For a reservation that was made through the Mesos API: its `ReservationInfo`, after those
+    /// that it refines. Offers return them unchanged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "crate::schema::any_objects")]
+    pub mesos: Vec<serde_json::Value>,
 }
 
 fn one() -> u32 {

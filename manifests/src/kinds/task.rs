@@ -275,7 +275,7 @@ impl TaskSpec {
 }
 
 /// Returns the CEL rule that makes an optional spec field immutable.
-fn immutable_rule(field: &str) -> String {
+pub(super) fn immutable_rule(field: &str) -> String {
     let (now, before) = (
         format!("self.spec.{field}"),
         format!("oldSelf.spec.{field}"),

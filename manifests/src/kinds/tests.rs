@@ -121,6 +121,7 @@ fn every_kind_has_its_names_status_and_columns() {
         "Task tk Namespaced",
         "TaskGroup tg Namespaced",
         "Reservation rsv Namespaced",
+        "Volume vol Namespaced",
         "Offer of Namespaced",
         "Agent ag Cluster",
         "Revocation rvk Cluster",

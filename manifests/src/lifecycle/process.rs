@@ -20,6 +20,7 @@ pub fn process_at_bind(spec: &TaskSpec, before: &TaskStatus) -> Process {
         digest,
         resources: spec.resources.clone(),
         since,
+        ..Process::default()
     }
 }
 

@@ -8,7 +8,8 @@ use crate::resources::Milli;
 use crate::schema::FieldError;
 
 /// The volume source types.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
+    "persistent",
     "configMap",
     "secret",
     "emptyDir",
@@ -50,6 +51,19 @@ impl SemanticValidator {
                     .push(FieldError::forbidden(volume.path.clone(), &reason));
             }
             self.source(&volume);
+        }
+    }
+
+    /// Validates the spec of a Volume object.
+    pub(super) fn volume_object(&mut self, spec: &ValueAtPath<'_>) {
+        self.pool_name(&spec.field("pool"));
+        let size = spec.field("size");
+        match size.text().map(str::parse::<Milli>) {
+            Some(Ok(amount)) if amount.floor() < 1 << 20 => {
+                self.invalid(&size, "must be at least 1Mi; write a unit, as in 10Gi");
+            }
+            Some(Err(error)) => self.invalid(&size, &error.to_string()),
+            Some(Ok(_)) | None => {}
         }
     }
 

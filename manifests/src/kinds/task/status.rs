@@ -1,5 +1,7 @@
 //! The status of a `Task`.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{ContainerPort, ContainerStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use schemars::JsonSchema;
@@ -139,6 +141,10 @@ pub struct Process {
     /// The resources that the run is charged for.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub resources: ResourceList,
+    /// For a run that uses several sources: the part of `resources` that each reservation
+    /// (`namespace/name`) provides. The rest is unreserved.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reserved: BTreeMap<String, ResourceList>,
     /// The first attempt with this digest. `retry.maxAttempts` and the backoff count from it.
     #[serde(default)]
     pub since: u32,

@@ -1,0 +1,131 @@
+//! `Volume`: a directory on an agent that outlives the tasks that mount it.
+
+use kube::CustomResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::condition::Condition;
+use crate::resources::Milli;
+
+/// Keeps a Volume until its agent has deleted the data. The server adds it to every new Volume.
+pub const VOLUME_FINALIZER: &str = "stoa.dev/volume";
+
+/// A directory of a fixed size on one agent. Its data is deleted only when the Volume is.
+#[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[kube(
+    group = "stoa.dev",
+    version = "v1",
+    kind = "Volume",
+    root = "VolumeObject",
+    plural = "volumes",
+    singular = "volume",
+    shortname = "vol",
+    category = "stoa",
+    namespaced,
+    status = "VolumeStatus",
+    derive = "PartialEq",
+    selectable = ".spec.agent",
+    validation = kube::core::Rule::new(
+        "self.spec.agent == oldSelf.spec.agent && self.spec.pool == oldSelf.spec.pool"
+    )
+    .message("agent and pool are immutable; create another volume instead"),
+    validation = kube::core::Rule::new(super::task::immutable_rule("reservation"))
+        .message("reservation is immutable; create another volume instead"),
+    printcolumn(name = "Agent", type_ = "string", json_path = ".spec.agent"),
+    printcolumn(name = "Pool", type_ = "string", json_path = ".spec.pool"),
+    printcolumn(name = "Size", type_ = "string", json_path = ".spec.size"),
+    printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
+    printcolumn(name = "Message", type_ = "string", json_path = ".status.message", priority = 1),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeSpec {
+    /// The agent that stores the data. Tasks that mount the volume run there.
+    #[schemars(length(min = 1))]
+    pub agent: String,
+    /// The pool that is charged for the disk space.
+    #[schemars(length(min = 1))]
+    pub pool: String,
+    /// The size, such as `10Gi`. It can be changed.
+    pub size: String,
+    /// If true, several tasks may mount the volume at the same time. Default false: a second task
+    /// waits for the first to end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
+    /// The reservation (`namespace/name`) that provides the disk space. If unset, the space is
+    /// unreserved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reservation: Option<String>,
+    /// For a volume of a Mesos framework: the `Resource` that it was created with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "crate::schema::any_object")]
+    pub mesos: Option<Value>,
+}
+
+/// The observed state of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeStatus {
+    /// Pending, Ready or Lost. The agent sets it.
+    #[serde(default)]
+    pub phase: VolumePhase,
+    /// The size that is charged. The control plane sets it to `spec.size` once that fits on the agent
+    /// and within the pool's limits. The agent creates and resizes the volume to this size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allocated: Option<String>,
+    /// Why `allocated` differs from `spec.size`. The control plane sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
+    /// The current size. The agent sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<String>,
+    /// Why the agent cannot create, resize, find or delete the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// Descriptions of the limits that the host could not enforce.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_enforced: Vec<String>,
+    /// `Ready`, for `kubectl wait`. The agent sets it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+/// The phase of a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum VolumePhase {
+    /// The agent has not created it yet.
+    #[default]
+    Pending,
+    /// Tasks can mount it.
+    Ready,
+    /// The agent no longer has the data. It is never replaced by an empty directory.
+    Lost,
+}
+
+impl VolumeObject {
+    /// Returns `spec.size`, or zero if it is invalid.
+    #[must_use]
+    pub fn requested_size(&self) -> Milli {
+        self.spec.size.parse().unwrap_or_default()
+    }
+
+    /// Returns `status.allocated`.
+    #[must_use]
+    pub fn allocated_size(&self) -> Option<Milli> {
+        self.status.as_ref()?.allocated.as_ref()?.parse().ok()
+    }
+}
+
+/// Mounts a Volume of the task's namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeReference {
+    /// The name of the Volume.
+    #[schemars(length(min = 1))]
+    pub name: String,
+    /// If true, every mount of the volume is read-only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
+}
