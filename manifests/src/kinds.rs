@@ -30,6 +30,8 @@ pub(crate) mod revocation;
 
 pub(crate) mod mesos;
 
+pub(crate) mod mesos_container;
+
 mod kubernetes;
 
 use std::sync::LazyLock;
@@ -43,7 +45,7 @@ pub use agent::{
     Reserved,
 };
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};
-pub use container::{Network, Security, Volume};
+pub use container::{Network, SandboxVolume, Security, Volume};
 pub use framework::{
     Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, Scheduler,
 };
@@ -51,6 +53,10 @@ pub use group::{
     Author, GroupMember, GroupPlacement, MemberStatus, TaskGroup, TaskGroupSpec, TaskGroupStatus,
 };
 pub use mesos::{Connection, Letter, MesosTask};
+pub use mesos_container::{
+    MEMORY_UNLIMITED_BYTES, MesosCheck, MesosContainer, MesosRlimit, MesosRlimitResource,
+    MesosSecretVariable, MesosTerminal,
+};
 pub use offer::{Acceptance, AcceptedTask, Launched, Offer, OfferPhase, OfferSpec, Refusal};
 pub use offer::{Conversion, OfferStatus, OfferedReservation, OfferedVolume};
 pub use pool::{

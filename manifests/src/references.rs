@@ -30,6 +30,10 @@ impl TaskReferences {
             found.add_container(container);
         }
         found.add_volumes(&task.volumes);
+        let variables = task.mesos_container().map(|own| &own.secret_env);
+        for variable in variables.into_iter().flatten() {
+            found.add_secret(&variable.secret);
+        }
         for secret in &task.image_pull_secrets {
             found.add_secret(&secret.name);
         }

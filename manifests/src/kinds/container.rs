@@ -106,4 +106,18 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<ProjectedVolumeSource>")]
     pub projected: Option<ProjectedVolumeSource>,
+    /// A file or directory in the sandbox. A missing one is created as a directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sandbox: Option<SandboxVolume>,
+}
+
+/// A path in a sandbox, as the source of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SandboxVolume {
+    /// The path, relative to the sandbox. If another volume is mounted there, it means that volume.
+    pub path: String,
+    /// For a task of a Mesos task group: if true, the sandbox is that of the group's executor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub parent: bool,
 }

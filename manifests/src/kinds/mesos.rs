@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::mesos_container::MesosContainer;
 use super::task::TaskSpec;
 
 /// The Mesos description of a task or executor.
@@ -32,9 +33,25 @@ pub struct MesosTask {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1))]
     pub parent: Option<String>,
+    /// For a command without an image: the user of the host that it runs as, unless it runs as its
+    /// namespace's user. An agent without root accepts only its own user and `root`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The name that the program is given as `argv[0]`. Defaults to the first word of `command`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub argv0: Option<String>,
+    /// Container settings and checks that a Task has no fields of its own for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Box<MesosContainer>>,
 }
 
 impl TaskSpec {
+    /// Returns the Mesos container settings, if the task has any.
+    #[must_use]
+    pub fn mesos_container(&self) -> Option<&MesosContainer> {
+        self.mesos.as_ref()?.container.as_deref()
+    }
+
     /// Returns true for the default executor of task groups, whose process the agent supplies.
     #[must_use]
     pub fn is_default_executor(&self) -> bool {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::container::is_set;
 use super::{SemanticValidator, ValueAtPath};
+use crate::names;
 use crate::schema::FieldError;
 
 /// The probe handler types.
@@ -107,7 +108,10 @@ impl SemanticValidator {
                 "must be Host, None, Bridge, or the name of a CNI configuration on the agent";
             self.invalid(&mode, reason);
         }
-        self.label(&host);
+        let is_domain = |name: &str| name.len() <= 63 && names::dns_subdomain(name).is_none();
+        if !host.text().is_some_and(is_domain) {
+            self.label(&host);
+        }
     }
 
     /// Validates the probes and lifecycle hooks of a process.

@@ -8,12 +8,13 @@ use crate::resources::Milli;
 use crate::schema::FieldError;
 
 /// The volume source types.
-const SOURCES: [&str; 7] = [
+const SOURCES: [&str; 8] = [
     "persistent",
     "configMap",
     "secret",
     "emptyDir",
     "hostPath",
+    "sandbox",
     "downwardAPI",
     "projected",
 ];
@@ -79,6 +80,10 @@ impl SemanticValidator {
                 self.object_source(&source.field(name), "name");
             }
             self.paths_and_modes(&source.field("downwardAPI"));
+        }
+        let inner = volume.field("sandbox").field("path");
+        if let Some(reason) = inner.text().and_then(volume_path_error) {
+            self.invalid(&inner, reason);
         }
         let host = volume.field("hostPath");
         let path = host.field("path");

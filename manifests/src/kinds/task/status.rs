@@ -69,6 +69,16 @@ pub struct TaskStatus {
     /// Whether all readiness probes succeed. Unset if the task has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
+    /// The result of the task's Mesos health check. Unset until the check has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healthy: Option<bool>,
+    /// The number of consecutive failures of that health check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_failures: Option<u32>,
+    /// The result of the task's Mesos check: an exit code, an HTTP status, or for TCP 1 if it
+    /// connected and 0 if not. Unset while there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check_result: Option<i32>,
     /// The task's ports, with the assigned `hostPort` of each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<ContainerPort>")]
