@@ -101,6 +101,9 @@ pub struct OfferedVolume {
     pub name: String,
     /// The Volume's spec.
     pub spec: VolumeSpec,
+    /// Whether a task has mounted it. Only a shared volume is offered while it is in use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_use: bool,
 }
 
 /// A Reservation or Volume that was created or enlarged from the resources of an offer. The
