@@ -18,6 +18,10 @@ const MESOS: &str = "stoa:mesos-frameworks";
 /// the administrator's credentials anyway.
 const MESOS_LOCAL: &str = "stoa:mesos-local";
 
+/// The role for the State and Log of `libmesos.so`. It is separate from [`MESOS`], because it covers
+/// all ConfigMaps of a namespace.
+const MESOS_STORAGE: &str = "stoa:mesos-storage";
+
 const READ: &[&str] = &["get", "list", "watch"];
 
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
@@ -113,6 +117,9 @@ fn roles() -> Vec<Value> {
     roles.push(role(MESOS, &[], &framework_rules()));
     let host = rule(&["stoa.dev"], &[AGENT_USERS, HOST_PATHS], &["use"]);
     roles.push(role(MESOS_LOCAL, &[], &[host]));
+    let verbs = ["create", "delete", "get", "list", "update"];
+    let storage = rule(&[""], &["configmaps"], &verbs);
+    roles.push(role(MESOS_STORAGE, &[], &[storage]));
     roles
 }
 
@@ -273,6 +280,7 @@ fn bindings() -> Vec<Value> {
         ),
         binding(MESOS, MESOS, &[MESOS]),
         binding(MESOS_LOCAL, MESOS_LOCAL, &[MESOS]),
+        binding(MESOS_STORAGE, MESOS_STORAGE, &[MESOS]),
     ]
 }
 
