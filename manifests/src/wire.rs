@@ -2,11 +2,16 @@
 //! usage and task configuration.
 
 mod config;
+mod mesos_access;
 
 use serde::{Deserialize, Serialize};
 
 pub use config::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
+};
+pub use mesos_access::{
+    MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,
+    MesosTaskPermission,
 };
 
 /// Body of `POST /apis/stoa.dev/v1/join`, authenticated by a bearer join token.

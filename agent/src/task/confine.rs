@@ -206,6 +206,7 @@ impl HostFeatures {
             (images && self.user_namespaces, Ability::UserNamespaces),
             (self.has_namespace_users(), Ability::NamespaceUser),
             (true, Ability::Pods),
+            (true, Ability::PersistentVolumes),
         ];
         let able = table.into_iter().filter(|(features, _)| *features);
         able.map(|(_, ability)| ability.name()).collect()

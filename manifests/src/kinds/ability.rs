@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use k8s_openapi::api::core::v1::{Container, SeccompProfile};
+use k8s_openapi::api::core::v1::{Container, SeccompProfile, VolumeMount};
 
 use super::task::TaskSpec;
 
@@ -24,10 +24,12 @@ pub enum Ability {
     NamespaceUser,
     /// Runs the tasks of Pods (`spec.pod`), and tasks with `initProcess: false`.
     Pods,
+    /// Keeps persistent volumes. An older agent would give the task an empty directory instead.
+    PersistentVolumes,
 }
 
 impl Ability {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -35,6 +37,7 @@ impl Ability {
         Self::UserNamespaces,
         Self::NamespaceUser,
         Self::Pods,
+        Self::PersistentVolumes,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -48,6 +51,7 @@ impl Ability {
             Self::UserNamespaces => "UserNamespaces",
             Self::NamespaceUser => "NamespaceUser",
             Self::Pods => "Pods",
+            Self::PersistentVolumes => "PersistentVolumes",
         }
     }
 }
@@ -63,13 +67,14 @@ impl fmt::Display for Ability {
             Self::UserNamespaces => "give a task a user namespace",
             Self::NamespaceUser => "run a command as the unprivileged user of its namespace",
             Self::Pods => "run Pods",
+            Self::PersistentVolumes => "keep persistent volumes",
         })
     }
 }
 
 /// A set of abilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AbilitySet(u8);
+pub struct AbilitySet(u16);
 
 impl FromIterator<Ability> for AbilitySet {
     fn from_iter<I: IntoIterator<Item = Ability>>(all: I) -> Self {
@@ -86,7 +91,10 @@ impl AbilitySet {
             Some(names) => names.iter().any(|name| name == one.name()),
             None => !matches!(
                 one,
-                Ability::UserNamespaces | Ability::NamespaceUser | Ability::Pods
+                Ability::UserNamespaces
+                    | Ability::NamespaceUser
+                    | Ability::Pods
+                    | Ability::PersistentVolumes
             ),
         };
         Ability::ALL.into_iter().filter(can).collect()
@@ -99,7 +107,7 @@ impl AbilitySet {
         let network = spec.network.as_ref();
         let own = from_flags([
             spec.image.is_some(),
-            !spec.volume_mounts.is_empty()
+            needs_mounts(spec, &spec.volume_mounts)
                 || task_context.is_some_and(|of| of.read_only_root_filesystem == Some(true))
                 || network.is_some_and(|own| !matches!(own.mode.as_str(), "" | "Host")),
             spec.user.is_some() || task_context.is_some_and(|of| of.run_as_user.is_some()),
@@ -107,9 +115,12 @@ impl AbilitySet {
             spec.host_users == Some(false),
             spec.runs_as_namespace_user(),
             spec.pod.is_some() || spec.init_process == Some(false),
+            spec.volumes
+                .iter()
+                .any(|volume| volume.persistent.is_some()),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
-        own.chain(containers.flat_map(required_by_container))
+        own.chain(containers.flat_map(|container| required_by_container(spec, container)))
             .collect()
     }
 
@@ -122,14 +133,31 @@ impl AbilitySet {
     }
 }
 
-fn required_by_container(container: &Container) -> impl Iterator<Item = Ability> + use<> {
+/// Whether the agent must be able to mount. A writable persistent volume at a relative path can be
+/// a symlink in the sandbox instead.
+fn needs_mounts(spec: &TaskSpec, mounts: &[VolumeMount]) -> bool {
+    !mounts.iter().all(|mount| {
+        let volume = spec.volumes.iter().find(|volume| volume.name == mount.name);
+        let source = volume.and_then(|volume| volume.persistent.as_ref());
+        let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
+        let is_writable =
+            source.is_some_and(|source| !source.read_only) && mount.read_only != Some(true);
+        is_writable && is_whole && !mount.mount_path.starts_with('/')
+    })
+}
+
+fn required_by_container(
+    spec: &TaskSpec,
+    container: &Container,
+) -> impl Iterator<Item = Ability> + use<> {
     let context = container.security_context.as_ref();
     from_flags([
         container.image.is_some(),
-        container.volume_mounts.iter().flatten().next().is_some()
+        needs_mounts(spec, container.volume_mounts.as_deref().unwrap_or_default())
             || context.is_some_and(|of| of.read_only_root_filesystem == Some(true)),
         context.is_some_and(|of| of.run_as_user.is_some()),
         has_seccomp_filter(context.and_then(|of| of.seccomp_profile.as_ref())),
+        false,
         false,
         false,
         false,
@@ -137,7 +165,7 @@ fn required_by_container(container: &Container) -> impl Iterator<Item = Ability>
 }
 
 /// `wanted` is in the order of [`Ability::ALL`].
-fn from_flags(wanted: [bool; 7]) -> impl Iterator<Item = Ability> {
+fn from_flags(wanted: [bool; 8]) -> impl Iterator<Item = Ability> {
     let all = Ability::ALL.into_iter().zip(wanted);
     all.filter_map(|(one, is_wanted)| is_wanted.then_some(one))
 }
@@ -183,6 +211,25 @@ mod tests {
                 None,
                 "{spec}"
             );
+        }
+    }
+
+    #[test]
+    fn only_a_relative_writable_persistent_volume_needs_no_mounts() {
+        let names = ["PersistentVolumes".to_owned()];
+        for (path, read_only, expected) in [
+            ("data", false, None),
+            ("data", true, Some(Ability::Mounts)),
+            ("/data", false, Some(Ability::Mounts)),
+        ] {
+            let spec = json!({
+                "volumes": [{"name": "v", "persistent": {"name": "db", "readOnly": read_only}}],
+                "volumeMounts": [{"name": "v", "mountPath": path}],
+            });
+            let needed = AbilitySet::required_by(&serde_json::from_value(spec).unwrap());
+            let lacking = |names| needed.first_missing_from(AbilitySet::from_reported(names));
+            assert_eq!(lacking(Some(&names)), expected, "{path} {read_only}");
+            assert_eq!(lacking(None), Some(Ability::PersistentVolumes));
         }
     }
 

@@ -236,7 +236,8 @@ pub struct AgentStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
     /// Features that the agent supports: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`,
-    /// `NamespaceUser`, `Pods`. A task is placed only on agents that have all the features it needs.
+    /// `NamespaceUser`, `Pods`, `PersistentVolumes`. A task is placed only on agents that have all
+    /// the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,
     /// When the agent entered its current phase.
