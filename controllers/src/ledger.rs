@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use manifests::resources::{Ratio, Resources};
 
-pub(crate) use account::{AgentAccount, ChargeOwner};
+pub(crate) use account::{AgentAccount, ChargeOwner, VolumeCharge, split_by_source};
 pub(crate) use affinity_violation::AffinityViolation;
 pub(crate) use load_index::{AgentTier, LoadBucket, has_gpus};
 pub(crate) use soft_hold::{SoftHold, SoftHoldOwner};
@@ -131,6 +131,25 @@ impl Ledger {
     ) {
         self.update_account(agent, true, |account| {
             account.release(owner, source, amount);
+        });
+    }
+
+    /// Sets or clears the charge of a Volume.
+    pub(crate) fn set_volume(
+        &mut self,
+        agent: &ObjectName,
+        key: &ObjectKey,
+        charge: Option<VolumeCharge>,
+    ) {
+        self.update_account(agent, true, |account| {
+            let owner = ChargeOwner::Volume(key.clone());
+            if let Some(old) = account.volumes.remove(key) {
+                account.release(&owner, &old.source, &old.amount);
+            }
+            if let Some(new) = charge {
+                account.charge(&owner, &new.source, &new.amount);
+                account.volumes.insert(key.clone(), new);
+            }
         });
     }
 

@@ -28,7 +28,10 @@ pub use key::{ObjectKey, ObjectName};
 pub use namespace_contents::NamespaceContents;
 pub(crate) use namespace_contents::RemainingObjects;
 pub use object::{CachedAgent, CachedPool};
-pub(crate) use object::{CachedGroup, CachedMeta, CachedOffer, CachedReservation, ReservationHold};
+pub(crate) use object::{
+    CachedGroup, CachedMeta, CachedOffer, CachedReservation, CachedVolume, ReservationHold,
+    ReservedParts,
+};
 pub(crate) use object_ref::ObjectRef;
 pub use object_ref::{OwnerRef, PartialObject, ResourceType, group};
 pub(crate) use pool_tree::is_within;

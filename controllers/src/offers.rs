@@ -22,6 +22,7 @@ mod pending_bindings;
 mod rescind;
 mod round;
 mod shared;
+mod volumes;
 mod write_results;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,8 +36,8 @@ pub(crate) use pending_bindings::PendingBindings;
 
 use self::externals::ExternalOfferState;
 use crate::fairness::Shares;
-use crate::ledger::{ChargeOwner, ChargeTarget, Ledger};
-use crate::model::ObjectKey;
+use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};
+use crate::model::{ObjectKey, ReservedParts};
 use crate::queue::TaskClass;
 use crate::soft_holds::{GuaranteeHolds, StarvationHolds};
 
@@ -124,15 +125,29 @@ impl Allocator {
         self.freed || self.last_stamp < self.ledger.stamp()
     }
 
-    fn charge(&mut self, target: &ChargeTarget, owner: &ChargeOwner, amount: &Resources) {
-        self.ledger
-            .charge(&target.agent, owner, &target.source, amount);
+    fn charge(
+        &mut self,
+        target: &ChargeTarget,
+        reserved: &ReservedParts,
+        owner: &ChargeOwner,
+        amount: &Resources,
+    ) {
+        split_by_source(amount, (reserved, &target.source), |source, part| {
+            self.ledger.charge(&target.agent, owner, source, part);
+        });
         self.shares.add(target, amount);
     }
 
-    fn release(&mut self, target: &ChargeTarget, owner: &ChargeOwner, amount: &Resources) {
-        self.ledger
-            .release(&target.agent, owner, &target.source, amount);
+    fn release(
+        &mut self,
+        target: &ChargeTarget,
+        reserved: &ReservedParts,
+        owner: &ChargeOwner,
+        amount: &Resources,
+    ) {
+        split_by_source(amount, (reserved, &target.source), |source, part| {
+            self.ledger.release(&target.agent, owner, source, part);
+        });
         self.shares.sub(target, amount);
         self.freed = true;
     }
@@ -143,14 +158,16 @@ impl Allocator {
             return;
         };
         let before = std::mem::replace(&mut entry.charged, due.clone());
+        let reserved = entry.reserved.clone();
+        let reserved_before = std::mem::replace(&mut entry.charged_reserved, reserved.clone());
         let (target, owner) = (entry.target.clone(), ChargeOwner::Offer(key.clone()));
         let freed = self.freed || !due.contains(&before);
         // Most offers are charged once and released once, in full.
         if !before.is_zero() {
-            self.release(&target, &owner, &before);
+            self.release(&target, &reserved_before, &owner, &before);
         }
         if !due.is_zero() {
-            self.charge(&target, &owner, due);
+            self.charge(&target, &reserved, &owner, due);
         }
         self.freed = freed;
     }

@@ -159,6 +159,8 @@ pub(crate) enum PlacementObstacle {
     GroupElsewhere,
     /// An attribute constraint is not met.
     Constraint(Constraint),
+    /// The agent does not have this Volume.
+    MissingVolume(ObjectName),
     /// The agent lacks a required feature.
     MissingAbility(Ability),
     /// No node affinity term matches.
@@ -193,6 +195,7 @@ impl PlacementObstacle {
                 "cannot run images; start it as root, or run host processes (in a Pod, with runtimeClassName: process)".to_owned(),
             ),
             Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
+            Self::MissingVolume(name) => Some(format!("does not have the volume {name}; see `stoa why volume/{name}`")),
             Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
             Self::Tainted(taint) => {
                 Some(format!("has the taint {taint}, which it does not tolerate"))
@@ -273,6 +276,14 @@ pub(crate) fn check_suitability(
 ) -> Result<(), PlacementObstacle> {
     if request.pinned_agent.is_some_and(|pin| *pin != agent.name) {
         return Err(PlacementObstacle::GroupElsewhere);
+    }
+    let rules = request
+        .shapes
+        .iter()
+        .filter_map(|shape| shape.rules.as_deref());
+    let mut volumes = rules.flat_map(|rules| &rules.volumes);
+    if let Some(missing) = volumes.find(|key| !account.volumes().any(|here| here == *key)) {
+        return Err(PlacementObstacle::MissingVolume(missing.name.clone()));
     }
     check_agent_properties(agent, request)?;
     if !request.fits(account.total()) {

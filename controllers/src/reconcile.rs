@@ -40,6 +40,8 @@ mod stranded;
 
 mod tasks;
 
+mod volumes;
+
 use std::fmt::Debug;
 
 use manifests::bundle::TransactionOperation;
@@ -71,6 +73,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(drain::DrainReconciler::default()),
         Box::new(reservations::ReservationReconciler::default()),
         Box::new(resize::ResizeReconciler::default()),
+        Box::new(volumes::VolumeReconciler::default()),
         Box::new(defrag::DefragReconciler::default()),
         Box::new(garbage::GarbageCollector::default()),
         Box::new(namespaces::NamespaceReconciler::default()),

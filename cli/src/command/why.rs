@@ -3,7 +3,7 @@
 mod related;
 
 use manifests::kinds::agent::TASKS_REPLACED;
-use manifests::kinds::{Agent, AgentPhase, Reservation, Task, TaskGroup};
+use manifests::kinds::{Agent, AgentPhase, Reservation, Task, TaskGroup, VolumeObject};
 use manifests::lifecycle::TaskState;
 use serde_json::Value;
 
@@ -52,6 +52,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             "Task" => explain_task(&cluster, &kinds, &object).await?,
             "TaskGroup" => explain_group(&cluster, &kinds, &object).await?,
             "Reservation" => explain_reservation(&decode::<Reservation>(&object)?),
+            "Volume" if kind.group == "stoa.dev" => explain_volume(&name, &decode(&object)?),
             _ => explain_conditions(&kind, &name, &object),
         };
         let related = RelatedObjects::new(&cluster, &kinds);
@@ -209,6 +210,35 @@ fn explain_reservation(reservation: &Reservation) -> Vec<String> {
         lines.push(format!("reserved on: {}", status.agents.join(", ")));
     }
     lines.extend(status.message.clone());
+    lines
+}
+
+fn explain_volume(name: &str, volume: &VolumeObject) -> Vec<String> {
+    let (spec, status) = (&volume.spec, volume.status.clone().unwrap_or_default());
+    let (phase, agent) = (status.phase, &spec.agent);
+    let size = status.size.as_ref().unwrap_or(&spec.size);
+    let mut lines = vec![format!(
+        "volume/{name} is {phase:?}: {size} on agent {agent}, charged to pool {}",
+        spec.pool
+    )];
+    let is_allocated = status.allocated.is_some();
+    lines.extend(
+        status
+            .waiting
+            .map(|reason| format!("waits for {}: {reason}", spec.size)),
+    );
+    if is_allocated && status.size.is_none() && status.message.is_none() {
+        lines.push(format!(
+            "its agent has not created it yet; see `stoa why agent/{agent}`"
+        ));
+    }
+    lines.extend(status.message);
+    lines.extend(
+        status
+            .not_enforced
+            .iter()
+            .map(|limit| format!("not enforced: {limit}")),
+    );
     lines
 }
 

@@ -62,6 +62,7 @@ impl ControllerCore {
             CacheChange::Reservation(delta) => {
                 self.allocator.observe_reservation(&self.cache, delta)
             }
+            CacheChange::Volume(delta) => self.allocator.observe_volume(delta),
             CacheChange::Offer(delta) => {
                 self.allocator.dirty = true;
                 self.allocator.observe_offer(&self.cache, delta, now_ms)

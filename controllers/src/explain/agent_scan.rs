@@ -109,6 +109,7 @@ impl ClosestAgent {
             Obstacle::GroupElsewhere
             | Obstacle::Constraint(_)
             | Obstacle::MissingAbility(_)
+            | Obstacle::MissingVolume(_)
             | Obstacle::Affinity
             | Obstacle::Tainted(_) => AgentRemedy::Properties,
         };

@@ -47,6 +47,7 @@ pub(super) fn describe_obstacle(
             (Cause::Constraint, text)
         }
         PlacementObstacle::MissingAbility(_)
+        | PlacementObstacle::MissingVolume(_)
         | PlacementObstacle::Affinity
         | PlacementObstacle::Tainted(_)
         | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),

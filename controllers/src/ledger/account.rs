@@ -10,7 +10,9 @@ use manifests::resources::{Ranges, Ratio, Resources};
 use super::affinity_index::AffinityIndex;
 use super::load_index::AgentLoad;
 use super::{ResourceSource, SoftHold, TopologyCounts, is_within};
-use crate::model::{ObjectKey, ObjectName, ReservationHold, TaskShape, saturating_add};
+use crate::model::{
+    ObjectKey, ObjectName, ReservationHold, ReservedParts, TaskShape, saturating_add,
+};
 use crate::object_cache::ObjectCache;
 
 /// The task or offer that a charge belongs to.
@@ -20,6 +22,35 @@ pub enum ChargeOwner {
     Task(String),
     /// An offer.
     Offer(ObjectKey),
+    /// A Volume.
+    Volume(ObjectKey),
+}
+
+/// The disk space of a Volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct VolumeCharge {
+    pub source: ResourceSource,
+    pub amount: Resources,
+    /// False while the Volume is being deleted.
+    pub is_usable: bool,
+}
+
+/// Calls `each` with the part of `amount` that each source provides: the reservations first, and
+/// `rest` for what remains.
+pub(crate) fn split_by_source(
+    amount: &Resources,
+    (reserved, rest): (&ReservedParts, &ResourceSource),
+    mut each: impl FnMut(&ResourceSource, &Resources),
+) {
+    let mut left = Cow::Borrowed(amount);
+    for (key, part) in reserved {
+        let part = Resources::min(part, &left);
+        left = Cow::Owned(left.saturating_sub(&part));
+        if !part.is_zero() {
+            each(&Some(key.clone()), &part);
+        }
+    }
+    each(rest, &left);
 }
 
 /// The resource accounting of one agent. Allocates no maps unless the agent has reservations or
@@ -37,6 +68,8 @@ pub struct AgentAccount {
     ports: Vec<(ChargeOwner, ResourceSource, Ranges)>,
     /// The resources that each reservation holds on this agent.
     holds: BTreeMap<ObjectKey, ReservationHold>,
+    /// The Volumes on this agent. Their space is charged like that of tasks.
+    pub(super) volumes: BTreeMap<ObjectKey, VolumeCharge>,
     /// Capacity that only some tasks may take. It is not subtracted from `free`.
     pub(super) soft_holds: Vec<SoftHold>,
     /// Free unreserved resources.
@@ -65,6 +98,7 @@ impl AgentAccount {
             charged_by_reservation: BTreeMap::new(),
             ports: Vec::new(),
             holds: BTreeMap::new(),
+            volumes: BTreeMap::new(),
             soft_holds: Vec::new(),
             free: Resources::default(),
             load: AgentLoad::ZERO,
@@ -89,7 +123,11 @@ impl AgentAccount {
         let idle = self.unreserved.is_zero()
             && self.charged_by_reservation.is_empty()
             && self.ports.is_empty();
-        !self.open && self.total.is_zero() && self.holds.is_empty() && idle
+        !self.open
+            && self.total.is_zero()
+            && self.holds.is_empty()
+            && self.volumes.is_empty()
+            && idle
     }
 
     /// Returns the agent's capacity.
@@ -103,7 +141,7 @@ impl AgentAccount {
     }
 
     /// Charges the resources of a task or offer. If the charge includes ports, it must be the
-    /// owner's only charge.
+    /// owner's only charge from that source.
     pub(super) fn charge(
         &mut self,
         owner: &ChargeOwner,
@@ -120,7 +158,7 @@ impl AgentAccount {
         *sum = saturating_add(sum, &resources.without_ports());
         if !resources.ports().is_empty() {
             let entry = (owner.clone(), source.clone(), resources.ports().clone());
-            match self.find_ports(owner) {
+            match self.find_ports(owner, source) {
                 Ok(at) => {
                     if let Some(known) = self.ports.get_mut(at) {
                         *known = entry;
@@ -150,15 +188,43 @@ impl AgentAccount {
             }
         }
         if !resources.ports().is_empty()
-            && let Ok(at) = self.find_ports(owner)
+            && let Ok(at) = self.find_ports(owner, source)
         {
             self.ports.remove(at);
         }
     }
 
-    /// Binary-searches `ports` for the owner.
-    fn find_ports(&self, owner: &ChargeOwner) -> Result<usize, usize> {
-        self.ports.binary_search_by(|(known, ..)| known.cmp(owner))
+    /// Binary-searches `ports` for the owner and source.
+    fn find_ports(&self, owner: &ChargeOwner, source: &ResourceSource) -> Result<usize, usize> {
+        self.ports
+            .binary_search_by(|(known, from, _)| (known, from).cmp(&(owner, source)))
+    }
+
+    /// Releases the charges of all tasks and offers.
+    pub(super) fn release_all_but_volumes(&mut self) {
+        (self.unreserved, self.charged_by_reservation, self.ports) = Default::default();
+        for (key, volume) in self.volumes.clone() {
+            self.charge(&ChargeOwner::Volume(key), &volume.source, &volume.amount);
+        }
+    }
+
+    /// Returns the Volumes that tasks can mount.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = &ObjectKey> {
+        let usable = self.volumes.iter().filter(|(_, volume)| volume.is_usable);
+        usable.map(|(key, _)| key)
+    }
+
+    /// Whether charges and reservations together exceed the capacity.
+    #[must_use]
+    pub(crate) fn is_overcommitted(&self) -> bool {
+        let charged = self.total_charged().without_ports();
+        let is_exceeded = |(key, held): (&ObjectKey, &ReservationHold)| {
+            let used = self.charged(&Some(key.clone())).without_ports();
+            !held.resources.contains(&used)
+        };
+        !self.total.contains(&charged)
+            || !self.uncharged().contains(&self.unused_holds(None))
+            || self.holds.iter().any(is_exceeded)
     }
 
     /// Returns what each reservation holds on this agent.

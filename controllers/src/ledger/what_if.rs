@@ -3,8 +3,8 @@
 
 use manifests::resources::{Ranges, Resources};
 
-use super::{AgentAccount, ChargeOwner, ResourceSource};
-use crate::model::{CachedTask, ObjectKey, ReservationHold};
+use super::{AgentAccount, ChargeOwner, ResourceSource, split_by_source};
+use crate::model::{CachedTask, ObjectKey, ReservationHold, ReservedParts};
 
 impl AgentAccount {
     /// Returns a copy of the account without these tasks.
@@ -13,7 +13,26 @@ impl AgentAccount {
         let mut account = self.clone();
         for task in tasks {
             let owner = ChargeOwner::Task(task.meta.uid.clone());
-            account.release(&owner, &task.reservation, task.charged_resources());
+            let sources = (&task.reserved, &task.reservation);
+            split_by_source(task.charged_resources(), sources, |source, part| {
+                account.release(&owner, source, part)
+            });
+        }
+        account.recompute_free();
+        account
+    }
+
+    /// Returns a copy of the account that has only its Volumes and these tasks: no offers.
+    #[must_use]
+    pub(crate) fn with_only<'a>(&self, tasks: impl IntoIterator<Item = &'a CachedTask>) -> Self {
+        let mut account = self.clone();
+        account.release_all_but_volumes();
+        for task in tasks {
+            let owner = ChargeOwner::Task(task.meta.uid.clone());
+            let sources = (&task.reserved, &task.reservation);
+            split_by_source(task.charged_resources(), sources, |source, part| {
+                account.charge(&owner, source, part)
+            });
         }
         account.recompute_free();
         account
@@ -24,11 +43,13 @@ impl AgentAccount {
     pub(crate) fn without_charge(
         &self,
         owner: &ChargeOwner,
-        source: &ResourceSource,
+        sources: (&ReservedParts, &ResourceSource),
         amount: &Resources,
     ) -> Self {
         let mut account = self.clone();
-        account.release(owner, source, amount);
+        split_by_source(amount, sources, |source, part| {
+            account.release(owner, source, part)
+        });
         account.recompute_free();
         account
     }

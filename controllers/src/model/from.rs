@@ -14,7 +14,7 @@ use manifests::resources::{ResourceList, Resources, canonical};
 use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPodSettings, CachedPool,
     CachedReservation, CachedTask, MesosAckState, ObjectKey, PlacementRules, RequeueCause,
-    ShapeInterner, TaskShape,
+    ReservedParts, ShapeInterner, TaskShape,
 };
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
@@ -126,20 +126,34 @@ impl Cacheable for CachedPool {
 
 /// Extracts a task's placement rules; most tasks have none. The task's labels are added to the
 /// rules later, once it is known which labels affect placement.
-fn placement_rules(spec: &mut kinds::TaskSpec) -> Option<Box<PlacementRules>> {
+fn placement_rules(key: &ObjectKey, spec: &mut kinds::TaskSpec) -> Option<Box<PlacementRules>> {
     let affinity = spec.affinity.take().map(|affinity| *affinity);
     let spread = std::mem::take(&mut spec.topology_spread_constraints);
     let tolerations = std::mem::take(&mut spec.tolerations);
     let any = affinity.is_some() || !spread.is_empty() || !tolerations.is_empty() || spec.revocable;
-    any.then(|| {
+    let mounted = spec
+        .volumes
+        .iter()
+        .filter_map(|one| one.persistent.as_ref());
+    let volumes: Vec<ObjectKey> = mounted.map(|one| key.sibling(&one.name)).collect();
+    (any || !volumes.is_empty()).then(|| {
         Box::new(PlacementRules {
             affinity,
             spread,
             tolerations,
             revocable: spec.revocable,
+            volumes,
             ..PlacementRules::default()
         })
     })
+}
+
+fn reserved_parts<'a>(
+    parts: impl Iterator<Item = (&'a String, &'a ResourceList)>,
+) -> ReservedParts {
+    let parts =
+        parts.filter_map(|(name, list)| Some((ObjectKey::parse(name)?, exact_resources(list))));
+    parts.collect()
 }
 
 /// Returns a task's resources, or none and the reason why the request is invalid.
@@ -171,6 +185,11 @@ fn mesos_ack_state(status: &kinds::TaskStatus) -> MesosAckState {
     }
 }
 
+fn is_service(spec: &kinds::TaskSpec) -> bool {
+    let pod = spec.pod.as_ref();
+    pod.map_or(spec.restart_policy, |pod| pod.restart_policy) == RestartPolicy::Always
+}
+
 fn pod_settings(pod: &kinds::PodSettings) -> Box<CachedPodSettings> {
     Box::new(CachedPodSettings {
         uid: pod.uid.clone(),
@@ -194,18 +213,18 @@ impl Cacheable for CachedTask {
         let bound = status.process.as_ref().filter(changed);
         let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
         let labels = kind.metadata.labels.take().unwrap_or_default();
-        let (required_abilities, rules) =
-            (AbilitySet::required_by(&spec), placement_rules(&mut spec));
+        let (required_abilities, rules) = (
+            AbilitySet::required_by(&spec),
+            placement_rules(&key, &mut spec),
+        );
         let mesos = spec.mesos.as_ref().map(|_| mesos_ack_state(&status));
         let started = status.started_at.as_ref().or(status.bound_at.as_ref());
+        let reserved = reserved_parts(status.process.iter().flat_map(|run| &run.reserved));
+        let reservation = spec.reservation.as_deref().filter(|_| reserved.is_empty());
         Self {
             max_run_ms: spec.max_run_time.map(Span::ms),
             started_ms: started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
-            is_service: spec
-                .pod
-                .as_ref()
-                .map_or(spec.restart_policy, |pod| pod.restart_policy)
-                == RestartPolicy::Always,
+            is_service: is_service(&spec),
             pod: spec.pod.as_deref().map(pod_settings),
             requeued_by: requeue_cause(&status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
@@ -237,7 +256,8 @@ impl Cacheable for CachedTask {
             eviction: status.eviction,
             group: spec.group.map(|group| key.sibling(&group)),
             agent: spec.agent.map(Into::into),
-            reservation: spec.reservation.as_deref().and_then(ObjectKey::parse),
+            reservation: reservation.and_then(ObjectKey::parse),
+            reserved,
             pool: spec.pool.map(Into::into),
             mesos,
             state: status.state,
@@ -308,6 +328,8 @@ impl Cacheable for CachedReservation {
                 .map(|t| unsigned_ms(t.0.as_millisecond())),
             attributes: kind.spec.agent_selector.match_attributes,
             resources: exact_resources(&kind.spec.resources),
+            generation: kind.metadata.generation.unwrap_or_default(),
+            mesos: kind.spec.mesos,
             status: kind.status.unwrap_or_default(),
         }
     }
@@ -334,6 +356,12 @@ impl Cacheable for CachedOffer {
             resources: exact_resources(resources),
             accepted_with: status.accepted_with.map(|name| key.sibling(&name)),
             reservation: spec.reservation.as_deref().and_then(ObjectKey::parse),
+            reserved: reserved_parts(
+                spec.reserved
+                    .iter()
+                    .map(|part| (&part.reservation, &part.resources)),
+            ),
+            conversions: status.conversions,
             expires_ms: spec.expires_at.map(|t| unsigned_ms(t.0.as_millisecond())),
             phase: status.phase,
             launched: status.launched,

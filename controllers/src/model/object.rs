@@ -146,11 +146,21 @@ pub struct CachedReservation {
     pub attributes: BTreeMap<String, String>,
     /// Resources held on each agent.
     pub resources: Resources,
+    /// `metadata.generation`.
+    pub generation: i64,
+    /// `spec.mesos`.
+    pub mesos: Vec<serde_json::Value>,
     /// Status as stored. `agents` lists the chosen agents.
     pub status: ReservationStatus,
 }
 
 impl CachedReservation {
+    /// Whether it takes its resources from a static reservation of an ancestor pool.
+    #[must_use]
+    pub(crate) fn refines_static(&self) -> bool {
+        matches!(self.mesos.as_slice(), [first, _] if first["type"] == "STATIC")
+    }
+
     /// Whether the agent was chosen for this reservation.
     #[must_use]
     pub(crate) fn is_on(&self, agent: &str) -> bool {
@@ -168,6 +178,12 @@ pub struct ReservationHold {
     /// Whether tasks of other pools are also kept off the agent's unreserved resources.
     pub exclusive: bool,
 }
+
+/// The part of a task or offer that each reservation provides.
+pub(crate) type ReservedParts = BTreeMap<ObjectKey, Resources>;
+
+/// A cached Volume.
+pub(crate) type CachedVolume = super::RawObject<manifests::kinds::VolumeObject>;
 
 /// A parsed Offer.
 #[derive(Clone, Debug, PartialEq)]
@@ -190,6 +206,10 @@ pub struct CachedOffer {
     pub resources: Resources,
     /// The reservation that the resources come from, if any.
     pub reservation: Option<ObjectKey>,
+    /// For an offer with several sources: the reserved part of `resources`.
+    pub reserved: ReservedParts,
+    /// The Reservations and Volumes that took resources of the offer.
+    pub conversions: Vec<manifests::kinds::Conversion>,
     /// Expiry time in Unix milliseconds, if any.
     pub expires_ms: Option<u64>,
     /// Lifecycle phase.

@@ -55,6 +55,8 @@ pub struct PlacementRules {
     /// Whether the task uses revocable resources: those that are allocated to other tasks but
     /// unused.
     pub revocable: bool,
+    /// The Volumes that the task mounts.
+    pub volumes: Vec<super::ObjectKey>,
 }
 
 impl PlacementRules {

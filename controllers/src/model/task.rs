@@ -55,6 +55,8 @@ pub struct CachedTask {
     pub agent: Option<ObjectName>,
     /// The reservation that the task uses, if any.
     pub reservation: Option<ObjectKey>,
+    /// For a run with several sources: the reserved part of its resources.
+    pub reserved: super::ReservedParts,
     /// The pool that is charged. `None` means the framework's default pool. It is `None` while the
     /// task is pending, or if a Stoa release up to cc235a3 bound the task to its agent.
     pub pool: Option<ObjectName>,
@@ -149,6 +151,13 @@ impl CachedTask {
         self.bound_resources
             .as_ref()
             .unwrap_or(&self.shape.resources)
+    }
+
+    /// Whether the task mounts the Volume.
+    #[must_use]
+    pub(crate) fn mounts(&self, volume: &ObjectKey) -> bool {
+        let rules = self.shape.rules.as_deref();
+        rules.is_some_and(|rules| rules.volumes.contains(volume))
     }
 
     /// Returns how long the task is expected to hold its resources, if that is known.

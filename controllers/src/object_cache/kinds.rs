@@ -30,6 +30,7 @@ macro_rules! table {
             tasks: Task = CachedTask,
             groups: Group = CachedGroup,
             reservations: Reservation = CachedReservation,
+            volumes: Volume = RawObject<manifests::kinds::VolumeObject>,
             offers: Offer = CachedOffer,
             agents: Agent = CachedAgent,
             leases: Lease = RawObject<Lease>,

@@ -1,6 +1,6 @@
 //! Builds draft offers during a round, and the writes that publish them.
 
-use manifests::kinds::{API_VERSION, Maintenance};
+use manifests::kinds::{API_VERSION, Maintenance, OfferedReservation};
 use manifests::resources::Resources;
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use super::round::{AllocationRound, OfferRecipient};
 use super::{Allocator, TrackedOffer};
 use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::ChargeTarget;
-use crate::model::{ObjectKey, ObjectName, saturating_add};
+use crate::model::{ObjectKey, ObjectName, ReservedParts, saturating_add};
 use crate::object_cache::ObjectCache;
 use crate::ops;
 
@@ -34,12 +34,18 @@ impl AllocationRound<'_> {
         key
     }
 
-    /// Adds resources to a draft offer and charges them.
-    pub(super) fn extend_draft(&mut self, key: &ObjectKey, more: &Resources) {
+    /// Adds resources to a draft offer and charges them. `reserved` is a part of `more`.
+    pub(super) fn extend_draft(
+        &mut self,
+        key: &ObjectKey,
+        more: &Resources,
+        reserved: &ReservedParts,
+    ) {
         let Some(entry) = self.allocator.offers.get_mut(key) else {
             return;
         };
         entry.resources = saturating_add(&entry.resources, more);
+        entry.add_reserved(reserved);
         let due = entry.resources.clone();
         self.allocator.charge_offer(key, &due);
     }
@@ -56,6 +62,24 @@ impl Allocator {
         }
     }
 
+    fn offered_reservations(
+        &self,
+        cache: &ObjectCache,
+        offer: &TrackedOffer,
+    ) -> Vec<OfferedReservation> {
+        let parts = offer.reserved.iter().map(|(key, part)| {
+            let held = self.ledger.account(&offer.target.agent).holds().get(key);
+            let object = cache.reservations.get(key);
+            OfferedReservation {
+                reservation: key.to_string(),
+                pool: held.map_or(&offer.pool, |held| &held.pool).to_string(),
+                resources: part.to_list(),
+                mesos: object.map(|own| own.mesos.clone()).unwrap_or_default(),
+            }
+        });
+        parts.collect()
+    }
+
     /// Returns the write that creates the offer.
     pub(super) fn publish(
         &mut self,
@@ -64,7 +88,16 @@ impl Allocator {
         now_ms: u64,
     ) -> Option<QueuedWrite> {
         let sharers = self.sharers_of(cache, self.offers.get(key)?, now_ms);
+        let framework = cache
+            .frameworks
+            .get(&self.offers.get(key)?.target.framework);
+        let volumes = match framework.is_some_and(|framework| framework.is_mesos) {
+            true => self.offerable_volumes(cache, self.offers.get(key)?),
+            false => Vec::new(),
+        };
+        let reserved = self.offered_reservations(cache, self.offers.get(key)?);
         let entry = self.offers.get_mut(key)?;
+        entry.volumes = volumes.iter().map(|one| key.sibling(&one.name)).collect();
         entry.shared_with = sharers;
         let target = &entry.target;
         let agent = cache.agents.get(&target.agent);
@@ -80,6 +113,12 @@ impl Allocator {
         }
         if let Some(reservation) = &target.source {
             spec["reservation"] = reservation.to_string().into();
+        }
+        if !reserved.is_empty() {
+            spec["reserved"] = json!(reserved);
+        }
+        if !volumes.is_empty() {
+            spec["volumes"] = json!(volumes);
         }
         if !entry.shared_with.is_empty() {
             spec["sharedWith"] = entry.shared_with.iter().map(|of| &*of.name).collect();

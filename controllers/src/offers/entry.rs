@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::Launched;
+use manifests::kinds::{Conversion, Launched};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 
 use super::filters::FilterKey;
 use crate::ledger::ChargeTarget;
-use crate::model::{ObjectKey, ObjectName, saturating_add};
+use crate::model::{ObjectKey, ObjectName, ReservedParts, saturating_add};
 use crate::object_cache::ObjectCache;
 
 /// The allocator's view of an offer's lifecycle.
@@ -46,6 +46,12 @@ pub struct TrackedOffer {
     pub pool: ObjectName,
     /// The offered resources.
     pub resources: Resources,
+    /// For an offer to a Mesos framework: the reserved part of `resources`.
+    pub reserved: ReservedParts,
+    /// The Volumes that the offer lists.
+    pub volumes: Vec<ObjectKey>,
+    /// The Reservations and Volumes that took resources of the accepted offer.
+    pub conversions: Vec<Conversion>,
     /// Lifecycle state.
     pub phase: OfferState,
     /// Whether the offer was made in the current leadership term.
@@ -64,6 +70,8 @@ pub struct TrackedOffer {
     pub deleted_tasks: BTreeSet<String>,
     /// The amount that is currently charged.
     pub charged: Resources,
+    /// `reserved` at the time of that charge.
+    pub charged_reserved: ReservedParts,
 }
 
 /// What the cache shows of a launched task: bound to its agent, still pending with a known size, or
@@ -86,6 +94,10 @@ impl TrackedOffer {
             accepted_by: None,
             pool,
             resources: Resources::default(),
+            reserved: ReservedParts::new(),
+            volumes: Vec::new(),
+            conversions: Vec::new(),
+            charged_reserved: ReservedParts::new(),
             phase: OfferState::Proposed,
             is_current_term: true,
             expires_ms: 0,
@@ -125,7 +137,7 @@ impl TrackedOffer {
     }
 
     /// Returns the amount to charge for the offer, and whether the offer has settled. It has
-    /// settled once it is accepted and all its launched tasks have been observed.
+    /// settled once it is accepted and all its launched tasks and conversions have been observed.
     #[must_use]
     pub fn due_charge(&self, cache: &ObjectCache) -> (Resources, bool) {
         match &self.phase {
@@ -145,7 +157,11 @@ impl TrackedOffer {
         launched: &[Launched],
     ) -> (Resources, bool) {
         let (mut seen, mut known) = (Resources::default(), Resources::default());
-        let (mut all_seen, mut all_known) = (true, true);
+        let is_converted = self
+            .conversions
+            .iter()
+            .all(|one| self.is_observed(cache, one));
+        let (mut all_seen, mut all_known) = (is_converted, is_converted);
         for task in launched {
             match self.launched_state(cache, task) {
                 LaunchedTaskState::Bound(resources) => seen = saturating_add(&seen, &resources),
@@ -162,6 +178,26 @@ impl TrackedOffer {
             self.resources.saturating_sub(&seen)
         };
         (due, all_seen)
+    }
+
+    fn is_observed(&self, cache: &ObjectCache, conversion: &Conversion) -> bool {
+        let key = self.key.sibling(&conversion.name);
+        let generation = match conversion.kind.as_str() {
+            "Volume" => cache
+                .volumes
+                .get(&key)
+                .and_then(|own| own.object.metadata.generation),
+            _ => cache.reservations.get(&key).map(|own| own.generation),
+        };
+        generation.is_some_and(|generation| generation >= conversion.generation)
+    }
+
+    /// Adds to the reserved part.
+    pub(super) fn add_reserved(&mut self, more: &ReservedParts) {
+        for (key, part) in more {
+            let known = self.reserved.entry(key.clone()).or_default();
+            *known = saturating_add(known, part);
+        }
     }
 
     fn launched_state(&self, cache: &ObjectCache, launched: &Launched) -> LaunchedTaskState {

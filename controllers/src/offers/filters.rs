@@ -119,6 +119,14 @@ impl DeclineFilters {
         }
     }
 
+    /// Clears the filters on an agent, because its offers now differ in more than their amounts.
+    pub(super) fn clear_agent(&mut self, agent: &str) {
+        let here = self.entries.keys().filter(|(.., on)| **on == *agent);
+        for to in here.cloned().collect::<Vec<_>>() {
+            self.take(&to);
+        }
+    }
+
     /// Removes expired filters and returns their keys.
     pub(super) fn expire(&mut self, now_ms: u64) -> Vec<FilterKey> {
         let mut expired = Vec::new();

@@ -11,7 +11,8 @@ use super::round::{AllocationRound, OfferRecipient};
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{ChargeTarget, ResourceSource, is_within, self_and_ancestors};
 use crate::model::{
-    CachedAgent, CachedFramework, ObjectKey, ObjectName, OfferRequirements, saturating_add,
+    CachedAgent, CachedFramework, ObjectKey, ObjectName, OfferRequirements, ReservedParts,
+    saturating_add,
 };
 
 /// Number of slices per agent. While built-in frameworks compete for resources, an offer grows by
@@ -74,8 +75,6 @@ impl AllocationRound<'_> {
     }
 
     fn grant_next(&mut self, to: &OfferRecipient, wanted: Option<&Resources>, slice: bool) -> bool {
-        let OfferRequirements { minimum, total, .. } = &to.framework.demand.requirements;
-        let total = total.as_ref();
         let client = to.client_key();
         let first = self.last_granted.get(&client).cloned();
         let mut next = self.next_candidate_agent(
@@ -84,36 +83,69 @@ impl AllocationRound<'_> {
         );
         while let Some(name) = next {
             let agent = self.cache.agents.get(&name).cloned();
-            if let Some(agent) = agent.filter(|agent| to.framework.accepts_agent(agent, &to.pool)) {
-                for source in self.sources(&name, &to.pool) {
-                    let target = to.charge_target(&name, source);
-                    let Some(mut amount) = self.allowed_amount(to, &target) else {
-                        continue;
-                    };
-                    if let Some((total, wanted)) = total.zip(wanted) {
-                        amount = cap_to_demand(total, wanted, &amount);
-                    }
-                    if slice {
-                        amount = agent_slice(&agent.allocatable, &amount, minimum);
-                    }
-                    if amount.is_zero() {
-                        continue;
-                    }
-                    if amount.ports().is_empty() {
-                        let free = self.allocator.ledger.account(&name).free(&None);
-                        amount.set_ports(slice_ports(&agent.allocatable, &free));
-                    }
-                    if self.is_declined(to, &agent, &amount) {
-                        continue;
-                    }
-                    let key = self.ensure_draft(to, &target);
-                    self.extend_draft(&key, &amount);
-                    self.shrink_guarantee_holds(&to.pool);
-                    self.last_granted.insert(client, name);
-                    return true;
-                }
+            let agent = agent.filter(|agent| to.framework.accepts_agent(agent, &to.pool));
+            if agent.is_some_and(|agent| self.grant_on(to, &agent, wanted, slice)) {
+                self.shrink_guarantee_holds(&to.pool);
+                self.last_granted.insert(client, name);
+                return true;
             }
             next = self.next_candidate_agent(&client, Bound::Excluded(&name));
+        }
+        false
+    }
+
+    /// Adds resources of the agent to an offer. A Mesos framework gets its reservations in one offer
+    /// with the unreserved resources. Other frameworks get one offer for each source.
+    fn grant_on(
+        &mut self,
+        to: &OfferRecipient,
+        agent: &CachedAgent,
+        wanted: Option<&Resources>,
+        slice: bool,
+    ) -> bool {
+        let OfferRequirements { minimum, total, .. } = &to.framework.demand.requirements;
+        let mut sources = self.sources(&agent.name, &to.pool);
+        let mut reserved = ReservedParts::new();
+        if to.framework.is_mesos {
+            let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+            let account = ledger.account(&agent.name);
+            for source in sources.extract_if(.., |source| source.is_some()) {
+                let (owner, free) = (account.reserved_for(&source), account.free(&source));
+                let part = shares.clamp_to_limits(ledger, &to.pool, owner, &free);
+                reserved.extend(source.filter(|_| !part.is_zero()).map(|key| (key, part)));
+            }
+        }
+        let base = reserved
+            .values()
+            .fold(Resources::default(), |sum, part| saturating_add(&sum, part));
+        for source in sources {
+            let target = to.charge_target(&agent.name, source);
+            let only_reserved = || is_offerable(&base, minimum).then(Resources::default);
+            let Some(mut amount) = self
+                .allowed_amount(to, &target, &base)
+                .or_else(only_reserved)
+            else {
+                continue;
+            };
+            if let Some((total, wanted)) = total.as_ref().zip(wanted) {
+                amount = cap_to_demand(total, wanted, &amount);
+            }
+            if slice {
+                amount = agent_slice(&agent.allocatable, &amount, minimum);
+            }
+            if amount.is_zero() && base.is_zero() {
+                continue;
+            }
+            if amount.ports().is_empty() {
+                let free = self.allocator.ledger.account(&agent.name).free(&None);
+                amount.set_ports(slice_ports(&agent.allocatable, &free));
+            }
+            let amount = saturating_add(&amount, &base);
+            if !self.is_declined(to, agent, &amount) {
+                let key = self.ensure_draft(to, &target);
+                self.extend_draft(&key, &amount, &reserved);
+                return true;
+            }
         }
         false
     }
@@ -153,16 +185,25 @@ impl AllocationRound<'_> {
     }
 
     /// Returns the free resources of the target, capped by limits and other pools' guarantees, or
-    /// `None` if that is below the framework's minimum.
-    fn allowed_amount(&mut self, to: &OfferRecipient, target: &ChargeTarget) -> Option<Resources> {
+    /// `None` if that is below the framework's minimum, together with `base`.
+    fn allowed_amount(
+        &mut self,
+        to: &OfferRecipient,
+        target: &ChargeTarget,
+        base: &Resources,
+    ) -> Option<Resources> {
         let minimum = &to.framework.demand.requirements.minimum;
         let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
         let free = ledger
             .account(&target.agent)
             .free(&target.source)
             .into_owned();
+        let is_enough = |amount: &Resources| {
+            is_offerable(amount, minimum)
+                || !base.is_zero() && is_offerable(&saturating_add(amount, base), minimum)
+        };
         // Fast path: most agents are full.
-        if !is_offerable(&free, minimum) {
+        if !is_enough(&free) {
             return None;
         }
         let reserved_for = ledger.account(&target.agent).reserved_for(&target.source);
@@ -193,7 +234,7 @@ impl AllocationRound<'_> {
             }
             amount = spare;
         }
-        let allowed = is_offerable(&amount, minimum);
+        let allowed = is_enough(&amount);
         if !allowed {
             self.allocator
                 .external_state

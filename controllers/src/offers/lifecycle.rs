@@ -56,6 +56,7 @@ impl Allocator {
                 Some(whole) => self.on_merged(cache, offer, whole),
                 None => {
                     entry.resources.clone_from(&offer.resources);
+                    entry.conversions.clone_from(&offer.conversions);
                     entry.accepted_by.clone_from(&offer.accepted_by);
                     let (launched, version) = (&offer.launched, offer.meta.version);
                     self.on_accepted(
@@ -92,6 +93,7 @@ impl Allocator {
             version: offer.meta.version,
             shared_with: offer.shared_with.clone(),
             resources: offer.resources.clone(),
+            reserved: offer.reserved.clone(),
             phase: OfferState::Open,
             is_current_term: false,
             must_rescind: true,
@@ -125,14 +127,11 @@ impl Allocator {
     ) -> Vec<QueuedWrite> {
         let touched = self.offers.accept(key, version, launched);
         if let Some(entry) = self.offers.get(key) {
-            let min_ms = if launched.is_empty() {
-                MIN_FILTER_MS
-            } else {
-                0
-            };
+            let is_unused = launched.is_empty() && entry.conversions.is_empty();
+            let min_ms = if is_unused { MIN_FILTER_MS } else { 0 };
             let until = now_ms.saturating_add(refuse_ms.max(min_ms));
             let filter_key = entry.filter_key();
-            if !launched.is_empty() {
+            if !is_unused {
                 self.filters.record_accept(&filter_key.0, &entry.pool);
             }
             self.filters.add(filter_key, entry.remainder(cache), until);
@@ -270,7 +269,15 @@ impl Allocator {
                 }
                 // The create request is still in flight.
                 OfferState::Proposed => self.offers.set_expiry(&key, now_ms + MIN_FILTER_MS),
-                OfferState::Accepted(_) | OfferState::Rescinding | OfferState::Closed => {}
+                // An object that was deleted before the acceptance was observed never appears.
+                OfferState::Accepted(_) => {
+                    self.offers
+                        .get_mut(&key)
+                        .into_iter()
+                        .for_each(|entry| entry.conversions.clear());
+                    self.changed_offers.insert(key);
+                }
+                OfferState::Rescinding | OfferState::Closed => {}
             }
         }
         // Mark only the expired filter's agent as changed, so that other agents need not be

@@ -14,6 +14,7 @@ use crate::model::{
     OfferRequirements, ReservationHold,
 };
 use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::preempt::is_nomination;
 
 /// Returns the charge target of a task, or `None` if the task is not bound to an agent.
 fn charge_target(task: &CachedTask) -> Option<ChargeTarget> {
@@ -45,13 +46,25 @@ impl Allocator {
         let before = delta.old.as_deref().and_then(task_charge);
         let after = delta.new.as_deref().and_then(task_charge);
         let mut presumed = None;
-        if replaced || before != after {
+        let [reserved_before, reserved] =
+            [&delta.old, &delta.new].map(|task| Some(&task.as_ref()?.reserved));
+        if replaced || before != after || reserved_before != reserved {
             if let (Some((target, amount)), Some(old)) = (&before, &delta.old) {
-                self.release(target, &ChargeOwner::Task(old.meta.uid.clone()), amount);
+                self.release(
+                    target,
+                    &old.reserved,
+                    &ChargeOwner::Task(old.meta.uid.clone()),
+                    amount,
+                );
                 self.ledger.remove_task(&target.agent, &old.meta.uid);
             }
             if let (Some((target, amount)), Some(new)) = (&after, &delta.new) {
-                self.charge(target, &ChargeOwner::Task(new.meta.uid.clone()), amount);
+                self.charge(
+                    target,
+                    &new.reserved,
+                    &ChargeOwner::Task(new.meta.uid.clone()),
+                    amount,
+                );
                 self.ledger.add_task(&target.agent, new);
                 let unseen = self.offers.launching_offer(&new.meta.uid).is_none();
                 if cache.is_complete() && (replaced || before.is_none()) && unseen {
@@ -121,7 +134,7 @@ impl Allocator {
                 || advertised != Some((&before.attributes, &before.maintenance))
         });
         self.ledger.set_capacity(&name, total);
-        self.update_static_reservations(delta);
+        self.update_static_reservations(cache, &name);
         self.update_agent_open(cache, &name);
         if self.ledger.account(&name).is_open() && !outdated {
             return Vec::new();
@@ -131,30 +144,41 @@ impl Allocator {
         self.rescind_all(here)
     }
 
-    /// Records the agent's static reservations as holds in the ledger.
-    fn update_static_reservations(&mut self, delta: &ObjectDelta<CachedAgent>) {
-        let held = |agent: &Option<Arc<CachedAgent>>| -> BTreeMap<ObjectKey, ReservationHold> {
-            let own = agent.iter().flat_map(|agent| {
-                let key = |pool: &ObjectName| ObjectKey::new("", &format!("{}/{pool}", agent.name));
-                let held = |pool: &ObjectName, resources: &Resources| ReservationHold {
-                    pool: pool.clone(),
-                    resources: resources.clone(),
-                    exclusive: false,
-                };
-                let all = agent.reserved.iter();
-                all.map(move |(pool, resources)| (key(pool), held(pool, resources)))
-            });
-            own.collect()
-        };
-        let (before, after) = (held(&delta.old), held(&delta.new));
-        let name = &delta.latest().name;
-        for key in before.keys().filter(|key| !after.contains_key(*key)) {
-            self.ledger.set_hold(name, key, None);
+    /// Records the agent's static reservations as holds in the ledger, without what Mesos
+    /// reservations for a descendant pool have taken from them.
+    fn update_static_reservations(&mut self, cache: &ObjectCache, name: &ObjectName) {
+        let configured = cache
+            .agents
+            .get(name)
+            .into_iter()
+            .flat_map(|agent| &agent.reserved);
+        let mut left: BTreeMap<&ObjectName, Resources> = BTreeMap::new();
+        for (pool, resources) in configured {
+            left.insert(pool, resources.clone());
         }
-        for (key, held) in after {
-            if before.get(&key) != Some(&held) {
-                self.ledger.set_hold(name, &key, Some(held));
+        let holds = self.ledger.account(name).holds().keys();
+        let is_static = |key: &&ObjectKey| key.namespace.is_empty() && !is_nomination(key);
+        let mut stale: BTreeSet<ObjectKey> = holds.clone().filter(is_static).cloned().collect();
+        let dynamic = holds.filter_map(|key| cache.reservations.get(key));
+        for part in dynamic.filter(|part| part.refines_static()) {
+            let mut above = left.iter_mut().rev();
+            let above = above.find(|(pool, _)| ***pool != part.pool && is_within(&part.pool, pool));
+            if let Some((_, resources)) = above {
+                *resources = resources.saturating_sub(&part.resources);
             }
+        }
+        for (pool, resources) in left {
+            let key = ObjectKey::new("", &format!("{name}/{pool}"));
+            stale.remove(&key);
+            let held = ReservationHold {
+                pool: pool.clone(),
+                resources,
+                exclusive: false,
+            };
+            self.ledger.set_hold(name, &key, Some(held));
+        }
+        for key in &stale {
+            self.ledger.set_hold(name, key, None);
         }
     }
 
@@ -177,14 +201,7 @@ impl Allocator {
         cache: &ObjectCache,
         delta: &ObjectDelta<CachedReservation>,
     ) -> Vec<QueuedWrite> {
-        let Some(key) = delta
-            .new
-            .as_ref()
-            .or(delta.old.as_ref())
-            .map(|r| r.key.clone())
-        else {
-            return Vec::new();
-        };
+        let key = delta.latest().key.clone();
         let agents = |r: &Option<Arc<CachedReservation>>| -> BTreeSet<ObjectName> {
             r.iter()
                 .flat_map(|r| &r.status.agents)
@@ -213,18 +230,26 @@ impl Allocator {
         let versions = delta.new.as_ref().zip(delta.old.as_ref());
         let shrank = versions.is_some_and(|(new, old)| !new.resources.contains(&old.resources));
         let exclusive = delta.new.as_ref().filter(|r| r.exclusive);
+        let is_mesos = !delta.latest().mesos.is_empty();
+        let is_changed =
+            before != after || versions.is_none_or(|(new, old)| new.generation != old.generation);
+        let mut outdated = Vec::new();
+        for agent in before.union(&after).filter(|_| is_changed) {
+            self.update_static_reservations(cache, agent);
+            outdated.extend(self.on_conversion(agent, is_mesos));
+        }
         let touched = before.union(&after);
         let unwanted = touched
             .flat_map(|agent| self.offers.on_agent(agent))
             .filter(|entry| {
                 let here = after.contains(&entry.target.agent);
-                if entry.target.source.as_ref() == Some(&key) {
+                if entry.target.source.as_ref() == Some(&key) || entry.reserved.contains_key(&key) {
                     return shrank || !here;
                 }
                 here && exclusive.is_some_and(|r| !is_within(&entry.pool, &r.pool))
             });
-        let unwanted = unwanted.map(|entry| entry.key.clone()).collect();
-        self.rescind_all(unwanted)
+        outdated.extend(unwanted.map(|entry| entry.key.clone()));
+        self.rescind_all(outdated)
     }
 
     /// Handles a change of a framework.

@@ -163,10 +163,9 @@ impl OfferIndex {
         let Some(entry) = self.entries.get_mut(part) else {
             return;
         };
-        let (early, resources) = (
-            std::mem::take(&mut entry.early_tasks),
-            entry.resources.clone(),
-        );
+        let early = std::mem::take(&mut entry.early_tasks);
+        let (resources, reserved) = (entry.resources.clone(), entry.reserved.clone());
+        let volumes = std::mem::take(&mut entry.volumes);
         for uid in early.keys() {
             self.early_tasks.remove(uid);
         }
@@ -178,6 +177,8 @@ impl OfferIndex {
             return;
         };
         entry.resources = saturating_add(&entry.resources, &resources);
+        entry.add_reserved(&reserved);
+        entry.volumes.extend(volumes);
         for uid in early.keys() {
             self.early_tasks.insert(uid.clone(), main.clone());
         }

@@ -13,7 +13,7 @@ use manifests::resources::Resources;
 use super::Allocator;
 use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
-use crate::model::{CachedTask, ObjectKey};
+use crate::model::{CachedTask, ObjectKey, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::ops;
 
@@ -97,7 +97,12 @@ impl Allocator {
         target: ChargeTarget,
         amount: Resources,
     ) {
-        self.charge(&target, &ChargeOwner::Task(task.meta.uid.clone()), &amount);
+        self.charge(
+            &target,
+            &ReservedParts::new(),
+            &ChargeOwner::Task(task.meta.uid.clone()),
+            &amount,
+        );
         self.ledger.add_task(&target.agent, task);
         let pending_binding = PendingBinding::new(task, target, amount);
         self.pending_bindings
@@ -109,7 +114,12 @@ impl Allocator {
     pub(super) fn forget_binding(&mut self, task: &ObjectKey) -> Option<PendingBinding> {
         let pending_binding = self.pending_bindings.entries.remove(task)?;
         let owner = ChargeOwner::Task(pending_binding.uid.clone());
-        self.release(&pending_binding.target, &owner, &pending_binding.amount);
+        self.release(
+            &pending_binding.target,
+            &ReservedParts::new(),
+            &owner,
+            &pending_binding.amount,
+        );
         self.ledger
             .remove_task(&pending_binding.target.agent, &pending_binding.uid);
         Some(pending_binding)

@@ -155,7 +155,11 @@ impl Allocator {
             return false;
         }
         let owner = ChargeOwner::Offer(offer.key.clone());
-        let account = account.without_charge(&owner, &target.source, &offer.charged);
+        let account = account.without_charge(
+            &owner,
+            (&offer.charged_reserved, &target.source),
+            &offer.charged,
+        );
         check_fit(cache, agent, &account, request, now_ms).is_ok()
     }
 }

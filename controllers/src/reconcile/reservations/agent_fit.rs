@@ -152,7 +152,7 @@ pub(super) fn check_chosen(
     }
     fits(
         &reservation.resources,
-        &account.reservable(&reservation.key),
+        &reservable(cache, account, reservation, &agent.name),
         ReservationObstacle::Insufficient,
     )
     .map_err(ReservationShortfall::Temporary)?;
@@ -186,20 +186,45 @@ pub(super) fn check_candidate(
     }
     if reservation.exclusive {
         check_exclusive(cache, account, reservation, &agent.name)?;
-        let tasks = cache.tasks_on(&agent.name);
-        let taken = tasks.fold(Resources::default(), |sum, task| {
-            saturating_add(&sum, task.charged_resources())
-        });
-        if account.total_charged() != taken {
+        let settled = account.with_only(cache.tasks_on(&agent.name).map(Arc::as_ref));
+        if account.total_charged() != settled.total_charged() {
             return Err(ReservationObstacle::Offered);
         }
     }
     let source = origin.parent().map(|parent| parent.key.clone());
+    let capacity = match reservation.mesos.is_empty() {
+        true => account.free(&source).into_owned(),
+        false => reservable(cache, account, reservation, &agent.name),
+    };
     fits(
         &reservation.resources,
-        &account.free(&source),
+        &capacity,
         ReservationObstacle::Insufficient,
     )
+}
+
+/// Returns the most that the reservation can hold on the agent. As in Mesos, a reservation of the
+/// Mesos API takes offered resources too, and the allocator rescinds those offers.
+fn reservable(
+    cache: &ObjectCache,
+    account: &AgentAccount,
+    reservation: &CachedReservation,
+    agent: &str,
+) -> Resources {
+    if reservation.mesos.is_empty() {
+        return account.reservable(&reservation.key);
+    }
+    let mut settled = account.with_only(cache.tasks_on(agent).map(Arc::as_ref));
+    for (key, held) in account
+        .holds()
+        .iter()
+        .filter(|_| reservation.refines_static())
+    {
+        if key.namespace.is_empty() && is_within(&reservation.pool, &held.pool) {
+            settled = settled.with_hold(key, None);
+        }
+    }
+    settled.reservable(&reservation.key)
 }
 
 fn fits(

@@ -1,0 +1,143 @@
+//! Allocates disk space to Volumes, or reports why one waits. The agent creates or enlarges a volume
+//! only after its space is charged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use manifests::resources::{DISK, Resources};
+use serde_json::json;
+
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
+use crate::effect::WriteOutcome;
+use crate::model::{CachedVolume, ObjectKey, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache};
+
+/// How often a Volume that waits for space is checked again.
+const RETRY_MS: u64 = 500;
+
+/// Reconciles the Volumes whose size differs from what is allocated.
+#[derive(Debug, Default)]
+pub(super) struct VolumeReconciler {
+    waiting: BTreeSet<ObjectKey>,
+    /// The version of each Volume whose write the cache does not show yet.
+    in_flight: BTreeMap<ObjectKey, u64>,
+    next_ms: u64,
+}
+
+fn is_waiting(volume: &CachedVolume) -> bool {
+    let object = &volume.object;
+    let has_reason = object
+        .status
+        .as_ref()
+        .is_some_and(|status| status.waiting.is_some());
+    !volume.meta.deleting
+        && (has_reason || object.allocated_size() != Some(object.requested_size()))
+}
+
+impl Reconciler for VolumeReconciler {
+    fn observe(&mut self, change: &CacheChange, _cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::Volume(delta) = change {
+            self.waiting.insert(delta.latest().key.clone());
+            self.next_ms = 0;
+        }
+    }
+
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let (volumes, mut result) = (&cluster.cache.volumes, ReconcileResult::default());
+        if now_ms >= self.next_ms && !self.waiting.is_empty() {
+            self.next_ms = now_ms + RETRY_MS;
+            self.in_flight.retain(|key, version| {
+                volumes
+                    .get(key)
+                    .is_some_and(|own| own.meta.version == *version)
+            });
+            self.waiting
+                .retain(|key| volumes.get(key).is_some_and(|own| is_waiting(own)));
+            // The ledger learns of an allocation from the watch, so there is one at a time.
+            let waiting = self.waiting.iter().filter(|_| self.in_flight.is_empty());
+            let next = waiting
+                .filter_map(|key| volumes.get(key))
+                .find_map(|volume| Some((volume, status_write(&cluster, volume)?)));
+            if let Some((volume, write)) = next {
+                self.in_flight
+                    .insert(volume.key.clone(), volume.meta.version);
+                result.writes.push(write);
+            }
+        }
+        result.wake_ms = (!self.waiting.is_empty()).then_some(self.next_ms);
+        result
+    }
+
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
+        if !outcome.is_ok() {
+            self.in_flight.remove(&about.key);
+        }
+    }
+}
+
+fn status_write(cluster: &ReconcileContext<'_>, volume: &CachedVolume) -> Option<ReconcileWrite> {
+    let known = volume
+        .object
+        .status
+        .as_ref()
+        .and_then(|status| status.waiting.as_ref());
+    let status = match check_space(cluster, volume) {
+        Ok(()) => json!({"allocated": volume.object.spec.size, "waiting": null}),
+        Err(reason) if known == Some(&reason) => return None,
+        Err(reason) => json!({"waiting": reason}),
+    };
+    Some(ReconcileWrite::status_if_unchanged(volume, &status))
+}
+
+/// Checks that the agent and the pool have space for the Volume's growth. Offered space counts as
+/// free, because the allocator rescinds offers that no longer fit.
+fn check_space(cluster: &ReconcileContext<'_>, volume: &CachedVolume) -> Result<(), String> {
+    let (cache, spec) = (cluster.cache, &volume.object.spec);
+    let (agent, pool) = (spec.agent.as_str(), spec.pool.as_str());
+    let allocated = volume.object.allocated_size().unwrap_or_default();
+    let growth = volume.object.requested_size().saturating_sub(allocated);
+    if growth.is_zero() {
+        return Ok(());
+    }
+    if cache.pool_denied(&volume.key.namespace, pool).is_some() {
+        return Err(format!("its namespace may not use pool {pool}"));
+    }
+    if cache.pools.get(pool).is_none() && spec.mesos.is_none() {
+        return Err(format!("pool {pool} does not exist"));
+    }
+    let account = cluster
+        .ledger
+        .get(agent)
+        .filter(|_| cache.agents.get(agent).is_some());
+    let account =
+        account.ok_or_else(|| format!("agent {agent} does not exist; see `stoa get agents`"))?;
+    let source = spec.reservation.as_deref().and_then(ObjectKey::parse);
+    if let Some(key) = &source
+        && !account
+            .holds()
+            .get(key)
+            .is_some_and(|held| crate::ledger::is_within(pool, &held.pool))
+    {
+        return Err(format!(
+            "reservation {key} holds nothing for pool {pool} on agent {agent}"
+        ));
+    }
+    let settled = account.with_only(cache.tasks_on(agent).map(Arc::as_ref));
+    let need = growth.bytes_text();
+    if settled.free(&source).get(DISK) < growth || account.excluding_reservation(pool).is_some() {
+        return Err(format!(
+            "agent {agent} does not have {need} of free disk for pool {pool}"
+        ));
+    }
+    // Reserved space already counts against the limits.
+    let more = Resources::new([(DISK, growth)]);
+    let limits = cluster
+        .shares
+        .within_limits_with_reserved(cluster.ledger, pool, None, &more);
+    if source.is_none() && limits.is_err() {
+        return Err(format!(
+            "{need} more would exceed the disk limit of pool {pool}"
+        ));
+    }
+    Ok(())
+}
