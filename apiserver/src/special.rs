@@ -77,6 +77,15 @@ pub(crate) fn on_create(
         SpecialKind::Typed => {
             strategy::find(resource).map_or(Ok(()), |own| own.on_create(object))?
         }
+        // The finalizer keeps the object until the agent has deleted the data.
+        SpecialKind::None
+            if resource.group == manifests::kinds::GROUP && resource.kind == "Volume" =>
+        {
+            let mut finalizers = objects::metadata::finalizers(object);
+            finalizers.retain(|own| own != manifests::kinds::VOLUME_FINALIZER);
+            finalizers.push(manifests::kinds::VOLUME_FINALIZER.to_owned());
+            objects::metadata::set_finalizers(object, &finalizers);
+        }
         SpecialKind::None | SpecialKind::Review => {}
     }
     Ok(())

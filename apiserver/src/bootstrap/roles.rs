@@ -134,10 +134,10 @@ fn framework_rules() -> Vec<Value> {
             &["offers/accept", "offers/decline"],
             &["create"],
         ),
-        rule(&["stoa.dev"], &["reservations"], WRITE),
+        rule(&["stoa.dev"], &["reservations", "volumes"], WRITE),
         rule(
             &["stoa.dev"],
-            &["agents", "resourcepools", "reservations"],
+            &["agents", "resourcepools", "reservations", "volumes"],
             READ,
         ),
     ]

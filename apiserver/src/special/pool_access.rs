@@ -34,7 +34,7 @@ struct NamedNamespaces {
     namespaces: Vec<String>,
 }
 
-/// Checks a Namespace, ResourcePool, Framework or Reservation that is created, or replaces `old`.
+/// Checks a Namespace, ResourcePool, Framework, Reservation or Volume that is created, or replaces `old`.
 ///
 /// # Errors
 /// 403 for a pool that the namespace may not use, or a missing permission. 422 for invalid names.
@@ -54,7 +54,7 @@ pub(crate) fn check(
             check_confinement(context, object, old),
         ),
         Some("ResourcePool") => (namespaces_causes(object, old), Ok(())),
-        Some("Framework") => (Vec::new(), check_pools(staged, namespace, object, old)),
+        Some("Framework" | "Volume") => (Vec::new(), check_pools(staged, namespace, object, old)),
         Some("Reservation") => (
             Vec::new(),
             check_pools(staged, namespace, object, old)

@@ -6,6 +6,8 @@ pub(crate) mod binding;
 
 pub(crate) mod placement;
 
+mod conversion;
+
 mod fit;
 
 use std::collections::BTreeSet;
@@ -53,7 +55,12 @@ pub(crate) fn accept(
         let named = launch.candidate(staged, wanted, context);
         found.push(named.map_err(|failure| failure.with_path_prefix(&format!("tasks[{n}]")))?);
     }
+    let offers = std::iter::once(&offer).chain(&additional);
+    let converted = conversion::apply(staged, write, offers, &acceptance)
+        .map_err(|cause| bind_failure(write, bind::BindError::Invalid(vec![cause])))?;
+    conversion::record_operations(staged, write, acceptor, &acceptance.operations);
     let accepted = AcceptedOffers {
+        converted,
         executors: launch.executors(staged, &found),
         offer: &offer,
         additional: &additional,

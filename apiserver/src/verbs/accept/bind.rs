@@ -31,6 +31,8 @@ pub(crate) struct AcceptedOffers<'a> {
     pub additional: &'a [Arc<Value>],
     /// Executors that run on the agent already.
     pub executors: BTreeSet<String>,
+    /// What Reservations and Volumes take from the offers.
+    pub converted: super::conversion::ConvertedResources,
 }
 
 /// Offers and tasks after the binding.
@@ -91,15 +93,28 @@ pub(crate) fn bind(
     let taker = acceptor(accepted.offer, acceptance);
     check_acceptor(accepted, taker, &mut causes);
     check_tasks(taker, &tasks, &mut causes);
-    let taken = fit::allocate(&offered_resources, &tasks, &accepted.executors, &mut causes);
+    let converted = &accepted.converted;
+    let available = offered_resources
+        .checked_add(&converted.freed)
+        .unwrap_or_default();
+    let available = available.saturating_sub(&converted.taken);
+    let taken = fit::allocate(&available, &tasks, &accepted.executors, &mut causes);
     if !causes.is_empty() {
         return Err(BindError::Invalid(causes));
     }
-    let tasks: Vec<Value> = tasks
+    let mut tasks: Vec<Value> = tasks
         .into_iter()
         .zip(taken)
         .map(|(task, taken)| to_staging(task, &taken, accepted, now))
         .collect();
+    for (task, wanted) in tasks.iter_mut().zip(&acceptance.tasks) {
+        if let [only] = Vec::from_iter(wanted.reserved.keys()).as_slice() {
+            task["spec"]["reservation"] = json!(only);
+        }
+        if !wanted.reserved.is_empty() {
+            task["status"]["process"]["reserved"] = json!(wanted.reserved);
+        }
+    }
     let offers = mark_accepted(accepted, &offered_resources, &tasks, acceptance);
     Ok(BindResult { offers, tasks })
 }
@@ -144,6 +159,9 @@ fn mark_accepted(
     let taker = acceptor(accepted.offer, acceptance);
     if offer["spec"]["framework"] != taker {
         offer["status"]["acceptedBy"] = taker.into();
+    }
+    if !accepted.converted.conversions.is_empty() {
+        offer["status"]["conversions"] = json!(accepted.converted.conversions);
     }
     if !offers.is_empty() {
         offer["status"]["accepted"] = json!(offered_resources.to_list());
@@ -313,6 +331,7 @@ mod tests {
 
     fn accept(offer: &Value, tasks: Vec<Value>) -> Result<BindResult, BindError> {
         let accepted = AcceptedOffers {
+            converted: Default::default(),
             offer,
             additional: &[],
             executors: BTreeSet::new(),

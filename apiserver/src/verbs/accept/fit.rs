@@ -162,6 +162,7 @@ mod tests {
     /// Accepts offer `o` with these offers and tasks. Returns the updated offers, or the causes.
     fn accept(additional: &[Arc<Value>], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
         let accepted = AcceptedOffers {
+            converted: Default::default(),
             offer: &offer("o", "a1", "1-2"),
             additional,
             executors: BTreeSet::from(["e9".to_owned()]),
@@ -246,6 +247,7 @@ mod tests {
         };
         let accept = |tasks: Vec<Value>| {
             let accepted = AcceptedOffers {
+                converted: Default::default(),
                 offer: &offer("o", "a1", "100-110"),
                 additional: &[],
                 executors: BTreeSet::new(),

@@ -1,0 +1,268 @@
+//! The part of an acceptance that converts offered resources to Reservations and Volumes.
+//!
+//! Earlier operations of the same transaction write those objects, with the caller's permissions.
+//! The offers prove that their resources are free, so they take effect without the controllers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use manifests::kinds::{Acceptance, Conversion, GROUP, OfferSpec, Reservation, VolumeObject};
+use manifests::resources::{DISK, Milli, Resources};
+use objects::status::StatusCause;
+use objects::{keys, object};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::staged_txn::StagedTxn;
+use crate::write::ObjectWrite;
+
+/// Maximum unacknowledged operation results of a framework. The oldest are dropped.
+const OPERATIONS_MAX: usize = 256;
+
+/// The effect of an acceptance's conversions.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConvertedResources {
+    /// The conversions, with their generations.
+    pub conversions: Vec<Conversion>,
+    /// The disk that volumes have taken from the offers.
+    pub taken: Resources,
+    /// The disk of offered volumes that were destroyed or shrunk.
+    pub freed: Resources,
+}
+
+/// Binds the converted Reservations to the offers' agent, and allocates the converted Volumes.
+///
+/// # Errors
+/// An object or a task names resources that the offers do not have.
+pub(super) fn apply<'a>(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    offers: impl Iterator<Item = &'a Arc<Value>>,
+    acceptance: &Acceptance,
+) -> Result<ConvertedResources, StatusCause> {
+    let mut converted = ConvertedResources::default();
+    let mut claims = acceptance
+        .tasks
+        .iter()
+        .flat_map(|task| task.reserved.keys())
+        .peekable();
+    let mut offers = offers.peekable();
+    let has_volumes = offers
+        .peek()
+        .is_some_and(|offer| !offer["spec"]["volumes"].is_null());
+    if acceptance.conversions.is_empty() && claims.peek().is_none() && !has_volumes {
+        return Ok(converted);
+    }
+    let offers = offers.filter_map(|offer| OfferSpec::deserialize(&offer["spec"]).ok());
+    let mut offered = OfferedObjects::new(staged, write, &offers.collect::<Vec<_>>());
+    for volume in offered.volumes.clone() {
+        let (before, after) = offered.volume_sizes(&volume);
+        add_disk(&mut converted.freed, before.saturating_sub(after));
+    }
+    offered.reservable = sum(&offered.reservable, &converted.freed);
+    for (n, conversion) in acceptance.conversions.iter().enumerate() {
+        let generation = match conversion.kind.as_str() {
+            "Reservation" => offered.bind_reservation(&conversion.name),
+            "Volume" => offered.allocate_volume(&conversion.name, &mut converted.taken),
+            _ => None,
+        };
+        let generation = generation.ok_or_else(|| {
+            let text = "must be a Reservation or Volume that this transaction writes, with the \
+                        agent, the pool and resources of the offers";
+            StatusCause::invalid(format!("conversions[{n}]"), &json!(conversion.name), text)
+        })?;
+        converted.conversions.push(Conversion {
+            generation,
+            ..conversion.clone()
+        });
+    }
+    let disk = converted.taken.get(DISK);
+    if disk
+        > offered
+            .disk
+            .checked_add(converted.freed.get(DISK))
+            .unwrap_or(Milli::MAX)
+    {
+        let text = "Invalid value: the volumes need more disk than was offered";
+        return Err(StatusCause::new("conversions", text));
+    }
+    match claims.find(|source| !offered.sources.contains(*source)) {
+        Some(source) => Err(StatusCause::invalid(
+            "tasks",
+            &json!(source),
+            "the offers have no such reservation",
+        )),
+        None => Ok(converted),
+    }
+}
+
+/// What the offers allow conversions to use.
+struct OfferedObjects<'a> {
+    staged: &'a mut StagedTxn,
+    namespace: &'a str,
+    agent: String,
+    pool: String,
+    disk: Milli,
+    /// The most by which one Reservation may grow.
+    reservable: Resources,
+    /// The reservations that tasks and volumes may name.
+    sources: BTreeSet<String>,
+    volumes: BTreeSet<String>,
+}
+
+impl<'a> OfferedObjects<'a> {
+    fn new(staged: &'a mut StagedTxn, write: &'a ObjectWrite, offers: &[OfferSpec]) -> Self {
+        let first = offers.first().cloned().unwrap_or_default();
+        let amounts = offers
+            .iter()
+            .map(|offer| offer.resources.exact().unwrap_or_default());
+        let total = amounts.fold(Resources::default(), |all, one| sum(&all, &one));
+        let volumes = || offers.iter().flat_map(|offer| &offer.volumes);
+        let reserved = offers.iter().flat_map(|offer| &offer.reserved);
+        let sources = reserved
+            .map(|part| part.reservation.clone())
+            .chain(first.reservation);
+        let of_volumes = volumes().filter_map(|volume| volume.spec.reservation.clone());
+        Self {
+            staged,
+            namespace: write.namespace.as_deref().unwrap_or_default(),
+            agent: first.agent,
+            pool: first.pool,
+            disk: total.get(DISK),
+            reservable: total,
+            sources: sources.chain(of_volumes).collect(),
+            volumes: volumes().map(|volume| volume.name.clone()).collect(),
+        }
+    }
+
+    /// Returns an object before and after the transaction's writes. Returns `None` if the
+    /// transaction does not write it.
+    fn written<T: DeserializeOwned>(
+        &mut self,
+        plural: &str,
+        name: &str,
+    ) -> Option<(Option<T>, Option<T>)> {
+        let key = keys::object(GROUP, plural, Some(self.namespace), name);
+        if !self.staged.is_written(&key) {
+            return None;
+        }
+        let before = self
+            .staged
+            .view()
+            .get(&key)
+            .map(|item| object::decode(&item));
+        let after = self.staged.read(&key);
+        let parse = |value: &Value| T::deserialize(value).ok();
+        Some((
+            before.as_ref().and_then(parse),
+            after.as_deref().and_then(parse),
+        ))
+    }
+
+    fn patch_status(&mut self, plural: &str, name: &str, fields: &Value) -> Option<i64> {
+        let key = keys::object(GROUP, plural, Some(self.namespace), name);
+        let mut object = Value::clone(&*self.staged.read(&key)?);
+        for (field, value) in fields.as_object()? {
+            object["status"][field] = value.clone();
+        }
+        let generation = object["metadata"]["generation"].as_i64();
+        self.staged.put(&key, object);
+        generation
+    }
+
+    /// Whether the offers' pool is `pool` or a descendant of it.
+    fn is_within(&self, pool: &str) -> bool {
+        let rest = self.pool.strip_prefix(pool);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    }
+
+    fn bind_reservation(&mut self, name: &str) -> Option<i64> {
+        let (before, after) = self.written::<Reservation>("reservations", name)?;
+        let spec = after?.spec;
+        let agents = [self.agent.clone()];
+        let held = before.filter(|own| {
+            own.status
+                .as_ref()
+                .is_some_and(|status| status.agents == agents)
+        });
+        let held = held.and_then(|own| own.spec.resources.exact().ok());
+        let growth = spec
+            .resources
+            .exact()
+            .ok()?
+            .saturating_sub(&held.unwrap_or_default());
+        let is_simple = spec.count == 1 && !spec.exclusive && spec.from.is_none();
+        if !is_simple || !self.is_within(&spec.pool) || !self.reservable.contains(&growth) {
+            return None;
+        }
+        self.sources.insert(format!("{}/{name}", self.namespace));
+        let status = json!({"phase": "Bound", "bound": 1, "agents": agents});
+        self.patch_status("reservations", name, &status)
+    }
+
+    /// Returns the allocated size of a Volume before the transaction, and its size after it.
+    fn volume_sizes(&mut self, name: &str) -> (Milli, Milli) {
+        let (before, after) = self
+            .written::<VolumeObject>("volumes", name)
+            .unwrap_or_default();
+        let exists = |volume: &VolumeObject| volume.metadata.deletion_timestamp.is_none();
+        let before = before.filter(exists).and_then(|own| own.allocated_size());
+        let after = after.filter(exists).map(|own| own.requested_size());
+        (before.unwrap_or_default(), after.unwrap_or_default())
+    }
+
+    fn allocate_volume(&mut self, name: &str, taken: &mut Resources) -> Option<i64> {
+        let spec = self.written::<VolumeObject>("volumes", name)?.1?.spec;
+        let is_offered = spec
+            .reservation
+            .as_ref()
+            .is_none_or(|own| self.sources.contains(own));
+        if spec.agent != self.agent || !self.is_within(&spec.pool) || !is_offered {
+            return None;
+        }
+        let (before, after) = self.volume_sizes(name);
+        add_disk(taken, after.saturating_sub(before));
+        self.patch_status("volumes", name, &json!({"allocated": spec.size}))
+    }
+}
+
+fn sum(one: &Resources, other: &Resources) -> Resources {
+    one.checked_add(other)
+        .unwrap_or_else(|_| Resources::max(one, other))
+}
+
+fn add_disk(total: &mut Resources, more: Milli) {
+    total.set(
+        DISK,
+        total.get(DISK).checked_add(more).unwrap_or(Milli::MAX),
+    );
+}
+
+/// Appends operation results to the status of a Mesos framework, so that they are stored if and
+/// only if the operations are.
+pub(super) fn record_operations(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    framework: &str,
+    results: &[Value],
+) {
+    if results.is_empty() {
+        return;
+    }
+    let key = keys::object(GROUP, "frameworks", write.namespace.as_deref(), framework);
+    let Some(stored) = staged
+        .read(&key)
+        .filter(|own| !own["spec"]["mesos"].is_null())
+    else {
+        return;
+    };
+    let known = stored["status"]["operations"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let all: Vec<&Value> = known.chain(results).collect();
+    let mut framework = Value::clone(&stored);
+    framework["status"]["operations"] = json!(all.get(all.len().saturating_sub(OPERATIONS_MAX)..));
+    staged.put(&key, framework);
+}
