@@ -42,7 +42,7 @@ impl LocalAgentInfo {
             "id": {"value": self.agent},
             "hostname": self.hostname,
             "port": self.port,
-            "resources": amounts::to_mesos(&self.resources, "*", false),
+            "resources": amounts::to_mesos(&self.resources),
             "attributes": attributes.collect::<Vec<Value>>(),
         })
     }
@@ -105,7 +105,7 @@ fn task_info(task: &MesosTaskVersion, agent_info: &LocalAgentInfo) -> Value {
             "name": task.name(),
             "task_id": {"value": task.task_id()},
             "agent_id": {"value": agent_info.agent},
-            "resources": amounts::to_mesos(&task.task.spec.resources, "*", false),
+            "resources": amounts::to_mesos(&task.task.spec.resources),
         })
     })
 }

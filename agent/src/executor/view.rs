@@ -124,7 +124,7 @@ fn name(task: &MesosTaskVersion) -> &str {
 }
 
 fn resources(task: &MesosTaskVersion) -> Vec<Value> {
-    amounts::to_mesos(&task.task.spec.resources, "*", false)
+    amounts::to_mesos(&task.task.spec.resources)
 }
 
 fn state_status(task: &MesosTaskVersion) -> Value {

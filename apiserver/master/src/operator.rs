@@ -54,7 +54,6 @@ use mesos_listener::{MesosRequest, MesosResponse};
 
 pub use call::operator_calls;
 use edge::OperatorCache;
-pub(crate) use edge::perform::perform;
 
 use crate::auth::MesosCaller;
 use crate::context::MasterContext;

@@ -12,3 +12,5 @@ pub(crate) mod events;
 pub(crate) mod framework;
 
 pub(crate) mod session;
+
+pub(crate) mod submission;

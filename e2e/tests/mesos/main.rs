@@ -12,6 +12,7 @@ mod lifecycle;
 mod others;
 mod strangers;
 mod table;
+mod volumes;
 
 use std::process::ExitCode;
 
@@ -64,5 +65,7 @@ fn trials() -> Vec<Trial> {
     let need = Prerequisite::none();
     let own = own.into_iter();
     let own = own.map(|(name, proof)| need.trial(name, move |_| proof()));
-    own.chain(others::trials()).collect()
+    own.chain(volumes::trials())
+        .chain(others::trials())
+        .collect()
 }

@@ -99,13 +99,11 @@ fn parse_port_ranges(resource: &Value) -> Result<Ranges, String> {
     Ok(Ranges::new(found))
 }
 
-/// Converts resources to a list of Mesos `Resource` messages. It uses the deprecated `role` field,
-/// because all clients understand that field. If `reserved` is set, the resources are reserved for
-/// `role`. Otherwise their role is `*`.
+/// Converts resources to a list of unreserved `Resource` messages. They have the deprecated `role`
+/// field, because all clients understand it.
 #[must_use]
-pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
+pub fn to_mesos(list: &ResourceList) -> Vec<Value> {
     let exact = list.exact().unwrap_or_default();
-    let role = if reserved { role } else { "*" };
     let mut resources = Vec::new();
     // List the resources in the conventional Mesos order: cpus, mem, disk, gpus, then all others.
     let rank = |name: &str| {
@@ -121,9 +119,8 @@ pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
     scalars.sort_by_key(|(name, _)| rank(name));
     for (name, amount) in scalars {
         let value = to_scalar(name, amount);
-        resources.push(
-            json!({"name": name, "type": "SCALAR", "scalar": {"value": value}, "role": role}),
-        );
+        resources
+            .push(json!({"name": name, "type": "SCALAR", "scalar": {"value": value}, "role": "*"}));
     }
     if !exact.ports().is_empty() {
         let ranges = exact.ports().as_slice().iter();
@@ -131,13 +128,8 @@ pub fn to_mesos(list: &ResourceList, role: &str, reserved: bool) -> Vec<Value> {
             .map(|(begin, end)| json!({"begin": begin, "end": end}))
             .collect();
         resources.push(
-            json!({"name": PORTS, "type": "RANGES", "ranges": {"range": ranges}, "role": role}),
+            json!({"name": PORTS, "type": "RANGES", "ranges": {"range": ranges}, "role": "*"}),
         );
-    }
-    if reserved {
-        for resource in &mut resources {
-            resource["reservation"] = json!({});
-        }
     }
     resources
 }
@@ -175,7 +167,7 @@ mod tests {
         assert_eq!(exact.get("cpus").get(), 100);
         assert_eq!(exact.get("mem").get(), 896 * MEGABYTE * 1_000);
         assert_eq!(exact.ports().count(), 2);
-        let back = to_mesos(&list, "eng", false);
+        let back = to_mesos(&list);
         assert_eq!(
             back[0],
             json!({"name": "cpus", "type": "SCALAR", "scalar": {"value": 0.1}, "role": "*"})

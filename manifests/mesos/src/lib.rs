@@ -3,7 +3,7 @@
 //!
 //! A message is always a `serde_json::Value` in the JSON form of the v1 API: enums by name, bytes
 //! in Base64, unset fields omitted. `wire.rs` encodes and decodes it. The other files convert ids
-//! and roles (`names.rs`), resources (`amounts.rs`), tasks to launch (`launch.rs`), task statuses
+//! and roles (`names.rs`), resources (`amounts.rs`, `resource.rs`, `agent_resources.rs`), tasks to launch (`launch.rs`), task statuses
 //! (`status.rs`) and offers (`offer.rs`).
 #![cfg_attr(
     test,
@@ -15,6 +15,10 @@ pub mod wire;
 pub mod names;
 
 pub mod amounts;
+
+pub mod resource;
+
+pub mod agent_resources;
 
 pub mod launch;
 

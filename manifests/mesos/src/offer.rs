@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{Maintenance, OfferSpec};
 use serde_json::{Value, json};
 
-use crate::amounts;
+use crate::agent_resources::AgentResources;
 use crate::status::FrameworkCapabilities;
 
 /// Returns the Mesos `Offer`. `role` is the offer's role as the framework spells it. `address` is
@@ -17,16 +17,15 @@ pub fn to_mesos(
     address: &str,
     capabilities: FrameworkCapabilities,
 ) -> Value {
-    let reserved = offer.reservation.is_some() && role != "*";
-    let mut resources = amounts::to_mesos(&offer.resources, role, reserved);
-    if reserved && capabilities.reservation_refinement {
-        for resource in resources.iter_mut().filter_map(Value::as_object_mut) {
-            resource.remove("role");
-            resource.remove("reservation");
-            let stack = json!([{"type": "DYNAMIC", "role": role}]);
-            resource.insert("reservations".to_owned(), stack);
-        }
-    }
+    let mut offered = AgentResources::default();
+    offered.add_offer(offer);
+    // As in Mesos, a framework does not see resources that it has no capability for.
+    let visible = offered.list().into_iter().filter(|resource| {
+        (capabilities.reservation_refinement || !resource.stack.is_refined())
+            && (capabilities.shared_resources || !resource.is_shared)
+    });
+    let format = capabilities.resource_format();
+    let mut resources: Vec<Value> = visible.flat_map(|one| one.to_mesos(format)).collect();
     let (host, port) = split_address(address, &offer.agent);
     let attributes = offer
         .attributes

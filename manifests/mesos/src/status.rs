@@ -23,9 +23,20 @@ pub struct FrameworkCapabilities {
     pub multi_role: bool,
     /// `RESERVATION_REFINEMENT`.
     pub reservation_refinement: bool,
+    /// `SHARED_RESOURCES`.
+    pub shared_resources: bool,
 }
 
 impl FrameworkCapabilities {
+    /// Returns the format in which the framework expects reservations.
+    #[must_use]
+    pub const fn resource_format(self) -> crate::resource::ResourceFormat {
+        match self.reservation_refinement {
+            true => crate::resource::ResourceFormat::Stack,
+            false => crate::resource::ResourceFormat::Role,
+        }
+    }
+
     /// Reads the capabilities of a `FrameworkInfo`.
     #[must_use]
     pub fn from_info(info: &Value) -> Self {
@@ -39,6 +50,7 @@ impl FrameworkCapabilities {
             killing_state: has("TASK_KILLING_STATE"),
             multi_role: has("MULTI_ROLE"),
             reservation_refinement: has("RESERVATION_REFINEMENT"),
+            shared_resources: has("SHARED_RESOURCES"),
         }
     }
 }

@@ -86,8 +86,9 @@ pub(super) async fn perform(
             context.resolve_inverse_offers(body);
             Ok(())
         }
-        // REQUEST and the calls about offer operations are accepted and ignored. Mesos's own
-        // allocator ignores them too.
+        "ACKNOWLEDGE_OPERATION_STATUS" => context.acknowledge_operation(body).await,
+        "RECONCILE_OPERATIONS" => context.reconcile_operations(body).await,
+        // Mesos's own allocator ignores REQUEST too.
         _ => Ok(()),
     };
     match done {

@@ -319,6 +319,7 @@ async fn watch_objects(
                 Ok(ListWatchUpdate::Item(framework)) => {
                     exists = true;
                     stream.update_session(|session| session.on_framework(&framework));
+                    stream.update_session(|session| session.on_operation_results(&framework, now_ms()));
                 }
                 Ok(ListWatchUpdate::Synced(_)) if exists => {}
                 Ok(ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_)) => stream.end_with_error("Framework has been removed"),

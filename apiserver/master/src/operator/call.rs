@@ -210,11 +210,6 @@ fn fixed_response(kind: &str, details: &MasterDetails) -> Option<Value> {
 /// Returns an error, with an alternative if there is one, for calls that Stoa does not support.
 fn unsupported_error(kind: &str, body: &Value) -> Option<OperatorError> {
     Some(match kind {
-        "CREATE_VOLUMES" | "DESTROY_VOLUMES" | "GROW_VOLUME" | "SHRINK_VOLUME" => {
-            OperatorError::bad_request(format!(
-                "Invalid {kind} operation: Stoa has no persistent volumes yet"
-            ))
-        }
         "SET_LOGGING_LEVEL" => OperatorError::bad_request(
             "The logging level is set when the server starts: stoa server --log-level LEVEL",
         ),

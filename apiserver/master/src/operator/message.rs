@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use manifests::kinds::{Agent, AgentPhase, Framework, ResourcePool};
 use manifests::resources::{ResourceList, Resources};
+use mesos::resource::ResourceFormat;
 use mesos::status::{FrameworkCapabilities, state};
 use mesos::{amounts, names, offer};
 use serde_json::{Value, json};
@@ -61,7 +62,7 @@ pub(crate) fn executor(summary: &MesosTaskSummary) -> Value {
 
 /// Converts resources to Mesos `Resource` messages that are marked as allocated to `role`.
 fn allocated(resources: &Resources, role: &str) -> Vec<Value> {
-    let mut list = amounts::to_mesos(&resources.to_list(), role, false);
+    let mut list = amounts::to_mesos(&resources.to_list());
     for resource in &mut list {
         resource["allocation_info"] = json!({"role": role});
     }
@@ -70,7 +71,7 @@ fn allocated(resources: &Resources, role: &str) -> Vec<Value> {
 
 /// Converts resources to Mesos `Resource` messages that belong to no role.
 pub(crate) fn resources_without_role(resources: &Resources) -> Vec<Value> {
-    amounts::to_mesos(&resources.to_list(), "*", false)
+    amounts::to_mesos(&resources.to_list())
 }
 
 /// Returns true if the framework has ended permanently.
@@ -198,14 +199,14 @@ pub(crate) fn domain(agent: &Agent) -> Option<Value> {
     Some(json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}}))
 }
 
-/// Returns the agent's total resources: first the unreserved resources, then those reserved for
-/// each role.
+/// Returns the agent's total resources: first the unreserved resources, then reservations and
+/// volumes.
 pub(crate) fn total_resources(agent: &Agent, sum: &UsageTotals<'_>) -> Vec<Value> {
-    let mut list = resources_without_role(&unreserved(agent, sum));
-    for (pool, held) in &sum.reserved {
-        list.extend(amounts::to_mesos(&held.to_list(), &names::role(pool), true));
-    }
-    list
+    let mut all = sum.all_resources(agent);
+    all.sort_by_key(|resource| !resource.stack.is_empty());
+    all.iter()
+        .flat_map(|one| one.to_mesos(ResourceFormat::Both))
+        .collect()
 }
 
 /// Returns the agent's unreserved resources.

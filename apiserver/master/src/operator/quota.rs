@@ -34,7 +34,7 @@ pub(crate) fn scalars(list: &ResourceList) -> Value {
 
 /// Formats quota amounts as a list of `Resource`.
 pub(crate) fn resources(list: &ResourceList) -> Vec<Value> {
-    amounts::to_mesos(list, "*", false)
+    amounts::to_mesos(list)
 }
 
 /// Parses `UPDATE_QUOTA`.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
-use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
+use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -37,6 +37,8 @@ pub(crate) struct OperatorSnapshot {
     pub(crate) offers: Arc<SnapshotIndex<Offer>>,
     /// Reservations.
     pub(crate) reservations: Arc<SnapshotIndex<Reservation>>,
+    /// Volumes.
+    pub(crate) volumes: Arc<SnapshotIndex<VolumeObject>>,
     /// The agents that have active tasks. Set only in a filtered snapshot that may hide those
     /// tasks, so that the agents are not shown as drained.
     pub(crate) busy_agents: Arc<BTreeSet<String>>,
@@ -68,13 +70,14 @@ pub(crate) trait SnapshotKind:
 }
 
 /// The plural names of the kinds in the snapshot.
-pub(crate) const KINDS: [&str; 6] = [
+pub(crate) const KINDS: [&str; 7] = [
     Framework::PLURAL,
     Task::PLURAL,
     Agent::PLURAL,
     ResourcePool::PLURAL,
     Offer::PLURAL,
     Reservation::PLURAL,
+    VolumeObject::PLURAL,
 ];
 
 impl OperatorSnapshot {
@@ -171,6 +174,7 @@ whole!(Agent, "agents", agents, event::agent);
 whole!(ResourcePool, "resourcepools", pools, event::none);
 whole!(Offer, "offers", offers, event::none);
 whole!(Reservation, "reservations", reservations, event::none);
+whole!(VolumeObject, "volumes", volumes, event::none);
 
 impl SnapshotKind for Task {
     type Cached = MesosTaskSummary;

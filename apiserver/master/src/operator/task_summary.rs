@@ -59,6 +59,10 @@ pub(crate) struct MesosTaskSummary {
     pub(crate) state: TaskState,
     /// The resources that the task is charged for.
     pub(crate) resources: Resources,
+    /// The part of `resources` that each reservation provides.
+    pub(crate) reserved: Vec<(String, Resources)>,
+    /// The names of the Volumes that the task mounts.
+    pub(crate) volumes: Vec<String>,
     /// Time of the task's last status, in Unix seconds. Task lists are sorted by this time.
     pub(crate) timestamp_s: f64,
     /// True once the framework has acknowledged all status updates of the task.
@@ -68,6 +72,20 @@ pub(crate) struct MesosTaskSummary {
     /// JSON text. For a task, it holds the remaining fields of Mesos's `Task` message. For an
     /// executor, it holds the `ExecutorInfo`.
     pub(crate) details: Box<str>,
+}
+
+fn reserved_parts(task: &Task) -> Vec<(String, Resources)> {
+    let process = task
+        .status
+        .as_ref()
+        .and_then(|status| status.process.as_ref());
+    let parts = process.into_iter().flat_map(|run| &run.reserved);
+    let is_whole = parts.clone().next().is_none();
+    let whole = task.spec.reservation.iter().filter(|_| is_whole);
+    let parts = parts.chain(whole.map(|name| (name, &task.spec.resources)));
+    parts
+        .map(|(name, list)| (name.clone(), list.exact().unwrap_or_default()))
+        .collect()
 }
 
 impl MesosTaskSummary {
@@ -114,6 +132,13 @@ impl MesosTaskSummary {
             executor: executor_id.map(str::to_owned),
             state: status.state,
             resources: task.spec.resources.exact().unwrap_or_default(),
+            reserved: reserved_parts(task),
+            volumes: task
+                .spec
+                .volumes
+                .iter()
+                .filter_map(|one| Some(one.persistent.as_ref()?.name.clone()))
+                .collect(),
             timestamp_s: mesos_status["timestamp"].as_f64().unwrap_or_default(),
             acknowledged: status.updates.is_empty(),
             status: mesos_status.to_string().into(),

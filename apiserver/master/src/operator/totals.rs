@@ -1,8 +1,10 @@
 //! Totals of tasks, offers and reservations by framework, agent and pool.
 
+mod itemised;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{Offer, OfferPhase};
+use manifests::kinds::{Offer, OfferPhase, Reservation, VolumeObject};
 use manifests::lifecycle::TaskState;
 use manifests::resources::{Milli, Resources};
 
@@ -28,6 +30,12 @@ pub(crate) struct UsageTotals<'a> {
     pub(crate) framework_ids: Vec<String>,
     /// The outstanding offers.
     pub(crate) offers: Vec<(&'a str, &'a Offer)>,
+    /// For an agent: its Reservations, including those that still wait for it.
+    reservations: Vec<(&'a SnapshotKey, &'a Reservation)>,
+    /// For an agent: its Volumes.
+    volumes: Vec<(&'a SnapshotKey, &'a VolumeObject)>,
+    /// For an agent: its active tasks and executors, with their namespaces.
+    active: Vec<(&'a str, &'a MesosTaskSummary)>,
     /// True if the agent is known to run tasks, even though the filtered snapshot may hide them.
     is_known_busy: bool,
 }
@@ -97,11 +105,24 @@ impl<'a> SnapshotTotals<'a> {
         for (key, offer) in snapshot.offers.iter() {
             totals.add_offer(key, offer);
         }
-        for reservation in snapshot.reservations.values() {
+        for (key, volume) in snapshot.volumes.iter() {
+            let on_agent = totals.agents.entry(&volume.spec.agent).or_default();
+            on_agent.volumes.push((key, volume));
+        }
+        for (key, reservation) in snapshot.reservations.iter() {
             let held = reservation.spec.resources.exact().unwrap_or_default();
             let pool = reservation.spec.pool.as_str();
-            for agent in reservation.status.iter().flat_map(|status| &status.agents) {
+            // A reservation of the Mesos API counts from the moment the call returns.
+            let pinned = reservation
+                .spec
+                .agent_selector
+                .match_attributes
+                .get("agent");
+            let pinned = pinned.filter(|_| !reservation.spec.mesos.is_empty());
+            let bound = reservation.status.iter().flat_map(|status| &status.agents);
+            for agent in bound.filter(|_| pinned.is_none()).chain(pinned) {
                 let on_agent = totals.agents.entry(agent).or_default();
+                on_agent.reservations.push((key, reservation));
                 add(on_agent.reserved.entry(pool).or_default(), &held);
                 let of_pool = totals.pools.entry(pool).or_default();
                 add(of_pool.reserved.entry(pool).or_default(), &held);
@@ -138,6 +159,12 @@ impl<'a> SnapshotTotals<'a> {
         framework.peers.insert(&summary.agent);
         let agent = self.agents.entry(&summary.agent).or_default();
         agent.add_task(summary);
+        agent.active.extend(
+            summary
+                .state
+                .is_active()
+                .then_some((namespace.as_str(), summary)),
+        );
         agent.peers.insert(&summary.framework_id);
         for pool in with_ancestors(pool) {
             self.pools.entry(pool).or_default().add_task(summary);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::snapshot::{KINDS, OperatorSnapshot, SnapshotIndex, SnapshotKind};
-use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
+use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
 
 /// What a caller may read, as a set of (kind, namespace) pairs. An empty namespace means all
 /// namespaces.
@@ -22,6 +22,7 @@ impl CallerVisibility {
         namespaces.extend(namespaces_of(&snapshot.tasks));
         namespaces.extend(namespaces_of(&snapshot.offers));
         namespaces.extend(namespaces_of(&snapshot.reservations));
+        namespaces.extend(namespaces_of(&snapshot.volumes));
         let mut grants = BTreeSet::new();
         for plural in KINDS {
             if may(plural, "") {
@@ -69,6 +70,7 @@ impl CallerVisibility {
             pools: self.visible::<ResourcePool>(&snapshot.pools),
             offers: self.visible::<Offer>(&snapshot.offers),
             reservations: self.visible::<Reservation>(&snapshot.reservations),
+            volumes: self.visible::<VolumeObject>(&snapshot.volumes),
             busy_agents: Arc::new(busy_agents),
         }
     }

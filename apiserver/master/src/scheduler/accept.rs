@@ -2,12 +2,13 @@
 //! rejected and why.
 
 mod group;
+mod operation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::kinds::{AcceptedTask, OfferSpec, TaskSpec};
-use manifests::resources::Resources;
+use mesos::agent_resources::{AgentResources, ResourceChanges};
 use mesos::{launch, names};
 use serde_json::{Value, json};
 
@@ -38,6 +39,10 @@ pub(crate) struct LaunchingFramework<'a> {
     /// The framework's `FrameworkInfo`. It is copied to each executor's Task, because executors
     /// need it and agents may not read Framework objects.
     pub info: &'a Value,
+    /// The framework's namespace.
+    pub namespace: &'a str,
+    /// The objects whose writes the server has rejected in an earlier attempt, with its reasons.
+    pub refused: &'a BTreeMap<String, String>,
 }
 
 /// The annotation on an executor's Task that holds the `FrameworkInfo` as JSON.
@@ -53,6 +58,10 @@ pub(crate) struct AcceptPlan {
     pub infos: Vec<Value>,
     /// Events for rejected tasks and operations.
     pub rejections: Vec<Value>,
+    /// The effect of the operations on Reservations and Volumes.
+    pub changes: ResourceChanges,
+    /// The `OperationStatus` of each applied operation that has an id.
+    pub finished: Vec<Value>,
 }
 
 /// Returns the executors that an ACCEPT refers to, with the framework id filled in.
@@ -82,22 +91,17 @@ fn with_defaults(framework: &str, info: &Value) -> Value {
     info
 }
 
-/// Returns true for RESERVE and UNRESERVE, which are not part of the plan.
-#[must_use]
-pub(crate) fn is_reservation(operation: &Value) -> bool {
-    matches!(operation["type"].as_str(), Some("RESERVE" | "UNRESERVE"))
-}
-
 /// The state while a plan is built.
 struct AcceptPlanner<'a> {
     framework: &'a str,
     info: &'a Value,
     agent: &'a str,
     resolved_executors: &'a BTreeMap<String, ResolvedExecutor>,
-    /// The pool for which the offers are reserved, if any.
-    reserved_pool: Option<&'a str>,
+    refused: &'a BTreeMap<String, String>,
+    /// The pool that the offers are allocated to.
+    pool: &'a str,
     /// The offered resources that are still unused.
-    remaining: Resources,
+    remaining: AgentResources,
     now_s: f64,
     plan: AcceptPlan,
     /// Names of the planned tasks.
@@ -114,20 +118,18 @@ pub(crate) fn plan(
     resolved_executors: &BTreeMap<String, ResolvedExecutor>,
     now_s: f64,
 ) -> AcceptPlan {
-    let mut remaining = Resources::default();
-    for offer in offers {
-        let more = offer.resources.exact().unwrap_or_default();
-        remaining = remaining.checked_add(&more).unwrap_or(remaining);
-    }
+    let (agent, pool) = offers
+        .first()
+        .map_or(("", ""), |offer| (&offer.agent, &offer.pool));
+    let mut remaining = AgentResources::new(framework.namespace, agent);
+    offers.iter().for_each(|offer| remaining.add_offer(offer));
     let mut planner = AcceptPlanner {
         framework: framework.id,
         info: framework.info,
-        agent: offers.first().map_or("", |offer| offer.agent.as_str()),
+        agent,
         resolved_executors,
-        reserved_pool: offers
-            .first()
-            .filter(|offer| offer.reservation.is_some())
-            .map(|offer| offer.pool.as_str()),
+        refused: framework.refused,
+        pool,
         remaining,
         now_s,
         plan: AcceptPlan::default(),
@@ -135,16 +137,19 @@ pub(crate) fn plan(
     };
     for operation in operations {
         match operation["type"].as_str().unwrap_or_default() {
+            "LAUNCH" | "LAUNCH_GROUP" if operation.get("id").is_some() => {
+                planner.reject_launch_with_id(operation)
+            }
             "LAUNCH" => {
                 for info in list(&operation["launch"]["task_infos"]) {
                     planner.launch(info);
                 }
             }
             "LAUNCH_GROUP" => planner.launch_group(&operation["launch_group"]),
-            _ if is_reservation(operation) => {}
-            other => planner.reject_operation(operation, other),
+            kind => planner.convert(kind, operation),
         }
     }
+    planner.plan.changes = planner.remaining.changes;
     planner.plan
 }
 
@@ -196,81 +201,21 @@ impl AcceptPlanner<'_> {
         if self.names.contains(&name) {
             return Err(format!("Task has duplicate ID: {id}"));
         }
-        self.check_roles(&info)?;
         let spec = launch::task(&info, self.agent, executor_task)?;
-        let parts = started.iter().map(|(_, spec)| spec).chain([&spec]);
-        self.remaining = self.remaining_after(parts)?;
-        self.names.insert(name.clone());
-        if let Some((name, spec)) = started {
-            self.names.insert(name.clone());
-            let mut executor = accepted_task(name, spec);
+        let mut task = accepted_task(name.clone(), spec);
+        let mut executor = started.map(|(name, spec)| accepted_task(name, spec));
+        self.charge(&info, &mut task, executor.as_mut())?;
+        self.names.insert(name);
+        if let Some(mut executor) = executor {
             let metadata = executor.metadata.get_or_insert_default();
+            self.names.extend(metadata.name.clone());
             let annotations = metadata.annotations.get_or_insert_default();
             annotations.insert(FRAMEWORK_INFO_ANNOTATION.to_owned(), self.info.to_string());
             self.plan.tasks.push(executor);
         }
-        self.plan.tasks.push(accepted_task(name, spec));
+        self.plan.tasks.push(task);
         self.plan.infos.push(info);
         Ok(())
-    }
-
-    /// Rejects a task that uses reserved resources, unless the offers are reserved for the same
-    /// role.
-    fn check_roles(&self, info: &Value) -> Result<(), String> {
-        let own = list(&info["resources"]).iter();
-        for resource in own.chain(list(&info["executor"]["resources"])) {
-            let stack = list(&resource["reservations"]).last();
-            let role = stack.map_or(&resource["role"], |last| &last["role"]);
-            let role = role.as_str().unwrap_or("*");
-            let pool = names::pool(role).ok();
-            if role != "*" && pool.as_deref() != self.reserved_pool {
-                let name = resource["name"].as_str().unwrap_or_default();
-                return Err(format!(
-                    "Task uses {name} reserved for role '{role}', which the offer does not have"
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the resources that remain after these tasks, or an error if they do not fit.
-    fn remaining_after<'a>(
-        &self,
-        parts: impl Iterator<Item = &'a TaskSpec>,
-    ) -> Result<Resources, String> {
-        let mut total = Resources::default();
-        for part in parts {
-            let more = part.resources.exact().unwrap_or_default();
-            let sum = total.checked_add(&more);
-            total = sum.map_err(|reason| format!("Task uses invalid resources: {reason}"))?;
-        }
-        total.fits_in(&self.remaining).map_err(|short| {
-            let short = short.iter().map(|one| {
-                format!(
-                    "{} of {}, but the offer has only {} left",
-                    one.need, one.resource, one.have
-                )
-            });
-            let short: Vec<String> = short.collect();
-            format!("Task and its executor need {}", short.join("; "))
-        })?;
-        self.remaining
-            .checked_sub(&total)
-            .map_err(|reason| reason.to_string())
-    }
-
-    fn reject_operation(&mut self, operation: &Value, kind: &str) {
-        let reason = format!("Stoa does not support {kind} yet");
-        tracing::info!(
-            framework = self.framework,
-            kind,
-            "unsupported offer operation"
-        );
-        if let Some(id) = operation.get("id") {
-            self.plan
-                .rejections
-                .push(events::operation_failed(id, &reason));
-        }
     }
 }
 

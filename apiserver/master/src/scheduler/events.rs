@@ -83,20 +83,16 @@ pub(crate) fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
     }})
 }
 
-/// `UPDATE_OPERATION_STATUS` for a finished operation.
+/// `UPDATE_OPERATION_STATUS`.
 #[must_use]
-pub(crate) fn operation_finished(id: &Value) -> Value {
-    json!({"type": "UPDATE_OPERATION_STATUS", "update_operation_status": {"status": {
-        "operation_id": id, "state": "OPERATION_FINISHED",
-    }}})
+pub(crate) fn operation_update(status: &Value) -> Value {
+    json!({"type": "UPDATE_OPERATION_STATUS", "update_operation_status": {"status": status}})
 }
 
-/// `UPDATE_OPERATION_STATUS` for an operation that failed.
+/// `UPDATE_OPERATION_STATUS` for an operation that had no effect.
 #[must_use]
 pub(crate) fn operation_failed(id: &Value, message: &str) -> Value {
-    json!({"type": "UPDATE_OPERATION_STATUS", "update_operation_status": {"status": {
-        "operation_id": id, "state": "OPERATION_ERROR", "message": message,
-    }}})
+    operation_update(&json!({"operation_id": id, "state": "OPERATION_ERROR", "message": message}))
 }
 
 /// Returns a server's `MasterInfo`. `ip` is its IPv4 address.

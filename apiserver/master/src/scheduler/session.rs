@@ -5,6 +5,7 @@
 //! stream. When the framework resubscribes, a new session rebuilds its state from the objects.
 
 mod inverse;
+mod operations;
 mod reconcile;
 mod task_changes;
 
@@ -79,6 +80,8 @@ pub(crate) struct SchedulerSession {
     /// offers are removed.
     resolved_offers: BTreeSet<String>,
     inverse_offers: inverse::InverseOffers,
+    /// The unacknowledged results of offer operations, oldest first.
+    operations: Vec<(Value, SentUpdate)>,
     /// The Framework's resourceVersion. Set only while the Framework is wrongly marked as
     /// disconnected.
     disconnected_version: Option<String>,
@@ -134,6 +137,7 @@ impl SchedulerSession {
             offers: BTreeSet::new(),
             resolved_offers: BTreeSet::new(),
             inverse_offers: inverse::InverseOffers::default(),
+            operations: Vec::new(),
             disconnected_version: None,
             holds_updates: true,
         }
@@ -242,6 +246,7 @@ impl SchedulerSession {
                 .clone()
                 .map(SessionEffect::MarkConnected),
         );
+        effects.extend(self.send_operation_results(now_ms));
         effects.extend(due.iter().filter_map(|name| self.next_update(name, now_ms)));
         effects
     }

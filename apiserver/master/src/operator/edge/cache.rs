@@ -11,7 +11,7 @@ use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use kube::{Api, Client};
-use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task};
+use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -207,6 +207,7 @@ impl OperatorCache {
             self.watch_kind::<ResourcePool>(&client).boxed(),
             self.watch_kind::<Offer>(&client).boxed(),
             self.watch_kind::<Reservation>(&client).boxed(),
+            self.watch_kind::<VolumeObject>(&client).boxed(),
         ];
         tokio::select! {
             _ = join_all(follow) => {}

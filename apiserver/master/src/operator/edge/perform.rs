@@ -56,14 +56,17 @@ pub(crate) async fn perform(
         caller,
         snapshot: context.cache.snapshot(&context.master.client).await?,
     };
-    let (snapshot, namespace) = (&call.snapshot, caller.namespace.as_str());
+    let snapshot = &call.snapshot;
     let agent = id(&body["agent_id"]);
     // Authorize before planning the change, because a plan and its errors reveal information about
     // the objects that were read.
+    if let Some((operation, plural)) = reservations::operation(kind) {
+        let removes = matches!(operation, "UNRESERVE" | "DESTROY");
+        call.require_either([if removes { "delete" } else { "create" }, "patch"], plural)?;
+        return call.convert_resources(operation, body).await;
+    }
     match kind {
         "TEARDOWN" => {}
-        "RESERVE_RESOURCES" => call.require_either(["create", "patch"], "reservations")?,
-        "UNRESERVE_RESOURCES" => call.require_either(["delete", "patch"], "reservations")?,
         "UPDATE_WEIGHTS" | "UPDATE_QUOTA" | "SET_QUOTA" | "REMOVE_QUOTA" => {
             call.require("list", "resourcepools", ("", ""))?
         }
@@ -100,18 +103,6 @@ pub(crate) async fn perform(
             let wanted =
                 quota::parse_remove(&body["role"], snapshot).map_err(OperatorError::bad_request)?;
             pools::update_quotas(snapshot, &[wanted])
-        }
-        "RESERVE_RESOURCES" => {
-            let plan = |now: &OperatorSnapshot| {
-                reservations::reserve(now, namespace, agent, &body["resources"])
-            };
-            return call.update_reservations(plan).await;
-        }
-        "UNRESERVE_RESOURCES" => {
-            let plan = |now: &OperatorSnapshot| {
-                reservations::unreserve(now, namespace, agent, &body["resources"])
-            };
-            return call.update_reservations(plan).await;
         }
         other => {
             return Err(OperatorError::not_implemented(format!(
@@ -215,15 +206,20 @@ impl OperatorCallContext<'_> {
         Ok(())
     }
 
-    /// Changes the reservations on an agent. The new amounts are computed from the current ones, so
+    /// Changes the reservations or volumes on an agent. The new amounts are computed from the current ones, so
     /// the change is planned again after a conflict.
-    async fn update_reservations(
+    async fn convert_resources(
         &self,
-        plan: impl Fn(&OperatorSnapshot) -> Result<Vec<TransactionOperation>, OperatorError>,
+        kind: &str,
+        body: &Value,
     ) -> Result<StatusCode, OperatorError> {
         let (mut snapshot, mut tries) = (self.snapshot.clone(), 1);
+        let author = (
+            self.caller.namespace.as_str(),
+            self.caller.principal.as_deref(),
+        );
         loop {
-            let operations = plan(&snapshot).map_err(|error| {
+            let planned = reservations::plan(&snapshot, author, kind, body).map_err(|error| {
                 // The amounts in the original message include usage by other namespaces, so hide
                 // them from callers who may not list agents.
                 if error.code == StatusCode::CONFLICT
@@ -235,8 +231,7 @@ impl OperatorCallContext<'_> {
                 }
                 error
             })?;
-            let guards = reservations::version_guards(&snapshot, &operations);
-            match self.commit(guards, operations).await {
+            match self.commit(planned.guards, planned.operations).await {
                 Err(error) if error.code == StatusCode::CONFLICT && tries < ATTEMPTS_MAX => {
                     tries += 1
                 }

@@ -199,14 +199,14 @@ pub(crate) fn agent_identity(name: &str, agent: &Agent) -> Value {
 
 /// Returns an agent's reserved, unreserved, used and offered resources as lists of `Resource`.
 pub(crate) fn full_resources(agent: &Agent, sum: &UsageTotals<'_>) -> Value {
-    let reserved = sum.reserved.iter().map(|(pool, held)| {
-        let role = names::role(pool);
-        let list = amounts::to_mesos(&held.to_list(), &role, true);
-        (role, Value::from(list))
-    });
+    let mut by_role: std::collections::BTreeMap<String, Vec<Value>> = Default::default();
+    for resource in sum.all_resources(agent) {
+        let list = by_role.entry(resource.stack.role().to_owned()).or_default();
+        list.extend(resource.to_mesos(mesos::resource::ResourceFormat::Both));
+    }
+    let unreserved = by_role.remove("*").unwrap_or_default();
     json!({
-        "reserved_resources_full": reserved.collect::<Map<_, _>>(),
-        "unreserved_resources_full": message::resources_without_role(&message::unreserved(agent, sum)),
+        "reserved_resources_full": by_role, "unreserved_resources_full": unreserved,
         "used_resources_full": message::resources_without_role(&sum.used),
         "offered_resources_full": message::resources_without_role(&sum.offered),
     })

@@ -223,7 +223,10 @@ fn reserved(name: &str, value: f64, role: &str) -> Value {
 #[test]
 fn reservations_grow_and_shrink() {
     let mut snapshot = cluster();
-    let reserve = |resources: &Value| reservations::reserve(&snapshot, "eng", "a1", resources);
+    let plan = |snapshot: &_, kind, agent: &str, resources: Value| {
+        let body = json!({"agent_id": {"value": agent}, "resources": resources});
+        reservations::plan(snapshot, ("eng", None), kind, &body)
+    };
     for (resources, words) in [
         (json!([]), "400"),
         (reserved("cpus", 1.0, "*"), "400"),
@@ -238,43 +241,44 @@ fn reservations_grow_and_shrink() {
         (reserved("cpus", 100.0, "eng"), "409"),
         (reserved("cpus", 1.0, "eng"), "ok"),
     ] {
+        let planned = plan(&snapshot, "RESERVE", "a1", resources.clone());
         assert!(
-            describe(reserve(&resources)).starts_with(words),
+            describe(planned.map(|own| own.operations)).starts_with(words),
             "{resources}"
         );
     }
-    let made = reserve(&reserved("cpus", 1.0, "eng")).unwrap();
-    assert_eq!(made[0].verb, TransactionVerb::Create);
-    let mut there = made[0].body.clone();
+    let cpus = |value| reserved("cpus", value, "eng");
+    let made = plan(&snapshot, "RESERVE", "a1", cpus(1.0)).unwrap();
+    assert_eq!(
+        (made.operations[0].verb, made.guards.len()),
+        (TransactionVerb::Create, 0)
+    );
+    let mut there = made.operations[0].body.clone();
     there["metadata"]["namespace"] = "eng".into();
     there["metadata"]["resourceVersion"] = "7".into();
-    assert!(reservations::version_guards(&snapshot, &made).is_empty());
-    let name = there["metadata"]["name"].clone();
-    assert_eq!(name, reservations::reservation_name("a1", "eng"));
-    assert_ne!(
-        reservations::reservation_name("a-b", "c"),
-        reservations::reservation_name("a", "b-c")
-    );
+    assert_eq!(there["metadata"]["name"], "mesos-a1-eng-2");
     put::<Reservation>(&mut snapshot, there);
 
-    let more =
-        reservations::reserve(&snapshot, "eng", "a1", &reserved("cpus", 0.5, "eng")).unwrap();
+    let more = plan(&snapshot, "RESERVE", "a1", cpus(0.5)).unwrap();
     assert_eq!(
-        more[0].body,
+        more.operations[0].body,
         json!({"spec": {"resources": {"cpus": "1.5"}}})
     );
-    let version = Some("7".to_owned());
-    let guard = TransactionGuard::Exists(more[0].target.clone(), version);
-    assert_eq!(reservations::version_guards(&snapshot, &more), [guard]);
-    let unreserve = |value: f64| {
-        reservations::unreserve(&snapshot, "eng", "a1", &reserved("cpus", value, "eng"))
-    };
+    let guard = TransactionGuard::Exists(more.operations[0].target.clone(), Some("7".to_owned()));
+    assert_eq!(more.guards, [guard]);
+    let unreserve =
+        |agent, value| plan(&snapshot, "UNRESERVE", agent, cpus(value)).map(|own| own.operations);
     assert_eq!(
-        unreserve(0.25).unwrap()[0].body,
+        unreserve("a1", 0.25).unwrap()[0].body,
         json!({"spec": {"resources": {"cpus": "0.75"}}})
     );
-    assert_eq!(unreserve(1.0).unwrap()[0].verb, TransactionVerb::Delete);
-    assert!(describe(unreserve(2.0)).starts_with("409"));
-    let nobody = reservations::reserve(&snapshot, "eng", "x", &reserved("cpus", 1.0, "eng"));
-    assert_eq!(describe(nobody), "400 No agent found with specified ID");
+    assert_eq!(
+        unreserve("a1", 1.0).unwrap()[0].verb,
+        TransactionVerb::Delete
+    );
+    assert!(describe(unreserve("a1", 2.0)).starts_with("409"));
+    assert_eq!(
+        describe(unreserve("x", 1.0)),
+        "400 No agent found with specified ID"
+    );
 }

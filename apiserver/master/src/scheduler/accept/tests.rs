@@ -25,6 +25,8 @@ fn framework() -> LaunchingFramework<'static> {
     LaunchingFramework {
         id: "f",
         info: &Value::Null,
+        namespace: "default",
+        refused: const { &BTreeMap::new() },
     }
 }
 
@@ -113,10 +115,45 @@ fn resources_reserved_for_another_role_are_rejected() {
 
 #[test]
 fn unsupported_operations_report_an_error() {
-    let operation = json!({"type": "CREATE", "id": {"value": "op1"}, "create": {}});
+    let operation = json!({"type": "CREATE_DISK", "id": {"value": "op1"}, "create_disk": {}});
     let plan = plan(framework(), &[offer()], &[operation], &BTreeMap::new(), 0.0);
     assert_eq!(
         plan.rejections[0]["update_operation_status"]["status"]["state"],
         "OPERATION_ERROR"
     );
+}
+
+#[test]
+fn operations_apply_in_order_and_a_rejected_write_drops_what_depends_on_it() {
+    let cpus = json!({"name": "cpus", "type": "SCALAR", "scalar": {"value": 0.5}, "role": "db", "reservation": {}});
+    let reserve =
+        json!({"type": "RESERVE", "id": {"value": "op"}, "reserve": {"resources": [cpus]}});
+    let task = info(
+        "1",
+        0.5,
+        &json!({"command": {"value": "true"}, "resources": [cpus]}),
+    );
+    let launch = json!({"type": "LAUNCH", "launch": {"task_infos": [task]}});
+    let offers = [OfferSpec {
+        pool: "db".to_owned(),
+        ..offer()
+    }];
+    let run = |operations: [&Value; 2], refused: &BTreeMap<String, String>| {
+        let framework = LaunchingFramework {
+            refused,
+            ..framework()
+        };
+        let plan = plan(
+            framework,
+            &offers,
+            &operations.map(Value::clone),
+            &BTreeMap::new(),
+            0.0,
+        );
+        (plan.tasks.len(), plan.finished.len(), plan.rejections.len())
+    };
+    assert_eq!(run([&reserve, &launch], &BTreeMap::new()), (1, 1, 0));
+    assert_eq!(run([&launch, &reserve], &BTreeMap::new()), (0, 1, 1));
+    let refused = BTreeMap::from([("mesos-a1-db-2".to_owned(), "forbidden".to_owned())]);
+    assert_eq!(run([&reserve, &launch], &refused), (0, 0, 2));
 }
