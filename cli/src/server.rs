@@ -67,6 +67,14 @@ pub(crate) struct Args {
     /// Serve the Mesos API over HTTPS, with this server's certificate
     #[arg(long, env = "STOA_MESOS_TLS", requires = "mesos_listen")]
     mesos_tls: bool,
+    /// Fault domain of this Mesos master; only REGION_AWARE frameworks get offers from other regions
+    #[arg(
+        long,
+        env = "STOA_MESOS_DOMAIN",
+        requires = "mesos_listen",
+        value_name = "REGION/ZONE"
+    )]
+    mesos_domain: Option<master::FaultDomain>,
     /// Address at which others reach this server, if it differs from the listen address
     #[arg(long, env = "STOA_ADVERTISE", value_name = "HOST[:PORT]")]
     advertise: Option<String>,

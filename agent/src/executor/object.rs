@@ -91,8 +91,9 @@ impl MesosTaskVersion {
         self.task.metadata.name.as_deref().unwrap_or_default()
     }
 
+    /// Returns the Mesos framework ID.
     pub(crate) fn framework(&self) -> &str {
-        &self.task.spec.framework
+        mesos::names::framework_id(&self.task)
     }
 
     pub(crate) fn status(&self) -> &TaskStatus {

@@ -54,7 +54,7 @@ impl MesosEnvironment {
         let mut set = |name: &str, value: &str| env.insert(name.to_owned(), value.to_owned());
         set("MESOS_SANDBOX", &sandbox);
         set("MESOS_DIRECTORY", &sandbox);
-        set("MESOS_FRAMEWORK_ID", &task.spec.framework);
+        set("MESOS_FRAMEWORK_ID", ::mesos::names::framework_id(task));
         set("MESOS_SLAVE_ID", agent);
         set("MESOS_SLAVE_PID", &format!("slave(1)@{}", self.endpoint));
         set("MESOS_AGENT_ENDPOINT", &self.endpoint);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kube::Client;
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::scheduler::legacy_pools::LegacyPools;
 
 /// Creates a client that impersonates a user with these groups.
 pub(crate) type ImpersonateFn = Arc<dyn Fn(&str, &[String]) -> Client + Send + Sync>;
@@ -33,6 +35,33 @@ pub struct MasterContext {
     pub cluster: String,
     /// When this server started serving.
     pub started: Timestamp,
+    /// This server's fault domain.
+    pub domain: Option<FaultDomain>,
+    /// The pools that several spellings of a role share.
+    pub legacy_pools: LegacyPools,
+}
+
+/// The region and zone of a server. It is written `REGION/ZONE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FaultDomain {
+    /// Name of the region.
+    pub region: String,
+    /// Name of the zone in that region.
+    pub zone: String,
+}
+
+impl std::str::FromStr for FaultDomain {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.rsplit_once('/') {
+            Some((region, zone)) if !region.is_empty() && !zone.is_empty() => Ok(Self {
+                region: region.to_owned(),
+                zone: zone.to_owned(),
+            }),
+            Some(_) | None => Err("write REGION/ZONE, e.g. eu-west/a"),
+        }
+    }
 }
 
 impl std::fmt::Debug for MasterContext {
@@ -64,6 +93,12 @@ impl MasterContext {
             IpAddr::V6(ip) => ip.to_ipv4_mapped().unwrap_or(Ipv4Addr::LOCALHOST),
         };
         let host = self.address.ip().to_string();
-        crate::scheduler::events::master_info(&self.cluster, &host, ip, self.address.port())
+        let port = self.address.port();
+        let mut info = crate::scheduler::events::master_info(&self.cluster, &host, ip, port);
+        if let Some(FaultDomain { region, zone }) = &self.domain {
+            info["domain"] =
+                json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}});
+        }
+        info
     }
 }

@@ -4,7 +4,7 @@
     reason = "this module reads the clock and generates random ids"
 )]
 
-mod maintenance_cache;
+mod agent_watch;
 
 pub(crate) mod calls;
 

@@ -23,9 +23,10 @@ mod zk;
 
 pub mod edge;
 
-pub use context::MasterContext;
+pub use context::{FaultDomain, MasterContext};
 pub use edge::service::{Options, paths, serve};
 pub use operator::operator_calls;
+pub use scheduler::legacy_pools::LegacyPools;
 
 /// The Mesos version that this API reports. Clients use it to decide which features are available.
 pub const VERSION: &str = "1.11.0";

@@ -15,6 +15,8 @@ mod browser;
 
 mod call;
 
+mod counters;
+
 mod task_summary;
 
 mod change;
@@ -53,6 +55,7 @@ mod tests;
 use mesos_listener::{MesosRequest, MesosResponse};
 
 pub use call::operator_calls;
+pub(crate) use counters::MessageCounters;
 use edge::OperatorCache;
 
 use crate::auth::MesosCaller;
@@ -63,6 +66,8 @@ use crate::context::MasterContext;
 pub struct OperatorContext {
     /// The state that the operator API shares with the scheduler API.
     pub master: MasterContext,
+    /// What this server has counted for its metrics.
+    pub(crate) counters: MessageCounters,
     cache: OperatorCache,
 }
 
@@ -72,6 +77,7 @@ impl OperatorContext {
     pub fn new(master: MasterContext) -> Self {
         Self {
             master,
+            counters: MessageCounters::default(),
             cache: OperatorCache::default(),
         }
     }

@@ -5,11 +5,15 @@
 
 pub(crate) mod accept;
 
+pub(crate) mod agent_changes;
+
 pub(crate) mod check;
 
 pub(crate) mod events;
 
 pub(crate) mod framework;
+
+pub(crate) mod legacy_pools;
 
 pub(crate) mod session;
 

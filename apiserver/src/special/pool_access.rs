@@ -84,11 +84,7 @@ fn annotation(namespace: &Value) -> Option<&str> {
 
 fn annotation_causes(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let new = annotation(object).filter(|new| old.and_then(annotation) != Some(*new));
-    let is_name = |pool: &str| {
-        pool.trim()
-            .split('.')
-            .all(|level| names::dns_label(level).is_none())
-    };
+    let is_name = |pool: &str| names::dns_subdomain(pool.trim()).is_none();
     let bad = new.filter(|new| !new.split(',').all(is_name));
     let cause = bad.map(|bad| {
         let field = format!("metadata.annotations[{POOLS_ANNOTATION}]");

@@ -9,6 +9,7 @@ pub(crate) mod placement;
 mod conversion;
 
 mod fit;
+mod mesos_origin;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use objects::{keys, metadata, object};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use self::mesos_origin::MesosOrigin;
 use super::{PlannedResult, create, versions};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
@@ -43,12 +45,14 @@ pub(crate) fn accept(
         .by_plural(GROUP, "tasks")
         .ok_or_else(StatusError::no_such_resource)?;
     let acceptor = bind::acceptor(&offer, &acceptance);
+    let framework = framework(staged, write, acceptor);
     let launch = AcceptContext {
+        mesos: MesosOrigin::read(staged, &framework, &offer),
         write,
         tasks: &tasks,
         offer: &offer,
         acceptor,
-        framework: framework(staged, write, acceptor),
+        framework,
     };
     let mut found = Vec::with_capacity(acceptance.tasks.len());
     for (n, wanted) in acceptance.tasks.iter().enumerate() {
@@ -145,6 +149,7 @@ struct AcceptContext<'a> {
     acceptor: &'a str,
     /// That framework; null if it does not exist.
     framework: Value,
+    mesos: MesosOrigin,
 }
 
 impl AcceptContext<'_> {
@@ -198,13 +203,15 @@ impl AcceptContext<'_> {
         // Launching a new task needs the permission to create tasks.
         let namespace = self.write.namespace.as_deref();
         context.may_create(self.tasks, namespace, "")?;
+        let mut body = self.task_body(wanted)?;
+        self.mesos.add_to(&mut body["spec"]);
         let creation = ObjectWrite {
             action: WriteAction::Create,
             resource: Arc::clone(self.tasks),
             namespace: self.write.namespace.clone(),
             name: String::new(),
             subresource: String::new(),
-            input: ParsedBody::from_value(self.task_body(wanted)?),
+            input: ParsedBody::from_value(body),
             validation: self.write.validation,
         };
         let (task, _) = create::prepare(staged, &creation, context)?;

@@ -133,7 +133,7 @@ pub(crate) fn merge(
             special::queue_time::restore(write, new, old);
             if write.resource.special == SpecialKind::Task {
                 special::task::on_status(&write.resource, new, old, context.user)?;
-                special::task::queue_updates(new, old);
+                special::task::queue_updates(new, old, context.now);
                 special::task::progress::on_state_change(new, old);
             }
             if write.resource.special == SpecialKind::Csr {

@@ -32,6 +32,7 @@ pub(super) async fn serve(
         }),
         server: args.name.clone(),
         advertise: advertised_address(args, &listener),
+        domain: args.mesos_domain.clone(),
         zookeeper,
         tls: args.mesos_tls.then(|| handle.tls()),
     };

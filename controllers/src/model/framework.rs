@@ -12,6 +12,10 @@ use super::{Cacheable, CachedAgent, CachedMeta, HasMeta, ObjectKey, ObjectName};
 /// The Mesos capability that a framework needs to receive offers from agents with GPUs.
 const GPU_CAPABILITY: &str = "GPU_RESOURCES";
 
+/// The Mesos capability that a framework needs to receive offers from other regions than its
+/// server's.
+const REGION_CAPABILITY: &str = "REGION_AWARE";
+
 /// A parsed Framework.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CachedFramework {
@@ -63,6 +67,8 @@ pub struct OfferRequirements {
     pub total: Option<Resources>,
     /// Whether agents with GPUs may be offered.
     pub gpus: bool,
+    /// If set, agents of other regions may not be offered.
+    pub region: Option<String>,
     /// Whether offers may be shared with other frameworks that opt in.
     pub shared: bool,
     /// Constraint groups by pool. An agent must satisfy all constraints of at least one group.
@@ -109,15 +115,28 @@ impl CachedFramework {
     #[must_use]
     pub(crate) fn accepts_agent(&self, agent: &CachedAgent, pool: &ObjectName) -> bool {
         let terms = &self.demand.requirements;
-        let meets = |c: &Constraint| c.is_satisfied_by(&agent.name, &agent.attributes);
+        let meets = |c: &Constraint| {
+            if c.attribute == kinds::HOSTNAME_ATTRIBUTE {
+                let host = [(c.attribute.clone(), agent.hostname.clone())];
+                c.is_satisfied_by(&agent.name, &host.into())
+            } else {
+                c.is_satisfied_by(&agent.name, &agent.attributes)
+            }
+        };
+        // An agent has a fault domain only if it names both a region and a zone.
+        let own = &agent.offered_attributes;
+        let region = own.get("region").filter(|_| own.contains_key("zone"));
         let groups = terms.constraints.get(pool);
         (terms.gpus || agent.allocatable.get("gpus").is_zero())
+            && (terms.region.is_none() || region.is_none() || region == terms.region.as_ref())
             && groups.is_none_or(|groups| groups.iter().any(|group| group.iter().all(meets)))
     }
 }
 
 impl OfferDemand {
-    fn parse(demand: Demand, mesos: Option<&Value>) -> Self {
+    fn parse(demand: Demand, mesos: Option<&Value>, connection: Option<&Connection>) -> Self {
+        let is_region_aware = mesos.is_none_or(|info| has_capability(info, REGION_CAPABILITY));
+        let local = connection.filter(|_| !is_region_aware);
         let constraints = demand.constraints.into_iter();
         let constraints = constraints.map(|one| (one.pool.as_str().into(), one.groups));
         let suppressed = demand.suppressed_pools.iter();
@@ -129,6 +148,7 @@ impl OfferDemand {
                 minimum: exact_resources(&demand.minimum),
                 total: (!demand.total.is_empty()).then(|| exact_resources(&demand.total)),
                 gpus: mesos.is_none_or(|info| has_capability(info, GPU_CAPABILITY)),
+                region: local.and_then(|connection| connection.region.clone()),
                 // The Mesos API cannot express an offer that another framework may accept.
                 shared: demand.shared && mesos.is_none(),
                 constraints: constraints.collect(),
@@ -169,7 +189,7 @@ impl Cacheable for CachedFramework {
     type Kind = kinds::Framework;
 
     fn parse(kind: kinds::Framework, _now_ms: u64) -> Self {
-        let spec = kind.spec;
+        let (spec, status) = (kind.spec, kind.status.unwrap_or_default());
         let pool: ObjectName = spec.pool.as_str().into();
         let mut pools: Vec<ObjectName> = Vec::new();
         for further in spec
@@ -193,8 +213,12 @@ impl Cacheable for CachedFramework {
             failover_ms: spec
                 .failover_timeout
                 .map_or(0, manifests::duration::Span::ms),
-            demand: OfferDemand::parse(spec.demand.unwrap_or_default(), spec.mesos.as_ref()),
-            status: kind.status.unwrap_or_default(),
+            demand: OfferDemand::parse(
+                spec.demand.unwrap_or_default(),
+                spec.mesos.as_ref(),
+                status.connection.as_ref(),
+            ),
+            status,
         }
     }
 }

@@ -371,6 +371,12 @@ impl Cacheable for CachedOffer {
     }
 }
 
+/// Returns the host of a `host:port` address.
+fn hostname(address: Option<&str>) -> Option<&str> {
+    let (host, _) = address?.rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']'])).filter(|host| !host.is_empty())
+}
+
 impl Cacheable for CachedAgent {
     type Kind = kinds::Agent;
 
@@ -390,6 +396,8 @@ impl Cacheable for CachedAgent {
                 .since
                 .map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
             boot_id: status.boot_id,
+            hostname: hostname(status.address.as_deref())
+                .map_or_else(|| name(&kind.metadata).to_string(), str::to_owned),
             unschedulable: kind.spec.unschedulable,
             attributes,
             offered_attributes: kind.spec.attributes,

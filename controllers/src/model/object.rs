@@ -237,6 +237,8 @@ pub struct CachedAgent {
     pub since_ms: u64,
     /// Identifies the agent process that registered last.
     pub boot_id: Option<String>,
+    /// The host in its address, or else its name. Mesos offers call this `hostname`.
+    pub hostname: String,
     /// Cordoned.
     pub unschedulable: bool,
     /// What constraints match: the agent's attributes and the labels of its Node.

@@ -10,6 +10,7 @@ mod executor;
 mod failover;
 mod lifecycle;
 mod others;
+mod protocol;
 mod strangers;
 mod table;
 mod volumes;
@@ -65,7 +66,11 @@ fn trials() -> Vec<Trial> {
     let need = Prerequisite::none();
     let own = own.into_iter();
     let own = own.map(|(name, proof)| need.trial(name, move |_| proof()));
-    own.chain(volumes::trials())
+    let protocol = need.trial("protocol::details_match_mesos", |_| {
+        protocol::details_match_mesos()
+    });
+    own.chain([protocol])
+        .chain(volumes::trials())
         .chain(others::trials())
         .collect()
 }

@@ -22,6 +22,8 @@ pub mod agent_resources;
 
 pub mod launch;
 
+pub mod network_status;
+
 pub mod status;
 
 pub mod offer;

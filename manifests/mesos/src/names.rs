@@ -1,6 +1,11 @@
 //! Maps Mesos ids and roles to object names and pools.
 
+mod roles;
+
+use manifests::kinds::Task;
 use sha2::{Digest, Sha256};
+
+pub use self::roles::{pool, role};
 
 /// The pool of the role `*`.
 pub const DEFAULT_POOL: &str = "default";
@@ -43,6 +48,24 @@ pub fn framework(name: &str, random: u64) -> String {
     format!("{prefix}-{:010x}", random & 0xff_ffff_ffff)
 }
 
+/// Returns the Framework name for a framework id: the id itself if that is a valid object name.
+#[must_use]
+pub fn framework_name(id: &str) -> String {
+    if is_object_name(id) {
+        id.to_owned()
+    } else {
+        hashed(id)
+    }
+}
+
+/// Returns the Mesos id of a task's framework.
+#[must_use]
+pub fn framework_id(task: &Task) -> &str {
+    let mesos = task.spec.mesos.as_ref();
+    let own = mesos.and_then(|mesos| mesos.framework_id.as_deref());
+    own.unwrap_or(&task.spec.framework)
+}
+
 /// Returns true for a valid object name.
 #[must_use]
 pub fn is_object_name(name: &str) -> bool {
@@ -56,17 +79,33 @@ pub fn is_object_name(name: &str) -> bool {
     name.len() <= NAME_MAX && name.split('.').all(part)
 }
 
-/// Returns the object name `FRAMEWORK.ID`. If that is not a valid object name, the id is sanitized
-/// and a hash of it is appended, so that two ids never share a name.
+/// Returns the object name `FRAMEWORK.ID`, which no other pair of framework and id has. A part that
+/// cannot be used as it is gets replaced by its hashed form.
 fn qualified_name(framework: &str, id: &str) -> String {
+    // With a dot in the first part, `a.b` and `c` would get the same name as `a` and `b.c`.
+    let framework = if framework.contains('.') {
+        hashed(framework)
+    } else {
+        framework.to_owned()
+    };
     let plain = format!("{framework}.{id}");
     if is_object_name(&plain) {
         return plain;
     }
-    let digest = digest(id);
-    match slug(id, SLUG_MAX) {
-        words if words.is_empty() => format!("{framework}.x-{digest}"),
-        words => format!("{framework}.{words}-{digest}"),
+    let id = hashed(id);
+    if framework.len() + id.len() < NAME_MAX {
+        format!("{framework}.{id}")
+    } else {
+        format!("{}.{id}", hashed(&framework))
+    }
+}
+
+/// Returns a DNS label made of the readable part of a text and its hash.
+fn hashed(text: &str) -> String {
+    let digest = digest(text);
+    match slug(text, SLUG_MAX) {
+        words if words.is_empty() => format!("x-{digest}"),
+        words => format!("{words}-{digest}"),
     }
 }
 
@@ -103,71 +142,9 @@ fn slug(text: &str, length_max: usize) -> String {
     words.trim_end_matches('-').to_owned()
 }
 
-/// Returns the pool name for a role.
-///
-/// # Errors
-/// The role is invalid.
-pub fn pool(role: &str) -> Result<String, String> {
-    if role == "*" {
-        return Ok(DEFAULT_POOL.to_owned());
-    }
-    if let Some(reason) = role_problem(role) {
-        return Err(format!("role '{role}' {reason}"));
-    }
-    let parts: Vec<String> = role
-        .split('/')
-        .map(|part| {
-            part.chars()
-                .map(|c| {
-                    if c.is_ascii_alphanumeric() || c == '.' {
-                        c.to_ascii_lowercase()
-                    } else {
-                        '-'
-                    }
-                })
-                .collect()
-        })
-        .collect();
-    let pool = parts.join(".");
-    if is_object_name(&pool) {
-        Ok(pool)
-    } else {
-        Err(format!(
-            "role '{role}' cannot be the name of a pool: use letters, digits, '-' and '/'"
-        ))
-    }
-}
-
-/// Returns the role name for a pool.
-#[must_use]
-pub fn role(pool: &str) -> String {
-    if pool == DEFAULT_POOL {
-        "*".to_owned()
-    } else {
-        pool.replace('.', "/")
-    }
-}
-
-/// Validates a role by Mesos's rules.
-fn role_problem(role: &str) -> Option<&'static str> {
-    if role.is_empty() {
-        return Some("is empty");
-    }
-    if role.starts_with('/') || role.ends_with('/') || role.contains("//") {
-        return Some("has an empty path component");
-    }
-    let bad = |part: &str| matches!(part, "." | ".." | "*") || part.starts_with('-');
-    if role.split('/').any(bad) {
-        return Some("has a path component that is '.', '..' or '*', or starts with '-'");
-    }
-    let blank = |c: char| c.is_ascii_control() || c == ' ';
-    role.contains(blank)
-        .then_some("contains a space or control character")
-}
-
 /// Validates a task, executor, framework or agent id by Mesos's rules. Returns the problem, if any.
 #[must_use]
-pub(crate) fn id_problem(id: &str) -> Option<&'static str> {
+pub fn id_problem(id: &str) -> Option<&'static str> {
     if id.is_empty() {
         return Some("must not be empty");
     }
@@ -215,20 +192,18 @@ mod tests {
     }
 
     #[test]
-    fn roles_and_pools() {
-        for (role_name, wanted) in [
-            ("*", "default"),
-            ("eng/batch", "eng.batch"),
-            ("Team_A", "team-a"),
-        ] {
-            assert_eq!(pool(role_name).unwrap(), wanted);
-        }
-        assert_eq!(role("eng.batch"), "eng/batch");
-        assert_eq!(role("default"), "*");
-        for bad in [
-            "", "/a", "a/", "a//b", "a/..", "a/*", "-a", "a b", "a\tb", "ä",
-        ] {
-            assert!(pool(bad).is_err(), "{bad:?}");
+    fn every_framework_id_has_its_own_name_and_task_names() {
+        let (long, longest) = ("a".repeat(253), "a".repeat(255));
+        let ids = ["a", "A", "a.b", "a_b", "ä", "a b", &long, &longest];
+        let frameworks = ids.map(framework_name);
+        assert_eq!((&*frameworks[0], &*frameworks[2]), ("a", "a.b"));
+        let tasks = frameworks
+            .iter()
+            .flat_map(|name| ["c", "b.c", "C"].map(|id| task(name, id)));
+        let all: Vec<String> = tasks.chain(frameworks.clone()).collect();
+        for (n, name) in all.iter().enumerate() {
+            assert!(is_object_name(name), "{name}");
+            assert!(!all[..n].contains(name), "{name}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Converts a task's status to the Mesos `TaskStatus` message.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use manifests::kinds::{Task, TaskStatus};
+use manifests::kinds::{AgentPhase, AgentStatus, Task, TaskStatus};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
@@ -116,7 +116,12 @@ pub fn from_task(task: &Task, id: &str) -> Value {
     let none = TaskStatus::default();
     let uid = task.metadata.uid.as_deref().unwrap_or_default();
     let info = task.spec.mesos.as_ref().and_then(|own| own.task.as_ref());
-    from_status(task.status.as_ref().unwrap_or(&none), id, uid, info)
+    let from = task.status.as_ref().unwrap_or(&none);
+    let mut status = from_status(from, id, uid, info);
+    if let Some(mesos) = &task.spec.mesos {
+        crate::network_status::add(&mut status, from, mesos);
+    }
+    status
 }
 
 /// Like [`from_task`], but takes the parts of a Task separately: its status, its uid and its
@@ -148,6 +153,9 @@ pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>)
     }
     if let Some(at) = last_change_time(from) {
         status["timestamp"] = unix_seconds(at).into();
+        if from.state == TaskState::Unreachable {
+            status["unreachable_time"] = time_info(at.0.as_microsecond());
+        }
     }
     // Copy additional fields from the last status update that the executor sent.
     if let Some(report) = &from.report {
@@ -202,8 +210,9 @@ fn mesos_reason(stoa_reason: &str) -> Option<&'static str> {
         "AgentStopped" | "AgentRebooted" | "AgentRestarted" => "REASON_AGENT_RESTARTED",
         "AgentReregistered" => "REASON_AGENT_REREGISTERED",
         "ExecutorRegistrationTimeout" => "REASON_EXECUTOR_REGISTRATION_TIMEOUT",
-        "AgentUnreachable" | "AgentSilent" => "REASON_AGENT_DISCONNECTED",
-        "AgentGone" | "AgentLost" => "REASON_AGENT_REMOVED",
+        "AgentSilent" => "REASON_AGENT_DISCONNECTED",
+        "AgentUnreachable" | "AgentGone" | "AgentLost" => "REASON_AGENT_REMOVED",
+        "AgentRemoved" => "REASON_AGENT_REMOVED_BY_OPERATOR",
         "FrameworkEnded" => "REASON_FRAMEWORK_REMOVED",
         _ => return None,
     })
@@ -212,8 +221,14 @@ fn mesos_reason(stoa_reason: &str) -> Option<&'static str> {
 fn last_change_time(from: &TaskStatus) -> Option<&MicroTime> {
     let finished = from.finished_at.as_ref();
     finished
+        .or(from.updated_at.as_ref())
         .or(from.started_at.as_ref())
         .or(from.bound_at.as_ref())
+}
+
+/// Takes microseconds, the precision of stored times, so that a time is always reported the same.
+fn time_info(unix_us: i64) -> Value {
+    json!({"nanoseconds": unix_us.saturating_mul(1_000)})
 }
 
 /// Converts a time to Unix seconds, the format of Mesos timestamps.
@@ -252,12 +267,15 @@ pub fn for_framework(status: &Value, capabilities: FrameworkCapabilities) -> Opt
     Some(adapted)
 }
 
-/// Returns the RECONCILE response for an unknown task.
+/// Returns the RECONCILE response for an unknown task. `agent` is the agent that the call names, and
+/// `known` is the status of that agent, if it exists.
 #[must_use]
-pub fn unknown(id: &str, agent: Option<&str>, agent_exists: bool, now_s: f64) -> Value {
-    let (state, message) = match (agent, agent_exists) {
-        (Some(_), true) => ("TASK_GONE", "Reconciliation: Task is unknown to its agent"),
-        (Some(_) | None, _) => ("TASK_UNKNOWN", "Reconciliation: Task is unknown"),
+pub fn unknown(id: &str, agent: Option<&str>, known: Option<&AgentStatus>, now_s: f64) -> Value {
+    let lost = known.filter(|known| known.phase == AgentPhase::Unreachable);
+    let (state, message) = match (known, lost) {
+        (_, Some(_)) => ("TASK_UNREACHABLE", "Reconciliation: Task is unreachable"),
+        (Some(_), None) => ("TASK_GONE", "Reconciliation: Task is unknown to the agent"),
+        (None, None) => ("TASK_UNKNOWN", "Reconciliation: Task is unknown"),
     };
     let mut status = json!({
         "task_id": {"value": id}, "state": state, "source": "SOURCE_MASTER",
@@ -266,17 +284,21 @@ pub fn unknown(id: &str, agent: Option<&str>, agent_exists: bool, now_s: f64) ->
     if let Some(agent) = agent {
         status["agent_id"] = json!({"value": agent});
     }
+    if let Some(since) = lost.and_then(|lost| lost.since.as_ref()) {
+        status["unreachable_time"] = time_info(since.0.as_microsecond());
+    }
     status
 }
 
 /// Returns the RECONCILE response for a known task.
 #[must_use]
-pub fn reconciled(mut status: Value) -> Value {
+pub fn reconciled(mut status: Value, now_s: f64) -> Value {
     if let Some(map) = status.as_object_mut() {
         for field in ["uuid", "data"] {
             map.remove(field);
         }
     }
+    status["timestamp"] = now_s.into();
     status["reason"] = RECONCILIATION.into();
     status["source"] = "SOURCE_MASTER".into();
     status["message"] = "Reconciliation: Latest task state".into();
@@ -370,8 +392,19 @@ mod tests {
 
     #[test]
     fn an_unknown_task_is_reported_as_gone_or_unknown() {
-        assert_eq!(unknown("1", Some("a"), true, 1.0)["state"], "TASK_GONE");
-        assert_eq!(unknown("1", Some("a"), false, 1.0)["state"], "TASK_UNKNOWN");
-        assert_eq!(unknown("1", None, true, 1.0)["state"], "TASK_UNKNOWN");
+        let agent = |phase| AgentStatus {
+            phase,
+            ..AgentStatus::default()
+        };
+        for (known, wanted) in [
+            (Some(agent(AgentPhase::Ready)), "TASK_GONE"),
+            (Some(agent(AgentPhase::Unreachable)), "TASK_UNREACHABLE"),
+            (None, "TASK_UNKNOWN"),
+        ] {
+            assert_eq!(
+                unknown("1", Some("a"), known.as_ref(), 1.0)["state"],
+                wanted
+            );
+        }
     }
 }

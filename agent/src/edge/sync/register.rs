@@ -1,6 +1,8 @@
 //! Registration: creates the Agent object on the first start and updates it on every restart.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
@@ -9,6 +11,9 @@ use serde_json::{Map, Value, json};
 
 use super::shutdown_notice;
 use crate::edge::kernel::host;
+
+/// Registration waits this long for DNS. Without a result, Mesos tasks report no address.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The host information that the agent publishes in its Agent object.
 #[derive(Clone, Debug)]
@@ -62,7 +67,8 @@ pub(crate) async fn ensure_registered(
         let patch = Patch::Merge(json!({"spec": {"reserved": registration.reserved}}));
         agents.patch(&registration.name, &params, &patch).await?;
     }
-    let status = json!({"status": status_patch(&present, registration)});
+    let mut status = json!({"status": status_patch(&present, registration)});
+    status["status"]["ip"] = json!(resolve(&registration.address).await);
     agents
         .patch_status(&registration.name, &params, &Patch::Merge(status))
         .await?;
@@ -71,6 +77,19 @@ pub(crate) async fn ensure_registered(
     }
     let synced_cluster = present.status.and_then(|status| status.cluster);
     Ok(synced_cluster.unwrap_or_default())
+}
+
+/// Returns the IP address for an address with a host name, preferably of IPv4 as in Mesos.
+async fn resolve(address: &str) -> Option<IpAddr> {
+    if address.parse::<SocketAddr>().is_ok() {
+        return None;
+    }
+    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await;
+    found
+        .ok()?
+        .ok()?
+        .map(|at| at.ip())
+        .min_by_key(IpAddr::is_ipv6)
 }
 
 fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {

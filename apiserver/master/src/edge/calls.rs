@@ -44,7 +44,7 @@ pub(super) struct SchedulerCallContext<'a> {
 pub(super) async fn perform(
     state: &Arc<SchedulerApiState>,
     caller: &MesosCaller,
-    framework_stream: &FrameworkStream,
+    framework_stream: &Arc<FrameworkStream>,
     call: &Value,
 ) -> MesosResponse {
     let context = SchedulerCallContext {
@@ -80,7 +80,7 @@ pub(super) async fn perform(
         }
         "RECONCILE" => context.reconcile(body).await,
         "MESSAGE" => context.send_message(body).await,
-        "TEARDOWN" => context.teardown().await,
+        "TEARDOWN" => teardown(&state.context.client, framework_stream).await,
         "UPDATE_FRAMEWORK" => return subscribe::update(caller, &state.context, call).await,
         "ACCEPT_INVERSE_OFFERS" | "DECLINE_INVERSE_OFFERS" => {
             context.resolve_inverse_offers(body);
@@ -166,7 +166,13 @@ impl SchedulerCallContext<'_> {
         let roles: Vec<String> = roles.filter_map(Value::as_str).map(str::to_owned).collect();
         let revived = i64::try_from(now_ms()).unwrap_or(0);
         let changed = subscribe::modify_spec(self.caller, &self.stream.framework, |spec| {
-            framework::revive_or_suppress(spec, &roles, suppress, revived);
+            framework::revive_or_suppress(
+                spec,
+                &roles,
+                suppress,
+                revived,
+                &self.state.context.legacy_pools,
+            );
             Ok(())
         });
         match changed.await {
@@ -253,7 +259,7 @@ impl SchedulerCallContext<'_> {
         let others: BTreeMap<String, Value> =
             found.buffer_unordered(CONCURRENCY).try_collect().await?;
         self.stream
-            .update_session(|session| session.reconcile(&requested, &others));
+            .update_session(|session| session.reconcile(&requested, &others, now_s()));
         Ok(())
     }
 
@@ -266,15 +272,16 @@ impl SchedulerCallContext<'_> {
     ) -> kube::Result<(String, Value)> {
         let name = names::task(&self.stream.framework, &id);
         if let Some(task) = self.tasks().get_opt(&name).await? {
-            let status = status::reconciled(status::from_task(&task, &id));
+            let status = status::reconciled(status::from_task(&task, &id), now_s());
             return Ok((id, status));
         }
         let agents: Api<Agent> = Api::all(self.state.context.client.clone());
-        let agent_exists = match agent.as_deref().filter(|name| names::is_object_name(name)) {
-            Some(agent) => agents.get_metadata_opt(agent).await?.is_some(),
-            None => false,
+        let known = match agent.as_deref().filter(|name| names::is_object_name(name)) {
+            Some(agent) => agents.get_opt(agent).await?,
+            None => None,
         };
-        let status = status::unknown(&id, agent.as_deref(), agent_exists, now_s());
+        let known = known.map(|agent| agent.status.unwrap_or_default());
+        let status = status::unknown(&id, agent.as_deref(), known.as_ref(), now_s());
         Ok((id, status))
     }
 
@@ -315,25 +322,22 @@ impl SchedulerCallContext<'_> {
         }
         Ok(())
     }
+}
 
-    /// Handles TEARDOWN: ends the framework permanently. The controllers stop its tasks.
-    async fn teardown(&self) -> kube::Result<()> {
-        let frameworks: Api<Framework> =
-            Api::namespaced(self.state.context.client.clone(), &self.caller.namespace);
-        let now = MicroTime(jiff::Timestamp::now());
-        // The patch has no resourceVersion, so that concurrent writes cannot make the teardown
-        // fail.
-        let patch = json!({"status": {"endedAt": now}});
+/// Handles TEARDOWN: ends the framework permanently. The controllers stop its tasks.
+async fn teardown(client: &kube::Client, stream: &Arc<FrameworkStream>) -> kube::Result<()> {
+    let frameworks: Api<Framework> = Api::namespaced(client.clone(), &stream.namespace);
+    let (stream, name) = (Arc::clone(stream), stream.framework.clone());
+    let write = async move {
+        // The patch has no resourceVersion, so that concurrent writes cannot make it fail.
+        let patch = Patch::Merge(json!({"status": {"endedAt": MicroTime(jiff::Timestamp::now())}}));
         let params = PatchParams::default();
-        match frameworks
-            .patch_status(&self.stream.framework, &params, &Patch::Merge(&patch))
-            .await
-        {
-            Ok(_) => {}
-            Err(error) if status_code(&error) == 404 => {}
-            Err(error) => return Err(error),
+        match frameworks.patch_status(&name, &params, &patch).await {
+            Err(error) if status_code(&error) == 404 => Ok(()),
+            done => done.map(drop),
         }
-        self.stream.close();
-        Ok(())
-    }
+    };
+    // Many clients exit without waiting for the response, which must not cancel the write.
+    let done = tokio::spawn(async move { stream.tear_down(write).await }).await;
+    done.map_err(|error| kube::Error::Service(error.into()))?
 }

@@ -1,32 +1,34 @@
 //! `FrameworkStream`: the event stream of a subscribed framework. It watches the framework's
 //! objects and executes the session's effects.
 
+mod writes;
+
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use kube::api::{GetParams, Patch, PatchParams};
+use kube::api::GetParams;
 use kube::{Api, Client};
 use manifests::kinds::{Agent, Framework, Offer, Task};
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::RecordSender;
 use serde_json::{Value, json};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::subresources::{SubresourceClient, status_code};
+pub(super) use self::writes::kill;
+use self::writes::{SessionWrite, run_writes};
+use super::agent_watch::AgentWatch;
+use super::subresources::SubresourceClient;
 use super::{now_ms, subscribe};
 use crate::auth::MesosCaller;
-use crate::scheduler::events;
+use crate::scheduler::legacy_pools::LegacyPools;
 use crate::scheduler::session::{MaintenanceWindowsByAgent, SchedulerSession, SessionEffect};
-
-/// Maximum concurrent writes per framework.
-const WRITE_CONCURRENCY: usize = 32;
+use crate::scheduler::{check, events};
 
 /// Maximum number of queued API writes. When the queue is full, a write is dropped. It is requested
 /// again when the event that caused it is resent.
@@ -48,8 +50,10 @@ const BACKOFF_MAX_MS: u64 = 1_000;
 pub(crate) struct FrameworkStream {
     /// Namespace of the framework.
     pub namespace: String,
-    /// The framework's id.
+    /// Name of the Framework.
     pub framework: String,
+    /// The framework's Mesos id.
+    pub id: String,
     /// The value of the `Mesos-Stream-Id` header.
     pub stream: String,
     /// The caller that subscribed.
@@ -62,23 +66,8 @@ pub(crate) struct FrameworkStream {
     tasks_synced: CancellationToken,
     /// Cancelled once the last event has been sent.
     ended: CancellationToken,
-}
-
-/// An API write that a session requests.
-#[derive(Debug)]
-pub(super) enum SessionWrite {
-    Dequeue {
-        task: String,
-        list: &'static str,
-        field: &'static str,
-        value: String,
-    },
-    Kill(String),
-    /// Marks the framework as connected, if its resourceVersion is unchanged.
-    MarkConnected {
-        framework: String,
-        version: String,
-    },
+    /// True while the framework's TEARDOWN is being written. No event may follow that call.
+    is_muted: AtomicBool,
 }
 
 /// The parameters of a new stream.
@@ -89,6 +78,7 @@ pub(super) struct FrameworkStreamParams {
     pub(super) caller: MesosCaller,
     pub(super) format: MesosWireFormat,
     pub(super) info: Value,
+    pub(super) legacy_pools: LegacyPools,
 }
 
 impl FrameworkStream {
@@ -97,8 +87,13 @@ impl FrameworkStream {
         sender: RecordSender,
     ) -> (Arc<Self>, mpsc::Receiver<SessionWrite>) {
         let (writes, waiting) = mpsc::channel(QUEUED_WRITES_MAX);
+        let session = SchedulerSession::new(&params.stream, &params.info);
         let stream = Self {
-            session: Mutex::new(SchedulerSession::new(&params.stream, &params.info)),
+            session: Mutex::new(session.with_legacy_pools(params.legacy_pools)),
+            id: check::id_value(&params.info["id"])
+                .unwrap_or_default()
+                .to_owned(),
+            is_muted: AtomicBool::new(false),
             namespace: params.namespace,
             framework: params.framework,
             stream: params.stream,
@@ -137,6 +132,7 @@ impl FrameworkStream {
                 self.send_event(&event);
                 return self.ended.cancel();
             }
+            SessionEffect::Close => return self.close(),
             SessionEffect::Acknowledge { task, uuid } => return self.acknowledge(task, uuid),
             SessionEffect::Delivered { task, message_id } => SessionWrite::Dequeue {
                 task,
@@ -171,7 +167,7 @@ impl FrameworkStream {
 
     /// Sends an event, unless the stream has ended.
     pub(crate) fn send_event(&self, event: &Value) {
-        if self.ended.is_cancelled() {
+        if self.ended.is_cancelled() || self.is_muted.load(Ordering::SeqCst) {
             return;
         }
         if !self.is_permitted() {
@@ -197,6 +193,22 @@ impl FrameworkStream {
     pub(crate) fn close(&self) {
         self.ended.cancel();
         self.sender.close();
+    }
+
+    /// Runs the write that ends the framework at its own request, and closes the stream if it
+    /// succeeds. The watches may see the write before its response arrives.
+    pub(super) async fn tear_down(
+        &self,
+        write: impl Future<Output = kube::Result<()>>,
+    ) -> kube::Result<()> {
+        self.update_session(|session| {
+            session.on_teardown_call();
+            self.is_muted.store(true, Ordering::SeqCst);
+            None
+        });
+        write.await.inspect(|()| self.close()).inspect_err(|_| {
+            self.is_muted.store(false, Ordering::SeqCst);
+        })
     }
 
     /// Waits for the initial list of the framework's tasks. A framework reconciles as soon as it
@@ -233,7 +245,7 @@ impl FrameworkStream {
     /// Called once per second.
     fn tick(&self, windows: &MaintenanceWindowsByAgent) {
         self.update_session(|session| session.tick(now_ms()));
-        let framework = json!({"value": self.framework});
+        let framework = json!({"value": self.id});
         self.update_session(|session| session.update_inverse_offers(&framework, windows, now_ms()));
     }
 
@@ -248,7 +260,7 @@ impl FrameworkStream {
 pub(super) async fn run(
     stream: Arc<FrameworkStream>,
     writes: mpsc::Receiver<SessionWrite>,
-    windows: watch::Receiver<Arc<MaintenanceWindowsByAgent>>,
+    mut agents: AgentWatch,
     client: Client,
     stop: CancellationToken,
 ) {
@@ -263,7 +275,8 @@ pub(super) async fn run(
         () = stream.sender.closed() => {}
         () = stop.cancelled() => {}
         () = stream.caller.access_ended(|| stream.is_permitted()) => stream.close(),
-        () = watch_objects(&stream, &windows, &client) => {}
+        () = watch_objects(&stream, &agents.windows, &client) => {}
+        () = report_losses(&stream, &mut agents.losses) => {}
     }
     let was_ended = stream.ended.is_cancelled();
     stream.ended.cancel();
@@ -272,6 +285,18 @@ pub(super) async fn run(
             () = stream.sender.closed() => {}
             () = stop.cancelled() => {}
             () = tokio::time::sleep(ERROR_LINGER) => {}
+        }
+    }
+}
+
+/// Sends FAILURE for each lost agent, until the server stops.
+async fn report_losses(stream: &FrameworkStream, losses: &mut broadcast::Receiver<String>) {
+    loop {
+        match losses.recv().await {
+            Ok(agent) => stream.send_event(&events::agent_lost(&agent)),
+            // Mesos does not guarantee the delivery of this event either.
+            Err(broadcast::error::RecvError::Lagged(_)) => {}
+            Err(broadcast::error::RecvError::Closed) => return,
         }
     }
 }
@@ -322,7 +347,7 @@ async fn watch_objects(
                     stream.update_session(|session| session.on_operation_results(&framework, now_ms()));
                 }
                 Ok(ListWatchUpdate::Synced(_)) if exists => {}
-                Ok(ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_)) => stream.end_with_error("Framework has been removed"),
+                Ok(ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_)) => stream.update_session(|session| Some(session.on_removed())),
                 Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch a framework"),
             },
             change = tasks.next() => match change {
@@ -386,66 +411,4 @@ impl AgentAddressCache {
             .insert(agent.to_owned(), (Instant::now(), address.clone()));
         address
     }
-}
-
-/// Executes the session's writes concurrently.
-async fn run_writes(
-    subresources: SubresourceClient,
-    tasks: Api<Task>,
-    frameworks: Api<Framework>,
-    mut writes: mpsc::Receiver<SessionWrite>,
-) {
-    let mut running = FuturesUnordered::new();
-    loop {
-        tokio::select! {
-            write = writes.recv(), if running.len() < WRITE_CONCURRENCY => match write {
-                Some(write) => running.push(execute_write(&subresources, &tasks, &frameworks, write)),
-                None => break,
-            },
-            Some(()) = running.next() => {}
-        }
-    }
-    while running.next().await.is_some() {}
-}
-
-async fn execute_write(
-    subresources: &SubresourceClient,
-    tasks: &Api<Task>,
-    frameworks: &Api<Framework>,
-    write: SessionWrite,
-) {
-    let done = match &write {
-        SessionWrite::Dequeue {
-            task,
-            list,
-            field,
-            value,
-        } => subresources.dequeue(task, list, field, value).await,
-        SessionWrite::Kill(task) => kill(tasks, task, &json!({"spec": {"killed": true}})).await,
-        SessionWrite::MarkConnected { framework, version } => {
-            let patch = Patch::Merge(json!({
-                "metadata": {"resourceVersion": version}, "status": {"connection": {"connected": true}},
-            }));
-            let params = PatchParams::default();
-            let written = frameworks.patch_status(framework, &params, &patch);
-            written.await.map(drop)
-        }
-    };
-    match done {
-        Ok(()) => {}
-        // The object is gone, or the update was already acknowledged.
-        Err(error) if matches!(status_code(&error), 404 | 422) => {}
-        Err(error) => {
-            tracing::debug!(%error, ?write, "a task write failed; it will be retried")
-        }
-    }
-}
-
-/// Requests that a task be killed.
-pub(super) async fn kill(tasks: &Api<Task>, name: &str, patch: &Value) -> kube::Result<()> {
-    let params = PatchParams::default();
-    tasks
-        .patch(name, &params, &Patch::Merge(patch))
-        .await
-        .map(drop)
 }

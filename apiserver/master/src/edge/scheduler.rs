@@ -1,7 +1,7 @@
 //! `POST /api/v1/scheduler`: validates a request in the same order as Mesos, then dispatches it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use http::{HeaderValue, Method, StatusCode};
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
@@ -9,8 +9,8 @@ use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
+use super::agent_watch::AgentWatch;
 use super::framework_stream::FrameworkStream;
-use super::maintenance_cache::MaintenanceCache;
 use super::{calls, lease, subscribe};
 use crate::auth::{MesosAuthenticator, MesosCaller};
 use crate::context::MasterContext;
@@ -32,7 +32,7 @@ pub(crate) struct SchedulerApiState {
     pub(super) operator: OperatorContext,
     /// Cancelling this token ends the event streams of all frameworks.
     pub stop: CancellationToken,
-    pub(super) maintenance: MaintenanceCache,
+    agents: OnceLock<AgentWatch>,
     streams: Mutex<HashMap<(String, String), Arc<FrameworkStream>>>,
 }
 
@@ -44,9 +44,17 @@ impl SchedulerApiState {
             operator: OperatorContext::new(context.clone()),
             context,
             stop,
-            maintenance: MaintenanceCache::default(),
+            agents: OnceLock::new(),
             streams: Mutex::default(),
         }
+    }
+
+    /// Returns the watch of agents, which the first call starts.
+    pub(super) fn agents(&self) -> &AgentWatch {
+        self.agents.get_or_init(|| {
+            let counters = self.operator.counters.clone();
+            AgentWatch::start(self.context.client.clone(), counters, self.stop.clone())
+        })
     }
 
     fn streams(
@@ -102,13 +110,20 @@ pub(super) async fn handle(
         Ok(caller) => caller,
         Err(refused) => return refused,
     };
-    let (call, format) = match decode_call(request, MesosMessageType::SchedulerCall) {
+    let (mut call, format) = match decode_call(request, MesosMessageType::SchedulerCall) {
         Ok(read) => read,
         Err(refused) => return refused,
     };
     if let Some(reason) = check::validation_error(&call, caller.principal.as_deref()) {
         let reason = format!("Failed to validate scheduler::Call: {reason}");
         return text(StatusCode::BAD_REQUEST, reason);
+    }
+    state
+        .operator
+        .counters
+        .count_call(&caller.namespace, caller.principal.as_deref(), &call);
+    if let Some(accept) = call.get_mut("accept") {
+        state.context.legacy_pools.normalize(accept);
     }
     let kind = check::kind(&call);
     if matches!(kind, "SUBSCRIBE" | "RECONCILE_OPERATIONS")
@@ -172,14 +187,15 @@ async fn handle_call(
     call: &Value,
 ) -> MesosResponse {
     let id = check::framework_id(call).unwrap_or_default();
-    if let Err(reason) = subscribe::authorize(caller, id) {
+    let name = mesos::names::framework_name(id);
+    if let Err(reason) = subscribe::authorize(caller, &name) {
         return text(StatusCode::FORBIDDEN, reason);
     }
-    let framework_stream = state.find_stream(&caller.namespace, id);
+    let framework_stream = state.find_stream(&caller.namespace, &name);
     let Some(framework_stream) =
         framework_stream.filter(|framework_stream| framework_stream.is_open())
     else {
-        return not_connected_response(state, caller, id).await;
+        return not_connected_response(state, caller, &name).await;
     };
     if framework_stream.caller.principal != caller.principal {
         let reason = format!("Authenticated principal does not match that of framework {id}");
@@ -211,14 +227,11 @@ async fn handle_call(
 async fn not_connected_response(
     state: &SchedulerApiState,
     caller: &MesosCaller,
-    id: &str,
+    name: &str,
 ) -> MesosResponse {
-    if !mesos::names::is_object_name(id) {
-        return text(StatusCode::BAD_REQUEST, "Framework cannot be found");
-    }
     let frameworks: kube::Api<manifests::kinds::Framework> =
         kube::Api::namespaced(state.context.client.clone(), &caller.namespace);
-    let known = match frameworks.get_opt(id).await {
+    let known = match frameworks.get_opt(name).await {
         Ok(Some(known)) => known.status.unwrap_or_default(),
         Ok(None) => return text(StatusCode::BAD_REQUEST, "Framework cannot be found"),
         Err(error) => return text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),

@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
+use kube::api::ListParams;
 use kube::core::PartialObjectMeta;
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
+use manifests::kinds::ResourcePool;
 use mesos_listener::{MesosRequest, MesosResponse, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -17,8 +20,9 @@ use tokio_util::sync::CancellationToken;
 use super::lease;
 use super::scheduler::{self, SchedulerApiState};
 use crate::auth::MesosAuthenticator;
-use crate::context::{AuthorizeFn, ImpersonateFn, MasterContext};
+use crate::context::{AuthorizeFn, FaultDomain, ImpersonateFn, MasterContext};
 use crate::operator;
+use crate::scheduler::legacy_pools::LegacyPools;
 
 /// Authentication realm of everything except the scheduler API.
 const REALM: &str = "mesos-master-readwrite";
@@ -41,6 +45,8 @@ pub struct Options {
     pub server: String,
     /// The advertised address, if it differs from the listen address.
     pub advertise: Option<SocketAddr>,
+    /// This server's fault domain.
+    pub domain: Option<FaultDomain>,
     /// Listener for ZooKeeper clients that discover this endpoint through a `zk://` URL.
     pub zookeeper: Option<TcpListener>,
     /// Certificate and key, for TLS.
@@ -73,7 +79,7 @@ pub async fn serve(
     options: Options,
     stop: CancellationToken,
 ) -> std::io::Result<()> {
-    let context = MasterContext {
+    let mut context = MasterContext {
         impersonate: options.impersonate,
         authorize: options.authorize,
         server: options.server,
@@ -85,19 +91,22 @@ pub async fn serve(
             Some(cluster) => cluster,
             None => return Ok(()),
         },
-        started: jiff::Timestamp::now(),
+        started: Timestamp::now(),
+        domain: options.domain,
+        legacy_pools: LegacyPools::default(),
         client: options.client,
     };
-    // Clear stale connections before accepting frameworks. Otherwise a new connection could be
-    // mistaken for a stale one.
-    while let Err(error) = lease::clear_stale_connections(&context).await {
-        tracing::debug!(%error, "cannot clear stale framework connections yet");
+    let upgraded = loop {
+        match recover(&mut context).await {
+            Ok(upgraded) => break upgraded,
+            Err(error) => tracing::debug!(%error, "cannot recover the Mesos API's state yet"),
+        }
         tokio::select! {
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
             () = stop.cancelled() => return Ok(()),
         }
-    }
-    let renewal = tokio::spawn(lease::renew(context.clone(), stop.clone()));
+    };
+    let renewal = tokio::spawn(lease::renew(context.clone(), upgraded, stop.clone()));
     if let Some(listener) = options.zookeeper {
         tokio::spawn(super::zk::serve(listener, context.clone(), stop.clone()));
     }
@@ -112,6 +121,23 @@ pub async fn serve(
     mesos_listener::serve(listener, limits, router, stop).await;
     renewal.abort();
     Ok(())
+}
+
+/// Does what must precede the first subscription. Returns the result of [`lease::upgrade_time`].
+async fn recover(context: &mut MasterContext) -> kube::Result<Timestamp> {
+    // Otherwise a new connection could be mistaken for a stale one.
+    lease::clear_stale_connections(context).await?;
+    let upgraded = lease::upgrade_time(context).await?;
+    let pools: Api<ResourcePool> = Api::all(context.client.clone());
+    let pools = pools.list(&ListParams::default()).await?.items;
+    let is_older =
+        |pool: &&ResourcePool| pool.creation_timestamp().is_some_and(|at| at.0 <= upgraded);
+    context.legacy_pools = pools
+        .iter()
+        .filter(is_older)
+        .map(ResourceExt::name_any)
+        .collect();
+    Ok(upgraded)
 }
 
 /// Returns the cluster id, which by common convention is the uid of the `kube-system` namespace.
@@ -151,7 +177,13 @@ impl Service for MasterRouter {
                 .authenticate(&self.state.context, &request, REALM)
                 .await
             {
-                Ok(caller) => operator::handle(&self.state.operator, &caller, &request).await,
+                Ok(caller) => {
+                    // The watch counts the agents' registrations and removals for the metrics.
+                    if request.path.contains("metrics") {
+                        self.state.agents();
+                    }
+                    operator::handle(&self.state.operator, &caller, &request).await
+                }
                 Err(refused) => refused,
             }
         }

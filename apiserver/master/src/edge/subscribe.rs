@@ -82,10 +82,11 @@ pub(super) async fn subscribe(
         None => register(&state.context, &caller, &mut info, body, &stream).await,
     };
     match registered {
-        Ok(id) => {
+        Ok(name) => {
             let params = FrameworkStreamParams {
                 namespace: caller.namespace.clone(),
-                framework: id,
+                framework: name,
+                legacy_pools: state.context.legacy_pools.clone(),
                 stream,
                 caller,
                 format,
@@ -124,7 +125,7 @@ pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), Str
     caller.require("watch", "offers", "")
 }
 
-/// Creates or updates the Framework and records its new stream. Returns the framework id.
+/// Creates or updates the Framework and records its new stream. Returns the name of the Framework.
 async fn register(
     context: &MasterContext,
     caller: &MesosCaller,
@@ -132,7 +133,8 @@ async fn register(
     body: &Value,
     stream: &str,
 ) -> Result<String, SubscribeError> {
-    let options = OfferOptions::from_call(body).map_err(SubscribeError::Rejected)?;
+    let options =
+        OfferOptions::from_call(body, &context.legacy_pools).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
     let revived = i64::try_from(now_ms()).unwrap_or(0);
     let known = check::non_empty_id(&info["id"]).map(str::to_owned);
@@ -140,30 +142,26 @@ async fn register(
         let random = Uuid::new_v4().as_u64_pair().0;
         names::framework(info["name"].as_str().unwrap_or_default(), random)
     });
-    if !names::is_object_name(&id) {
-        return Err(SubscribeError::Rejected(format!(
-            "Framework ID '{id}' is not valid in this cluster: omit it to get a new one"
-        )));
-    }
-    authorize(caller, &id).map_err(|reason| {
+    let name = names::framework_name(&id);
+    authorize(caller, &name).map_err(|reason| {
         SubscribeError::Rejected(format!("Not authorized to subscribe: {reason}"))
     })?;
     info["id"] = json!({"value": id});
     let mut tries = 0;
     loop {
         tries += 1;
-        let written = match frameworks.get_opt(&id).await? {
+        let written = match frameworks.get_opt(&name).await? {
             None => {
                 let spec = framework::spec(info, &options, None, revived);
                 frameworks
-                    .create(&PostParams::default(), &Framework::new(&id, spec))
+                    .create(&PostParams::default(), &Framework::new(&name, spec))
                     .await
             }
             Some(mut known) => {
                 check_resubscribe(&known, info)?;
                 known.spec = framework::spec(info, &options, Some(&known.spec), revived);
                 frameworks
-                    .replace(&id, &PostParams::default(), &known)
+                    .replace(&name, &PostParams::default(), &known)
                     .await
             }
         };
@@ -174,11 +172,11 @@ async fn register(
         }
     }
     // Create pools last, so that a caller who may not create the framework creates no pools either.
-    for pool in framework::pools(&check::roles(info)) {
-        ensure_pool(context, caller, &pool).await?;
+    for pool in &options.pools {
+        ensure_pool(context, caller, pool).await?;
     }
-    record_connection(context, &caller.namespace, &id, stream, true).await?;
-    Ok(id)
+    record_connection(context, &caller.namespace, &name, stream, true).await?;
+    Ok(name)
 }
 
 fn check_resubscribe(known: &Framework, info: &Value) -> Result<(), SubscribeError> {
@@ -194,6 +192,12 @@ fn check_resubscribe(known: &Framework, info: &Value) -> Result<(), SubscribeErr
             "this framework was not registered through the Mesos API".to_owned(),
         ));
     };
+    // An id can be spelled like the name that was derived from another id.
+    if check::non_empty_id(&before["id"]).is_some_and(|id| info["id"]["value"] != id) {
+        return Err(SubscribeError::Rejected(
+            "another framework has an object of this name: choose another ID".to_owned(),
+        ));
+    }
     if check::differs(&before["principal"], &info["principal"]) {
         return Err(SubscribeError::Rejected(
             "Framework has a different principal: only the principal that registered it may resubscribe"
@@ -270,6 +274,7 @@ pub(super) async fn record_connection(
         .to_string();
     let patch = json!({"status": {"connection": {
         "stream": stream, "server": context.server, "connected": connected, "since": since,
+        "region": context.domain.as_ref().map(|domain| &domain.region),
     }}});
     let params = PatchParams::default();
     frameworks
@@ -334,23 +339,20 @@ fn open_stream(
 ) -> MesosResponse {
     let format = params.format;
     let (sender, body) = record_stream(RecordStreamLimits::default());
-    let id = params.framework.clone();
     let stream = params.stream.clone();
     let (framework_stream, writes) = FrameworkStream::new(params, sender);
-    framework_stream.send_event(&events::subscribed(&id, master));
+    framework_stream.send_event(&events::subscribed(&framework_stream.id, master));
     // Some clients handle an event only when the next one starts.
     framework_stream.send_event(&events::heartbeat());
     if let Some(earlier) = state.register(Arc::clone(&framework_stream)) {
         earlier.end_with_error("Framework failed over");
     }
-    let state = Arc::clone(state);
+    let (state, agents) = (Arc::clone(state), state.agents().subscribe());
     tokio::spawn(async move {
         framework_stream::run(
             Arc::clone(&framework_stream),
             writes,
-            state
-                .maintenance
-                .windows(&state.context.client, &state.stop),
+            agents,
             state.context.client.clone(),
             state.stop.clone(),
         )

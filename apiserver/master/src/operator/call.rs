@@ -167,7 +167,9 @@ pub(crate) async fn execute_mutation(
     if let Some(error) = unsupported_error(kind, body) {
         return Err(error);
     }
-    let code = perform(context, caller, kind, body).await?;
+    let mut body = body.clone();
+    context.master.legacy_pools.normalize(&mut body);
+    let code = perform(context, caller, kind, &body).await?;
     Ok(text(code, ""))
 }
 

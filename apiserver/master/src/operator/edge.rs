@@ -22,6 +22,7 @@ pub(crate) fn details(context: &OperatorContext) -> MasterDetails {
         started: context.master.started,
         now: now(),
         subscribers: context.cache.subscriber_count(),
+        counters: context.counters.clone(),
     }
 }
 

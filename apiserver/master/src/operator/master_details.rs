@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
+use super::counters::MessageCounters;
 use super::message::unix_seconds;
 
 /// This server's identity and uptime at one point in time.
@@ -18,6 +19,8 @@ pub(crate) struct MasterDetails {
     pub(crate) now: Timestamp,
     /// Number of event stream subscribers.
     pub(crate) subscribers: usize,
+    /// What this server has counted since it started.
+    pub(crate) counters: MessageCounters,
 }
 
 impl MasterDetails {
@@ -47,14 +50,22 @@ impl MasterDetails {
         let (info, started) = (&self.info, unix_seconds(self.started));
         let types = info["capabilities"].as_array().into_iter().flatten();
         let types: Vec<&Value> = types.map(|capability| &capability["type"]).collect();
-        let leader = json!({
+        let mut leader = json!({
             "id": info["id"], "pid": info["pid"], "port": info["port"], "hostname": info["hostname"],
         });
-        json!({
+        let domain = info.get("domain");
+        if let Some(domain) = domain {
+            leader["domain"] = domain.clone();
+        }
+        let mut fields = json!({
             "version": crate::VERSION, "start_time": started, "elected_time": started, "id": info["id"], "pid": info["pid"],
             "hostname": info["hostname"], "capabilities": types, "leader": info["pid"],
             "leader_info": leader, "cluster": self.cluster_name(),
-        })
+        });
+        if let Some(domain) = domain {
+            fields["domain"] = domain.clone();
+        }
+        fields
     }
 
     /// Returns the master flags that tools look for.

@@ -136,7 +136,9 @@ pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTot
         };
         let offers = sum.offers.iter().map(|(name, one)| {
             let role = names::role(&one.spec.pool);
-            offer::to_mesos(name, &one.spec, &role, "", capabilities)
+            let mut offer = offer::to_mesos(name, &one.spec, &role, "", capabilities);
+            offer["framework_id"] = json!({"value": mesos_framework_id(key, framework)});
+            offer
         });
         output["offers"] = offers.collect();
         output["offered_resources"] = resources_without_role(&sum.offered).into();

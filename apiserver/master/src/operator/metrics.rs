@@ -14,7 +14,7 @@ use super::message;
 use super::quota::capacity;
 use super::read::OperatorView;
 use super::snapshot::mesos_framework_id;
-use super::totals::UsageTotals;
+use super::totals::{UsageTotals, add};
 
 /// Metric values by name.
 pub(crate) type MesosMetricValues = BTreeMap<String, f64>;
@@ -45,11 +45,36 @@ pub(crate) fn collect(view: &OperatorView<'_>, details: &MasterDetails) -> Mesos
             u64_to_f64(view.totals.all.in_state(known)),
         );
     }
+    // A server responds only after it has recovered its store.
+    set("registrar/log/recovered", 1.0);
+    let counted = details.counters.values(view.snapshot);
+    for (name, count) in counted.into_iter().chain(failures(view)) {
+        set(&name, u64_to_f64(count));
+    }
     resources(view, &mut set);
     agents(view, &mut set);
     frameworks(view, &mut set);
     pools(view, &mut set);
     values
+}
+
+/// Counts the tasks that did not succeed by state, source and reason.
+fn failures(view: &OperatorView<'_>) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
+    for task in view.snapshot.tasks.values() {
+        if !task.is_task() || !task.state.is_terminal() || task.state == TaskState::Finished {
+            continue;
+        }
+        let status = message::parse_json(&task.status);
+        if let (Some(source), Some(reason)) = (status["source"].as_str(), status["reason"].as_str())
+        {
+            // The metrics have the names of the v0 API.
+            let name = format!("master/{}/{source}/{reason}", state(task.state));
+            let name = name.replace("AGENT", "SLAVE").to_ascii_lowercase();
+            *counts.entry(name).or_default() += 1;
+        }
+    }
+    counts
 }
 
 /// Converts `TASK_RUNNING` to `running`.
@@ -183,11 +208,18 @@ fn pools(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
             "allocator/mesos/quota/roles/{}/resources",
             names::role(name)
         );
+        let mut taken = Resources::default();
+        if let Some(sum) = view.totals.pools.get(name.as_str()) {
+            add(&mut taken, &sum.used);
+            add(&mut taken, &sum.offered);
+        }
         for (suffix, list) in [("guarantee", &quota.guarantees), ("limit", &quota.limits)] {
             let exact = list.exact().unwrap_or_default();
             for (resource, amount) in exact.scalars() {
                 let amount = amounts::to_scalar(resource, amount);
                 set(&format!("{prefix}/{resource}/{suffix}"), amount);
+                let taken = amounts::to_scalar(resource, taken.get(resource));
+                set(&format!("{prefix}/{resource}/offered_or_allocated"), taken);
             }
         }
     }

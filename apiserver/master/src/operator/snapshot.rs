@@ -130,7 +130,9 @@ impl OperatorSnapshot {
 
 /// Returns the Mesos id of a framework.
 pub(crate) fn mesos_framework_id((namespace, name): &SnapshotKey, framework: &Framework) -> String {
-    super::task_summary::framework_id(namespace, name, framework.spec.mesos.is_some())
+    let info = framework.spec.mesos.as_ref();
+    let own = info.and_then(|info| info["id"]["value"].as_str());
+    super::task_summary::framework_id(namespace, own.unwrap_or(name), info.is_some())
 }
 
 /// Returns the key of an object.

@@ -126,7 +126,11 @@ impl MesosTaskSummary {
             id: id.to_owned(),
             name: name.unwrap_or(own).to_owned(),
             framework: task.spec.framework.clone(),
-            framework_id: framework_id(namespace, &task.spec.framework, mesos.is_some()),
+            framework_id: framework_id(
+                namespace,
+                mesos::names::framework_id(task),
+                mesos.is_some(),
+            ),
             agent: agent.clone(),
             pool: task.spec.pool.clone(),
             executor: executor_id.map(str::to_owned),
@@ -164,7 +168,7 @@ impl MesosTaskSummary {
     }
 }
 
-/// Returns the Mesos id of a framework. A Mesos framework's name is unique and serves as its id.
+/// Returns the Mesos id of a framework. A Mesos framework keeps the id that it subscribed with.
 /// Any other framework gets the id `NAMESPACE:NAME`, or only its name in the namespace `default`.
 pub(crate) fn framework_id(namespace: &str, name: &str, speaks_mesos: bool) -> String {
     if speaks_mesos || namespace == "default" {

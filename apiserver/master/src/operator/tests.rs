@@ -133,6 +133,7 @@ fn details() -> MasterDetails {
         started: "2026-01-01T00:00:00Z".parse().unwrap(),
         now: "2026-01-01T00:01:00Z".parse().unwrap(),
         subscribers: 0,
+        counters: super::MessageCounters::default(),
     }
 }
 

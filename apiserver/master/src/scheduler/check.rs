@@ -148,6 +148,9 @@ pub(crate) fn framework_info_error(info: &Value) -> Option<String> {
                 .to_owned(),
         );
     }
+    if let Some(reason) = non_empty_id(&info["id"]).and_then(mesos::names::id_problem) {
+        return Some(format!("'FrameworkInfo.id' {reason}"));
+    }
     let timeout = info["failover_timeout"].as_f64().unwrap_or(0.0);
     if !(0.0..=9.0e9).contains(&timeout) {
         return Some(format!(
@@ -277,6 +280,8 @@ mod tests {
             (json!({"roles": ["a", "a"], "capabilities": multi}), false),
             (json!({"role": "a", "capabilities": multi}), false),
             (json!({"role": "/a"}), false),
+            (json!({"id": {"value": "A b"}}), true),
+            (json!({"id": {"value": "a/b"}}), false),
             (json!({"failover_timeout": -1.0}), false),
         ] {
             assert_eq!(framework_info_error(&info).is_none(), good, "{info}");

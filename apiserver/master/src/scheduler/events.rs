@@ -83,6 +83,12 @@ pub(crate) fn executor_lost(agent: &str, executor: &str, status: i32) -> Value {
     }})
 }
 
+/// `FAILURE` for an agent that became unreachable or was removed.
+#[must_use]
+pub(crate) fn agent_lost(agent: &str) -> Value {
+    json!({"type": "FAILURE", "failure": {"agent_id": {"value": agent}}})
+}
+
 /// `UPDATE_OPERATION_STATUS`.
 #[must_use]
 pub(crate) fn operation_update(status: &Value) -> Value {

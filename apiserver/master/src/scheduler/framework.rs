@@ -2,18 +2,22 @@
 
 use manifests::duration::Span;
 use manifests::kinds::framework::{Demand, OfferConstraints};
-use manifests::kinds::{Constraint, ConstraintOperator, FrameworkSpec, Scheduler};
+use manifests::kinds::{
+    Constraint, ConstraintOperator, FrameworkSpec, HOSTNAME_ATTRIBUTE, Scheduler,
+};
+use manifests::pattern;
 use manifests::resources::ResourceList;
 use mesos::names;
 use serde_json::Value;
 
 use super::check;
+use super::legacy_pools::LegacyPools;
 
 /// Returns the pools of these roles, in order and without duplicates.
 #[must_use]
-pub(crate) fn pools(roles: &[String]) -> Vec<String> {
+pub(crate) fn pools(roles: &[String], legacy: &LegacyPools) -> Vec<String> {
     let mut pools = Vec::new();
-    for pool in roles.iter().filter_map(|role| names::pool(role).ok()) {
+    for pool in roles.iter().filter_map(|role| legacy.pool(role).ok()) {
         if !pools.contains(&pool) {
             pools.push(pool);
         }
@@ -24,18 +28,20 @@ pub(crate) fn pools(roles: &[String]) -> Vec<String> {
 /// The offer options that a framework sends along with its `FrameworkInfo`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OfferOptions {
-    /// Roles for which offers are suppressed.
+    /// The pools of the framework's roles.
+    pub pools: Vec<String>,
+    /// Pools for which offers are suppressed.
     pub suppressed: Vec<String>,
     /// Constraints on the agents whose resources are offered.
     pub constraints: Vec<OfferConstraints>,
 }
 
 impl OfferOptions {
-    /// Parses `suppressed_roles` and `offer_constraints` of a call.
+    /// Parses the roles, `suppressed_roles` and `offer_constraints` of a call.
     ///
     /// # Errors
     /// A constraint is malformed or unsupported.
-    pub(crate) fn from_call(body: &Value) -> Result<Self, String> {
+    pub(crate) fn from_call(body: &Value, legacy: &LegacyPools) -> Result<Self, String> {
         let suppressed = body["suppressed_roles"].as_array().into_iter().flatten();
         let suppressed = suppressed.filter_map(Value::as_str).map(str::to_owned);
         let roles = body["offer_constraints"]["role_constraints"].as_object();
@@ -47,11 +53,12 @@ impl OfferOptions {
                     "'offer_constraints' for role '{role}' has no group"
                 ));
             }
-            let pool = names::pool(role)?;
+            let pool = legacy.pool(role)?;
             Ok(OfferConstraints { pool, groups })
         });
         Ok(Self {
-            suppressed: suppressed.collect(),
+            pools: pools(&check::roles(&body["framework_info"]), legacy),
+            suppressed: pools(&suppressed.collect::<Vec<_>>(), legacy),
             constraints: constraints.collect::<Result<_, String>>()?,
         })
     }
@@ -73,7 +80,7 @@ fn parse_group(group: &Value) -> Result<Vec<Constraint>, String> {
 fn parse_constraint(from: &Value) -> Result<Constraint, String> {
     let selector = &from["selector"];
     let attribute = match selector["pseudoattribute_type"].as_str() {
-        Some("HOSTNAME") => "agent",
+        Some("HOSTNAME") => HOSTNAME_ATTRIBUTE,
         Some("REGION") => "region",
         Some("ZONE") => "zone",
         Some(_) | None => selector["attribute_name"].as_str().unwrap_or_default(),
@@ -92,14 +99,19 @@ fn parse_constraint(from: &Value) -> Result<Constraint, String> {
         "not_exists" => ConstraintOperator::DoesNotExist,
         "text_equals" => ConstraintOperator::In,
         "text_not_equals" => ConstraintOperator::NotIn,
+        "text_matches" => ConstraintOperator::Matches,
+        "text_not_matches" => ConstraintOperator::DoesNotMatch,
         other => {
             return Err(format!(
-                "'offer_constraints' uses {other}: Stoa supports only exact text matches and \
-                 existence tests"
+                "'offer_constraints' has the unknown predicate {other}"
             ));
         }
     };
-    let value = operand["value"].as_str().map(str::to_owned);
+    let regex = operand["regex"].as_str();
+    if let Some(Err(error)) = regex.map(pattern::check_constraint) {
+        return Err(format!("'offer_constraints' has an invalid regex: {error}"));
+    }
+    let value = regex.or(operand["value"].as_str()).map(str::to_owned);
     Ok(Constraint {
         attribute: attribute.to_owned(),
         operator,
@@ -116,7 +128,7 @@ pub(crate) fn spec(
     before: Option<&FrameworkSpec>,
     revived: i64,
 ) -> FrameworkSpec {
-    let wanted = pools(&check::roles(info));
+    let wanted = options.pools.clone();
     // A framework's default pool is immutable. If the framework no longer has the role of that
     // pool, offers for the pool are suppressed instead.
     let default_pool = match before {
@@ -126,7 +138,7 @@ pub(crate) fn spec(
             .cloned()
             .unwrap_or_else(|| names::DEFAULT_POOL.to_owned()),
     };
-    let mut suppressed = pools(&options.suppressed);
+    let mut suppressed = options.suppressed.clone();
     if !wanted.contains(&default_pool) && !suppressed.contains(&default_pool) {
         suppressed.push(default_pool.clone());
     }
@@ -193,13 +205,14 @@ pub(crate) fn revive_or_suppress(
     roles: &[String],
     suppress: bool,
     revived: i64,
+    legacy: &LegacyPools,
 ) {
     let info = spec.mesos.clone().unwrap_or_default();
-    let own = pools(&check::roles(&info));
+    let own = pools(&check::roles(&info), legacy);
     let named = if roles.is_empty() {
         own.clone()
     } else {
-        pools(roles)
+        pools(roles, legacy)
     };
     let default_role_dropped = !own.contains(&spec.pool);
     let demand = spec.demand.get_or_insert_default();
@@ -231,6 +244,15 @@ mod tests {
 
     use super::*;
 
+    fn options_of(body: &Value) -> Result<OfferOptions, String> {
+        OfferOptions::from_call(body, &LegacyPools::default())
+    }
+
+    fn spec_of(info: &Value, before: Option<&FrameworkSpec>, revived: i64) -> FrameworkSpec {
+        let options = options_of(&json!({"framework_info": info})).unwrap();
+        spec(info, &options, before, revived)
+    }
+
     fn roles(names: &[&str]) -> Vec<String> {
         names.iter().map(|&name| name.to_owned()).collect()
     }
@@ -241,22 +263,14 @@ mod tests {
 
     #[test]
     fn roles_become_pools() {
-        let spec = spec(
-            &multi_role_info(&["eng/a", "b"]),
-            &OfferOptions::default(),
-            None,
-            1,
-        );
+        let spec = spec_of(&multi_role_info(&["eng/a", "b"]), None, 1);
         assert_eq!(
             (spec.pool.as_str(), spec.pools.as_slice()),
             ("eng.a", &["b".to_owned()][..])
         );
         assert_eq!(spec.failover_timeout.unwrap().ms(), 1_500);
         assert!(!spec.demand.unwrap().suppressed);
-        assert_eq!(
-            super::spec(&json!({}), &OfferOptions::default(), None, 1).pool,
-            "default"
-        );
+        assert_eq!(spec_of(&json!({}), None, 1).pool, "default");
     }
 
     #[test]
@@ -264,17 +278,14 @@ mod tests {
         let filter = json!({"quantities": [{"quantities": {"cpus": {"value": 1.5}}}]});
         let info =
             json!({"role": "a", "offer_filters": {"a": {"min_allocatable_resources": filter}}});
-        let minimum = spec(&info, &OfferOptions::default(), None, 1)
-            .demand
-            .unwrap()
-            .minimum;
+        let minimum = spec_of(&info, None, 1).demand.unwrap().minimum;
         assert_eq!(minimum.exact().unwrap().get("cpus").get(), 1_500);
     }
 
     #[test]
     fn a_framework_without_roles_is_suppressed() {
         assert!(
-            spec(&multi_role_info(&[]), &OfferOptions::default(), None, 1)
+            spec_of(&multi_role_info(&[]), None, 1)
                 .demand
                 .unwrap()
                 .suppressed
@@ -283,18 +294,8 @@ mod tests {
 
     #[test]
     fn the_default_pool_is_kept_but_suppressed_when_its_role_is_dropped() {
-        let before = spec(
-            &multi_role_info(&["a", "b"]),
-            &OfferOptions::default(),
-            None,
-            1,
-        );
-        let after = spec(
-            &multi_role_info(&["b"]),
-            &OfferOptions::default(),
-            Some(&before),
-            2,
-        );
+        let before = spec_of(&multi_role_info(&["a", "b"]), None, 1);
+        let after = spec_of(&multi_role_info(&["b"]), Some(&before), 2);
         assert_eq!(
             (after.pool.as_str(), after.pools.as_slice()),
             ("a", &["b".to_owned()][..])
@@ -310,8 +311,7 @@ mod tests {
                 {"selector": {"pseudoattribute_type": "ZONE"}, "predicate": {"exists": {}}},
             ]}]}}}})
         };
-        let options =
-            OfferOptions::from_call(&body(json!({"text_equals": {"value": "r1"}}))).unwrap();
+        let options = options_of(&body(json!({"text_equals": {"value": "r1"}}))).unwrap();
         assert_eq!(options.constraints[0].pool, "a.b");
         let group = &options.constraints[0].groups[0];
         assert_eq!(
@@ -322,30 +322,24 @@ mod tests {
             (group[1].attribute.as_str(), group[1].operator),
             ("zone", ConstraintOperator::Exists)
         );
-        let refused =
-            OfferOptions::from_call(&body(json!({"text_matches": {"regex": ".*"}}))).unwrap_err();
-        assert!(refused.contains("exact text matches"), "{refused}");
+        let refused = options_of(&body(json!({"text_matches": {"regex": "a)(b"}}))).unwrap_err();
+        assert!(refused.contains("invalid regex"), "{refused}");
     }
 
     #[test]
     fn suppress_and_revive() {
-        let mut own = spec(
-            &multi_role_info(&["a", "b"]),
-            &OfferOptions::default(),
-            None,
-            1,
-        );
-        revive_or_suppress(&mut own, &roles(&["a"]), true, 0);
+        let mut own = spec_of(&multi_role_info(&["a", "b"]), None, 1);
+        revive_or_suppress(&mut own, &roles(&["a"]), true, 0, &LegacyPools::default());
         assert_eq!(own.demand.clone().unwrap().suppressed_pools, ["a"]);
-        revive_or_suppress(&mut own, &[], true, 0);
+        revive_or_suppress(&mut own, &[], true, 0, &LegacyPools::default());
         assert!(own.demand.clone().unwrap().suppressed);
-        revive_or_suppress(&mut own, &roles(&["b"]), false, 0);
+        revive_or_suppress(&mut own, &roles(&["b"]), false, 0, &LegacyPools::default());
         let demand = own.demand.clone().unwrap();
         assert_eq!(
             (demand.suppressed, demand.suppressed_pools, demand.revived),
             (false, roles(&["a"]), 2)
         );
-        revive_or_suppress(&mut own, &[], false, 9);
+        revive_or_suppress(&mut own, &[], false, 9, &LegacyPools::default());
         let demand = own.demand.unwrap();
         assert_eq!((demand.suppressed_pools.len(), demand.revived), (0, 9));
     }

@@ -17,6 +17,7 @@ use mesos::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
 pub(crate) use self::inverse::MaintenanceWindowsByAgent;
+use super::legacy_pools::{self, LegacyPools};
 use super::{check, events};
 
 /// Label of tasks launched as one group. If one of them fails, the others are killed.
@@ -56,6 +57,8 @@ pub(crate) enum SessionEffect {
     MarkConnected(String),
     /// End the stream with this event.
     End(Value),
+    /// End the stream without an event.
+    Close,
 }
 
 /// The state of one framework's event stream.
@@ -65,8 +68,7 @@ pub(crate) struct SchedulerSession {
     /// The framework's `FrameworkInfo`.
     info: Value,
     capabilities: FrameworkCapabilities,
-    /// Pairs of role name and pool name. Each role is spelled as the framework sent it.
-    roles: Vec<(String, String)>,
+    legacy_pools: LegacyPools,
     tasks: BTreeMap<String, SessionTask>,
     /// Task names by Mesos task id.
     names_by_id: BTreeMap<String, String>,
@@ -88,6 +90,8 @@ pub(crate) struct SchedulerSession {
     /// True while status updates are delayed so that an offer can be sent first. See
     /// [`SchedulerSession::release_updates`].
     holds_updates: bool,
+    /// True once the framework has sent TEARDOWN.
+    expects_removal: bool,
 }
 
 /// A task of the framework.
@@ -129,7 +133,7 @@ impl SchedulerSession {
             stream: stream.to_owned(),
             info: info.clone(),
             capabilities: FrameworkCapabilities::from_info(info),
-            roles: roles(info),
+            legacy_pools: LegacyPools::default(),
             tasks: BTreeMap::new(),
             names_by_id: BTreeMap::new(),
             executors_by_agent: BTreeMap::new(),
@@ -140,20 +144,70 @@ impl SchedulerSession {
             operations: Vec::new(),
             disconnected_version: None,
             holds_updates: true,
+            expects_removal: false,
+        }
+    }
+
+    /// Sets the pools that several spellings of a role share.
+    #[must_use]
+    pub(crate) fn with_legacy_pools(mut self, legacy_pools: LegacyPools) -> Self {
+        self.legacy_pools = legacy_pools;
+        self
+    }
+
+    /// Records that the framework has sent TEARDOWN. Even a failed write may still commit.
+    pub(crate) const fn on_teardown_call(&mut self) {
+        self.expects_removal = true;
+    }
+
+    /// Handles the end of the framework. That is an error only if somebody else caused it.
+    pub(crate) fn on_removed(&self) -> SessionEffect {
+        if self.expects_removal {
+            SessionEffect::Close
+        } else {
+            SessionEffect::End(events::error("Framework has been removed"))
+        }
+    }
+
+    /// Writes the framework's id and role into an offer of this pool as the framework spells them.
+    fn respell_offer(&self, offer: &mut Value, pool: &str) {
+        if let Some(id) = self.info.get("id") {
+            offer["framework_id"] = id.clone();
+        }
+        let mut roles = check::roles(&self.info).into_iter();
+        let own = roles.find(|role| self.legacy_pools.pool(role).is_ok_and(|own| own == pool));
+        let usual = mesos::names::role(pool);
+        let Some(own) = own.filter(|own| *own != usual) else {
+            return;
+        };
+        let replacement = |role: &str| (role == usual).then(|| own.clone());
+        if usual == "*" {
+            // Outside `allocation_info`, `*` marks unreserved resources.
+            let allocated = |value: &mut Value| {
+                if let Some(info) = value.get_mut("allocation_info") {
+                    legacy_pools::respell(info, &replacement);
+                }
+            };
+            allocated(offer);
+            offer["resources"]
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .for_each(allocated);
+        } else {
+            legacy_pools::respell(offer, &replacement);
         }
     }
 
     /// Handles a change of the Framework.
     pub(crate) fn on_framework(&mut self, framework: &Framework) -> Option<SessionEffect> {
         if let Some(info) = &framework.spec.mesos {
-            (self.capabilities, self.roles) = (FrameworkCapabilities::from_info(info), roles(info));
+            self.capabilities = FrameworkCapabilities::from_info(info);
             self.info.clone_from(info);
         }
         let status = framework.status.clone().unwrap_or_default();
         if status.ended_at.is_some() || framework.metadata.deletion_timestamp.is_some() {
-            return Some(SessionEffect::End(events::error(
-                "Framework has been removed",
-            )));
+            return Some(self.on_removed());
         }
         let connection = status.connection?;
         if connection.stream != self.stream {
@@ -182,8 +236,7 @@ impl SchedulerSession {
             return None;
         }
         let pool = &offer.spec.pool;
-        let own = self.roles.iter().find(|(_, own)| own == pool);
-        let role = own.map_or_else(|| mesos::names::role(pool), |(role, _)| role.clone());
+        let role = mesos::names::role(pool);
         let mut shown =
             mesos::offer::to_mesos(&name, &offer.spec, &role, address, self.capabilities);
         let executors = self.executors_on(&offer.spec.agent);
@@ -191,6 +244,7 @@ impl SchedulerSession {
         if !executors.is_empty() {
             shown["executor_ids"] = executors.into();
         }
+        self.respell_offer(&mut shown, pool);
         Some(SessionEffect::Send(events::offer(&shown)))
     }
 
@@ -282,13 +336,6 @@ impl SchedulerSession {
         let task = self.tasks.get(name);
         task.is_some_and(|task| task.state.is_terminal())
     }
-}
-
-/// Returns each role of a framework with its pool.
-fn roles(info: &Value) -> Vec<(String, String)> {
-    let roles = check::roles(info).into_iter();
-    let roles = roles.filter_map(|role| Some((mesos::names::pool(&role).ok()?, role)));
-    roles.map(|(pool, role)| (role, pool)).collect()
 }
 
 #[cfg(test)]

@@ -84,6 +84,7 @@ impl MesosTenantFixture {
             }),
             server: "s1".to_owned(),
             advertise: None,
+            domain: None,
             zookeeper: None,
             tls: None,
         };

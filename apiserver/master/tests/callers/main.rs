@@ -146,6 +146,8 @@ async fn callers_authenticate_by_principal_token_or_local_process() {
         address: loopback,
         cluster: "c".to_owned(),
         started: Timestamp::UNIX_EPOCH,
+        domain: None,
+        legacy_pools: master::LegacyPools::default(),
     };
     let fixture = AuthFixture {
         callers: MesosAuthenticator::new(&context),

@@ -143,6 +143,8 @@ async fn operators_see_and_change_the_cluster() {
         address: "127.0.0.1:5050".parse().unwrap(),
         cluster: "m1".to_owned(),
         started: Timestamp::UNIX_EPOCH,
+        domain: None,
+        legacy_pools: master::LegacyPools::default(),
     };
     let context = operator::OperatorContext::new(context);
     let operator = OperatorFixture::new(&context, "admin", "system:masters");

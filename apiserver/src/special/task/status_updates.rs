@@ -3,9 +3,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use manifests::kinds::TaskStatus;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::kinds::{MesosTask, TaskStatus};
 use manifests::lifecycle::TaskState;
-use mesos::{launch, status};
+use mesos::{launch, network_status, status};
 use objects::metadata;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,17 +18,18 @@ use sha2::{Digest, Sha256};
 const UPDATES_MAX: usize = 64;
 
 /// Appends the state changes of a write to `status.updates`.
-pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
+pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     let Some(info) = object
         .pointer("/spec/mesos/task")
         .filter(|info| info.is_object())
     else {
         return;
     };
-    let Ok(now) = TaskStatus::deserialize(&object["status"]) else {
+    let Ok(mut now) = TaskStatus::deserialize(&object["status"]) else {
         return;
     };
     let before = TaskStatus::deserialize(&old["status"]).unwrap_or_default();
+    now.updated_at = Some(event_time(&before, &now, at));
     let id = launch::task_id(info).to_owned();
     let uid = metadata::text(object, "uid").to_owned();
     let mut new_updates = Vec::new();
@@ -46,6 +49,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
                     reason: None,
                     message: None,
                     finished_at: None,
+                    updated_at: None,
                     ..shown
                 };
             }
@@ -60,13 +64,34 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value) {
         add(now.state);
     }
     if new_updates.is_empty() {
-        return;
+        return set_updated_at(object, before.updated_at.as_ref());
+    }
+    set_updated_at(object, now.updated_at.as_ref());
+    let mesos = MesosTask::deserialize(&object["spec"]["mesos"]).unwrap_or_default();
+    for update in &mut new_updates {
+        network_status::add(update, &now, &mesos);
     }
     let mut updates = now.updates;
     updates.extend(new_updates);
     let surplus = updates.len().saturating_sub(UPDATES_MAX);
     updates.drain(..surplus);
     object["status"]["updates"] = json!(updates);
+}
+
+/// Returns when a change happened: the agent's time for a start, and otherwise that of the write.
+fn event_time(before: &TaskStatus, now: &TaskStatus, at: Timestamp) -> MicroTime {
+    let has_just_started = now.state == TaskState::Running && before.started_at.is_none();
+    let started = now.started_at.clone().filter(|_| has_just_started);
+    started.unwrap_or(MicroTime(at))
+}
+
+fn set_updated_at(object: &mut Value, at: Option<&MicroTime>) {
+    if let Some(status) = object["status"].as_object_mut() {
+        match at {
+            Some(at) => status.insert("updatedAt".to_owned(), json!(at)),
+            None => status.remove("updatedAt"),
+        };
+    }
 }
 
 /// Returns true if a framework is notified of this change. It already knows that a task is Staging.
@@ -88,6 +113,10 @@ fn update_uuid(seed: &str, state: TaskState) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn queue_updates(object: &mut Value, old: &Value) {
+        super::queue_updates(object, old, Timestamp::from_second(9).unwrap());
+    }
 
     fn task(status: &Value) -> Value {
         json!({
@@ -147,6 +176,21 @@ mod tests {
             json!({"uuid": "Qg==", "state": "TASK_RUNNING", "data": "aGk="});
         queue_updates(&mut again, &running);
         assert_eq!(again["status"]["updates"][0]["data"], "aGk=");
+    }
+
+    #[test]
+    fn an_update_has_the_time_of_its_change() {
+        let started = "1970-01-01T00:00:02.000000Z";
+        let mut old = task(&json!({"state": "Staging"}));
+        for (state, seconds) in [("Running", 2.0), ("Unreachable", 9.0), ("Running", 9.0)] {
+            let mut new = task(&json!({"state": state, "startedAt": started}));
+            queue_updates(&mut new, &old);
+            let update = &new["status"]["updates"][0];
+            assert_eq!(update["timestamp"], seconds, "{state}");
+            let lost = update["unreachable_time"]["nanoseconds"].as_i64();
+            assert_eq!(lost, (state == "Unreachable").then_some(9_000_000_000));
+            old = new;
+        }
     }
 
     #[test]

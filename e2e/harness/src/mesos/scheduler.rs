@@ -42,8 +42,22 @@ impl TestScheduler {
     /// # Errors
     /// Fails if the first event is not SUBSCRIBED.
     pub async fn start(address: &str, format: MesosWireFormat, info: Value) -> TestResult<Self> {
+        Self::subscribe(address, format, json!({"framework_info": info})).await
+    }
+
+    /// Like `start`, but takes the whole `Subscribe` message.
+    ///
+    /// # Errors
+    /// Fails if the first event is not SUBSCRIBED.
+    pub async fn subscribe(
+        address: &str,
+        format: MesosWireFormat,
+        message: Value,
+    ) -> TestResult<Self> {
         let endpoint = MesosEndpoint::scheduler(address, format);
-        let mut call = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
+        let info = message["framework_info"].clone();
+        let mut call = json!({"type": "SUBSCRIBE"});
+        call["subscribe"] = message;
         if let Some(id) = info.get("id") {
             call["framework_id"] = id.clone();
         }
@@ -190,6 +204,40 @@ impl TestScheduler {
     pub async fn next_offer(&mut self) -> TestResult<Value> {
         let event = self.wait_for_event("an offer", |event| event["type"] == "OFFER");
         Ok(event.await?["offer"].take())
+    }
+
+    /// Declines offers until one is wanted, and returns that one.
+    ///
+    /// # Errors
+    /// Fails if none arrives in time.
+    pub async fn offer_where(&mut self, wanted: impl Fn(&Value) -> bool) -> TestResult<Value> {
+        let mut last = Value::Null;
+        let search = async {
+            loop {
+                last = self.next_offer().await?;
+                if wanted(&last) {
+                    return Ok(last.take());
+                }
+                let filters = json!({"refuse_seconds": 0.1});
+                let message = json!({"offer_ids": [last["id"]], "filters": filters});
+                self.call("DECLINE", message).await?;
+            }
+        };
+        let found = wait::timeout("a matching offer", EVENT_TIMEOUT, search).await;
+        found.map_err(|e| TestError::new(format!("{e}; the last was {last}")))?
+    }
+
+    /// Sends TEARDOWN and reads the stream to its end.
+    ///
+    /// # Errors
+    /// Fails if the stream has an ERROR event or stays open.
+    pub async fn tear_down(mut self) -> TestResult<()> {
+        self.call("TEARDOWN", Value::Null).await?;
+        let error = self.next_matching(|event| event["type"] == "ERROR");
+        match wait::timeout("the stream to end", EVENT_TIMEOUT, error).await? {
+            Ok(event) => Err(TestError::new(format!("TEARDOWN was followed by {event}"))),
+            Err(_) => Ok(()),
+        }
     }
 
     /// Returns an offer if one arrives within `limit`.

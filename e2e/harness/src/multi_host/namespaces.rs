@@ -2,6 +2,7 @@
 //! host and disappear when this process exits, however it exits.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::Command;
 
 use crate::command::is_installed;
@@ -63,9 +64,17 @@ pub fn unavailable_reason() -> Option<String> {
 /// # Errors
 /// Fails if it cannot be started.
 pub fn enter(args: &[OsString]) -> TestResult<Option<i32>> {
+    run_inside(&host::e2e_binary()?, args)
+}
+
+/// Like [`enter`], for another program.
+///
+/// # Errors
+/// Fails if it cannot be started.
+pub fn run_inside(program: &Path, args: &[OsString]) -> TestResult<Option<i32>> {
     let status = command()
         .args(["sh", "-c", INIT_SCRIPT, "sh"])
-        .arg(host::e2e_binary()?)
+        .arg(program)
         .args(args)
         .env(INSIDE_ENV, "1")
         .status()?;

@@ -24,12 +24,12 @@ pub(in crate::edge) async fn update(
     if let Some(reason) = check::framework_info_error(info) {
         return mesos_listener::text(StatusCode::BAD_REQUEST, reason);
     }
-    let options = match OfferOptions::from_call(body) {
+    let options = match OfferOptions::from_call(body, &context.legacy_pools) {
         Ok(options) => options,
         Err(reason) => return mesos_listener::text(StatusCode::BAD_REQUEST, reason),
     };
-    let id = check::framework_id(call).unwrap_or_default();
-    let changed = modify_spec(caller, id, |spec| {
+    let name = mesos::names::framework_name(check::framework_id(call).unwrap_or_default());
+    let changed = modify_spec(caller, &name, |spec| {
         let before = spec.mesos.clone().unwrap_or_default();
         for field in ["principal", "user", "checkpoint"] {
             if info.get(field).is_some() && check::differs(&info[field], &before[field]) {
@@ -50,9 +50,9 @@ pub(in crate::edge) async fn update(
     if let Err((code, reason)) = changed {
         return mesos_listener::text(code, reason);
     }
-    for pool in framework::pools(&check::roles(info)) {
+    for pool in &options.pools {
         if let Err(SubscribeError::Rejected(reason) | SubscribeError::Unavailable(reason)) =
-            ensure_pool(context, caller, &pool).await
+            ensure_pool(context, caller, pool).await
         {
             return mesos_listener::text(StatusCode::SERVICE_UNAVAILABLE, reason);
         }
@@ -63,7 +63,7 @@ pub(in crate::edge) async fn update(
 /// Modifies a framework's spec, retrying on conflicts.
 pub(in crate::edge) async fn modify_spec(
     caller: &MesosCaller,
-    id: &str,
+    name: &str,
     modify: impl Fn(&mut FrameworkSpec) -> Result<(), String>,
 ) -> Result<(), (StatusCode, String)> {
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
@@ -74,7 +74,7 @@ pub(in crate::edge) async fn modify_spec(
     };
     for _ in 0..ATTEMPTS_MAX {
         let found = frameworks
-            .get_opt(id)
+            .get_opt(name)
             .await
             .map_err(|error| failed(&error))?;
         let Some(mut known) = found else {
@@ -85,7 +85,10 @@ pub(in crate::edge) async fn modify_spec(
         if known.spec == before {
             return Ok(());
         }
-        match frameworks.replace(id, &PostParams::default(), &known).await {
+        match frameworks
+            .replace(name, &PostParams::default(), &known)
+            .await
+        {
             Ok(_) => return Ok(()),
             Err(error) if status_code(&error) == 409 => {}
             Err(error) => return Err(failed(&error)),

@@ -139,8 +139,11 @@ impl OperatorCallContext<'_> {
     fn find_framework(&self, id: &str) -> Result<(&SnapshotKey, &Framework), OperatorError> {
         let known = self.snapshot.frameworks.iter().filter(|(key, framework)| {
             let may = |verb, name| self.caller.may(verb, "frameworks", (&key.0, name));
-            let is_named = mesos_framework_id(key, framework) == id
-                || id.split_once(':') == Some((&key.0, &key.1));
+            let own = mesos_framework_id(key, framework);
+            let qualified = id
+                .split_once(':')
+                .filter(|(namespace, _)| *namespace == key.0);
+            let is_named = own == id || qualified.is_some_and(|(_, id)| id == own || id == key.1);
             is_named && (may("list", "") || may("delete", &key.1))
         });
         let (own, others): (Vec<_>, Vec<_>) =

@@ -166,6 +166,8 @@ fn metrics_have_mesos_names() {
         ("master/tasks_running", 2.0),
         ("master/tasks_finished", 2.0),
         ("master/outstanding_offers", 1.0),
+        ("master/messages_kill_task", 0.0),
+        ("master/slave_removals", 0.0),
         ("master/frameworks/Spark/spark/tasks/active/running", 1.0),
         ("allocator/mesos/quota/roles/eng/resources/cpus/limit", 2.0),
     ] {

@@ -16,8 +16,9 @@ impl SchedulerSession {
         &self,
         requested: &[Value],
         others: &BTreeMap<String, Value>,
+        now_s: f64,
     ) -> Vec<SessionEffect> {
-        let latest = |task: &SessionTask| status::reconciled(task.status.clone());
+        let latest = |task: &SessionTask| status::reconciled(task.status.clone(), now_s);
         if requested.is_empty() {
             let tasks = self.tasks.values().filter(|task| task.executor.is_none());
             let held = tasks.filter(|task| !task.state.is_terminal() || !task.updates.is_empty());

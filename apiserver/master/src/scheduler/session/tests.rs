@@ -53,6 +53,7 @@ fn describe(out: impl IntoIterator<Item = SessionEffect>) -> Vec<String> {
             | SessionEffect::Delivered { .. }
             | SessionEffect::Kill(_)
             | SessionEffect::MarkConnected(_)
+            | SessionEffect::Close
             | SessionEffect::End(_)) => {
                 format!("{other:?}")
             }
@@ -79,6 +80,14 @@ fn updates_are_sent_one_at_a_time_and_resent_until_acknowledged() {
     );
     assert!(session.on_task(&task("Finished", &[]), 12_000).is_empty());
     assert!(session.tick(99_000).is_empty());
+}
+
+#[test]
+fn a_framework_that_tears_itself_down_gets_no_error() {
+    let mut session = session();
+    assert!(matches!(session.on_removed(), SessionEffect::End(_)));
+    session.on_teardown_call();
+    assert_eq!(session.on_removed(), SessionEffect::Close);
 }
 
 #[test]
@@ -152,25 +161,30 @@ fn reconciliation_reports_each_requested_task() {
         json!({"task_id": {"value": "T"}}),
         json!({"task_id": {"value": "U"}}),
     ];
-    let unknown = status::unknown("U", Some("a1"), true, 0.0);
+    let unknown = status::unknown(
+        "U",
+        Some("a1"),
+        Some(&manifests::kinds::AgentStatus::default()),
+        0.0,
+    );
     let others = BTreeMap::from([("U".to_owned(), unknown)]);
     assert_eq!(
-        describe(session.reconcile(&request, &others)),
+        describe(session.reconcile(&request, &others, 0.0)),
         ["UPDATE TASK_RUNNING", "UPDATE TASK_LOST"]
     );
     let none = BTreeMap::new();
     assert_eq!(
-        describe(session.reconcile(&request, &none)),
+        describe(session.reconcile(&request, &none, 0.0)),
         ["UPDATE TASK_RUNNING"],
         "nobody has looked for the other: it may be there"
     );
     assert_eq!(
-        describe(session.reconcile(&[], &none)),
+        describe(session.reconcile(&[], &none, 0.0)),
         ["UPDATE TASK_RUNNING"]
     );
     session.on_task(&task("Finished", &[]), 0);
     assert!(
-        session.reconcile(&[], &none).is_empty(),
+        session.reconcile(&[], &none, 0.0).is_empty(),
         "acknowledged ends are over"
     );
 }
