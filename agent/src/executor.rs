@@ -14,6 +14,7 @@ mod context;
 mod event;
 mod executor_task;
 mod instance;
+mod limits;
 mod manager;
 mod messages;
 mod object;

@@ -10,6 +10,7 @@ mod endpoints;
 mod files;
 mod journal;
 mod peers;
+mod resize;
 mod scope;
 mod streams;
 
@@ -208,7 +209,7 @@ impl ExecutorServer {
         let state = ExecutorApiState::new(
             Arc::clone(&self.core),
             Arc::clone(&self.streams),
-            self.data_dir,
+            Arc::clone(&self.data_dir),
             self.endpoint.mesos_environment(),
             call_sender,
             self.events,
@@ -226,6 +227,7 @@ impl ExecutorServer {
             core: self.core,
             journal: self.journal,
             streams: self.streams,
+            data_dir: self.data_dir,
             batches,
             runs,
         };
@@ -260,6 +262,7 @@ struct ExecutorLoop {
     core: Arc<Mutex<ExecutorManager>>,
     journal: Arc<Mutex<ExecutorJournal>>,
     streams: Arc<ExecutorStreams>,
+    data_dir: Arc<AgentDataDir>,
     batches: mpsc::Sender<Vec<ExecutorStatusWrite>>,
     runs: mpsc::Sender<task::Event>,
 }
@@ -275,7 +278,10 @@ impl ExecutorLoop {
                 count = inbox.recv_many(&mut events, BURST_MAX) => if count == 0 { return },
                 count = calls.recv_many(&mut pending, BURST_MAX) => if count == 0 { return },
                 () = clock::sleep_until(wake_ms) => events.push(Event::Tick),
-                _ = heartbeats.tick() => self.streams.heartbeat(),
+                _ = heartbeats.tick() => {
+                    self.streams.heartbeat();
+                    resize::resize(&self.data_dir, None).await;
+                }
             }
             let mut replies = BTreeMap::new();
             for PendingCall {
@@ -321,7 +327,11 @@ impl ExecutorLoop {
     async fn persist(&self, effects: &[Effect]) -> bool {
         let records = effects.iter().filter_map(|effect| match effect {
             Effect::Persist(record) => Some(record.clone()),
-            Effect::Respond(..) | Effect::Send(..) | Effect::Close(_) | Effect::Stop(_) => None,
+            Effect::Respond(..)
+            | Effect::Send(..)
+            | Effect::Close(_)
+            | Effect::Stop(_)
+            | Effect::Resize(..) => None,
         });
         let records: Vec<ExecutorRecord> = records.collect();
         let is_accepted =
@@ -373,6 +383,7 @@ impl ExecutorLoop {
             }
             Effect::Send(stream, event) => self.streams.send(stream, &event),
             Effect::Close(stream) => self.streams.close(stream),
+            Effect::Resize(run, to) => resize::resize(&self.data_dir, Some((run, to))).await,
             Effect::Stop(run) => {
                 warn!(%run, "stopping an executor that did not subscribe within a minute of starting");
                 let kill = RunEvent::Kill {
@@ -435,6 +446,7 @@ mod tests {
             core: Arc::new(Mutex::new(ExecutorManager::new(LocalAgentInfo::default()))),
             journal: Arc::new(Mutex::new(journal)),
             streams: Arc::default(),
+            data_dir: Arc::new(AgentDataDir::open(&root.path().join("data")).unwrap()),
             batches: mpsc::channel(1).0,
             runs: mpsc::channel(1).0,
         };

@@ -14,6 +14,8 @@ pub(crate) mod tree;
 
 pub(crate) mod user_ids;
 
+pub(crate) mod executor_limits;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -4,7 +4,9 @@
 //! Each step does its own waiting and retrying. `release` frees a run's resources.
 
 mod images;
+mod parent;
 mod pod;
+mod scrub;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +26,6 @@ use super::fetch::sandbox::Sandbox;
 use super::fetch::{FetchOutcome, Fetcher};
 use super::files::data_dir::{AgentDataDir, remove_tree};
 use super::files::disk_space::measure;
-use super::files::run::RunDir;
 use super::gpu::{GpuAllocator, GpuSearchPaths};
 use super::image::ImageManager;
 use super::kernel::host;
@@ -38,7 +39,7 @@ use crate::network::{NetworkOptions, rewrite_agent_endpoint};
 use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers};
 use crate::task::isolate::plans;
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
-use crate::volume::{fill_addresses, references};
+use crate::volume::fill_addresses;
 
 pub(crate) use pod::{ContainerPlanRequest, PodProgress};
 
@@ -244,6 +245,9 @@ impl RunPreparer {
             ..PreparedResources::default()
         };
         self.assign_gpus(id, spec, &mut resources).map_err(wrong)?;
+        let spec = &self
+            .share_with_parent(spec, &mut resources)
+            .map_err(wrong)?;
         let attached = self.attach_network(id, pod, &mut resources).await;
         attached.map_err(wrong)?;
         self.complete_env(&mut resources);
@@ -267,7 +271,7 @@ impl RunPreparer {
     ) -> Result<(), String> {
         if pod.network == NetworkMode::Host {
             resources.host_network_files = self.networks.write_host_network_files(id, pod).await?;
-        } else {
+        } else if resources.network.is_none() {
             resources.network = Some(self.networks.attach(id, pod, &pod.ports).await?);
         }
         Ok(())
@@ -360,7 +364,7 @@ impl RunPreparer {
         let released = spawn_blocking(move || {
             gpus.release(&run);
             images.release(&run);
-            let scrubbed = scrub_secrets(&dir);
+            let scrubbed = scrub::scrub_secrets(&dir);
             let released = volumes.release(&run);
             // Delete the run's writable layers now, because they are no longer accessible and may
             // be large.
@@ -413,28 +417,6 @@ impl RunPreparer {
             spec.is_some_and(|spec| spec.container_spec.is_some())
         })
     }
-}
-
-/// Scrubs Secret values from the records of a finished run, because those records are kept for
-/// days.
-fn scrub_secrets(dir: &RunDir) -> io::Result<()> {
-    let pod = dir.spec()?.and_then(|spec| spec.container_spec);
-    if pod.is_none_or(|pod| references(&pod).secrets.is_empty()) {
-        return Ok(());
-    }
-    if let Some(mut prepared) = dir.prepared()? {
-        prepared.env.clear();
-        dir.write_prepared(&prepared)?;
-    }
-    if let Some(mut plans) = dir.plans()? {
-        for plan in &mut plans {
-            plan.env.clear();
-            // The command's arguments may contain Secret values from expanded variables.
-            plan.command.clear();
-        }
-        dir.write_plans(&plans)?;
-    }
-    Ok(())
 }
 
 /// Builds the failure cause for a resource that could not be prepared.

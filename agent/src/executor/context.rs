@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::call::CallRejection;
 use super::event::LocalAgentInfo;
 use super::object::MesosTaskKey;
-use crate::task::RunId;
+use crate::task::{CgroupLimits, RunId};
 
 /// The time of an event.
 #[derive(Clone, Copy, Debug, Default)]
@@ -93,6 +93,9 @@ pub(crate) enum Effect {
     Close(u64),
     /// Stop this executor.
     Stop(RunId),
+    /// Set the CPU and memory limits of this executor, or forget them once it has ended. Later
+    /// effects wait for this one.
+    Resize(RunId, Option<CgroupLimits>),
 }
 
 /// A deduplicated FIFO queue of the executors and tasks that may need a status write.

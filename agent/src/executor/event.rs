@@ -98,6 +98,14 @@ pub(super) fn launch(task: &MesosTaskVersion, agent_info: &LocalAgentInfo) -> Va
     json!({"type": "LAUNCH", "launch": {"task": task_info(task, agent_info)}})
 }
 
+pub(super) fn launch_group<'a>(
+    tasks: impl Iterator<Item = &'a MesosTaskVersion>,
+    agent_info: &LocalAgentInfo,
+) -> Value {
+    let tasks: Vec<Value> = tasks.map(|task| task_info(task, agent_info)).collect();
+    json!({"type": "LAUNCH_GROUP", "launch_group": {"task_group": {"tasks": tasks}}})
+}
+
 /// Returns the framework's own `TaskInfo`, or builds one for a native Stoa task.
 fn task_info(task: &MesosTaskVersion, agent_info: &LocalAgentInfo) -> Value {
     task.task_info().cloned().unwrap_or_else(|| {

@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::call::string_at;
 use super::context::{ExecutorContext, ExecutorRecord, ExecutorTarget};
 use super::event;
+use super::limits::ResourceShare;
 use super::object::MesosTaskVersion;
 use super::status;
 use super::write_backoff::WriteBackoff;
@@ -27,10 +28,19 @@ pub(super) enum ExecutorLiveness {
     Unknown,
     /// The executor did not subscribe in time.
     TimedOut,
-    /// The executor has terminated, for this reason.
-    Terminated(String),
+    /// The executor has terminated.
+    Terminated(ExecutorTermination),
     /// The executor does not exist.
     Missing,
+}
+
+/// How an executor ended, in the terms of its tasks' status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ExecutorTermination {
+    pub(super) reason: &'static str,
+    pub(super) message: String,
+    /// Whether it ended on its own before it subscribed.
+    pub(super) has_failed_to_start: bool,
 }
 
 /// Whether and when a Task object needs a status write.
@@ -49,6 +59,8 @@ enum LaunchLoss {
     NotDelivered,
     /// The executor run that knew the task has ended.
     ExecutorRestarted,
+    /// A task of its group was killed before the launch.
+    GroupKilled,
 }
 
 /// A status update that the servers have not stored yet.
@@ -63,6 +75,7 @@ struct PendingUpdate {
 pub(super) struct ExecutorTask {
     pub(super) object: MesosTaskVersion,
     pub(super) backoff: WriteBackoff,
+    pub(super) share: ResourceShare,
     /// The resourceVersion at which this agent first saw the task. Tasks are launched in this
     /// order.
     pub(super) launch_order: u64,
@@ -89,6 +102,7 @@ impl ExecutorTask {
             first_seen_ms: now_ms,
             budget_bytes: status::budget_bytes(object.task_info()),
             backoff: WriteBackoff::default(),
+            share: ResourceShare::new(&object),
             is_launched: false,
             loss: None,
             pending: VecDeque::new(),
@@ -204,7 +218,7 @@ impl ExecutorTask {
                 self.kill_sent = reported;
                 context.send(stream, event::kill(&id, grace_ms));
             }
-        } else if !self.is_launched {
+        } else if !self.is_launched && self.object.group_member().is_none() {
             self.record_launch(context);
             context.send(stream, event::launch(&self.object, context.agent_info));
         }
@@ -238,7 +252,18 @@ impl ExecutorTask {
         }
     }
 
-    fn record_launch(&mut self, context: &mut ExecutorContext<'_>) {
+    /// Whether the task has yet to be sent to its executor.
+    pub(super) fn is_queued(&self) -> bool {
+        !self.is_launched && self.loss.is_none()
+    }
+
+    /// Gives up the launch, because a task of the same group was killed.
+    pub(super) fn cancel_with_group(&mut self, context: &mut ExecutorContext<'_>) {
+        self.loss = Some(LaunchLoss::GroupKilled);
+        context.mark_dirty(Some(self.object.task_id()));
+    }
+
+    pub(super) fn record_launch(&mut self, context: &mut ExecutorContext<'_>) {
         if !self.is_launched {
             self.is_launched = true;
             context.persist(ExecutorRecord::Launched(self.object.task.clone()));

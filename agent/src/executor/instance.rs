@@ -1,5 +1,8 @@
 //! `ExecutorInstance`: one executor with its event stream, its tasks and its framework messages.
 
+mod groups;
+mod liveness;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::Letter;
@@ -11,7 +14,7 @@ use super::context::{
     Effect, EventTime, ExecutorContext, ExecutorRecord, ExecutorReply, ExecutorTarget,
 };
 use super::event;
-use super::executor_task::{ExecutorLiveness, ExecutorTask, WriteDue};
+use super::executor_task::{ExecutorTask, WriteDue};
 use super::messages::{self, FrameworkMessages, MessagePatch};
 use super::object::{MesosTaskKey, MesosTaskVersion};
 use super::status;
@@ -121,6 +124,7 @@ impl ExecutorInstance {
     ) {
         let id = object.task_id().to_owned();
         let (stream, now_ms) = (self.stream, context.now.ms);
+        let is_in_group = object.group_member().is_some();
         match self.executor_tasks.get_mut(&id) {
             Some(executor_task) if executor_task.object.run == object.run => {
                 if executor_task.object.version >= object.version {
@@ -137,6 +141,9 @@ impl ExecutorInstance {
         let stream = self.active_stream();
         if let Some(executor_task) = self.executor_tasks.get_mut(&id) {
             executor_task.reconcile(stream, context);
+        }
+        if is_in_group {
+            self.launch_groups(context);
         }
     }
 
@@ -218,6 +225,7 @@ impl ExecutorInstance {
                 executor_task.on_subscribed(tasks.contains(id.as_str()), call, context);
             }
         }
+        self.launch_groups(context);
         self.deliver_messages(context);
     }
 
@@ -348,23 +356,6 @@ impl ExecutorInstance {
                 context.send(stream, event::message(&message.data));
                 context.mark_dirty(None);
             }
-        }
-    }
-
-    /// Returns the executor's state, as it affects its tasks.
-    pub(super) fn liveness(&self) -> ExecutorLiveness {
-        match &self.object {
-            None => ExecutorLiveness::Missing,
-            Some(object) if object.state().is_terminal() => {
-                let status = object.status();
-                let how = status.message.clone().or_else(|| status.reason.clone());
-                ExecutorLiveness::Terminated(
-                    how.unwrap_or_else(|| format!("it is {}", status.state)),
-                )
-            }
-            Some(_) if self.is_timed_out => ExecutorLiveness::TimedOut,
-            Some(object) if object.is_unreachable() => ExecutorLiveness::Unknown,
-            Some(_) => ExecutorLiveness::Alive,
         }
     }
 

@@ -1,6 +1,7 @@
 //! `ExecutorManager`: all executors of this agent. It takes events, and returns effects and batches
 //! of status writes.
 
+mod resize;
 mod status_writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use super::event::LocalAgentInfo;
 use super::executor_task::ExecutorTask;
 use super::instance::ExecutorInstance;
 use super::object::{MesosTaskKey, MesosTaskVersion};
-use crate::task::{ReportResponse, RunId};
+use crate::task::{CgroupLimits, ReportResponse, RunId};
 
 /// An input: a watch event, an executor call, or a timer.
 #[derive(Debug)]
@@ -66,7 +67,10 @@ pub(crate) struct ExecutorStatusWrite {
 pub(crate) struct ExecutorManager {
     agent_info: LocalAgentInfo,
     executors: BTreeMap<MesosTaskKey, ExecutorInstance>,
-    /// Mesos tasks that have their own process. They are only tracked for the agent's operator API.
+    /// The limits that were last set for each executor.
+    limits: BTreeMap<MesosTaskKey, (RunId, CgroupLimits)>,
+    /// Default executors, and Mesos tasks that have their own process. They are only tracked for
+    /// the agent's operator API.
     command_tasks: BTreeMap<MesosTaskKey, MesosTaskVersion>,
     timers: BTreeSet<(u64, ExecutorTarget)>,
     dirty: DirtyTargets,
@@ -81,6 +85,7 @@ impl ExecutorManager {
         Self {
             agent_info,
             executors: BTreeMap::new(),
+            limits: BTreeMap::new(),
             command_tasks: BTreeMap::new(),
             timers: BTreeSet::new(),
             dirty: DirtyTargets::default(),
@@ -91,7 +96,7 @@ impl ExecutorManager {
 
     /// Handles one event and returns its effects.
     pub(crate) fn handle(&mut self, event: Event, now: EventTime) -> Vec<Effect> {
-        let mut effects = Vec::new();
+        let (mut effects, affected) = (Vec::new(), self.affected_executors(&event));
         match event {
             Event::Synced(all) => self.on_synced(all, now, &mut effects),
             Event::Observed(object) => self.on_observed(object, now, &mut effects),
@@ -113,6 +118,8 @@ impl ExecutorManager {
             Event::WriteResponses(responses) => self.on_write_responses(responses, now),
             Event::Tick => self.tick(now, &mut effects),
         }
+        // An executor must have a task's resources before it receives the task.
+        effects.splice(..0, self.resize(affected));
         effects
     }
 
@@ -162,7 +169,8 @@ impl ExecutorManager {
             self.on_deleted(&object, now, effects);
             return;
         }
-        let is_executor = object.executor_info().is_some();
+        let is_executor =
+            object.executor_info().is_some() && !object.task.spec.is_default_executor();
         let key = if is_executor {
             object.key()
         } else if let Some(instance) = object.executor_key() {

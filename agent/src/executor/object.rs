@@ -26,6 +26,17 @@ pub(crate) struct MesosTaskVersion {
     pub(crate) task: Arc<Task>,
 }
 
+/// The place of a task in a task group of a custom executor.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TaskGroupPosition<'a> {
+    pub(super) group: &'a str,
+    pub(super) index: usize,
+    pub(super) size: usize,
+}
+
+/// The annotation in which the master writes that place, as `GROUP/INDEX/SIZE`.
+const GROUP_ANNOTATION: &str = "mesos.stoa.dev/group-position";
+
 /// The default for a task that has no status.
 static DEFAULT_STATUS: LazyLock<TaskStatus> = LazyLock::new(TaskStatus::default);
 
@@ -80,6 +91,26 @@ impl MesosTaskVersion {
         Some(MesosTaskKey {
             namespace: self.namespace().to_owned(),
             name: self.task.spec.executor.clone()?,
+        })
+    }
+
+    /// Returns the key of the custom or default executor that the task belongs to.
+    pub(crate) fn owner_key(&self) -> Option<MesosTaskKey> {
+        self.executor_key().or_else(|| {
+            Some(MesosTaskKey {
+                namespace: self.namespace().to_owned(),
+                name: self.task.spec.mesos_parent()?.to_owned(),
+            })
+        })
+    }
+
+    pub(super) fn group_member(&self) -> Option<TaskGroupPosition<'_>> {
+        let annotations = self.task.metadata.annotations.as_ref()?;
+        let mut parts = annotations.get(GROUP_ANNOTATION)?.split('/');
+        Some(TaskGroupPosition {
+            group: parts.next()?,
+            index: parts.next()?.parse().ok()?,
+            size: parts.next()?.parse().ok()?,
         })
     }
 

@@ -1,5 +1,7 @@
 //! Scenario tests of executors and their tasks, with simulated servers.
 
+mod groups;
+mod limits;
 mod losses;
 
 use std::sync::Arc;
@@ -136,6 +138,7 @@ impl ExecutorFixture {
                 Effect::Send(_, event) => words.push(summarize(&event)),
                 Effect::Close(stream) => words.push(format!("close {stream}")),
                 Effect::Stop(run) => words.push(format!("stop {run}")),
+                Effect::Resize(_, to) => words.extend(to.and_then(limits::describe)),
             }
         }
         words.join(", ")
@@ -356,16 +359,12 @@ fn tasks_end_with_their_executor() {
     assert_eq!(fixture.add_task("late"), "");
     assert_eq!(
         fixture.write(),
-        "f.last Finished, f.ran Failed",
+        "f.last Finished, f.ran Failed, f.late Dropped",
         "what was said comes first"
     );
     assert_eq!(fixture.status("ran")["reason"], "ExecutorTerminated");
     let message = fixture.status("ran")["message"].as_str().unwrap();
     assert!(message.ends_with("exited with code 1"), "{message}");
-    // A task that was just bound may arrive before its executor.
-    fixture.now.ms = fixture.hosts.wake_ms().unwrap();
-    fixture.handle(Event::Tick);
-    assert_eq!(fixture.write(), "f.late Dropped");
 }
 
 #[test]

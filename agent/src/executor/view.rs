@@ -24,15 +24,12 @@ struct ExecutorView<'a> {
 fn views_by_framework(objects: &[MesosTaskVersion]) -> BTreeMap<&str, Vec<ExecutorView<'_>>> {
     let mut executor_tasks: BTreeMap<_, Vec<&MesosTaskVersion>> = BTreeMap::new();
     for object in objects {
-        if let Some(host) = object.executor_key() {
+        if let Some(host) = object.owner_key() {
             executor_tasks.entry(host).or_default().push(object);
         }
     }
     let mut views: BTreeMap<&str, Vec<ExecutorView<'_>>> = BTreeMap::new();
-    for process in objects
-        .iter()
-        .filter(|object| object.executor_key().is_none())
-    {
+    for process in objects.iter().filter(|object| object.owner_key().is_none()) {
         let tasks = if process.executor_info().is_some() {
             executor_tasks.remove(&process.key()).unwrap_or_default()
         } else {

@@ -165,9 +165,10 @@ impl RunExit {
             StopReason::SpecChanged | StopReason::AgentStopped | StopReason::AgentRebooted => {
                 TaskState::Killed
             }
-            StopReason::Unhealthy | StopReason::DeadlineExceeded | StopReason::Evicted => {
-                TaskState::Failed
-            }
+            StopReason::Unhealthy
+            | StopReason::DeadlineExceeded
+            | StopReason::Evicted
+            | StopReason::ExecutorTerminated => TaskState::Failed,
         };
         let message = if matches!(self.cause, ExitCause::KilledBeforeStart { .. }) {
             stop.message_before_start()
@@ -200,14 +201,14 @@ impl RunExit {
         }
     }
 
-    /// Whether the command failed to start for a reason on the agent's side: a full disk or an
-    /// agent shutdown. Another agent or a later attempt may then be able to start it.
+    /// Whether the command failed to start for a reason on the agent's side: a full disk, an agent
+    /// shutdown or a missing executor. Another agent or a later attempt may be able to start it.
     pub(super) const fn is_refusal(&self) -> bool {
         matches!(
             self.cause,
             ExitCause::DiskFull { .. }
                 | ExitCause::KilledBeforeStart {
-                    stop: StopReason::AgentStopped
+                    stop: StopReason::AgentStopped | StopReason::ExecutorTerminated
                 }
         )
     }

@@ -95,6 +95,8 @@ pub(super) struct RunEntry {
     /// Whether the run was reported to a previous cluster, and the agent's current cluster has not
     /// listed the run's task yet.
     pub(super) is_foreign: bool,
+    /// Whether the run must wait for its default executor to start.
+    pub(super) awaits_parent: bool,
     stored: Option<StoredStatus>,
     /// The last status that this agent process reported and the servers stored.
     reported: Option<ObservedStatus>,
@@ -131,6 +133,7 @@ impl RunEntry {
         Self {
             run,
             notes: RunNotes::new(spec.not_enforced.clone()),
+            awaits_parent: spec.parent.as_ref().is_some_and(|own| own.run.is_none()),
             spec,
             is_abandoned: false,
             gc_at_ms: None,
@@ -254,12 +257,16 @@ impl RunEntry {
             return ReportDue::Later(backoff.until_ms);
         }
         self.detail_due_ms = None;
+        let mut status = observed.patch(agent, &stored.status.conditions);
+        if let Some(parent) = self.spec.parent_run() {
+            status["parentContainerId"] = format!("{}-{}", parent.uid(), parent.attempt()).into();
+        }
         ReportDue::Now(Box::new(StatusReport {
             id: id.clone(),
             namespace: self.spec.namespace.clone(),
             name: self.spec.name.clone(),
             version: stored.version,
-            status: observed.patch(agent, &stored.status.conditions),
+            status,
             observed,
         }))
     }

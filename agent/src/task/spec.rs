@@ -1,6 +1,8 @@
 //! `RunSpec`: everything that a supervisor needs to know about a run. It also serves as the run's
 //! checkpoint.
 
+mod parent;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +10,8 @@ use manifests::kinds::{PodSettings, RestartPolicy, Task, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::parent::parent_volumes;
+use self::parent::{DEFAULT_EXECUTOR_COMMAND, ParentRun};
 use super::confine::{self, HostFeatures, IsolationStep, RlimitResource};
 use super::container_spec::RunContainers;
 use super::id::RunId;
@@ -77,6 +81,9 @@ pub struct RunSpec {
     /// namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_user: Option<NamespaceUser>,
+    /// Set for a task of a Mesos task group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<ParentRun>,
 }
 
 /// The unprivileged user of a task's namespace. The agent fills in the fields when it prepares the run.
@@ -175,6 +182,11 @@ impl RunSpec {
         sandbox: &Path,
         pids_max: u64,
     ) -> Result<Self, String> {
+        if task.spec.is_default_executor() {
+            let mut task = task.clone();
+            task.spec.command = DEFAULT_EXECUTOR_COMMAND.map(str::to_owned).to_vec();
+            return Self::new(&task, id, agent, sandbox, pids_max);
+        }
         let mut problems = Vec::new();
         // An image can supply the command.
         let may_lack_command = task.spec.image.is_some() || !task.spec.containers.is_empty();
@@ -214,6 +226,7 @@ impl RunSpec {
             .spec
             .runs_as_namespace_user()
             .then(NamespaceUser::default);
+        spec.parent = ParentRun::from_task(task);
         spec.sandbox = sandbox.to_path_buf();
         spec.env = environment(task, id, agent, sandbox);
         Ok(spec)

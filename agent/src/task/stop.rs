@@ -23,6 +23,8 @@ pub enum StopReason {
     DeadlineExceeded,
     /// The run was evicted under resource pressure.
     Evicted,
+    /// The default executor of the run's task group has ended.
+    ExecutorTerminated,
 }
 
 /// The `status.reason` of a run whose probe failed. Kubernetes uses the same name for its probe
@@ -41,7 +43,9 @@ impl StopReason {
     #[must_use]
     pub(crate) const fn is_failure(self) -> bool {
         match self {
-            Self::Unhealthy | Self::DeadlineExceeded | Self::Evicted => true,
+            Self::Unhealthy | Self::DeadlineExceeded | Self::Evicted | Self::ExecutorTerminated => {
+                true
+            }
             Self::Requested | Self::SpecChanged | Self::AgentStopped | Self::AgentRebooted => false,
         }
     }
@@ -57,6 +61,7 @@ impl StopReason {
             Self::Unhealthy => UNHEALTHY,
             Self::DeadlineExceeded => DEADLINE_EXCEEDED,
             Self::Evicted => EVICTED,
+            Self::ExecutorTerminated => "ExecutorTerminated",
         }
     }
 
@@ -70,6 +75,7 @@ impl StopReason {
             Self::Unhealthy => "stopped because one of its probes failed",
             Self::DeadlineExceeded => "stopped because it ran longer than maxRunTime allows",
             Self::Evicted => "evicted because it used more of the host's resources than allowed",
+            Self::ExecutorTerminated => "stopped because its executor has ended",
         }
     }
 
@@ -85,6 +91,7 @@ impl StopReason {
             Self::Evicted => {
                 "it used more of the host's resources than allowed before the command was started"
             }
+            Self::ExecutorTerminated => "its executor has ended, or does not run on this agent",
         }
     }
 }

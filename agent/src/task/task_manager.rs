@@ -2,6 +2,7 @@
 //! effects.
 
 mod collect;
+mod groups;
 mod intake;
 mod inventory;
 mod launch_queue;
@@ -22,6 +23,7 @@ use super::run_entry::{ReportResponse, RunEntry, StatusReport};
 use super::spec::RunSpec;
 use super::status::{RunNote, RunNotes, STARTING_AFTER_MS};
 use super::stop::{Kill, StopReason};
+use groups::DefaultExecutors;
 use launch_queue::LaunchQueue;
 
 pub(crate) use launch_queue::LAUNCHES_MAX;
@@ -119,6 +121,7 @@ pub(crate) struct TaskManager {
     runs: BTreeMap<RunId, RunEntry>,
     timers: BTreeSet<(u64, RunId)>,
     launch_queue: LaunchQueue,
+    executors: DefaultExecutors,
     /// Runs that may have something to report.
     dirty: VecDeque<RunId>,
     in_flight: bool,
@@ -135,6 +138,7 @@ impl TaskManager {
             runs: BTreeMap::new(),
             timers: BTreeSet::new(),
             launch_queue: LaunchQueue::default(),
+            executors: DefaultExecutors::default(),
             dirty: VecDeque::new(),
             in_flight: false,
             is_shutting_down: false,
@@ -192,6 +196,7 @@ impl TaskManager {
             Event::KillAll => self.kill_all(now_ms, &mut effects),
             Event::DiskPressure => self.reclaim_disk_space(now_ms, &mut effects),
         }
+        self.reconcile_groups(now_ms, &mut effects);
         self.fill_launch_slots(now_ms, &mut effects);
         effects
     }
@@ -240,6 +245,9 @@ impl TaskManager {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
+        if self.executors.defers(id, entry, &event) {
+            return;
+        }
         let event = pods::with_kill_margin(entry, event);
         let kill_before = pods::pod_kill(entry).filter(|_| matches!(event, RunEvent::Kill { .. }));
         let before = mem::replace(&mut entry.run, RunState::Held);

@@ -5,6 +5,7 @@
 )]
 
 mod faults;
+mod groups;
 mod restored;
 
 use std::fmt::Write;

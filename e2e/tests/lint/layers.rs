@@ -154,7 +154,7 @@ const TABLES: &[LayerTable] = &[
         "agent/src/executor",
         &[
             &["call", "write_backoff", "messages", "object"],
-            &["event"],
+            &["event", "limits"],
             &["context", "view"],
             &["status"],
             &["executor_task"],

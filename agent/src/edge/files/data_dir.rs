@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rustix::fs::FlockOperation;
 
+use super::executor_limits::ExecutorLimits;
 use super::run::RunDir;
 use super::tree;
 use super::user_ids::UserIds;
@@ -25,6 +26,7 @@ pub(crate) struct AgentDataDir {
     root: PathBuf,
     log_limits: LogRotation,
     pub(crate) user_ids: UserIds,
+    pub(crate) executor_limits: ExecutorLimits,
     /// The flock, held until the agent exits.
     _lock: File,
 }
@@ -52,6 +54,7 @@ impl AgentDataDir {
         rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Self {
             user_ids: UserIds::new(&root),
+            executor_limits: ExecutorLimits::default(),
             root,
             log_limits: LogRotation::default(),
             _lock: lock,

@@ -2,6 +2,7 @@
 
 pub(crate) mod container;
 pub(crate) mod delegation;
+pub(crate) mod executor;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

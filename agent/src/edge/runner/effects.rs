@@ -20,6 +20,7 @@ use crate::edge::pod::PodWorkers;
 use crate::edge::prepare::{PrepareOutcome, RunPreparer};
 use crate::edge::probe::Prober;
 use crate::edge::process::cgroup::Cgroups;
+use crate::edge::process::cgroup::executor::resize_before_start;
 use crate::edge::process::fork_server::ForkServer;
 use crate::edge::process::{downtime, follow, freezer, kill, prepare};
 use crate::edge::volume::LazyClient;
@@ -216,6 +217,7 @@ impl EffectRunner {
                 // start. Create them again.
                 cgroups.prepare(&run.to_string(), &spec.limits);
             }
+            resize_before_start(data_dir, &run, &spec);
             if skip_fork_server {
                 return follow::spawn(&program, &dir);
             }

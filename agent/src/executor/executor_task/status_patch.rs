@@ -64,7 +64,7 @@ impl ExecutorTask {
         if let Some(ending) = self.transition_if_unknown(is_stopped) {
             return WriteDue::Now(ending);
         }
-        let how = match liveness {
+        match liveness {
             ExecutorLiveness::Alive => {
                 let back = self.reconnect_event();
                 let ending = |event| {
@@ -82,10 +82,17 @@ impl ExecutorTask {
                     message,
                 ));
             }
-            ExecutorLiveness::Terminated(how) => how.as_str(),
-            ExecutorLiveness::Missing => "there is no such executor on this agent",
-        };
-        let message = format!("its executor has ended: {how}");
+            ExecutorLiveness::Terminated(end) => {
+                let event = if self.is_launched || end.has_failed_to_start {
+                    exited(Some(1), is_stopped)
+                } else {
+                    TaskEvent::Refused
+                };
+                return WriteDue::Now(InferredTransition::new(event, end.reason, &end.message));
+            }
+            ExecutorLiveness::Missing => {}
+        }
+        let message = "its executor has ended: there is no such executor on this agent";
         let at_ms = self.first_seen_ms + EXECUTOR_ARRIVAL_TIMEOUT_MS;
         let event = if self.is_launched {
             exited(Some(1), is_stopped)
@@ -119,6 +126,10 @@ impl ExecutorTask {
                     TaskEvent::Refused
                 };
                 InferredTransition::new(event, "AgentRestarted", message)
+            }
+            LaunchLoss::GroupKilled => {
+                let message = "a task of its group was killed before the group was launched";
+                InferredTransition::new(killed, KILL_REQUESTED, message)
             }
             LaunchLoss::ExecutorRestarted => {
                 let message =

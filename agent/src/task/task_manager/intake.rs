@@ -28,6 +28,7 @@ impl TaskManager {
         for observed in all {
             self.on_observed(observed, now_ms, effects);
         }
+        self.executors.on_synced();
     }
 
     pub(super) fn on_observed(
@@ -48,6 +49,7 @@ impl TaskManager {
                 return; // A stale version that refers to an earlier attempt.
             }
         }
+        self.observe_default_executor(observed, now_ms);
         match self.runs.get_mut(&observed.id) {
             Some(entry) => {
                 if entry.observe(observed) {
@@ -57,6 +59,7 @@ impl TaskManager {
             }
             None => self.on_new_task(observed, effects),
         }
+        self.observe_group_task(observed, now_ms);
     }
 
     /// Reconciles a known run with its task's stored state.
@@ -162,6 +165,7 @@ impl TaskManager {
     }
 
     pub(super) fn on_deleted(&mut self, uid: &str, now_ms: u64, effects: &mut Vec<Effect>) {
+        self.executors.on_deleted(uid);
         for id in self.runs_of(uid) {
             self.abandon(&id, now_ms, effects);
         }

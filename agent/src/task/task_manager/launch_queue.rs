@@ -28,7 +28,8 @@ impl TaskManager {
         let is_active = |other: &RunId| {
             other.attempt() < id.attempt() && self.run(other).is_some_and(|run| !run.is_over())
         };
-        if !self.runs_of(id.uid()).iter().any(is_active) {
+        let awaits_parent = self.runs.get(id).is_some_and(|entry| entry.awaits_parent);
+        if !awaits_parent && !self.runs_of(id.uid()).iter().any(is_active) {
             self.launch_queue.waiting.push_back(id.clone());
         }
     }

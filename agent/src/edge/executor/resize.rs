@@ -1,0 +1,28 @@
+//! Passes the limits that the state machine computes for executors on to their cgroups.
+
+use std::sync::Arc;
+
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::process::cgroup::executor::resize_pending;
+use crate::task::{CgroupLimits, RunId};
+
+/// Sets an executor's limits, or forgets the executor. Without a change, retries the limits that
+/// could not be set before.
+pub(super) async fn resize(
+    data_dir: &Arc<AgentDataDir>,
+    change: Option<(RunId, Option<CgroupLimits>)>,
+) {
+    let data_dir = Arc::clone(data_dir);
+    let resized = spawn_blocking(move || {
+        if let Some((run, limits)) = &change {
+            data_dir.executor_limits.set(run.clone(), *limits);
+        }
+        resize_pending(&data_dir, change.as_ref().map(|(run, _)| run));
+    });
+    if let Err(error) = resized.await {
+        warn!(%error, "cannot resize an executor");
+    }
+}
