@@ -3,6 +3,7 @@
 
 mod feasibility;
 pub(crate) mod host_permissions;
+pub(crate) mod parent;
 pub(crate) mod pod_security;
 mod process;
 pub(crate) mod progress;

@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 
 use self::mesos_origin::MesosOrigin;
 use super::{PlannedResult, create, versions};
+use crate::special::task::parent;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -186,6 +187,9 @@ impl AcceptContext<'_> {
         let task = staged
             .read(&key)
             .ok_or_else(|| StatusError::not_found(&self.tasks.group_resource(), name))?;
+        // Another task may have taken the parent's name since this one was created.
+        let namespace = self.write.namespace.as_deref().unwrap_or_default();
+        parent::check(staged, namespace, context, &task)?;
         match &wanted.resource_version {
             Some(version) if version != metadata::text(&task, "resourceVersion") => {
                 Err(StatusError::modified(&self.tasks.group_resource(), name))

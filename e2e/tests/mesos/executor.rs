@@ -65,7 +65,7 @@ async fn next_message(framework: &mut TestScheduler) -> TestResult<String> {
 }
 
 /// An offer of at least half a CPU. While the previous framework ends, its resources are offered in pieces.
-async fn large_offer(framework: &mut TestScheduler) -> TestResult<Value> {
+pub(crate) async fn large_offer(framework: &mut TestScheduler) -> TestResult<Value> {
     let is_large =
         |one: &Value| one["name"] == "cpus" && one["scalar"]["value"].as_f64() >= Some(0.5);
     loop {

@@ -7,9 +7,11 @@
 )]
 
 mod executor;
+mod executor_limits;
 mod failover;
 mod lifecycle;
 mod others;
+mod pods;
 mod protocol;
 mod strangers;
 mod table;
@@ -26,7 +28,7 @@ fn main() -> ExitCode {
 
 /// All tests.
 fn trials() -> Vec<Trial> {
-    let own: [(&str, fn()); 11] = [
+    let own: [(&str, fn()); 13] = [
         ("lifecycle::in_json", lifecycle::in_json),
         ("lifecycle::in_protobuf", lifecycle::in_protobuf),
         (
@@ -44,6 +46,14 @@ fn trials() -> Vec<Trial> {
         (
             "executor::gets_the_same_responses_as_from_mesos",
             executor::gets_the_same_responses_as_from_mesos,
+        ),
+        (
+            "executor_limits::follow_the_tasks",
+            executor_limits::follow_the_tasks,
+        ),
+        (
+            "pods::have_a_default_executor",
+            pods::have_a_default_executor,
         ),
         ("failover::loses_no_updates", failover::loses_no_updates),
         (

@@ -117,10 +117,11 @@ pub fn executor(info: &Value) -> Result<TaskSpec, TaskInfoError> {
         return Err(format!("Executor ID '{id}' {reason}"));
     }
     reject_unsupported(info)?;
-    let command = info
-        .get("command")
-        .ok_or("Custom executors must specify a command")?;
-    let mut spec = command_spec(command)?;
+    let mut spec = match info.get("command") {
+        Some(command) => command_spec(command)?,
+        None if info["type"] == "DEFAULT" => TaskSpec::default(),
+        None => return Err("Custom executors must specify a command".to_owned()),
+    };
     spec.resources = amounts::from_mesos(&info["resources"])?;
     spec.kill_policy =
         kill_policy(&serde_json::json!({"grace_period": info["shutdown_grace_period"]}));

@@ -138,6 +138,9 @@ pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>)
     if from.agent.is_some() {
         let container = format!("{uid}-{}", from.attempt);
         status["container_status"] = json!({"container_id": {"value": container}});
+        if let Some(parent) = &from.parent_container_id {
+            status["container_status"]["container_id"]["parent"] = json!({"value": parent});
+        }
     }
     let executor = info.and_then(|info| info.pointer("/executor/executor_id/value"));
     let executor = executor.and_then(Value::as_str).unwrap_or(id);
@@ -177,9 +180,20 @@ pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>)
 fn source(from: &TaskStatus) -> &'static str {
     match (from.source.as_deref(), from.state) {
         (Some("Agent"), TaskState::Dropped | TaskState::Lost | TaskState::Error) => "SOURCE_AGENT",
+        // No executor can report that it failed to start, or that it has ended.
+        (Some("Agent"), _) if from.reason.as_deref().is_some_and(is_executor_failure) => {
+            "SOURCE_AGENT"
+        }
         (Some("Agent"), _) => "SOURCE_EXECUTOR",
         (_, _) => "SOURCE_MASTER",
     }
+}
+
+fn is_executor_failure(reason: &str) -> bool {
+    matches!(
+        reason,
+        "LaunchFailed" | "FetchFailed" | "ExecutorTerminated" | "ExecutorRegistrationTimeout"
+    )
 }
 
 /// Returns the Mesos reason for an eviction.

@@ -70,8 +70,9 @@ pub(crate) fn executors(framework: &str, operations: &[Value]) -> BTreeMap<Strin
     let tasks = operations
         .iter()
         .flat_map(|operation| list(&operation["launch"]["task_infos"]));
-    let named = tasks.filter_map(|task| {
-        let info = with_defaults(framework, task.get("executor")?);
+    let groups = operations.iter().map(|one| &one["launch_group"]);
+    let named = tasks.chain(groups).filter_map(|owner| {
+        let info = with_defaults(framework, owner.get("executor")?);
         Some((check::id_value(&info["executor_id"])?.to_owned(), info))
     });
     named.collect()
@@ -89,6 +90,13 @@ fn with_defaults(framework: &str, info: &Value) -> Value {
         info["type"] = "CUSTOM".into();
     }
     info
+}
+
+/// The operation that launches a task.
+#[derive(Clone, Copy, Debug)]
+enum LaunchOperation {
+    Single,
+    Group,
 }
 
 /// The state while a plan is built.
@@ -155,7 +163,7 @@ pub(crate) fn plan(
 
 impl AcceptPlanner<'_> {
     fn launch(&mut self, info: &Value) {
-        if let Err(reason) = self.add(info) {
+        if let Err(reason) = self.add(info, LaunchOperation::Single) {
             let status = master_status(
                 info,
                 "TASK_ERROR",
@@ -168,7 +176,7 @@ impl AcceptPlanner<'_> {
     }
 
     /// Adds a task to the plan. Also adds the task's executor if it is not running yet.
-    fn add(&mut self, info: &Value) -> Result<(), String> {
+    fn add(&mut self, info: &Value, operation: LaunchOperation) -> Result<(), String> {
         let mut info = info.clone();
         let mut started = None;
         let mut executor_task = None;
@@ -201,7 +209,15 @@ impl AcceptPlanner<'_> {
         if self.names.contains(&name) {
             return Err(format!("Task has duplicate ID: {id}"));
         }
-        let spec = launch::task(&info, self.agent, executor_task)?;
+        let spec = match operation {
+            LaunchOperation::Group => self.group_task(&info, executor_task)?,
+            LaunchOperation::Single if info["executor"]["type"] == "DEFAULT" => {
+                return Err(
+                    "'ExecutorInfo.type' must be CUSTOM; DEFAULT needs LAUNCH_GROUP".to_owned(),
+                );
+            }
+            LaunchOperation::Single => launch::task(&info, self.agent, executor_task)?,
+        };
         let mut task = accepted_task(name.clone(), spec);
         let mut executor = started.map(|(name, spec)| accepted_task(name, spec));
         self.charge(&info, &mut task, executor.as_mut())?;

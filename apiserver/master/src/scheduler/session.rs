@@ -4,6 +4,7 @@
 //! All durable state is in those objects. A session only remembers what it has sent on its own
 //! stream. When the framework resubscribes, a new session rebuilds its state from the objects.
 
+mod executors;
 mod inverse;
 mod operations;
 mod reconcile;
@@ -74,6 +75,8 @@ pub(crate) struct SchedulerSession {
     names_by_id: BTreeMap<String, String>,
     /// Executor Task names by agent.
     executors_by_agent: BTreeMap<String, BTreeSet<String>>,
+    /// Executors that are being launched, by Task name.
+    planned_executors: BTreeMap<String, executors::PlannedExecutor>,
     /// The names of the failed tasks, by task group. Groups without a failed task have no entry.
     failed_by_group: BTreeMap<String, BTreeSet<String>>,
     /// Offers that were sent and not yet accepted or declined.
@@ -137,6 +140,7 @@ impl SchedulerSession {
             tasks: BTreeMap::new(),
             names_by_id: BTreeMap::new(),
             executors_by_agent: BTreeMap::new(),
+            planned_executors: BTreeMap::new(),
             failed_by_group: BTreeMap::new(),
             offers: BTreeSet::new(),
             resolved_offers: BTreeSet::new(),
@@ -230,6 +234,7 @@ impl SchedulerSession {
             .unwrap_or_default();
         let open = phase == OfferPhase::Open && offer.metadata.deletion_timestamp.is_none();
         if !open {
+            self.note_launched_executors(offer);
             return self.on_offer_removed(&name);
         }
         if self.resolved_offers.contains(&name) || !self.offers.insert(name.clone()) {
@@ -239,23 +244,13 @@ impl SchedulerSession {
         let role = mesos::names::role(pool);
         let mut shown =
             mesos::offer::to_mesos(&name, &offer.spec, &role, address, self.capabilities);
-        let executors = self.executors_on(&offer.spec.agent);
-        let executors: Vec<Value> = executors.map(|(_, id)| json!({"value": id})).collect();
+        let executors = self.executor_ids(&offer.spec.agent).into_iter();
+        let executors: Vec<Value> = executors.map(|id| json!({"value": id})).collect();
         if !executors.is_empty() {
             shown["executor_ids"] = executors.into();
         }
         self.respell_offer(&mut shown, pool);
         Some(SessionEffect::Send(events::offer(&shown)))
-    }
-
-    /// Returns the Task name and executor id of each non-terminal executor on an agent.
-    fn executors_on(&self, agent: &str) -> impl Iterator<Item = (&str, &str)> {
-        let names = self.executors_by_agent.get(agent).into_iter().flatten();
-        names.filter_map(move |name| {
-            let task = self.tasks.get(name)?;
-            let id = task.executor.as_deref()?;
-            (!task.state.is_terminal()).then_some((name.as_str(), id))
-        })
     }
 
     /// Handles the removal of an offer.
@@ -289,6 +284,8 @@ impl SchedulerSession {
     /// of failed groups. Such a task may not have been known when its group failed, or the first
     /// kill may have failed.
     pub(crate) fn tick(&mut self, now_ms: u64) -> Vec<SessionEffect> {
+        self.planned_executors
+            .retain(|_, planned| now_ms < planned.until_ms);
         let due = self.tasks.iter().filter(|(_, task)| {
             let sent = task.last_sent.as_ref();
             !task.updates.is_empty() && sent.is_some_and(|sent| sent.resend_at_ms <= now_ms)
@@ -321,13 +318,6 @@ impl SchedulerSession {
     #[must_use]
     pub(crate) fn task_name(&self, id: &str) -> Option<&str> {
         self.names_by_id.get(id).map(String::as_str)
-    }
-
-    /// Returns the Task name of a non-terminal executor on an agent.
-    #[must_use]
-    pub(crate) fn executor_task_name(&self, agent: &str, id: &str) -> Option<&str> {
-        let mut here = self.executors_on(agent);
-        here.find(|(_, own)| *own == id).map(|(name, _)| name)
     }
 
     /// Returns true if the Task with this name is terminal.

@@ -114,6 +114,10 @@ impl PodSecurityLevel {
         found.extend(shared.map(|field| format!("{field} must not affect the host")));
         let processes = process::all(spec);
         let has_image = processes.iter().any(|process| process.image.is_some());
+        if has_image && spec.mesos_parent().is_some() {
+            // The default executor is a host process, with which the image would share sockets.
+            found.insert("mesos.parent must not be set for an image".to_owned());
+        }
         for process in processes {
             // A host process could pass a directory file descriptor to root in the container, with
             // which it shares sockets.

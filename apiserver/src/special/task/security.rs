@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS, PRIVILEGED};
+use super::parent;
 use super::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use super::process::{self, namespace_user_conflict};
 use crate::authorize::is_superuser;
@@ -107,6 +108,10 @@ pub(crate) fn check(
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<String>, StatusError> {
+    if old.is_none() && write.resource.group == GROUP && write.resource.kind == "Task" {
+        let namespace = write.namespace.as_deref().unwrap_or_default();
+        parent::check(staged, namespace, context, object)?;
+    }
     let specs = || {
         let changed = changed_specs(&write.resource, object, old).into_iter();
         changed.map(|(_, path, spec)| (path, spec)).collect()

@@ -109,7 +109,7 @@ fn fit(
         let path = format!("spec.resources.{}", keys.join(","));
         StatusCause::new(path, format!("Invalid value: {}", texts.join("; ")))
     })?;
-    ports::allocate(task, requested, left, kept).map_err(|shortfalls| {
+    take(task, requested, left, kept).map_err(|shortfalls| {
         let shortfalls: Vec<String> = shortfalls
             .iter()
             .map(ResourceShortfall::to_string)
@@ -120,6 +120,26 @@ fn fit(
         );
         StatusCause::new("spec.resources", text)
     })
+}
+
+/// Allocates a task's resources and ports. A default executor also publishes the ports of its
+/// tasks, which are charged to those tasks.
+fn take(
+    task: &TaskSpec,
+    requested: Resources,
+    left: &Resources,
+    kept: &Ranges,
+) -> Result<TaskAllocation, Vec<ResourceShortfall>> {
+    if !task.is_default_executor() {
+        return ports::allocate(task, requested, left, kept);
+    }
+    let of_tasks = ports::fixed_ports([task]).difference(requested.ports());
+    let mut left = left.clone();
+    left.set_ports(left.ports().union(&of_tasks));
+    let mut own = ports::allocate(task, requested, &left, kept)?;
+    let charged = own.resources.ports().difference(&of_tasks);
+    own.resources.set_ports(charged);
+    Ok(own)
 }
 
 /// Returns true if the task is an executor of this framework that is running on the offer's agent.
@@ -300,5 +320,18 @@ mod tests {
             !executor("/spec/mesos", Value::Null),
             "a task like any other"
         );
+    }
+
+    #[test]
+    fn a_default_executor_is_not_charged_for_the_ports_of_its_tasks() {
+        let port = |number| json!({"containerPort": 80, "hostPort": number});
+        let executor = json!({
+            "mesos": {"executor": {"type": "DEFAULT"}}, "resources": {"ports": "[1-1]"},
+            "network": {"mode": "Bridge"}, "ports": [port(1), port(2)],
+        });
+        let executor: TaskSpec = serde_json::from_value(executor).unwrap();
+        let (own, none) = (executor.resources.exact().unwrap(), Ranges::default());
+        let taken = fit(&executor, &own, &none, &BTreeSet::new()).unwrap();
+        assert_eq!((taken.resources, taken.ports.len()), (own, 2));
     }
 }

@@ -95,6 +95,26 @@ async fn host_access_needs_a_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_task_joins_only_an_executor_that_its_writer_could_start() {
+    let tenant = TenantFixture::start().await;
+    let executor = json!({"command": null, "mesos": {"executor": {"type": "DEFAULT"}}});
+    tenant.create(JANE, TASKS, &task("hers", &executor)).await;
+    tenant.create(ADMIN, TASKS, &task("his", &executor)).await;
+    let member = |parent: &str| json!({"mesos": {"parent": parent}});
+    assert_eq!(dry_run(&tenant, JANE, &member("hers")).await.0, 201);
+    assert_eq!(dry_run(&tenant, ADMIN, &member("his")).await.0, 201);
+    for parent in ["his", "absent"] {
+        let response = dry_run(&tenant, JANE, &member(parent)).await;
+        assert_refused(&response, 422, "spec.mesos.parent: Forbidden");
+    }
+    assert_eq!(label(&tenant, "enforce", "baseline").await.0, 200);
+    let image = json!({"image": "app", "mesos": {"parent": "hers"}});
+    let response = dry_run(&tenant, JANE, &image).await;
+    assert_refused(&response, 403, "spec.mesos.parent must not");
+    tenant.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_enforced_level_applies_to_all_users() {
     let tenant = TenantFixture::start().await;
     let image = json!({"image": "app"});

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use manifests::kinds::Task;
+use manifests::lifecycle::TaskState;
 use mesos::names;
 use serde_json::Value;
 
 use crate::edge::calls::SchedulerCallContext;
+use crate::edge::now_ms;
 use crate::scheduler::accept::{self, ResolvedExecutor};
 
 impl SchedulerCallContext<'_> {
@@ -49,6 +51,10 @@ impl SchedulerCallContext<'_> {
                 .with_session(|session| session.is_terminal(&name))
             {
                 let Some(task) = tasks.get_opt(&name).await? else {
+                    self.stream.update_session(|session| {
+                        session.plan_executor(&name, agent, executor, now_ms());
+                        None
+                    });
                     return Ok(ResolvedExecutor::New { name });
                 };
                 if is_usable(&task) {
@@ -67,6 +73,7 @@ impl SchedulerCallContext<'_> {
 fn is_usable(task: &Task) -> bool {
     let state = task.status.as_ref().map(|status| status.state);
     !state.unwrap_or_default().is_terminal()
+        && state != Some(TaskState::Killing)
         && !task.spec.killed
         && task.metadata.deletion_timestamp.is_none()
 }

@@ -1,57 +1,33 @@
 //! Plans LAUNCH_GROUP: a task group is launched as a whole or not at all.
 
+mod share;
+mod validate;
+
+use manifests::kinds::TaskSpec;
 use mesos::{launch, names};
 use serde_json::Value;
 
-use super::{AcceptPlanner, list, master_status};
+use super::{AcceptPlanner, LaunchOperation, list, master_status};
 use crate::scheduler::events;
 use crate::scheduler::session::GROUP_LABEL;
 
+/// The annotation on a group's task in a custom executor: `GROUP/INDEX/SIZE`. The agent delivers
+/// the group once it has all of these tasks.
+const POSITION_ANNOTATION: &str = "mesos.stoa.dev/group-position";
+
 impl AcceptPlanner<'_> {
-    /// Adds all tasks of a task group to the plan, or none if one is invalid. The agent acts as
-    /// their executor.
+    /// Adds all tasks of a task group to the plan, or none if one is invalid.
     pub(super) fn launch_group(&mut self, group: &Value) {
         let infos = list(&group["task_group"]["tasks"]);
         let before = (
             self.remaining.clone(),
-            self.plan.tasks.len(),
-            self.plan.infos.len(),
+            self.plan.clone(),
+            self.names.clone(),
         );
-        let mut error = None;
-        if group["executor"]["type"] == "CUSTOM" {
-            error = Some("Groups run in the default executor: its type must be DEFAULT".to_owned());
-        }
-        for info in infos {
-            if error.is_some() {
-                break;
-            }
-            error = match info.get("executor") {
-                Some(_) => Some(format!(
-                    "'TaskInfo.executor' must not be set in a group: {}",
-                    launch::task_id(info)
-                )),
-                None => self.add(info).err(),
-            };
-        }
-        let Some(reason) = error else {
-            let first = infos.first().map(launch::task_id).unwrap_or_default();
-            let label = names::group(first, self.now_s);
-            for task in &mut self.plan.tasks[before.1..] {
-                let labels = task
-                    .metadata
-                    .get_or_insert_default()
-                    .labels
-                    .get_or_insert_default();
-                labels.insert(GROUP_LABEL.to_owned(), label.clone());
-            }
+        let Err(reason) = self.add_group(&group["executor"], infos) else {
             return;
         };
-        self.remaining = before.0;
-        for task in self.plan.tasks.drain(before.1..) {
-            let name = task.metadata.and_then(|metadata| metadata.name);
-            _ = name.is_some_and(|name| self.names.remove(&name));
-        }
-        self.plan.infos.truncate(before.2);
+        (self.remaining, self.plan, self.names) = before;
         for info in infos {
             let status = master_status(
                 info,
@@ -63,4 +39,64 @@ impl AcceptPlanner<'_> {
             self.plan.rejections.push(events::update(&status));
         }
     }
+
+    fn add_group(&mut self, executor: &Value, infos: &[Value]) -> Result<(), String> {
+        validate::group(self.framework, executor, infos)?;
+        let first = infos.first().map(launch::task_id).unwrap_or_default();
+        let (group, start) = (names::group(first, self.now_s), self.plan.tasks.len());
+        for (index, info) in infos.iter().enumerate() {
+            let mut info = info.clone();
+            info["executor"] = executor.clone();
+            let added = self.add(&info, LaunchOperation::Group);
+            let id = launch::task_id(&info);
+            added.map_err(|reason| format!("Task '{id}' is invalid: {reason}"))?;
+            let added = self.plan.tasks.last_mut();
+            let Some(metadata) = added.and_then(|task| task.metadata.as_mut()) else {
+                continue;
+            };
+            if is_default(executor) {
+                let labels = metadata.labels.get_or_insert_default();
+                labels.insert(GROUP_LABEL.to_owned(), group.clone());
+            } else {
+                let position = format!("{group}/{index}/{}", infos.len());
+                let annotations = metadata.annotations.get_or_insert_default();
+                annotations.insert(POSITION_ANNOTATION.to_owned(), position);
+            }
+        }
+        share::persistent_volumes(&mut self.plan.tasks[start..])
+    }
+
+    /// Converts a task of a group, which has both a command and an executor. `executor` is the name
+    /// of the executor's Task.
+    pub(super) fn group_task(
+        &self,
+        info: &Value,
+        executor: Option<String>,
+    ) -> Result<TaskSpec, String> {
+        // The agent runs the command itself, or else leaves it to the custom executor.
+        let (field, parent, custom) = if is_default(&info["executor"]) {
+            ("executor", executor, None)
+        } else {
+            ("command", None, executor)
+        };
+        let mut plain = info.clone();
+        let removed = plain.as_object_mut().and_then(|own| own.remove(field));
+        let mut spec = launch::task(&plain, self.agent, custom)?;
+        if parent.is_some() {
+            share::inherit(&mut spec, info, &launch::executor(&info["executor"])?);
+        }
+        let mesos = spec.mesos.get_or_insert_default();
+        mesos.parent = parent;
+        if let (Some(stored), Some(removed)) = (&mut mesos.task, removed) {
+            stored[field] = removed;
+        }
+        Ok(spec)
+    }
 }
+
+fn is_default(executor: &Value) -> bool {
+    executor["type"] == "DEFAULT"
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,16 +1,15 @@
 //! Tests of which tasks an ACCEPT launches and which it rejects.
 
 use super::*;
-use crate::scheduler::session::GROUP_LABEL;
 
-fn offer() -> OfferSpec {
+pub(super) fn offer() -> OfferSpec {
     serde_json::from_value(json!({
         "framework": "f", "pool": "default", "agent": "a1", "resources": {"cpus": "1", "mem": "100Mi"},
     }))
     .unwrap()
 }
 
-fn info(id: &str, cpus: f64, more: &Value) -> Value {
+pub(super) fn info(id: &str, cpus: f64, more: &Value) -> Value {
     let mut info = json!({
         "name": "t", "task_id": {"value": id}, "agent_id": {"value": "a1"},
         "resources": [{"name": "cpus", "type": "SCALAR", "scalar": {"value": cpus}}],
@@ -21,7 +20,7 @@ fn info(id: &str, cpus: f64, more: &Value) -> Value {
     info
 }
 
-fn framework() -> LaunchingFramework<'static> {
+pub(super) fn framework() -> LaunchingFramework<'static> {
     LaunchingFramework {
         id: "f",
         info: &Value::Null,
@@ -30,11 +29,11 @@ fn framework() -> LaunchingFramework<'static> {
     }
 }
 
-fn command() -> Value {
+pub(super) fn command() -> Value {
     json!({"command": {"value": "true"}})
 }
 
-fn names(plan: &AcceptPlan) -> Vec<&str> {
+pub(super) fn names(plan: &AcceptPlan) -> Vec<&str> {
     let meta = plan.tasks.iter().filter_map(|task| task.metadata.as_ref());
     meta.filter_map(|meta| meta.name.as_deref()).collect()
 }
@@ -82,24 +81,6 @@ fn an_executor_is_started_once_before_its_tasks() {
     assert_eq!(plan.rejections.len(), 1);
     assert_eq!(plan.infos[0]["executor"]["framework_id"]["value"], "f");
     assert_eq!(plan.infos[0]["executor"]["type"], "CUSTOM");
-}
-
-#[test]
-fn a_group_is_launched_atomically() {
-    let group = |cpus: f64| {
-        let tasks = [info("1", cpus, &command()), info("2", cpus, &command())];
-        let operation = json!({"type": "LAUNCH_GROUP", "launch_group": {
-            "executor": {"type": "DEFAULT", "executor_id": {"value": "D"}}, "task_group": {"tasks": tasks},
-        }});
-        plan(framework(), &[offer()], &[operation], &BTreeMap::new(), 0.0)
-    };
-    let whole = group(0.5);
-    let label = |task: &AcceptedTask| {
-        task.metadata.as_ref().unwrap().labels.as_ref().unwrap()[GROUP_LABEL].clone()
-    };
-    assert_eq!(label(&whole.tasks[0]), label(&whole.tasks[1]));
-    let none = group(0.6);
-    assert_eq!((none.tasks.len(), none.rejections.len()), (0, 2));
 }
 
 #[test]

@@ -50,6 +50,7 @@ impl SchedulerSession {
             .as_ref()
             .and_then(|info| check::id_value(&info["executor_id"]));
         let mut effects = Vec::new();
+        self.planned_executors.remove(&name);
         let known = self.tasks.entry(name.clone()).or_default();
         let before = (!known.status.is_null()).then_some(known.state);
         known.stale = false;

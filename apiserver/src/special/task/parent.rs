@@ -1,0 +1,41 @@
+//! Admission of `spec.mesos.parent`. A task can change the files that the other tasks of its
+//! executor run, so joining an executor needs the permission that starting it needed.
+
+use manifests::kinds::GROUP;
+use objects::status::{StatusCause, StatusError};
+use objects::{keys, metadata};
+use serde_json::Value;
+
+use super::host_permissions::{self, AGENT_USERS};
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
+
+/// Checks a task that is created or bound.
+///
+/// # Errors
+/// 422 if the writer may not use the agent's users, and the parent does not run as the namespace's
+/// user.
+pub(crate) fn check(
+    staged: &mut StagedTxn,
+    namespace: &str,
+    context: &WriteContext<'_>,
+    task: &Value,
+) -> Result<(), StatusError> {
+    let Some(name) = task["spec"]["mesos"]["parent"].as_str() else {
+        return Ok(());
+    };
+    if host_permissions::may_use(namespace, context, AGENT_USERS) {
+        return Ok(());
+    }
+    let parent = staged.read(&keys::object(GROUP, "tasks", Some(namespace), name));
+    if parent.is_some_and(|parent| parent["spec"]["namespaceUser"] == true) {
+        return Ok(());
+    }
+    let text = format!(
+        "without the permission {AGENT_USERS}, it must name an existing task that runs as the \
+         namespace's user"
+    );
+    let causes = vec![StatusCause::forbidden("spec.mesos.parent", &text)];
+    let name = metadata::text(task, "name");
+    Err(StatusError::invalid(GROUP, "Task", name, causes))
+}
