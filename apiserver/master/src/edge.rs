@@ -20,6 +20,8 @@ pub(crate) mod scheduler;
 
 pub(crate) mod service;
 
+mod storage;
+
 pub(crate) mod subscribe;
 
 pub(crate) mod zk;

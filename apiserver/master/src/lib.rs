@@ -19,6 +19,8 @@ mod scheduler;
 
 pub mod operator;
 
+mod storage;
+
 mod zk;
 
 pub mod edge;

@@ -54,6 +54,7 @@ mod tests;
 
 use mesos_listener::{MesosRequest, MesosResponse};
 
+pub(crate) use browser::check_cross_site;
 pub use call::operator_calls;
 pub(crate) use counters::MessageCounters;
 use edge::OperatorCache;
@@ -98,10 +99,7 @@ pub async fn handle(
     request: &MesosRequest,
 ) -> MesosResponse {
     let path = normalize_path(&request.path);
-    let result = match (
-        browser::check_cross_site(caller.principal.as_deref(), request),
-        path,
-    ) {
+    let result = match (check_cross_site(caller.principal.as_deref(), request), path) {
         (Some(error), _) => Err(error),
         (None, path) if CALL_PATHS.iter().any(|own| page::matches_path(own, path)) => {
             call::handle(context, caller, request).await

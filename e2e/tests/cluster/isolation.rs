@@ -39,6 +39,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         let a = IsolationTenant::populate(&admin, &resources, A, MARKER).await?;
         let b = IsolationTenant::populate(&admin, &resources, B, MARKER_OF_B).await?;
         let framework = mesos::subscribe(&cluster.mesos_address(&leader)?, &a).await?;
+        mesos::populate_storage(&cluster.mesos_address(&follower)?, &a).await?;
         let requests = api::requests(&admin, &resources).await?;
         let before = a.snapshot(&admin, &resources).await?;
         let attempts = async {

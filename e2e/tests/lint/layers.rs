@@ -80,7 +80,7 @@ const TABLES: &[LayerTable] = &[
     (
         "apiserver/master/src",
         &[
-            &["scheduler", "zk"],
+            &["scheduler", "storage", "zk"],
             &["context"],
             &["auth"],
             &["operator"],

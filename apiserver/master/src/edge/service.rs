@@ -17,8 +17,8 @@ use mesos_listener::{MesosRequest, MesosResponse, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::lease;
 use super::scheduler::{self, SchedulerApiState};
+use super::{lease, storage};
 use crate::auth::MesosAuthenticator;
 use crate::context::{AuthorizeFn, FaultDomain, ImpersonateFn, MasterContext};
 use crate::operator;
@@ -61,12 +61,12 @@ impl std::fmt::Debug for Options {
     }
 }
 
-/// Returns all served paths. Every path except that of the scheduler API is also served under the
-/// prefix `/master` and with a `.json` suffix. In requests, the path `/quota/` is followed by a
-/// role name.
+/// Returns all served paths. Every path of the operator API is also served under the prefix
+/// `/master` and with a `.json` suffix. In requests, the path `/quota/` is followed by a role name.
 #[must_use]
 pub fn paths() -> Vec<&'static str> {
-    let paths: BTreeSet<_> = operator::paths().chain([SCHEDULER_PATH]).collect();
+    let others = storage::PATHS.into_iter().chain([SCHEDULER_PATH]);
+    let paths: BTreeSet<_> = operator::paths().chain(others).collect();
     paths.into_iter().collect()
 }
 
@@ -160,7 +160,7 @@ async fn cluster_id(client: &Client, stop: &CancellationToken) -> Option<String>
     None
 }
 
-/// Routes requests to the scheduler API or the operator API.
+/// Routes requests to the scheduler API, the operator API or the storage of `libmesos.so`.
 struct MasterRouter {
     state: Arc<SchedulerApiState>,
     authenticator: MesosAuthenticator,
@@ -177,6 +177,9 @@ impl Service for MasterRouter {
                 .authenticate(&self.state.context, &request, REALM)
                 .await
             {
+                Ok(caller) if storage::PATHS.contains(&request.path.as_str()) => {
+                    storage::handle(&caller, &request).await
+                }
                 Ok(caller) => {
                     // The watch counts the agents' registrations and removals for the metrics.
                     if request.path.contains("metrics") {

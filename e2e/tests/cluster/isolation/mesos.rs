@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::mesos::http::{RawHttpConnection, RawHttpRequest};
+use harness::mesos::http::{self, RawHttpConnection, RawHttpRequest};
 use harness::{TestResult, error};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -71,6 +71,26 @@ pub(super) async fn subscribe(
     })
 }
 
+/// Builds calls to a State and a Log, which have the same name for every tenant.
+fn storage_calls(state: &[Value], log: &[Value]) -> Vec<RawHttpRequest> {
+    let request = |path, one: &Value| call(path, &json!({"store": "x", "call": one}));
+    let state = state.iter().map(|one| request("/stoa/state", one));
+    state
+        .chain(log.iter().map(|one| request("/stoa/log", one)))
+        .collect()
+}
+
+/// Gives A a Log and two variables, with the marker as a name and as a version.
+pub(super) async fn populate_storage(address: &str, a: &IsolationTenant) -> TestResult<()> {
+    let store =
+        |name| json!({"store": {"name": name, "expected": "", "version": MARKER, "value": ""}});
+    for request in storage_calls(&[store("x"), store(MARKER)], &[json!("elect")]) {
+        let response = http::round_trip(address, &with_credentials(a, request)).await?;
+        response.expect_status(200)?;
+    }
+    Ok(())
+}
+
 /// Builds every request, targeting A's framework, task, role and agent.
 fn requests(framework: &str) -> Vec<RawHttpRequest> {
     let mut all = Vec::new();
@@ -94,6 +114,19 @@ fn requests(framework: &str) -> Vec<RawHttpRequest> {
         all.push(call("/api/v1", &body(&name)).with_header("Accept", "application/x-protobuf"));
     }
     all.extend(SCHEDULER_CALLS.map(|name| call("/api/v1/scheduler", &body(name))));
+    let state = [
+        json!("names"),
+        json!({"fetch": {"name": "x"}}),
+        json!({"store": {"name": "x", "expected": "", "version": "1", "value": ""}}),
+        json!({"expunge": {"name": "x", "expected": "1"}}),
+    ];
+    let log = [
+        json!("elect"),
+        json!("bounds"),
+        json!({"write": {"writer": "", "position": 1, "action": {"truncate": 1}}}),
+        json!({"read": {"from": 0, "to": 0}}),
+    ];
+    all.extend(storage_calls(&state, &log));
     all
 }
 
