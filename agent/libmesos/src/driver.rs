@@ -12,6 +12,7 @@ mod call;
 mod callback;
 pub(crate) mod executor;
 pub(crate) mod scheduler;
+pub(crate) mod v1;
 
 /// Unix time in seconds.
 type UnixSeconds = f64;
@@ -145,6 +146,27 @@ pub(crate) trait DriverProtocol {
     /// the framework ID.
     fn encode_call(&self, call: &DriverCall) -> Option<Vec<u8>>;
 
+    /// Handles a new connection, before the subscription.
+    fn on_connect(&mut self, _: &mut DriverState) {}
+
+    /// Whether the subscription must wait for the application to send it.
+    fn awaits_application(&self) -> bool {
+        false
+    }
+
+    /// Whether the application has given up the current connection.
+    fn has_left_connection(&self) -> bool {
+        false
+    }
+
+    /// Handles a subscription that the server refused.
+    fn on_refused(&mut self, shared: &mut DriverState, reason: String) {
+        shared.fail(reason);
+    }
+
+    /// Handles the end of a connection, whether or not it had a subscription.
+    fn on_close(&mut self, _: &mut DriverState) {}
+
     /// Handles an event from the server.
     fn on_event(&mut self, shared: &mut DriverState, event: &[u8]);
 
@@ -164,14 +186,18 @@ pub(crate) trait DriverProtocol {
     fn idle_timeout_ms(&self) -> Option<u64>;
 
     /// How long to keep reconnecting before `give_up` is called. `None` means no limit.
-    fn reconnect_timeout_ms(&self) -> Option<u64>;
+    fn reconnect_timeout_ms(&self) -> Option<u64> {
+        None
+    }
 
     /// Handles the expiry of the reconnect timeout.
-    fn give_up(&mut self, shared: &mut DriverState);
+    fn give_up(&mut self, _: &mut DriverState) {}
 
     /// Returns the milliseconds that the application has left before it is killed. Returns `Some`
     /// only once, after a shutdown request.
-    fn take_shutdown_grace_ms(&mut self) -> Option<u64>;
+    fn take_shutdown_grace_ms(&mut self) -> Option<u64> {
+        None
+    }
 }
 
 /// The state machine behind a Java scheduler or executor driver.
@@ -283,6 +309,21 @@ impl<P: DriverProtocol> MesosDriver<P> {
     /// Whether the callback queue is full, so that no more events should be read.
     pub(crate) fn is_full(&self) -> bool {
         self.shared.callbacks_bytes > CALLBACKS_BYTES_MAX
+    }
+
+    /// Handles a new connection, before the subscription.
+    pub(crate) fn on_connect(&mut self) {
+        self.protocol.on_connect(&mut self.shared);
+    }
+
+    /// Handles a subscription that the server refused.
+    pub(crate) fn on_refused(&mut self, reason: String) {
+        self.protocol.on_refused(&mut self.shared, reason);
+    }
+
+    /// Handles the end of a connection, whether or not it had a subscription.
+    pub(crate) fn on_close(&mut self) {
+        self.protocol.on_close(&mut self.shared);
     }
 
     /// Handles an event from the server.

@@ -6,4 +6,6 @@ mod detect;
 mod java;
 mod natives;
 mod runtime;
+mod storage;
 mod system;
+mod tls;

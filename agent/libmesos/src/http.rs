@@ -1,14 +1,19 @@
 //! A minimal HTTP/1.1 client codec: request and response heads, and body framing.
 
+use base64::Engine;
+
 /// Size limit of a response head.
 const HEAD_MAX: usize = 64 << 10;
 
-/// Builds the head of a `POST` with a protobuf body, including the final empty line.
+/// Builds the `Authorization` value for `user:password`.
+pub(crate) fn basic(pair: impl AsRef<[u8]>) -> String {
+    let pair = base64::engine::general_purpose::STANDARD.encode(pair);
+    format!("Basic {pair}")
+}
+
+/// Builds the head of a `POST`, including the final empty line.
 pub(crate) fn post(host: &str, path: &str, length: usize, headers: &[(&str, &str)]) -> Vec<u8> {
-    let mut head = format!(
-        "POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/x-protobuf\r\n\
-         Accept: application/x-protobuf\r\nContent-Length: {length}\r\n"
-    );
+    let mut head = format!("POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {length}\r\n");
     for (name, value) in headers {
         // Strip control characters, so that credentials cannot inject headers.
         let value: String = value.chars().filter(|c| !c.is_control()).collect();

@@ -6,4 +6,6 @@ mod edge;
 mod frames;
 mod http;
 mod masters;
+mod storage;
+mod tls;
 mod zookeeper;

@@ -5,6 +5,9 @@ use std::collections::VecDeque;
 /// Mesos's default port.
 const DEFAULT_PORT: u16 = 5050;
 
+/// The prefix of an address that needs TLS, whatever the environment says.
+pub(crate) const HTTPS: &str = "https://";
+
 /// Maximum number of redirects to follow before backing off. This ends a redirect loop.
 const REDIRECTS_MAX: usize = 5;
 
@@ -21,7 +24,7 @@ const BACKOFF_MAX_MS: u64 = 60_000;
 /// A driver's parsed `master` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MasterLocation {
-    /// `host:port` of each master.
+    /// `host:port` or `https://host:port` of each master.
     Hosts(Vec<String>),
     /// The ZooKeeper servers, and the path under which masters register.
     ZooKeeper {
@@ -35,7 +38,8 @@ pub(crate) enum MasterLocation {
 }
 
 impl MasterLocation {
-    /// Parses `host`, `host:port`, `h1:p1,h2:p2`, `zk://h1:p1,h2:p2/path` or `file:///path`.
+    /// Parses `host`, `host:port`, `h1:p1,h2:p2`, `https://h1:p1,h2:p2`, `zk://h1:p1,h2:p2/path` or
+    /// `file:///path`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let text = text.strip_prefix("mesos://").unwrap_or(text);
@@ -57,8 +61,35 @@ impl MasterLocation {
                     .to_owned(),
             );
         }
+        if text.contains(HTTPS) {
+            let hosts = text.replace(HTTPS, "").replace("/,", ",");
+            let hosts = parse_addresses(hosts.trim_end_matches('/'), DEFAULT_PORT)?;
+            let secure = hosts.iter().map(|host| format!("{HTTPS}{host}"));
+            return Ok(Self::Hosts(secure.collect()));
+        }
         parse_addresses(text, DEFAULT_PORT).map(Self::Hosts)
     }
+
+    /// Whether this is a list of `https://` addresses.
+    pub(crate) fn is_https(&self) -> bool {
+        matches!(self, Self::Hosts(hosts) if hosts.iter().any(|host| host.starts_with(HTTPS)))
+    }
+
+    /// Moves the first host to the end, so that another one is tried first.
+    pub(crate) fn rotate(&mut self) {
+        if let Self::Hosts(hosts) | Self::ZooKeeper { hosts, .. } = self {
+            hosts.rotate_left(1);
+        }
+    }
+}
+
+/// Gives an address that the master at `source` named the scheme of `source`, so that a failover or
+/// a redirect never leaves TLS.
+pub(crate) fn with_scheme_of(source: &str, address: String) -> String {
+    if source.starts_with(HTTPS) && !address.starts_with(HTTPS) {
+        return format!("{HTTPS}{address}");
+    }
+    address
 }
 
 /// Parses a comma-separated list of addresses.
@@ -217,6 +248,10 @@ mod tests {
             ("10.0.0.1:5051", hosts(&["10.0.0.1:5051"])),
             ("mesos://m1", hosts(&["m1:5050"])),
             ("a:1, b:2,c", hosts(&["a:1", "b:2", "c:5050"])),
+            (
+                "https://a/,b:2,https://c:3/",
+                hosts(&["https://a:5050", "https://b:2", "https://c:3"]),
+            ),
             ("::1", hosts(&["[::1]:5050"])),
             ("[::1]:7,[fe80::1]", hosts(&["[::1]:7", "[fe80::1]:5050"])),
             (
@@ -272,6 +307,13 @@ mod tests {
             ("\n\u{1}", None),
         ] {
             assert_eq!(znode_address(json.as_bytes()).as_deref(), address, "{json}");
+        }
+    }
+
+    #[test]
+    fn addresses_from_an_https_master_keep_tls() {
+        for (source, expected) in [("https://a:1", "https://b:1"), ("a:1", "b:1")] {
+            assert_eq!(with_scheme_of(source, "b:1".to_owned()), expected);
         }
     }
 

@@ -9,6 +9,7 @@
 mod executor;
 mod executor_limits;
 mod failover;
+mod jvm;
 mod lifecycle;
 mod others;
 mod pods;
@@ -82,5 +83,6 @@ fn trials() -> Vec<Trial> {
     own.chain([protocol])
         .chain(volumes::trials())
         .chain(others::trials())
+        .chain([jvm::trial()])
         .collect()
 }

@@ -219,12 +219,7 @@ impl SchedulerProtocol {
     fn on_subscribed(&mut self, shared: &mut DriverState, event: &[u8]) {
         let id = frames::bytes(event, 1).map(<[u8]>::to_vec);
         let id = id.or_else(|| self.id.clone()).unwrap_or_default();
-        let heartbeat = frames::double(event, 2).filter(|seconds| *seconds > 0.0);
-        let idle_timeout = heartbeat.map(|seconds| seconds * HEARTBEATS_MISSED_MAX);
-        let idle_timeout =
-            idle_timeout.and_then(|s| std::time::Duration::try_from_secs_f64(s).ok());
-        self.idle_timeout_ms =
-            idle_timeout.and_then(|idle_timeout| idle_timeout.as_millis().try_into().ok());
+        self.idle_timeout_ms = idle_timeout_ms(event);
         // If the master sends no `MasterInfo`, supply the fields that Java requires.
         let placeholder = || {
             ProtoBuilder::new()
@@ -362,16 +357,6 @@ impl DriverProtocol for SchedulerProtocol {
     fn idle_timeout_ms(&self) -> Option<u64> {
         self.idle_timeout_ms
     }
-
-    fn reconnect_timeout_ms(&self) -> Option<u64> {
-        None
-    }
-
-    fn give_up(&mut self, _: &mut DriverState) {}
-
-    fn take_shutdown_grace_ms(&mut self) -> Option<u64> {
-        None
-    }
 }
 
 impl MesosDriver<SchedulerProtocol> {
@@ -404,6 +389,13 @@ impl MesosDriver<SchedulerProtocol> {
         }
         shared.status
     }
+}
+
+/// Returns how long a stream may be idle, given the body of its SUBSCRIBED event.
+pub(super) fn idle_timeout_ms(subscribed: &[u8]) -> Option<u64> {
+    let heartbeat = frames::double(subscribed, 2).filter(|seconds| *seconds > 0.0)?;
+    let timeout = std::time::Duration::try_from_secs_f64(heartbeat * HEARTBEATS_MISSED_MAX);
+    timeout.ok()?.as_millis().try_into().ok()
 }
 
 /// Returns the tasks that a LAUNCH or LAUNCH_GROUP operation launches.

@@ -1,12 +1,14 @@
-//! TCP connections: HTTP calls with their responses, and event streams.
+//! TCP and TLS connections: HTTP calls with their responses, and event streams.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::tls;
 use crate::frames::RecordIoReader;
 use crate::http::{self, CallResponseHead, HttpBodyDecoder};
+use crate::masters::HTTPS;
 
 /// Connect timeout. A live server accepts within milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -14,13 +16,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response timeout. Some servers delay a "busy" response by a few seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Size limit of a response body. Bodies are normally empty or one sentence.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Size limit of a response body. The largest holds a log entry of 4 MiB in base64.
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// A connection to a server.
 #[derive(Debug)]
 pub(super) struct MasterConnection {
     socket: Arc<TcpStream>,
+    tls: Option<Box<rustls::ClientConnection>>,
     address: String,
     /// Bytes received but not yet consumed.
     unread: Vec<u8>,
@@ -36,7 +39,19 @@ pub(super) struct CallResponse {
 }
 
 impl MasterConnection {
-    /// Connects to `host:port`. Every address of the host is tried.
+    /// Connects to a master, with TLS if its address or the environment requires it.
+    pub(super) fn open_master(address: &str) -> io::Result<Self> {
+        let config = tls::client_config(address.starts_with(HTTPS)).map_err(io::Error::other)?;
+        let host = address.trim_start_matches(HTTPS);
+        let mut connection = Self::open(host)?;
+        address.clone_into(&mut connection.address);
+        if let Some(config) = config {
+            connection.tls = Some(Box::new(tls::handshake(config, host, &connection.socket)?));
+        }
+        Ok(connection)
+    }
+
+    /// Connects to `host:port` without TLS. Every address of the host is tried.
     pub(super) fn open(address: &str) -> io::Result<Self> {
         let mut failure = io::Error::new(ErrorKind::NotFound, "the host has no address");
         for target in address.to_socket_addrs()? {
@@ -47,6 +62,7 @@ impl MasterConnection {
                     socket.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
                     return Ok(Self {
                         socket: Arc::new(socket),
+                        tls: None,
                         address: address.to_owned(),
                         unread: Vec::new(),
                     });
@@ -57,14 +73,9 @@ impl MasterConnection {
         Err(failure)
     }
 
-    /// Writes raw (non-HTTP) bytes.
-    pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        (&*self.socket).write_all(bytes)
-    }
-
-    /// Fills `bytes` with raw (non-HTTP) bytes.
-    pub(super) fn read_exact(&mut self, bytes: &mut [u8]) -> io::Result<()> {
-        (&*self.socket).read_exact(bytes)
+    /// The address that the connection was opened with.
+    pub(super) fn address(&self) -> &str {
+        &self.address
     }
 
     /// Whether the server has kept the connection open since the last response.
@@ -96,9 +107,15 @@ impl MasterConnection {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> io::Result<CallResponseHead> {
-        let mut request = http::post(&self.address, path, body.len(), headers);
+        let mut request = http::post(
+            self.address.trim_start_matches(HTTPS),
+            path,
+            body.len(),
+            headers,
+        );
         request.extend_from_slice(body);
-        self.write(&request)?;
+        self.write_all(&request)?;
+        self.flush()?;
         loop {
             if let Some((head, start)) =
                 CallResponseHead::parse(&self.unread).map_err(io::Error::other)?
@@ -135,17 +152,44 @@ impl MasterConnection {
     fn fill(&mut self) -> io::Result<usize> {
         let mut bytes = [0; 16 << 10];
         loop {
-            match (&*self.socket).read(&mut bytes) {
+            match self.read(&mut bytes) {
                 Ok(read) => {
                     self.unread.extend_from_slice(&bytes[..read]);
                     return Ok(read);
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                // A TLS connection that ends without a closing alert.
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     return Err(io::Error::other("timed out waiting for the server"));
                 }
                 Err(error) => return Err(error),
             }
+        }
+    }
+}
+
+impl Read for MasterConnection {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        match self.tls.as_deref_mut() {
+            Some(tls) => rustls::Stream::new(tls, &mut &*self.socket).read(bytes),
+            None => (&*self.socket).read(bytes),
+        }
+    }
+}
+
+impl Write for MasterConnection {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self.tls.as_deref_mut() {
+            Some(tls) => rustls::Stream::new(tls, &mut &*self.socket).write(bytes),
+            None => (&*self.socket).write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self.tls.as_deref_mut() {
+            Some(tls) => rustls::Stream::new(tls, &mut &*self.socket).flush(),
+            None => Ok(()),
         }
     }
 }
@@ -187,7 +231,7 @@ impl SubscriptionStream {
         }))
     }
 
-    /// `host:port` of the server.
+    /// The address of the server.
     pub(super) fn address(&self) -> &str {
         &self.connection.address
     }

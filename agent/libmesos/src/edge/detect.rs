@@ -1,6 +1,6 @@
 //! Master detection: resolves the current master addresses.
 
-use std::io;
+use std::io::{self, Read, Write};
 
 use super::connection::MasterConnection;
 use crate::masters::{self, MasterLocation};
@@ -56,7 +56,7 @@ fn query_zookeeper(host: &str, path: &str) -> io::Result<Vec<String>> {
 }
 
 fn round_trip(connection: &mut MasterConnection, frame: &[u8]) -> io::Result<Vec<u8>> {
-    connection.write(frame)?;
+    connection.write_all(frame)?;
     let mut length = [0; 4];
     connection.read_exact(&mut length)?;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);

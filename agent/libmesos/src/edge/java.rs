@@ -1,24 +1,24 @@
 //! JNI helpers. Protobuf messages cross the JNI boundary as bytes. The Java side encodes and parses
 //! them, so a framework may use any protobuf library.
 
+mod attachment;
+
 use std::collections::HashMap;
-use std::ffi::c_void;
-use std::ptr;
 
 use jni::objects::{JByteArray, JClass, JClassLoader, JObject, JObjectArray, JString, JThread};
 use jni::refs::{Global, Weak};
 use jni::signature::RuntimeMethodSignature;
-use jni::strings::JNIString;
-use jni::vm::JavaVM;
-use jni::{Env, EnvUnowned, JValue, jni_sig, jni_str, sys};
+use jni::strings::{JNIStr, JNIString};
+use jni::{Env, JValue, jni_sig, jni_str};
 
+use self::attachment::JvmAttachment;
 use super::system;
 use crate::driver::{Callback, CallbackArgument, DriverStatus};
 
 /// Initial capacity of a local reference frame. The JVM grows it as needed.
 const LOCAL_FRAME_CAPACITY: usize = 32;
 
-/// An error at the JNI boundary. Java sees it as a `RuntimeException`.
+/// An error at the JNI boundary. Java sees it as a `RuntimeException`, unless it names a class.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JniError {
     /// A JNI call failed.
@@ -27,6 +27,9 @@ pub(super) enum JniError {
     /// The driver is in an invalid state.
     #[error("{0}")]
     Driver(&'static str),
+    /// An exception of this class, with this message.
+    #[error("{1}")]
+    Throw(&'static JNIStr, String),
 }
 
 /// The result of a JNI helper.
@@ -82,6 +85,24 @@ pub(super) fn map_collection<T>(
         })?);
     }
     Ok(found)
+}
+
+/// Builds a `java.util.List` with one element for each item.
+pub(super) fn new_list<'local, T>(
+    env: &mut Env<'local>,
+    items: &[T],
+    mut convert: impl for<'frame> FnMut(&mut Env<'frame>, &T) -> Result<JObject<'frame>>,
+) -> Result<JObject<'local>> {
+    let list = env.new_object(jni_str!("java/util/ArrayList"), jni_sig!("()V"), &[])?;
+    for item in items {
+        env.with_local_frame(LOCAL_FRAME_CAPACITY, |env| {
+            let element = convert(env, item)?;
+            let (add, signature) = (jni_str!("add"), jni_sig!("(Ljava/lang/Object;)Z"));
+            env.call_method(&list, add, signature, &[JValue::Object(&element)])?;
+            Ok::<_, JniError>(())
+        })?;
+    }
+    Ok(list)
 }
 
 /// Serialises each message of a collection.
@@ -148,6 +169,8 @@ pub(super) enum DriverRole {
     Scheduler,
     /// An executor.
     Executor,
+    /// A scheduler that uses `V1Mesos` or `V0Mesos`.
+    V1Scheduler,
 }
 
 impl DriverRole {
@@ -165,6 +188,19 @@ impl DriverRole {
                 "org/apache/mesos/Executor",
                 "org/apache/mesos/ExecutorDriver",
             ),
+            Self::V1Scheduler => (
+                "scheduler",
+                "org/apache/mesos/v1/scheduler/Scheduler",
+                "org/apache/mesos/v1/scheduler/Mesos",
+            ),
+        }
+    }
+
+    /// Returns the JNI name of a message class in the application's callbacks.
+    fn message_class(self, name: &str) -> String {
+        match self {
+            Self::Scheduler | Self::Executor => format!("org/apache/mesos/Protos${name}"),
+            Self::V1Scheduler => format!("org/apache/mesos/v1/scheduler/Protos${name}"),
         }
     }
 }
@@ -196,12 +232,13 @@ impl JavaApplication {
         for argument in &callback.arguments {
             match argument {
                 CallbackArgument::Message(class, bytes) => {
-                    signature.push_str(&format!("Lorg/apache/mesos/Protos${class};"));
+                    signature.push_str(&format!("L{};", self.role.message_class(class)));
                     arguments.push(self.parse(env, class, bytes)?);
                 }
                 CallbackArgument::Messages(class, messages) => {
                     signature.push_str("Ljava/util/List;");
-                    arguments.push(self.parse_list(env, class, messages)?);
+                    let list = new_list(env, messages, |env, bytes| self.parse(env, class, bytes));
+                    arguments.push(list?);
                 }
                 CallbackArgument::Bytes(bytes) => {
                     signature.push_str("[B");
@@ -238,22 +275,23 @@ impl JavaApplication {
         Ok(true)
     }
 
-    /// Parses a message of `org.apache.mesos.Protos` into a Java object.
+    /// Parses a protobuf message into a Java object.
     fn parse<'local>(
         &mut self,
         env: &mut Env<'local>,
         class: &'static str,
         bytes: &[u8],
     ) -> Result<JObject<'local>> {
+        let full_name = self.role.message_class(class);
         if !self.classes.contains_key(class) {
-            let name = env.new_string(format!("org.apache.mesos.Protos${class}"))?;
+            let name = env.new_string(full_name.replace('/', "."))?;
             let found = self.loader.load_class(env, &name)?;
             self.classes.insert(class, env.new_global_ref(&found)?);
         }
         let Some(found) = self.classes.get(class) else {
             return Err(JniError::Driver("a class is missing"));
         };
-        let signature = format!("([B)Lorg/apache/mesos/Protos${class};");
+        let signature = format!("([B)L{full_name};");
         let signature = RuntimeMethodSignature::from_str(signature)?;
         let bytes = env.byte_array_from_slice(bytes)?;
         let parsed = env.call_static_method(
@@ -263,30 +301,6 @@ impl JavaApplication {
             &[JValue::Object(&bytes)],
         );
         Ok(parsed?.l()?)
-    }
-
-    /// Parses protobuf messages into a `java.util.List`.
-    fn parse_list<'local>(
-        &mut self,
-        env: &mut Env<'local>,
-        class: &'static str,
-        messages: &[Vec<u8>],
-    ) -> Result<JObject<'local>> {
-        let list = env.new_object(jni_str!("java/util/ArrayList"), jni_sig!("()V"), &[])?;
-        for bytes in messages {
-            env.with_local_frame(LOCAL_FRAME_CAPACITY, |env| {
-                let message = self.parse(env, class, bytes)?;
-                let signature = jni_sig!("(Ljava/lang/Object;)Z");
-                env.call_method(
-                    &list,
-                    jni_str!("add"),
-                    signature,
-                    &[JValue::Object(&message)],
-                )?;
-                Ok::<_, JniError>(())
-            })?;
-        }
-        Ok(list)
     }
 }
 
@@ -337,68 +351,24 @@ impl CallbackInvoker {
             false
         })
     }
-}
 
-/// The calling thread's attachment to the JVM. Dropping this value detaches the thread.
-#[derive(Debug)]
-struct JvmAttachment(*mut sys::JNIEnv);
-
-impl JvmAttachment {
-    /// Attaches the thread as a daemon, so that it does not keep the JVM from exiting.
-    fn new() -> Option<Self> {
-        let vm = JavaVM::singleton().ok()?.get_raw();
-        let mut env: *mut c_void = ptr::null_mut();
-        let mut arguments = sys::JavaVMAttachArgs {
-            version: sys::JNI_VERSION_1_6,
-            name: c"mesos-callbacks".as_ptr().cast_mut(),
-            group: ptr::null_mut(),
+    /// Ends the process with status 1, without shutdown hooks. Returns only if that fails.
+    pub(super) fn halt_jvm(&self) {
+        system::log("a callback of the scheduler has failed: halting the JVM");
+        let halt = |env: &mut Env<'_>| {
+            let (class, method) = (jni_str!("java/lang/Runtime"), jni_str!("getRuntime"));
+            let signature = jni_sig!("()Ljava/lang/Runtime;");
+            let runtime = env.call_static_method(class, method, signature, &[])?.l()?;
+            env.call_method(
+                &runtime,
+                jni_str!("halt"),
+                jni_sig!("(I)V"),
+                &[JValue::Int(1)],
+            )?;
+            Ok(())
         };
-        #[expect(unsafe_code, reason = "the `jni` crate cannot attach daemon threads")]
-        // SAFETY: `vm` points to the JVM that loaded this library. The JVM only reads `arguments`,
-        // and only during the call.
-        let result = unsafe {
-            ((**vm).v1_4.AttachCurrentThreadAsDaemon)(vm, &raw mut env, (&raw mut arguments).cast())
-        };
-        if result != sys::JNI_OK || env.is_null() {
-            system::log("cannot attach the callback thread to the JVM");
-            return None;
-        }
-        Some(Self(env.cast()))
-    }
-
-    /// Calls `run` with a JNI environment, then clears the local references that `run` created and
-    /// any pending exception.
-    fn with_env<T>(&self, run: impl FnOnce(&mut Env<'_>) -> Result<T>) -> Result<T> {
-        #[expect(unsafe_code, reason = "only we know that this thread is attached")]
-        // SAFETY: the pointer belongs to this thread, since `JvmAttachment` is not `Send`, and the
-        // thread stays attached until it exits. `env` does not outlive the frame below.
-        let mut env = unsafe { EnvUnowned::from_raw(self.0) };
-        let outcome = env.with_env_no_catch(|env| {
-            let result = env.with_local_frame(LOCAL_FRAME_CAPACITY, run);
-            if env.exception_check() {
-                env.exception_describe();
-                env.exception_clear();
-            }
-            result
-        });
-        match outcome.into_outcome() {
-            jni::Outcome::Ok(result) => Ok(result),
-            jni::Outcome::Err(error) => Err(error),
-            jni::Outcome::Panic(_) => Err(JniError::Driver("internal error in libmesos")),
-        }
-    }
-}
-
-impl Drop for JvmAttachment {
-    fn drop(&mut self) {
-        if let Ok(vm) = JavaVM::singleton() {
-            let vm = vm.get_raw();
-            #[expect(
-                unsafe_code,
-                reason = "the crate `jni` detaches only what it has attached"
-            )]
-            // SAFETY: `vm` points to the JVM, and nothing on this thread uses Java any more.
-            let _ = unsafe { ((**vm).v1_1.DetachCurrentThread)(vm) };
+        if let Some(Err(error)) = self.attached.as_ref().map(|thread| thread.with_env(halt)) {
+            system::log(&format!("cannot halt the JVM: {error}"));
         }
     }
 }

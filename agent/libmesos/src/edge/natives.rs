@@ -10,10 +10,11 @@
 use std::collections::BTreeMap;
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jni::errors::ThrowRuntimeExAndDefault;
 use jni::objects::{JClass, JObject};
+use jni::strings::{JNIStr, JNIString};
 use jni::vm::JavaVM;
 use jni::{Env, EnvUnowned, JValue, jni_sig, jni_str, sys};
 
@@ -23,54 +24,61 @@ use super::system;
 use crate::driver::{DriverProtocol, DriverStatus, MesosDriver};
 
 mod executor;
+mod log;
 mod scheduler;
+mod state;
+mod storage;
+mod v1;
 
 /// The Mesos version that this library reports. Marathon requires at least 1.5.
 const VERSION: [i64; 3] = [1, 11, 0];
 
-/// The initialised drivers, keyed by the number in the Java field `__driver`.
-struct Drivers<P>(Mutex<BTreeMap<i64, Arc<DriverRuntime<P>>>>);
+/// The native halves of Java objects, keyed by the number in a `long` field of each.
+struct NativeHandles<T> {
+    field: &'static JNIStr,
+    values: Mutex<BTreeMap<i64, Arc<T>>>,
+}
 
-static NEXT_DRIVER_ID: AtomicI64 = AtomicI64::new(1);
+static NEXT_HANDLE: AtomicI64 = AtomicI64::new(1);
+
+impl<T> NativeHandles<T> {
+    const fn new(field: &'static JNIStr) -> Self {
+        let values = Mutex::new(BTreeMap::new());
+        Self { field, values }
+    }
+
+    /// Stores a value and returns its number.
+    fn insert(&self, value: Arc<T>) -> i64 {
+        let number = NEXT_HANDLE.fetch_add(1, Ordering::Relaxed);
+        self.lock().insert(number, value);
+        number
+    }
+
+    fn add(&self, env: &mut Env<'_>, this: &JObject<'_>, value: Arc<T>) -> Result<()> {
+        let number = JValue::Long(self.insert(value));
+        Ok(env.set_field(this, self.field, jni_sig!("J"), number)?)
+    }
+
+    fn get(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<Arc<T>> {
+        let number = env.get_field(this, self.field, jni_sig!("J"))?.j()?;
+        let value = self.lock().get(&number).map(Arc::clone);
+        value.ok_or(JniError::Driver("the object was not initialized"))
+    }
+
+    fn remove(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<Option<Arc<T>>> {
+        let number = env.get_field(this, self.field, jni_sig!("J"))?.j()?;
+        Ok(self.lock().remove(&number))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, Arc<T>>> {
+        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The initialised drivers of one protocol.
+type Drivers<P> = NativeHandles<DriverRuntime<P>>;
 
 impl<P: DriverProtocol + Send + 'static> Drivers<P> {
-    const fn new() -> Self {
-        Self(Mutex::new(BTreeMap::new()))
-    }
-
-    fn add(
-        &self,
-        env: &mut Env<'_>,
-        this: &JObject<'_>,
-        runtime: Arc<DriverRuntime<P>>,
-    ) -> Result<()> {
-        let number = NEXT_DRIVER_ID.fetch_add(1, Ordering::Relaxed);
-        env.set_field(
-            this,
-            jni_str!("__driver"),
-            jni_sig!("J"),
-            JValue::Long(number),
-        )?;
-        let mut drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        drivers.insert(number, runtime);
-        Ok(())
-    }
-
-    fn driver_id(env: &mut Env<'_>, this: &JObject<'_>) -> Result<i64> {
-        Ok(env
-            .get_field(this, jni_str!("__driver"), jni_sig!("J"))?
-            .j()?)
-    }
-
-    fn get(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<Arc<DriverRuntime<P>>> {
-        let number = Self::driver_id(env, this)?;
-        let drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        drivers
-            .get(&number)
-            .map(Arc::clone)
-            .ok_or(JniError::Driver("the driver was not initialized"))
-    }
-
     fn start(
         &self,
         env: &mut Env<'_>,
@@ -87,36 +95,56 @@ impl<P: DriverProtocol + Send + 'static> Drivers<P> {
 
     /// Removes a driver that Java has finalised. The master keeps the driver's framework until the
     /// failover timeout expires.
-    fn remove(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<()> {
-        let number = Self::driver_id(env, this)?;
-        let mut drivers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let runtime = drivers.remove(&number);
-        drop(drivers);
-        if let Some(runtime) = runtime {
+    fn close(&self, env: &mut Env<'_>, this: &JObject<'_>) -> Result<()> {
+        if let Some(runtime) = self.remove(env, this)? {
             runtime.with_driver(MesosDriver::close);
         }
         Ok(())
     }
 }
 
-/// Runs a method that returns nothing.
-fn void_method<'local>(
+/// Runs a method, and throws its error as an exception.
+fn native_method<'local, T: Default>(
     env: &mut EnvUnowned<'local>,
-    run: impl FnOnce(&mut Env<'local>) -> Result<()>,
-) {
-    env.with_env(run).resolve::<ThrowRuntimeExAndDefault>();
+    run: impl FnOnce(&mut Env<'local>) -> Result<T>,
+) -> T {
+    let outcome = env.with_env(|env| {
+        let result = run(env);
+        if let Err(JniError::Throw(class, message)) = &result {
+            env.throw_new(*class, JNIString::new(message))?;
+        }
+        result
+    });
+    outcome.resolve::<ThrowRuntimeExAndDefault>()
 }
+
+/// Defines the native methods of a class below `org.apache.mesos`. The names of the class and of
+/// each method are spelled as in JNI symbols.
+macro_rules! exports {
+    ($class:literal; $($name:literal => |$env:ident, $this:ident $(, $argument:ident: $type:ty)*| -> $output:ty $body:block)*) => {
+        $(const _: () = {
+            #[unsafe(export_name = concat!("Java_org_apache_mesos_", $class, "_", $name))]
+            extern "system" fn method<'local>(
+                mut env: jni::EnvUnowned<'local>,
+                $this: jni::objects::JObject<'local>,
+                $($argument: $type),*
+            ) -> $output {
+                $crate::edge::natives::native_method(&mut env, |$env| $body)
+            }
+        };)*
+    };
+}
+use exports;
 
 /// Runs a method that returns the driver's status.
 fn status<'local>(
     env: &mut EnvUnowned<'local>,
     run: impl FnOnce(&mut Env<'local>) -> Result<DriverStatus>,
 ) -> JObject<'local> {
-    let outcome = env.with_env(|env| {
+    native_method(env, |env| {
         let status = run(env)?;
         java::status(env, status)
-    });
-    outcome.resolve::<ThrowRuntimeExAndDefault>()
+    })
 }
 
 /// Defines native methods that return the driver's status. Each method is given as a JNI symbol

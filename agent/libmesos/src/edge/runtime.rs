@@ -42,6 +42,8 @@ pub(super) struct DriverTarget {
     pub(super) authorization: Option<String>,
     /// The framework's failover timeout.
     pub(super) failover_ms: u64,
+    /// Opens a connection. An executor reaches its agent over loopback, and never uses TLS.
+    pub(super) connect: fn(&str) -> std::io::Result<MasterConnection>,
 }
 
 /// An open subscription.
@@ -123,7 +125,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
     fn with_state<T>(&self, change: impl FnOnce(&mut RuntimeState<P>) -> T) -> T {
         let mut state = self.lock();
         let result = change(&mut state);
-        if !state.driver.should_keep_stream()
+        if (!state.driver.should_keep_stream() || state.driver.protocol.has_left_connection())
             && let Some(session) = state.session.take()
         {
             hang_up(&session.socket);
@@ -145,11 +147,15 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             driver.stop(last)
         });
         if status != DriverStatus::NotStarted {
-            let is_busy = |state: &mut RuntimeState<P>| !state.driver.is_drained();
-            drop(self.wait_while(DRAIN_TIMEOUT, is_busy));
+            self.drain();
             self.with_driver(MesosDriver::close);
         }
         status
+    }
+
+    /// Waits for the queued calls to be sent.
+    pub(super) fn drain(&self) {
+        drop(self.wait_while(DRAIN_TIMEOUT, |state| !state.driver.is_drained()));
     }
 
     /// Waits until the driver has been stopped or aborted.
@@ -210,7 +216,9 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         let authorization = self.target.authorization.as_deref();
         let authorization = authorization.map(|value| ("Authorization", value));
         let stream = stream.map(|id| ("Mesos-Stream-Id", id));
-        authorization.into_iter().chain(stream).collect()
+        let formats = ["Content-Type", "Accept"].map(|name| (name, "application/x-protobuf"));
+        let optional = authorization.into_iter().chain(stream);
+        formats.into_iter().chain(optional).collect()
     }
 
     // The thread that reads events.
@@ -229,6 +237,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             match search.next(system::random_fraction()) {
                 MasterSearchStep::Try(address) => {
                     let Some(stream) = self.subscribe(&address, &mut search) else {
+                        self.with_driver(MesosDriver::on_close);
                         continue;
                     };
                     let all = advertised_masters(&stream);
@@ -238,6 +247,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
                     }
                     let started = Instant::now();
                     self.read_events(stream);
+                    self.with_driver(MesosDriver::on_close);
                     lost = Instant::now();
                     // A stream that breaks immediately counts as a failed attempt. Otherwise the
                     // driver would resubscribe in a loop without backoff.
@@ -276,10 +286,13 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
 
     /// Subscribes at an address. A failure is reported to `search` or to the driver.
     fn subscribe(&self, address: &str, search: &mut MasterSearch) -> Option<SubscriptionStream> {
-        let body = self.lock().driver.protocol.encode_subscribe();
-        let stream = MasterConnection::open(address).and_then(|connection| {
-            SubscriptionStream::open(connection, P::PATH, &self.headers(None), &body)
-        });
+        let stream = match (self.target.connect)(address) {
+            Ok(connection) => {
+                let body = self.wait_for_subscribe_call()?;
+                SubscriptionStream::open(connection, P::PATH, &self.headers(None), &body)
+            }
+            Err(error) => Err(error),
+        };
         let response = match stream {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(response)) => response,
@@ -291,7 +304,8 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
         let redirect = response
             .head
             .header("location")
-            .and_then(masters::redirect_address);
+            .and_then(masters::redirect_address)
+            .map(|redirect| masters::with_scheme_of(address, redirect));
         match (response.head.status, redirect) {
             (307, Some(redirect)) => search.on_redirect(redirect),
             // A server that is still starting returns these status codes, and so does a proxy in
@@ -302,10 +316,21 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
                     "{address} refuses the subscription: {status} {}",
                     response.text
                 );
-                self.with_driver(|driver| driver.fail(reason));
+                self.with_driver(|driver| driver.on_refused(reason));
             }
         }
         None
+    }
+
+    /// Reports a new connection and returns its SUBSCRIBE call, unless the application leaves the
+    /// connection first.
+    fn wait_for_subscribe_call(&self) -> Option<Vec<u8>> {
+        self.with_driver(MesosDriver::on_connect);
+        self.wait_for(|state| {
+            let protocol = &state.driver.protocol;
+            let call = || (!protocol.has_left_connection()).then(|| protocol.encode_subscribe());
+            (!protocol.awaits_application()).then(call)
+        })?
     }
 
     /// Reads events until the stream ends.
@@ -375,7 +400,8 @@ fn advertised_masters(stream: &SubscriptionStream) -> Vec<String> {
         Some(Ok(MasterLocation::Hosts(mut hosts))) => {
             // Skip wildcard addresses, which cannot be connected to.
             hosts.retain(|host| !host.starts_with("0.0.0.0:") && !host.starts_with("[::]:"));
-            hosts
+            let keep_scheme = |host| masters::with_scheme_of(stream.address(), host);
+            hosts.into_iter().map(keep_scheme).collect()
         }
         Some(Ok(MasterLocation::ZooKeeper { .. } | MasterLocation::File(_)) | Err(_)) | None => {
             Vec::new()

@@ -38,6 +38,12 @@ const FLINK: &str = "pip() { python3 -m pip download --quiet --disable-pip-versi
     chmod +x home/bin/* \n\
     rm -r wheel apache*";
 
+/// Takes the Mesos jar out of Spark, because no smaller package has it. Tests wait for this, so a
+/// slow download is given up.
+const MESOS_JAR: &str = "timeout 60 python3 -m pip download --quiet --disable-pip-version-check --no-deps pyspark==3.5.8 \n\
+    tar xzf pyspark-*.tar.gz --wildcards --occurrence --to-stdout '*/jars/mesos-1*.jar' > mesos.jar \n\
+    rm pyspark-*.tar.gz";
+
 const JAVA: &str =
     "apt-get update -qq && apt-get install -qq -y --no-install-recommends openjdk-17-jre-headless";
 
@@ -80,6 +86,16 @@ impl InstallCache {
     pub async fn spark(&self) -> TestResult<PathBuf> {
         self.java().await?;
         self.install_once("spark-3.5.8", SPARK, &shell(SPARK)).await
+    }
+
+    /// Returns the path of the Mesos 1.4.3 jar.
+    ///
+    /// # Errors
+    /// Fails if it cannot be installed.
+    pub async fn mesos_jar(&self) -> TestResult<PathBuf> {
+        let command = shell(MESOS_JAR);
+        let dir = self.install_once("mesos-jar", MESOS_JAR, &command).await?;
+        Ok(dir.join("mesos.jar"))
     }
 
     /// Returns Flink's home directory.

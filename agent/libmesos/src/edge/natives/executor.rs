@@ -1,21 +1,22 @@
 //! The native methods of `MesosExecutorDriver`.
 
-use jni::EnvUnowned;
 use jni::objects::JObject;
+use jni::{EnvUnowned, jni_str};
 
-use super::{Drivers, natives, void_method};
+use super::{Drivers, native_method, natives};
 use crate::driver::MesosDriver;
 use crate::driver::executor::{ExecutorEnvironment, ExecutorProtocol};
+use crate::edge::connection::MasterConnection;
 use crate::edge::java::{self, DriverRole};
 use crate::edge::runtime::{DriverRuntime, DriverTarget};
 use crate::edge::system;
 use crate::masters::MasterLocation;
 
-static DRIVERS: Drivers<ExecutorProtocol> = Drivers::new();
+static DRIVERS: Drivers<ExecutorProtocol> = Drivers::new(jni_str!("__driver"));
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosExecutorDriver_initialize")]
 extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    void_method(&mut env, |env| {
+    native_method(&mut env, |env| {
         // If the environment variables are invalid, `start` reports the error to the application
         // later.
         let environment = ExecutorEnvironment::from_variables(|name| std::env::var(name).ok());
@@ -27,6 +28,7 @@ extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject
             location,
             authorization: token.map(|token| format!("Bearer {token}")),
             failover_ms: 0,
+            connect: MasterConnection::open,
         };
         DRIVERS.add(
             env,
@@ -38,7 +40,7 @@ extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosExecutorDriver_finalize")]
 extern "system" fn finalize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    void_method(&mut env, |env| DRIVERS.remove(env, &this));
+    native_method(&mut env, |env| DRIVERS.close(env, &this));
 }
 
 natives! {

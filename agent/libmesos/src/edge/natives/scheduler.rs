@@ -1,28 +1,28 @@
 //! The native methods of `MesosSchedulerDriver`.
 
-use base64::Engine;
 use jni::objects::JObject;
 use jni::strings::JNIStr;
 use jni::{Env, EnvUnowned, JValue, jni_sig, jni_str, sys};
 
-use super::{Drivers, natives, void_method};
+use super::{Drivers, native_method, natives};
 use crate::driver::scheduler::{SchedulerProtocol, SchedulerRequest};
 use crate::driver::{DriverStatus, MesosDriver};
+use crate::edge::connection::MasterConnection;
 use crate::edge::java::{self, DriverRole, Result};
 use crate::edge::runtime::{DriverRuntime, DriverTarget};
-use crate::edge::system;
+use crate::edge::{system, tls};
 use crate::frames::{self, ProtoBuilder};
+use crate::http;
 use crate::masters::MasterLocation;
 
-static DRIVERS: Drivers<SchedulerProtocol> = Drivers::new();
+const PROTOS: &str = "org/apache/mesos/Protos";
+
+static DRIVERS: Drivers<SchedulerProtocol> = Drivers::new(jni_str!("__driver"));
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosSchedulerDriver_initialize")]
 extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    void_method(&mut env, |env| {
-        let info = message_field(env, &this, "framework", "FrameworkInfo")?;
-        let credential = message_field(env, &this, "credential", "Credential")?;
-        let master = java::read_field(env, &this, "master", "java/lang/String")?;
-        let master = java::read_string(env, master)?;
+    native_method(&mut env, |env| {
+        let info = message_field(env, &this, "framework", PROTOS, "FrameworkInfo")?;
         let suppressed = java::read_field(env, &this, "suppressedRoles", "java/util/Collection")?;
         let suppressed = java::read_strings(env, &suppressed)?;
         let acknowledges = boolean_field(env, &this, jni_str!("implicitAcknowledgements"), true);
@@ -31,18 +31,14 @@ extern "system" fn initialize<'local>(mut env: EnvUnowned<'local>, this: JObject
             suppressed,
             acknowledges,
         );
-        let target = DriverTarget {
-            failover_ms: scheduler.failover_ms(),
-            location: MasterLocation::parse(&master),
-            authorization: basic_authorization(&credential),
-        };
+        let target = master_target(env, &this, PROTOS, scheduler.failover_ms())?;
         DRIVERS.add(env, &this, DriverRuntime::new(scheduler, target))
     });
 }
 
 #[unsafe(export_name = "Java_org_apache_mesos_MesosSchedulerDriver_finalize")]
 extern "system" fn finalize<'local>(mut env: EnvUnowned<'local>, this: JObject<'local>) {
-    void_method(&mut env, |env| DRIVERS.remove(env, &this));
+    native_method(&mut env, |env| DRIVERS.close(env, &this));
 }
 
 natives! {
@@ -173,14 +169,35 @@ fn submit(
     Ok(runtime.with_driver(|driver| driver.request(request, system::now())))
 }
 
+/// Reads the fields `master` and `credential`. `protos` is the outer class of the messages.
+pub(super) fn master_target(
+    env: &mut Env<'_>,
+    this: &JObject<'_>,
+    protos: &str,
+    failover_ms: u64,
+) -> Result<DriverTarget> {
+    let credential = message_field(env, this, "credential", protos, "Credential")?;
+    let master = java::read_field(env, this, "master", "java/lang/String")?;
+    let location = MasterLocation::parse(&java::read_string(env, master)?);
+    let check_tls =
+        |location: MasterLocation| tls::client_config(location.is_https()).map(|_| location);
+    Ok(DriverTarget {
+        location: location.and_then(check_tls),
+        authorization: basic_authorization(&credential),
+        failover_ms,
+        connect: MasterConnection::open_master,
+    })
+}
+
 /// Serialises the protobuf message that is stored in the Java driver's field `name`.
-fn message_field(
+pub(super) fn message_field(
     env: &mut Env<'_>,
     this: &JObject<'_>,
     name: &str,
+    protos: &str,
     class: &str,
 ) -> Result<Vec<u8>> {
-    let class = format!("org/apache/mesos/Protos${class}");
+    let class = format!("{protos}${class}");
     let message = java::read_field(env, this, name, &class)?;
     java::serialize_message(env, &message)
 }
@@ -195,7 +212,7 @@ fn boolean_field(env: &mut Env<'_>, this: &JObject<'_>, name: &JNIStr, default: 
 
 /// Fills in the user and hostname of a `FrameworkInfo` where they are empty, using the values of
 /// this process.
-fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
+pub(super) fn complete_framework_info(env: &mut Env<'_>, info: Vec<u8>) -> Result<Vec<u8>> {
     let is_empty = |field| frames::bytes(&info, field).is_none_or(<[u8]>::is_empty);
     let (wants_user, wants_hostname) = (is_empty(1), is_empty(7));
     let mut info = ProtoBuilder::from_bytes(info);
@@ -220,6 +237,5 @@ fn basic_authorization(credential: &[u8]) -> Option<String> {
     let mut pair = frames::bytes(credential, 1)?.to_vec();
     pair.push(b':');
     pair.extend_from_slice(frames::bytes(credential, 2).unwrap_or_default());
-    let pair = base64::engine::general_purpose::STANDARD.encode(pair);
-    Some(format!("Basic {pair}"))
+    Some(http::basic(pair))
 }

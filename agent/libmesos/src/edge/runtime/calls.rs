@@ -77,7 +77,7 @@ impl<P: DriverProtocol + Send + 'static> DriverRuntime<P> {
             .take()
             .filter(|(owner, connection)| owner.is_same(Some(session)) && connection.is_idle());
         let connection = kept.map_or_else(
-            || MasterConnection::open(&session.address),
+            || (self.target.connect)(&session.address),
             |(_, connection)| Ok(connection),
         );
         let Ok(mut connection) = connection else {

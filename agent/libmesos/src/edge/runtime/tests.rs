@@ -23,6 +23,7 @@ fn scheduler(master: &str) -> Arc<DriverRuntime<SchedulerProtocol>> {
         location: MasterLocation::parse(master),
         authorization: None,
         failover_ms: 0,
+        connect: MasterConnection::open,
     };
     DriverRuntime::new(SchedulerProtocol::new(info, Vec::new(), true), target)
 }
@@ -193,6 +194,7 @@ fn an_executor_without_an_agent_shuts_down() {
         location: MasterLocation::parse(&agent.address),
         authorization: None,
         failover_ms: 0,
+        connect: MasterConnection::open,
     };
     let runtime = DriverRuntime::new(ExecutorProtocol::new(setting.unwrap()), target);
     let received = start(&runtime);
