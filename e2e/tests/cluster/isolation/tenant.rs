@@ -41,6 +41,7 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
         (_, "podtemplates") => json!({"template": {"spec": pod}}),
         (_, "frameworks") => json!({"spec": {"pool": namespace}}),
         (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
+        (_, "volumes") => json!({"spec": {"agent": "a1", "pool": namespace, "size": "1Mi"}}),
         (_, "services") => json!({"spec": {"ports": [{"port": 80}]}}),
         (_, "limitranges") => json!({"spec": {"limits": []}}),
         (_, "poddisruptionbudgets") => json!({"spec": {"maxUnavailable": 1}}),
