@@ -3,11 +3,13 @@
 //!
 //! `sources.rs` holds the data from the servers and the host. From that data, `env.rs` builds a
 //! container's environment and `files.rs` builds a volume's files. `tokens.rs` decides on a Pod's
-//! ServiceAccount tokens. `edge/volume.rs` queries the servers and writes the files to disk.
+//! ServiceAccount tokens, and `persistent.rs` on persistent volumes. `edge/volume.rs` queries the
+//! servers and writes the files to disk.
 
 mod env;
 mod files;
 mod mounts;
+pub(crate) mod persistent;
 mod sources;
 mod tokens;
 

@@ -256,8 +256,8 @@ impl Authorizer {
         self.roles().cluster_role(name).cloned()
     }
 
-    /// Returns true if the object belongs to this agent: a task bound to it, or its own Agent
-    /// object. Only relevant for agents.
+    /// Returns true if the object belongs to this agent: a task or volume bound to it, or its own
+    /// Agent object. Only relevant for agents.
     #[must_use]
     pub fn owns(&self, user: &User, object: &Value) -> bool {
         self.is_open() || owns(user, object)
@@ -300,7 +300,7 @@ fn owns(user: &User, object: &Value) -> bool {
             .unwrap_or_default()
     };
     match text("/kind") {
-        "Task" => text("/spec/agent") == agent,
+        "Task" | "Volume" => text("/spec/agent") == agent,
         "Agent" => text("/metadata/name") == agent,
         _ => false,
     }
@@ -338,14 +338,16 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
             request.name == agent && verb == "create"
         }
         (GROUP, "agents", "line") => request.name == agent && verb == "get",
-        (GROUP, "tasks", "") => match verb {
+        // `special/agent.rs` limits the patch to the removal of the finalizer.
+        (GROUP, "volumes", "") if verb == "patch" => true,
+        (GROUP, "tasks" | "volumes", "") => match verb {
             // Only the object shows which agent the task is bound to. The engine checks it with
             // `owns`.
             "get" => !request.name.is_empty(),
             "list" | "watch" => selects(&request.field_selector, "spec.agent", agent),
             _ => false,
         },
-        (GROUP, "tasks", "status") => matches!(verb, "get" | "update" | "patch"),
+        (GROUP, "tasks" | "volumes", "status") => matches!(verb, "get" | "update" | "patch"),
         // `join` lets an agent renew its certificate. The handler checks that it requests its own
         // name.
         (GROUP, "transactions" | "join", "") => verb == "create",

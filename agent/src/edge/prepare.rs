@@ -5,6 +5,7 @@
 
 mod images;
 mod parent;
+mod persistent;
 mod pod;
 mod scrub;
 
@@ -28,7 +29,6 @@ use super::files::data_dir::{AgentDataDir, remove_tree};
 use super::files::disk_space::measure;
 use super::gpu::{GpuAllocator, GpuSearchPaths};
 use super::image::ImageManager;
-use super::kernel::host;
 use super::keyed_mutex::KeyedMutex;
 use super::network::NetworkManager;
 use super::volume::{LazyClient, PreparedVolumes, VolumeManager};
@@ -37,7 +37,6 @@ use crate::image::image_store::ImageGcPressure;
 use crate::image::sources::RegistryOptions;
 use crate::network::{NetworkOptions, rewrite_agent_endpoint};
 use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers};
-use crate::task::isolate::plans;
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
 use crate::volume::fill_addresses;
 
@@ -65,7 +64,7 @@ pub(crate) struct RunPreparer {
     data_dir: Arc<AgentDataDir>,
     pub(crate) fetcher: Fetcher,
     images: Arc<ImageManager>,
-    volumes: Arc<VolumeManager>,
+    pub(crate) volumes: Arc<VolumeManager>,
     networks: NetworkManager,
     gpus: Arc<GpuAllocator>,
     /// The host part of the agent's address.
@@ -251,7 +250,8 @@ impl RunPreparer {
         let attached = self.attach_network(id, pod, &mut resources).await;
         attached.map_err(wrong)?;
         self.complete_env(&mut resources);
-        let plans = plans(spec, &resources, &host::features()).map_err(wrong)?;
+        let plans = persistent::plans(id, spec, &resources).await;
+        let plans = plans.map_err(wrong)?;
         let dir = self.data_dir.run(id);
         let written = dir
             .write_prepared(&resources)

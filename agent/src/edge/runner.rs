@@ -42,7 +42,7 @@ use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
 use super::sync::{heartbeat, report, shutdown_notice, watch};
-use super::volume::{self, LazyClient};
+use super::volume::{self, LazyClient, PersistentVolumes};
 use crate::detect;
 use crate::disk_space::DiskThreshold;
 use crate::options::{Options, advertised_address};
@@ -249,7 +249,7 @@ impl Service {
             run_queries,
             outbox,
             streams,
-            client.clone(),
+            (client.clone(), preparer.volumes.persistent.clone()),
         ));
         let main_loop = run_main_loop(core, inbox, query_receiver, batches, runner, shutdown, kill);
         let outcome = tokio::select! {
@@ -346,7 +346,7 @@ impl Service {
         run_queries: mpsc::Sender<RunListQuery>,
         outbox: mpsc::Receiver<Vec<StatusReport>>,
         streams: Arc<ExecutorStreams>,
-        connected: LazyClient,
+        (connected, volumes): (LazyClient, Arc<PersistentVolumes>),
     ) -> Result<(), AgentRunError> {
         let mut tasks = JoinSet::new();
         let servers = SharedServerList::new(&self.options.name, &self.options.servers);
@@ -408,6 +408,7 @@ impl Service {
             executors: executor_events.clone(),
         };
         let name = self.options.name;
+        tasks.spawn(volumes.run(client.clone(), name.clone(), inventory.subscribe_synced()));
         tasks.spawn(watch::run(client.clone(), name, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);
         tasks.spawn(writer);

@@ -5,12 +5,14 @@
 //! each volume's content, and `provisioner.rs` writes it to disk. `refresh.rs` polls for changes,
 //! `atomic_writer.rs` updates files atomically, `empty_dir.rs` and `host_path.rs` implement the
 //! emptyDir and hostPath volume types, and `volume_dirs.rs` removes the volumes.
+//! `persistent.rs` has the volumes that outlive their runs.
 
 mod atomic_writer;
 mod config_client;
 mod container_env;
 mod empty_dir;
 mod host_path;
+mod persistent;
 mod provisioner;
 mod refresh;
 mod volume_dirs;
@@ -41,6 +43,7 @@ use config_client::{ConfigClient, TaskConfigSnapshot};
 use provisioner::{MeasuredVolume, VolumeProvisioner};
 
 pub(crate) use config_client::LazyClient;
+pub(crate) use persistent::{PersistentOwner, PersistentVolumes};
 pub(crate) use volume_dirs::not_enforced;
 
 /// Interval between size checks of emptyDir volumes whose limit the kernel does not enforce.
@@ -60,6 +63,8 @@ const CHECKS_PER_SWEEP: u32 = 60;
 /// Initial and maximum backoff while waiting for a missing ConfigMap or Secret, in milliseconds.
 const MISSING_BACKOFF_MS: (u64, u64) = (500, 10_000);
 
+const CANCELLED: &str = "cancelled before its volumes were ready";
+
 /// The volumes, environment variables and pull secrets prepared for a run.
 pub(crate) struct PreparedVolumes {
     /// The host path of each volume.
@@ -75,6 +80,7 @@ pub(crate) struct PreparedVolumes {
 pub(crate) struct VolumeManager {
     data_dir: Arc<AgentDataDir>,
     provisioner: Arc<VolumeProvisioner>,
+    pub(crate) persistent: Arc<PersistentVolumes>,
     config_client: ConfigClient,
     /// The host's resources.
     capacity: Resources,
@@ -101,6 +107,7 @@ impl VolumeManager {
     pub(crate) fn new(data_dir: Arc<AgentDataDir>, client: LazyClient) -> Self {
         Self {
             provisioner: Arc::new(VolumeProvisioner::new(Arc::clone(&data_dir))),
+            persistent: Arc::new(PersistentVolumes::new(Arc::clone(&data_dir))),
             config_client: ConfigClient::new(client),
             capacity: host::measure(data_dir.root()).capacity(),
             allocatable: Resources::default(),
@@ -145,7 +152,7 @@ impl VolumeManager {
         let mut tokens = known.unwrap_or_default();
         let (content, version) = tokio::select! {
             biased;
-            () = stop.cancelled() => return Err("cancelled before its volumes were ready".to_owned()),
+            () = stop.cancelled() => return Err(CANCELLED.to_owned()),
             content = self.resolve_content(&me, spec, pod, &mut tokens, report) => content?,
         };
         let ResolvedContent {
@@ -153,6 +160,10 @@ impl VolumeManager {
             files,
             pull_secrets,
         } = content;
+        let kept = self
+            .persistent
+            .acquire(id, (spec, pod), report, stop.cancelled());
+        let kept = Box::pin(kept).await.ok_or(CANCELLED)?;
         let (provisioner, run, pod) = (
             Arc::clone(&self.provisioner),
             id.clone(),
@@ -162,7 +173,8 @@ impl VolumeManager {
         let created =
             spawn_blocking(move || provisioner.provision(&run, &wanted, &files, memory_bytes))
                 .await;
-        let (volumes, measured) = created.map_err(|error| error.to_string())??;
+        let (mut volumes, measured) = created.map_err(|error| error.to_string())??;
+        volumes.extend(kept);
         let tracked = TrackedVolumes {
             task_ref: me,
             pod,
@@ -244,7 +256,8 @@ impl VolumeManager {
     /// An I/O error. A later sweep removes what is left.
     pub(crate) fn release(&self, id: &RunId) -> io::Result<()> {
         self.tracked().remove(id);
-        self.provisioner.dirs.remove(id)
+        let released = self.persistent.release(id);
+        self.provisioner.dirs.remove(id).and(released)
     }
 
     /// Unmounts the volumes of all runs, and keeps their data on disk.
@@ -334,7 +347,7 @@ impl VolumeManager {
         }
     }
 
-    /// Evicts runs whose emptyDir exceeds its `sizeLimit`.
+    /// Evicts runs whose emptyDir exceeds its `sizeLimit`, or whose persistent volume its size.
     async fn enforce_size_limits(&self) {
         let all: Vec<(RunId, Vec<MeasuredVolume>)> = {
             let tracked = self.tracked();
@@ -343,15 +356,14 @@ impl VolumeManager {
                 .map(|(id, one)| (id.clone(), one.measured.clone()))
                 .collect()
         };
-        if all.is_empty() {
-            return;
-        }
+        let persistent = Arc::clone(&self.persistent);
         let measured = spawn_blocking(move || {
             let full = |(id, watched): (RunId, Vec<MeasuredVolume>)| {
                 let message = watched.iter().find_map(MeasuredVolume::limit_violation)?;
                 Some((id, message))
             };
-            all.into_iter().filter_map(full).collect::<Vec<_>>()
+            let all = all.into_iter().filter_map(full);
+            all.chain(persistent.size_violations()).collect::<Vec<_>>()
         });
         for (id, message) in measured.await.unwrap_or_default() {
             self.evict(id, message).await;

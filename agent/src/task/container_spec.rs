@@ -91,6 +91,20 @@ impl RunContainers {
         names.filter(stays).collect()
     }
 
+    /// Returns the name of the container that writes to a volume: the first main container with a
+    /// writable mount of it, or else the first other one.
+    #[must_use]
+    pub(crate) fn first_writer(&self, volume: &Volume) -> Option<&str> {
+        let is_read_only = volume.persistent.as_ref().is_some_and(|own| own.read_only);
+        let writers = self.containers.iter().filter(|container| {
+            let mut mounts = container.spec.volume_mounts.iter().flatten();
+            !is_read_only
+                && mounts.any(|one| one.name == volume.name && one.read_only != Some(true))
+        });
+        let first = writers.min_by_key(|container| container.role != ContainerRole::Main);
+        first.map(|container| container.spec.name.as_str())
+    }
+
     /// Whether the run's containers need only the standard devices.
     #[must_use]
     pub(crate) fn needs_only_standard_devices(&self) -> bool {

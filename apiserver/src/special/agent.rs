@@ -1,7 +1,7 @@
-//! Agent: restricts what an agent may write to its own object. Only administrators set cordon,
-//! taints, drain and maintenance.
+//! Agent: restricts what an agent may write to its own object and its Volumes. Only administrators
+//! set cordon, taints, drain and maintenance.
 
-use manifests::kinds::GROUP;
+use manifests::kinds::{GROUP, VOLUME_FINALIZER};
 use objects::metadata;
 use objects::status::StatusError;
 use objects::user::{AGENTS, User};
@@ -16,6 +16,16 @@ const AGENT_SPEC_FIELDS: [&str; 2] = ["attributes", "reserved"];
 /// would delete the object, and the agent could register again without its cordon.
 const PROTECTED_METADATA: [&str; 4] = ["ownerReferences", "finalizers", "labels", "annotations"];
 
+/// The fields of a Volume that users and the control plane set.
+const PROTECTED_VOLUME_FIELDS: [&str; 6] = [
+    "/spec",
+    "/metadata/labels",
+    "/metadata/annotations",
+    "/metadata/ownerReferences",
+    "/status/allocated",
+    "/status/waiting",
+];
+
 /// Checks that an agent writes only the fields that it reports.
 ///
 /// # Errors
@@ -27,6 +37,9 @@ pub(crate) fn check(
     old: Option<&Value>,
 ) -> Result<(), StatusError> {
     let resource = &write.resource;
+    if user.is_in(AGENTS) && resource.group == GROUP && resource.kind == "Volume" {
+        return check_volume(write, new, old.unwrap_or(&Value::Null));
+    }
     let is_own_object = user.is_in(AGENTS) && resource.group == GROUP && resource.kind == "Agent";
     if !is_own_object || !write.subresource.is_empty() {
         return Ok(());
@@ -57,6 +70,30 @@ pub(crate) fn check(
         &resource.group_resource(),
         name,
         &text,
+    ))
+}
+
+/// Checks that an agent only reports on a Volume, or removes its finalizer from a deleted one.
+fn check_volume(write: &ObjectWrite, new: &Value, old: &Value) -> Result<(), StatusError> {
+    let is_kept =
+        |path: &str| new.pointer(path).and_then(non_empty) == old.pointer(path).and_then(non_empty);
+    let finalizers = |object: &Value| {
+        let all = object["metadata"]["finalizers"].as_array();
+        all.cloned().unwrap_or_default()
+    };
+    let mut released = finalizers(old);
+    if !old["metadata"]["deletionTimestamp"].is_null() {
+        released.retain(|finalizer| finalizer != VOLUME_FINALIZER);
+    }
+    if PROTECTED_VOLUME_FIELDS.into_iter().all(is_kept)
+        && [finalizers(old), released].contains(&finalizers(new))
+    {
+        return Ok(());
+    }
+    Err(StatusError::forbidden(
+        &write.resource.group_resource(),
+        metadata::text(new, "name"),
+        "an agent may only report the state of a Volume, and remove its finalizer from a deleted one",
     ))
 }
 

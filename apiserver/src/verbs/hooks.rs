@@ -196,7 +196,8 @@ fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
     // Status, bindings and offers.
     let is_report = is_record || !write.subresource.is_empty();
     if user.is_in(AGENTS) {
-        return is_report;
+        // All that an agent may write to a Volume itself is the removal of its finalizer.
+        return is_report || resource.kind == "Volume";
     }
     // Finalizers, retries, evictions, drains and garbage collection.
     let is_lifecycle = match write.action {

@@ -24,3 +24,4 @@ mod restored;
 mod retry;
 mod shares;
 mod tunnels;
+mod volumes;

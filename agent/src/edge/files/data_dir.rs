@@ -97,6 +97,11 @@ impl AgentDataDir {
         self.root.join("volumes")
     }
 
+    /// Directory of persistent volumes, with one subdirectory per Volume.
+    pub(crate) fn persistent_volumes(&self) -> PathBuf {
+        self.root.join("persistent")
+    }
+
     /// Directory of volumes that contain Secrets. It is a tmpfs if the host allows mounting one.
     pub(crate) fn secret_volumes(&self) -> PathBuf {
         self.root.join("memory")

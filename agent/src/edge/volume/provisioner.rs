@@ -61,7 +61,7 @@ impl VolumeProvisioner {
         }
     }
 
-    /// Creates all volumes of a run.
+    /// Creates the volumes that belong to a run.
     pub(super) fn provision(
         &self,
         id: &RunId,
@@ -74,7 +74,7 @@ impl VolumeProvisioner {
             group: volume_gid(pod),
             memory_bytes,
         };
-        for volume in &pod.volumes {
+        for volume in pod.volumes.iter().filter(|one| one.persistent.is_none()) {
             let name = &volume.name;
             let wrong = |text: String| format!("the volume \"{name}\": {text}");
             let path = if let Some(files) = files.get(name) {

@@ -158,7 +158,7 @@ fn unmount_and_remove(dir: &Path) -> io::Result<()> {
     remove_tree(dir)
 }
 
-fn unmount_below(dir: &Path) -> io::Result<()> {
+pub(super) fn unmount_below(dir: &Path) -> io::Result<()> {
     for _ in 0..MOUNTS_MAX {
         let table = fs::read("/proc/self/mountinfo")?;
         let Some(point) = mounts_below(&table, dir).into_iter().next() else {

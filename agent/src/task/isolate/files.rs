@@ -262,9 +262,10 @@ impl PlanContext<'_> {
             Some("HostToContainer") => true,
             Some(other) => return Err(format!("mountPropagation: {other} is not supported")),
         };
-        let mut volumes = self.pod.volumes.iter();
-        let is_managed =
-            volumes.any(|volume| volume.name == wanted.name && is_agent_managed(volume));
+        let volume = self.pod.volumes.iter().find(|one| one.name == wanted.name);
+        let is_managed = volume.is_some_and(is_agent_managed);
+        let persistent = volume.and_then(|volume| volume.persistent.as_ref());
+        let is_read_only = is_managed || persistent.is_some_and(|source| source.read_only);
         let at = self.mount_path(wanted);
         let mounts = self.container.spec.volume_mounts.iter().flatten();
         let mut places = mounts.map(|other| self.mount_path(other));
@@ -277,7 +278,7 @@ impl PlanContext<'_> {
             inner,
             writable_submounts: !is_recursive && !is_managed,
             has_mount_points: is_managed && (has_nested || at == Path::new("/etc")),
-            read_only: is_managed || wanted.read_only.unwrap_or(false),
+            read_only: is_read_only || wanted.read_only.unwrap_or(false),
             follows,
             devices: privileges.privileged,
             ..BindMount::from_path(path)

@@ -1,0 +1,296 @@
+//! Persistent volumes: directories that outlive the runs that mount them.
+//!
+//! `reconcile.rs` watches the agent's Volumes and creates, resizes and deletes their directories.
+//! `directory.rs` has the layout on disk, and `filesystem.rs` the ext4 image that enforces the size.
+//! This file gives volumes to runs. An image is mounted only while a run uses it, so a restart or a
+//! reboot needs no recovery.
+
+mod directory;
+mod filesystem;
+mod reconcile;
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use manifests::kinds::VolumeObject;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+use super::empty_dir::disk_usage;
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::task::container_spec::RunContainers;
+use crate::task::{RunId, RunSpec};
+use crate::volume::persistent::{
+    PersistentBacking, PersistentDiskState, PersistentStep, next_step, size_text, wait_reason,
+};
+use directory::{PersistentDir, PersistentUser};
+
+/// Interval at which a waiting run tries again after an I/O error.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The Volumes of this agent, by namespace and name.
+type VolumeCache = BTreeMap<(String, String), Arc<VolumeObject>>;
+
+/// The persistent volumes of this agent.
+#[derive(Debug)]
+pub(crate) struct PersistentVolumes {
+    data_dir: Arc<AgentDataDir>,
+    /// Also marked as changed when a run releases a volume.
+    objects: watch::Sender<VolumeCache>,
+}
+
+/// A Volume that a run mounts.
+#[derive(Debug)]
+struct WantedVolume {
+    object: Arc<VolumeObject>,
+    /// Its names in the task's `volumes`.
+    names: Vec<String>,
+    is_writable: bool,
+}
+
+/// The owner that a volume gets at launch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PersistentOwner {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    /// The task's `fsGroup`, which replaces `gid` and may write.
+    pub(crate) fs_group: Option<u32>,
+}
+
+impl PersistentVolumes {
+    pub(super) fn new(data_dir: Arc<AgentDataDir>) -> Self {
+        Self {
+            data_dir,
+            objects: watch::Sender::default(),
+        }
+    }
+
+    /// Waits until the run can have all its persistent volumes, and returns their host paths. It
+    /// takes all or none, so that two runs cannot wait for each other. Idempotent.
+    ///
+    /// Returns `None` once `is_cancelled` completes. A started attempt is finished first, so that
+    /// [`Self::release`] finds what it took.
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        id: &RunId,
+        (spec, pod): (&RunSpec, &RunContainers),
+        report: &(dyn Fn(String) + Send + Sync),
+        is_cancelled: impl Future<Output = ()>,
+    ) -> Option<BTreeMap<String, PathBuf>> {
+        if pod.volumes.iter().all(|one| one.persistent.is_none()) {
+            return Some(BTreeMap::new());
+        }
+        let mut is_cancelled = std::pin::pin!(is_cancelled);
+        let mut objects = self.objects.subscribe();
+        loop {
+            let wanted = wanted_volumes(&objects.borrow_and_update(), &spec.namespace, pod);
+            let (this, run, task) = (Arc::clone(self), id.clone(), spec.name.clone());
+            let taken = spawn_blocking(move || this.take_all(&run, &task, &wanted?)).await;
+            match taken.map_err(|error| error.to_string()).flatten() {
+                Ok(paths) => return Some(paths),
+                Err(reason) => report(format!("waiting for {reason}")),
+            }
+            tokio::select! {
+                () = &mut is_cancelled => return None,
+                _changed_or_due = timeout(RETRY_INTERVAL, objects.changed()) => {}
+            }
+        }
+    }
+
+    fn take_all(
+        &self,
+        id: &RunId,
+        task: &str,
+        wanted: &[WantedVolume],
+    ) -> Result<BTreeMap<String, PathBuf>, String> {
+        let mut locked = Vec::new();
+        for one in wanted {
+            let dir = self.lock_if_free(id, &one.object);
+            locked.push(dir.map_err(|reason| describe(&one.object, &reason))?);
+        }
+        let mut paths = BTreeMap::new();
+        for (one, dir) in wanted.iter().zip(&locked) {
+            match take(dir, id, task, one) {
+                Ok(path) => paths.extend(one.names.iter().map(|name| (name.clone(), path.clone()))),
+                Err(error) => {
+                    // The next reconciliation repeats a release that fails here.
+                    locked.iter().for_each(|dir| _ = dir.remove_user(id));
+                    let reason = format!("cannot be mounted: {error}");
+                    return Err(describe(&one.object, &reason));
+                }
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Locks a volume's directory, or returns why the run must wait.
+    fn lock_if_free(&self, id: &RunId, volume: &VolumeObject) -> Result<PersistentDir, String> {
+        let unreadable = |error: io::Error| format!("cannot be read: {error}");
+        let path = self.path(volume).map_err(unreadable)?;
+        let dir = PersistentDir::lock(&path).map_err(unreadable)?;
+        let users = dir.as_ref().map(|dir| self.live_users(dir)).transpose();
+        let mut others = users.map_err(unreadable)?.unwrap_or_default();
+        others.remove(id);
+        let others: Vec<String> = others.into_values().map(|user| user.task).collect();
+        match wait_reason(volume, &others) {
+            Some(reason) => Err(reason),
+            None => dir.ok_or_else(|| "has no directory on this agent".to_owned()),
+        }
+    }
+
+    /// Returns the runs that use a volume, and forgets those that ended while the agent was down.
+    fn live_users(&self, dir: &PersistentDir) -> io::Result<BTreeMap<RunId, PersistentUser>> {
+        let mut live = BTreeMap::new();
+        for (id, user) in dir.users()? {
+            if self.data_dir.run(&id).is_finished()? {
+                dir.remove_user(&id)?;
+            } else {
+                live.insert(id, user);
+            }
+        }
+        Ok(live)
+    }
+
+    /// Gives the volume whose data is at `data` to the run's user, unless another run uses it. Like
+    /// Mesos, this does not change the files in the volume.
+    pub(crate) fn chown(id: &RunId, data: &Path, owner: PersistentOwner) -> io::Result<()> {
+        let dir = PersistentDir::lock_by_data(data)?;
+        if dir.users()?.keys().any(|other| other != id) {
+            return Ok(());
+        }
+        chown(data, Some(owner.uid), owner.fs_group.or(Some(owner.gid)))?;
+        if owner.fs_group.is_some() {
+            let mode = fs::metadata(data)?.permissions().mode();
+            fs::set_permissions(data, Permissions::from_mode(mode | 0o2070))?;
+        }
+        Ok(())
+    }
+
+    /// Releases the volumes of a finished run. Idempotent.
+    pub(super) fn release(&self, id: &RunId) -> io::Result<()> {
+        for path in self.directories()? {
+            if directory::has_user(&path, id)
+                && let Some(dir) = PersistentDir::lock(&path)?
+            {
+                let removed = dir.remove_user(id);
+                self.objects.send_modify(|_| {});
+                removed?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the runs that write to a measured volume that has exceeded its size, with a message
+    /// for each.
+    pub(super) fn size_violations(&self) -> Vec<(RunId, String)> {
+        let paths = self.directories().unwrap_or_default();
+        let found = paths.iter().filter_map(|path| {
+            let found = size_violations(path);
+            found
+                .inspect_err(|error| debug!(%error, "cannot measure {}", path.display()))
+                .ok()
+        });
+        found.flatten().collect()
+    }
+
+    fn path(&self, volume: &VolumeObject) -> io::Result<PathBuf> {
+        let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
+        let uid = volume.metadata.uid.as_deref();
+        let uid = uid.filter(|uid| !uid.is_empty() && uid.bytes().all(is_plain));
+        let uid = uid.ok_or_else(|| io::Error::other("the Volume has an invalid uid"))?;
+        Ok(self.data_dir.persistent_volumes().join(uid))
+    }
+
+    /// Lists the directories of all volumes, also of those that are being created or deleted.
+    fn directories(&self) -> io::Result<Vec<PathBuf>> {
+        match fs::read_dir(self.data_dir.persistent_volumes()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+        }
+    }
+}
+
+/// Looks up a run's Volumes. They are sorted by name, which is the order of locking.
+fn wanted_volumes(
+    objects: &VolumeCache,
+    namespace: &str,
+    pod: &RunContainers,
+) -> Result<Vec<WantedVolume>, String> {
+    let mut wanted = BTreeMap::new();
+    for volume in &pod.volumes {
+        let Some(source) = &volume.persistent else {
+            continue;
+        };
+        let name = &source.name;
+        let object = objects.get(&(namespace.to_owned(), name.clone()));
+        let object =
+            object.ok_or_else(|| format!("the Volume {name:?}, which is not on this agent"))?;
+        let entry = wanted.entry(name).or_insert_with(|| WantedVolume {
+            object: Arc::clone(object),
+            names: Vec::new(),
+            is_writable: false,
+        });
+        entry.names.push(volume.name.clone());
+        entry.is_writable |= pod.first_writer(volume).is_some();
+    }
+    Ok(wanted.into_values().collect())
+}
+
+fn describe(volume: &VolumeObject, reason: &str) -> String {
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    format!("the Volume {name:?}, which {reason}")
+}
+
+/// Records the run as a user of the volume and mounts it. Returns the path of its data.
+fn take(dir: &PersistentDir, id: &RunId, task: &str, wanted: &WantedVolume) -> io::Result<PathBuf> {
+    let disk = dir.state()?;
+    let PersistentDiskState::Present(record) = &disk else {
+        return Err(io::Error::other("its directory is incomplete"));
+    };
+    // This may be the only time that no run uses the volume. The status reports a failure.
+    if let PersistentStep::Resize(bytes) = next_step(&wanted.object, &disk, &[])
+        && let Err(error) = dir.resize(record, bytes)
+    {
+        warn!(volume = record.volume, %error, "cannot resize the volume");
+    }
+    let is_measured = matches!(record.backing, PersistentBacking::Directory { .. });
+    let user = PersistentUser {
+        task: task.to_owned(),
+        found_bytes: (is_measured && wanted.is_writable).then(|| disk_usage(&dir.data(), u64::MAX)),
+    };
+    dir.add_user(id, &user)?;
+    dir.mount(record)?;
+    Ok(dir.data())
+}
+
+fn size_violations(path: &Path) -> io::Result<Vec<(RunId, String)>> {
+    let Some(dir) = PersistentDir::lock(path)? else {
+        return Ok(Vec::new());
+    };
+    let (PersistentDiskState::Present(record), users) = (dir.state()?, dir.users()?) else {
+        return Ok(Vec::new());
+    };
+    let data = dir.data();
+    drop(dir);
+    // A task may start on a volume that is too full, so that it can delete files.
+    let limits = users
+        .into_iter()
+        .filter_map(|(id, user)| Some((id, user.found_bytes?.max(record.bytes))));
+    let limits: Vec<(RunId, u64)> = limits.collect();
+    let highest = limits.iter().map(|(_, limit)| *limit).max();
+    let used = highest.map_or(0, |limit| disk_usage(&data, limit));
+    let (volume, size) = (&record.volume, size_text(record.bytes));
+    let message = format!("the Volume {volume} exceeds its size of {size}; its data is kept");
+    let exceeded = limits.into_iter().filter(|(_, limit)| used > *limit);
+    Ok(exceeded.map(|(id, _)| (id, message.clone())).collect())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,237 @@
+//! Watches the Volumes of this agent, makes the disk match them, and reports their status.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
+use kube::api::{Api, Patch, PatchParams};
+use manifests::kinds::{VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeStatus};
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use super::directory::{self, CREATION, DELETION, PersistentDir};
+use super::{PersistentVolumes, VolumeCache};
+use crate::volume::persistent::{
+    PersistentDiskState, PersistentStep, next_step, observed_status, size_text,
+};
+
+/// Interval between reconciliations without an event. They find lost directories, and repeat steps
+/// that failed.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Delay after a failed write to the servers.
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum backoff between attempts to list or watch Volumes.
+const BACKOFF_MAX_MS: u64 = 2_000;
+
+/// What the agent reports after it has reconciled a Volume.
+#[derive(Debug, PartialEq)]
+pub(super) enum VolumeReport {
+    Status(Box<VolumeStatus>),
+    /// The data is permanently gone.
+    Deleted,
+}
+
+impl PersistentVolumes {
+    /// Runs forever. `cluster` changes when the cluster was restored from a snapshot.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        client: kube::Client,
+        agent: String,
+        cluster: watch::Receiver<String>,
+    ) {
+        tokio::join!(self.watch(&client, &agent, cluster), self.sync(&client));
+    }
+
+    async fn watch(
+        &self,
+        client: &kube::Client,
+        agent: &str,
+        mut cluster: watch::Receiver<String>,
+    ) {
+        let new_watcher = || {
+            let (volumes, own) = (Api::all(client.clone()), format!("spec.agent={agent}"));
+            let volumes = ObjectSource::<VolumeObject>::with_field_selector(volumes, own);
+            ListWatcher::new(volumes, Backoff::exponential(100, BACKOFF_MAX_MS))
+        };
+        let key =
+            |volume: &VolumeObject| (volume.namespace().unwrap_or_default(), volume.name_any());
+        let (mut watcher, mut listed) = (new_watcher(), Some(VolumeCache::new()));
+        loop {
+            let next = tokio::select! {
+                Ok(()) = cluster.changed() => None,
+                next = watcher.next() => Some(next),
+            };
+            match next {
+                None => (watcher, listed) = (new_watcher(), Some(VolumeCache::new())),
+                Some(Ok(ListWatchUpdate::Reset)) => listed = Some(VolumeCache::new()),
+                Some(Ok(ListWatchUpdate::Item(volume))) => {
+                    let insert =
+                        |all: &mut VolumeCache| _ = all.insert(key(&volume), volume.into());
+                    match &mut listed {
+                        Some(listed) => insert(listed),
+                        None => self.objects.send_modify(insert),
+                    }
+                }
+                // An object that is gone never causes a deletion: the cluster may have been restored
+                // from a snapshot that is older than the volume.
+                Some(Ok(ListWatchUpdate::Deleted(volume))) => {
+                    let remove = |all: &mut VolumeCache| _ = all.remove(&key(&volume));
+                    self.objects.send_modify(remove);
+                }
+                Some(Ok(ListWatchUpdate::Synced(_))) => {
+                    if let Some(all) = listed.take() {
+                        self.objects.send_replace(all);
+                    }
+                }
+                Some(Err(error)) => {
+                    debug!(error = %error_chain(&error), "the volume watch failed; retrying");
+                }
+            }
+        }
+    }
+
+    async fn sync(self: &Arc<Self>, client: &kube::Client) {
+        let mut objects = self.objects.subscribe();
+        loop {
+            let this = Arc::clone(self);
+            let swept = spawn_blocking(move || this.sweep()).await;
+            if let Err(error) = swept.map_err(io::Error::other).flatten() {
+                warn!(%error, "cannot clean up persistent volumes; will retry");
+            }
+            let all: Vec<_> = objects.borrow_and_update().values().cloned().collect();
+            let mut delay = RESYNC_INTERVAL;
+            for volume in all {
+                let (this, object) = (Arc::clone(self), Arc::clone(&volume));
+                let report = spawn_blocking(move || this.reconcile(&object)).await;
+                match report.map_err(io::Error::other).flatten() {
+                    Ok(report) => {
+                        if let Err(error) = send_report(client, &volume, report).await {
+                            debug!(error = %error_chain(&error), "cannot update a Volume; retrying");
+                            delay = WRITE_RETRY_DELAY;
+                        }
+                    }
+                    Err(error) => warn!(volume = volume.name_any(), %error, "cannot read a volume"),
+                }
+            }
+            let _changed_or_due = timeout(delay, objects.changed()).await;
+        }
+    }
+
+    /// Finishes what a killed agent has left undone, for volumes with or without an object.
+    pub(super) fn sweep(&self) -> io::Result<()> {
+        let sweep = |path: &Path| {
+            let dir = PersistentDir::lock(path)?;
+            if path.extension().is_some() {
+                return directory::remove_leftovers(path);
+            }
+            dir.map_or(Ok(()), |dir| {
+                self.live_users(&dir)?;
+                dir.unmount_if_unused()
+            })
+        };
+        let results: Vec<_> = self.directories()?.iter().map(|path| sweep(path)).collect();
+        results.into_iter().collect()
+    }
+
+    /// Performs the next step for a Volume.
+    pub(super) fn reconcile(&self, volume: &VolumeObject) -> io::Result<VolumeReport> {
+        let path = self.path(volume)?;
+        let dir = PersistentDir::lock(&path)?;
+        let (disk, users) = match &dir {
+            Some(dir) => (dir.state()?, self.live_users(dir)?),
+            None => (PersistentDiskState::Absent, Default::default()),
+        };
+        let users: Vec<String> = users.into_values().map(|user| user.task).collect();
+        let name = format!(
+            "{}/{}",
+            volume.namespace().unwrap_or_default(),
+            volume.name_any()
+        );
+        let failed = |verb: &str, error: io::Error| format!("cannot {verb}: {error}");
+        let problem = match (next_step(volume, &disk, &users), &dir, &disk) {
+            (PersistentStep::Create(bytes), ..) => {
+                info!(volume = name, bytes, "creating a persistent volume");
+                let mut record = directory::initial_record(name, bytes);
+                let created = CREATION
+                    .iter()
+                    .try_for_each(|step| step(&path, &mut record));
+                created.err().map(|error| failed("create it", error))
+            }
+            (PersistentStep::Resize(bytes), Some(dir), PersistentDiskState::Present(record)) => {
+                let verb = format!("resize it to {} yet", size_text(bytes));
+                dir.resize(record, bytes)
+                    .err()
+                    .map(|error| failed(&verb, error))
+            }
+            (PersistentStep::Delete, ..) => {
+                if dir.is_some() {
+                    info!(volume = name, "deleting a persistent volume");
+                }
+                match DELETION.iter().try_for_each(|step| step(&path)) {
+                    Ok(()) => return Ok(VolumeReport::Deleted),
+                    Err(error) => Some(failed("delete it", error)),
+                }
+            }
+            (PersistentStep::AwaitRuns(message), ..) => Some(message),
+            (PersistentStep::Keep | PersistentStep::Resize(_), ..) => None,
+        };
+        drop(dir);
+        let disk = PersistentDir::lock(&path)?.map(|dir| dir.state());
+        let disk = disk.transpose()?.unwrap_or(PersistentDiskState::Absent);
+        let status = observed_status(volume, &disk, problem, Time(Timestamp::now()));
+        let was = volume.status.as_ref().map(|status| status.phase);
+        if status.phase == VolumePhase::Ready && was != Some(VolumePhase::Ready) {
+            // An agent that was killed may have renamed the directory without making that durable.
+            directory::sync_parent(&path)?;
+        }
+        Ok(VolumeReport::Status(Box::new(status)))
+    }
+}
+
+/// Writes a report, unless the object already has it. The write fails if the object has changed.
+async fn send_report(
+    client: &kube::Client,
+    volume: &VolumeObject,
+    report: VolumeReport,
+) -> kube::Result<()> {
+    let namespace = volume.namespace().unwrap_or_default();
+    let volumes = Api::<VolumeObject>::namespaced(client.clone(), &namespace);
+    let (name, params) = (volume.name_any(), PatchParams::default());
+    let mut patch = json!({"metadata": {"resourceVersion": volume.resource_version()}});
+    match report {
+        VolumeReport::Status(status) if *status != volume.status.clone().unwrap_or_default() => {
+            patch["status"] = json!({
+                "phase": status.phase, "size": status.size, "message": status.message,
+                "notEnforced": status.not_enforced, "conditions": status.conditions,
+            });
+            volumes
+                .patch_status(&name, &params, &Patch::Merge(patch))
+                .await?;
+        }
+        VolumeReport::Deleted
+            if volume
+                .finalizers()
+                .iter()
+                .any(|one| one == VOLUME_FINALIZER) =>
+        {
+            let others = volume
+                .finalizers()
+                .iter()
+                .filter(|one| *one != VOLUME_FINALIZER);
+            patch["metadata"]["finalizers"] = json!(others.collect::<Vec<_>>());
+            volumes.patch(&name, &params, &Patch::Merge(patch)).await?;
+        }
+        VolumeReport::Status(_) | VolumeReport::Deleted => {}
+    }
+    Ok(())
+}

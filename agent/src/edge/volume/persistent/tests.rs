@@ -1,0 +1,195 @@
+//! Tests persistent volumes on disk. With root and loop devices they are images, and otherwise
+//! plain directories.
+
+use manifests::kinds::{VolumePhase, VolumeStatus};
+use serde_json::json;
+
+use super::directory::{CREATION, DELETION, initial_record};
+use super::reconcile::VolumeReport;
+use super::*;
+use crate::edge::volume::volume_dirs::unmount_below;
+
+const MIB: usize = 1 << 20;
+
+struct VolumeFixture {
+    volumes: PersistentVolumes,
+    object: VolumeObject,
+    root: tempfile::TempDir,
+}
+
+impl Drop for VolumeFixture {
+    fn drop(&mut self) {
+        _ = unmount_below(self.root.path());
+    }
+}
+
+impl VolumeFixture {
+    fn new() -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let object = json!({
+            "metadata": {"name": "v", "namespace": "d", "uid": "u"},
+            "spec": {"agent": "a1", "pool": "p", "size": "4Mi"}, "status": {"allocated": "4Mi"},
+        });
+        Self {
+            volumes: PersistentVolumes::new(Arc::new(AgentDataDir::open(root.path()).unwrap())),
+            object: serde_json::from_value(object).unwrap(),
+            root,
+        }
+    }
+
+    /// Does what an agent does when it starts, and stores the status in the object.
+    fn reconcile(&mut self) -> Option<VolumeStatus> {
+        self.volumes.sweep().unwrap();
+        match self.volumes.reconcile(&self.object).unwrap() {
+            VolumeReport::Status(status) => self.object.status = Some(*status),
+            VolumeReport::Deleted => return None,
+        }
+        self.object.status.clone()
+    }
+
+    fn resize(&mut self, size: &str) -> VolumeStatus {
+        size.clone_into(&mut self.object.spec.size);
+        self.object.status.as_mut().unwrap().allocated = Some(size.to_owned());
+        self.reconcile().unwrap()
+    }
+
+    fn delete(&mut self) {
+        let at = serde_json::from_value(json!("2026-01-01T00:00:00Z"));
+        self.object.metadata.deletion_timestamp = Some(at.unwrap());
+    }
+
+    fn take(&self, task: &str) -> Result<PathBuf, String> {
+        let id = RunId::new(task, 0).unwrap();
+        fs::create_dir_all(self.volumes.data_dir.run(&id).path()).unwrap();
+        let wanted = WantedVolume {
+            object: Arc::new(self.object.clone()),
+            names: vec!["data".to_owned()],
+            is_writable: true,
+        };
+        let mut paths = self.volumes.take_all(&id, task, &[wanted])?;
+        Ok(paths.remove("data").unwrap())
+    }
+
+    fn release(&self, task: &str) {
+        self.volumes.release(&RunId::new(task, 0).unwrap()).unwrap();
+    }
+
+    fn path(&self) -> PathBuf {
+        self.volumes.path(&self.object).unwrap()
+    }
+
+    /// Returns true if a file of this size can be added without exceeding the volume's size.
+    fn fits(&self, data: &Path, bytes: usize) -> bool {
+        let written = fs::write(data.join("probe"), vec![1; bytes]);
+        let synced = written.and_then(|()| fs::File::open(data.join("probe"))?.sync_all());
+        let fits = synced.is_ok() && self.volumes.size_violations().is_empty();
+        _ = fs::remove_file(data.join("probe"));
+        rustix::fs::syncfs(fs::File::open(data).unwrap()).unwrap();
+        fits
+    }
+}
+
+#[test]
+fn a_kill_at_any_step_of_creation_leaves_one_volume_or_none() {
+    for done in 0..=CREATION.len() {
+        for is_deleted in [false, true] {
+            let mut fixture = VolumeFixture::new();
+            let mut record = initial_record("d/v".to_owned(), 4 << 20);
+            for step in &CREATION[..done] {
+                step(&fixture.path(), &mut record).unwrap();
+            }
+            if is_deleted {
+                fixture.delete();
+                assert_eq!(fixture.reconcile(), None, "{done}");
+                assert!(fixture.volumes.directories().unwrap().is_empty(), "{done}");
+                continue;
+            }
+            assert_eq!(fixture.reconcile().unwrap().phase, VolumePhase::Ready);
+            assert_eq!(fixture.volumes.directories().unwrap(), [fixture.path()]);
+            let data = fixture.take("t").unwrap();
+            assert_eq!(fs::read_dir(data).unwrap().count(), 0, "{done}");
+        }
+    }
+}
+
+#[test]
+fn a_kill_at_any_step_of_deletion_leaks_nothing() {
+    for done in 0..=DELETION.len() {
+        let mut fixture = VolumeFixture::new();
+        fixture.reconcile();
+        fs::write(fixture.take("t").unwrap().join("rows"), "1").unwrap();
+        fixture.delete();
+        let waiting = fixture.reconcile().unwrap().message.unwrap();
+        assert!(waiting.contains("\"t\" has ended"), "{waiting}");
+        // The run ends while the agent is down.
+        let run = RunId::new("t", 0).unwrap();
+        fixture.volumes.data_dir.remove(&run).unwrap();
+        for step in &DELETION[..done] {
+            step(&fixture.path()).unwrap();
+        }
+        assert_eq!(fixture.reconcile(), None, "{done}");
+        assert!(fixture.volumes.directories().unwrap().is_empty(), "{done}");
+    }
+}
+
+#[test]
+fn data_survives_a_reboot_and_a_restored_cluster() {
+    let mut fixture = VolumeFixture::new();
+    let pending = fixture.object.clone();
+    fixture.reconcile();
+    fs::write(fixture.take("first").unwrap().join("rows"), "1").unwrap();
+    assert!(fixture.take("second").unwrap_err().contains("not shared"));
+    unmount_below(fixture.root.path()).unwrap();
+    let first = RunId::new("first", 0).unwrap();
+    fixture.volumes.data_dir.remove(&first).unwrap();
+    fixture.object = pending;
+    fixture.reconcile();
+    let rows = fixture.take("second").unwrap().join("rows");
+    assert_eq!(fs::read_to_string(rows).unwrap(), "1");
+}
+
+#[test]
+fn a_lost_volume_is_not_created_again() {
+    let mut fixture = VolumeFixture::new();
+    fixture.reconcile();
+    let elsewhere = fixture.root.path().join("elsewhere");
+    fs::rename(fixture.path(), &elsewhere).unwrap();
+    assert!(fixture.take("t").unwrap_err().contains("no directory"));
+    for _ in 0..2 {
+        assert_eq!(fixture.reconcile().unwrap().phase, VolumePhase::Lost);
+        assert!(!fixture.path().exists());
+    }
+    fs::rename(&elsewhere, fixture.path()).unwrap();
+    assert_eq!(fixture.reconcile().unwrap().phase, VolumePhase::Ready);
+}
+
+#[test]
+fn the_size_is_enforced_and_changes_without_losing_data() {
+    let mut fixture = VolumeFixture::new();
+    fixture.reconcile();
+    let data = fixture.take("t").unwrap();
+    assert!(fixture.fits(&data, 4 * MIB - 8_192) && !fixture.fits(&data, 5 * MIB));
+    fs::write(data.join("rows"), vec![7; 3 * MIB]).unwrap();
+    fixture.release("t");
+
+    assert_eq!(fixture.resize("24Mi").size.as_deref(), Some("24Mi"));
+    fixture.take("t").unwrap();
+    assert!(fixture.fits(&data, 20 * MIB) && !fixture.fits(&data, 22 * MIB));
+
+    let refused = fixture.resize("2Mi");
+    assert_eq!(refused.size.as_deref(), Some("24Mi"));
+    assert!(refused.message.unwrap().contains("need more than 2Mi"));
+    let shrunk = fixture.resize("6Mi");
+    assert_eq!(
+        (shrunk.size.as_deref(), shrunk.message),
+        (Some("6Mi"), None)
+    );
+    assert!(fixture.fits(&data, 2 * MIB) && !fixture.fits(&data, 4 * MIB));
+
+    // Not every host can grow a volume that is in use. The next run gets the new size in any case.
+    fixture.resize("64Mi");
+    fixture.release("t");
+    fixture.take("t").unwrap();
+    assert!(fixture.fits(&data, 30 * MIB));
+    assert!(fs::read(data.join("rows")).unwrap() == vec![7; 3 * MIB]);
+}

@@ -1,0 +1,238 @@
+//! Decisions about persistent volumes: the next step for a Volume, its status, and whether a run
+//! may mount it. `edge/volume/persistent.rs` performs them.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::condition::{self, Condition};
+use manifests::kinds::{VolumeObject, VolumePhase, VolumeStatus};
+use manifests::resources::Milli;
+use serde::{Deserialize, Serialize};
+
+/// The `volume.json` in a volume's directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PersistentRecord {
+    /// `namespace/name` of the Volume, for an operator who finds a directory without its object.
+    pub(crate) volume: String,
+    /// The size that tasks can use.
+    pub(crate) bytes: u64,
+    pub(crate) backing: PersistentBacking,
+}
+
+/// What holds a volume's data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(crate) enum PersistentBacking {
+    /// A file system of its own. The kernel enforces the size.
+    Image {
+        /// The size of the file system with its metadata.
+        image_bytes: u64,
+        /// The space that the file system used when it was empty.
+        empty_bytes: u64,
+    },
+    /// A plain directory, which the agent measures.
+    Directory {
+        /// Why the volume has no file system of its own.
+        reason: String,
+    },
+}
+
+/// What the agent finds on disk for a Volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PersistentDiskState {
+    Absent,
+    /// The directory exists, but lacks the data or a valid record.
+    Damaged,
+    Present(PersistentRecord),
+}
+
+/// The next step for a Volume. Sizes are in bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PersistentStep {
+    Keep,
+    Create(u64),
+    Resize(u64),
+    /// Delete the data, then remove the finalizer.
+    Delete,
+    /// The Volume is being deleted but is in use. Holds the message for its status.
+    AwaitRuns(String),
+}
+
+fn phase(volume: &VolumeObject) -> VolumePhase {
+    let status = volume.status.as_ref();
+    status.map(|status| status.phase).unwrap_or_default()
+}
+
+/// Returns the next step. `users` names the tasks whose runs use the volume.
+pub(crate) fn next_step(
+    volume: &VolumeObject,
+    disk: &PersistentDiskState,
+    users: &[String],
+) -> PersistentStep {
+    if volume.metadata.deletion_timestamp.is_some() {
+        return users.first().map_or(PersistentStep::Delete, |task| {
+            PersistentStep::AwaitRuns(format!("deleted when the task {task:?} has ended"))
+        });
+    }
+    match (disk, volume.allocated_size().map(Milli::floor)) {
+        // A volume that was Ready may have held data, so only a Pending one is created.
+        (PersistentDiskState::Absent, Some(bytes)) if phase(volume) == VolumePhase::Pending => {
+            PersistentStep::Create(bytes)
+        }
+        (PersistentDiskState::Present(record), Some(bytes)) if record.bytes != bytes => {
+            PersistentStep::Resize(bytes)
+        }
+        (_, Some(_) | None) => PersistentStep::Keep,
+    }
+}
+
+/// Returns the status of a Volume after a step. `problem` says why the step is incomplete.
+pub(crate) fn observed_status(
+    volume: &VolumeObject,
+    disk: &PersistentDiskState,
+    problem: Option<String>,
+    now: Time,
+) -> VolumeStatus {
+    let mut status = volume.status.clone().unwrap_or_default();
+    status.message = problem;
+    match disk {
+        PersistentDiskState::Present(record) => {
+            status.phase = VolumePhase::Ready;
+            status.size = match volume.allocated_size() {
+                Some(size) if size.floor() == record.bytes => status.allocated.clone(),
+                Some(_) | None => Some(size_text(record.bytes)),
+            };
+            status.not_enforced = match &record.backing {
+                PersistentBacking::Image { .. } => Vec::new(),
+                PersistentBacking::Directory { reason } => vec![format!(
+                    "size: {reason}, so the agent measures the volume and stops a task that exceeds it"
+                )],
+            };
+        }
+        PersistentDiskState::Absent if status.phase == VolumePhase::Pending => {
+            if status.message.is_none() {
+                return status;
+            }
+        }
+        PersistentDiskState::Absent | PersistentDiskState::Damaged => {
+            let uid = volume.metadata.uid.as_deref().unwrap_or_default();
+            status.phase = VolumePhase::Lost;
+            status.message.get_or_insert(format!(
+                "persistent/{uid} in the agent's data directory is missing or incomplete; restore \
+                 it, or delete the Volume"
+            ));
+        }
+    }
+    let is_ready = status.phase == VolumePhase::Ready;
+    let ready = Condition {
+        kind: "Ready".to_owned(),
+        status: if is_ready { "True" } else { "False" }.to_owned(),
+        reason: Some(format!("{:?}", status.phase)),
+        message: status.message.clone().filter(|_| !is_ready),
+        last_transition_time: Some(now),
+    };
+    condition::set(&mut status.conditions, ready);
+    status
+}
+
+/// Formats a size as a quantity.
+pub(crate) fn size_text(bytes: u64) -> String {
+    let size = i64::try_from(bytes).ok().and_then(Milli::from_units);
+    size.map_or_else(|| bytes.to_string(), Milli::bytes_text)
+}
+
+/// Returns why a run cannot mount the Volume yet, as the end of a sentence about it. `others` names
+/// the other tasks whose runs use it.
+pub(crate) fn wait_reason(volume: &VolumeObject, others: &[String]) -> Option<String> {
+    let status = volume.status.clone().unwrap_or_default();
+    let detail = status.message.as_ref().or(status.waiting.as_ref());
+    let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
+    // On some hosts a volume in use cannot grow, so let the control plane decide first.
+    let is_undecided =
+        status.waiting.is_none() && volume.allocated_size() < Some(volume.requested_size());
+    if volume.metadata.deletion_timestamp.is_some() {
+        Some("is being deleted".to_owned())
+    } else if status.phase != VolumePhase::Ready {
+        Some(format!("is {:?}{detail}", status.phase))
+    } else if is_undecided {
+        Some("is being resized".to_owned())
+    } else {
+        let task = others.first().filter(|_| !volume.spec.shared)?;
+        Some(format!("is not shared, and the task {task:?} uses it"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::PersistentDiskState::{Absent, Damaged, Present};
+    use super::*;
+
+    fn volume(status: &Value, is_deleted: bool) -> VolumeObject {
+        let at = is_deleted.then_some("2026-01-01T00:00:00Z");
+        serde_json::from_value(json!({
+            "metadata": {"name": "v", "uid": "u", "deletionTimestamp": at},
+            "spec": {"agent": "a1", "pool": "p", "size": "1Ki"}, "status": status,
+        }))
+        .unwrap()
+    }
+
+    fn present(bytes: u64) -> PersistentDiskState {
+        let reason = "no root".to_owned();
+        Present(PersistentRecord {
+            volume: "default/v".to_owned(),
+            bytes,
+            backing: PersistentBacking::Directory { reason },
+        })
+    }
+
+    #[test]
+    fn only_a_pending_volume_is_created_and_only_a_deleted_one_is_deleted() {
+        use PersistentStep::{Create, Delete, Keep, Resize};
+        use VolumePhase::{Lost, Pending, Ready};
+        for (before, allocated, disk, step, after) in [
+            (Pending, None, Absent, Keep, Pending),
+            (Pending, Some("1Ki"), Absent, Create(1024), Pending),
+            // The cluster was restored from a snapshot that is older than the directory.
+            (Pending, Some("1Ki"), present(1024), Keep, Ready),
+            (Pending, Some("1Ki"), Damaged, Keep, Lost),
+            (Ready, Some("1Ki"), present(512), Resize(1024), Ready),
+            (Ready, Some("1Ki"), Absent, Keep, Lost),
+            (Lost, Some("1Ki"), Absent, Keep, Lost),
+            (Lost, Some("1Ki"), present(1024), Keep, Ready),
+        ] {
+            let status = json!({"phase": before, "allocated": allocated});
+            let (live, deleted) = (volume(&status, false), volume(&status, true));
+            assert_eq!(next_step(&live, &disk, &[]), step, "{status} {disk:?}");
+            let now = Time(jiff::Timestamp::UNIX_EPOCH);
+            let observed = observed_status(&live, &disk, None, now);
+            assert_eq!(observed.phase, after, "{status} {disk:?}");
+            assert_eq!(observed.message.is_some(), after == Lost);
+            assert_eq!(next_step(&deleted, &disk, &[]), Delete);
+            let used = next_step(&deleted, &disk, &["t".to_owned()]);
+            assert!(matches!(used, PersistentStep::AwaitRuns(_)), "{used:?}");
+        }
+    }
+
+    #[test]
+    fn a_run_waits_for_a_ready_volume_that_no_other_run_has() {
+        let ready = json!({"phase": "Ready", "allocated": "1Ki"});
+        let small = json!({"phase": "Ready", "allocated": "512"});
+        let refused = json!({"phase": "Ready", "allocated": "512", "waiting": "no disk"});
+        for (status, is_deleted, expected) in [
+            (&ready, false, None),
+            (&ready, true, Some("is being deleted")),
+            (&small, false, Some("is being resized")),
+            (&refused, false, None),
+            (&json!({"waiting": "x"}), false, Some("is Pending: x")),
+            (&json!({"phase": "Lost"}), false, Some("is Lost")),
+        ] {
+            let reason = wait_reason(&volume(status, is_deleted), &[]);
+            assert_eq!(reason.as_deref(), expected, "{status}");
+        }
+        let (mut used, others) = (volume(&ready, false), ["t".to_owned()]);
+        assert!(wait_reason(&used, &others).unwrap().contains("\"t\" uses"));
+        used.spec.shared = true;
+        assert_eq!(wait_reason(&used, &others), None);
+    }
+}
