@@ -42,4 +42,6 @@ pub(crate) mod pod;
 
 pub(crate) mod executor;
 
+pub(crate) mod mesos_api;
+
 pub(crate) mod runner;

@@ -334,7 +334,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         request.subresource.as_str(),
     ) {
         (GROUP, "agents", "" | "status") => may_access_own_agent(agent, verb, request),
-        (GROUP, "agents", "heartbeat" | "inventory" | "config") => {
+        (GROUP, "agents", "heartbeat" | "inventory" | "config" | "mesosaccess") => {
             request.name == agent && verb == "create"
         }
         (GROUP, "agents", "line") => request.name == agent && verb == "get",

@@ -83,6 +83,7 @@ mod service;
 
 pub mod backup;
 
+pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use service::{
     ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerLeadership, ServerRunError,

@@ -1,5 +1,6 @@
 //! An API server replica: certificates, store and API. `Options` → `Service::run` → `Handle`.
 
+mod access;
 mod boot;
 mod expiry_events;
 mod leadership;
@@ -10,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use manifests::token::JoinRole;
-use objects::user::{RequestAttributes, User};
+use objects::user::User;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -369,36 +370,6 @@ impl Handle {
             ..User::default()
         };
         InProcessClient::client(self.api.clone(), user.authenticated())
-    }
-
-    /// Whether a user in these groups may use `verb` on objects of `stoa.dev`, by the roles that this replica knows
-    /// now. An empty namespace or name means all.
-    #[must_use]
-    pub fn allows(
-        &self,
-        user: &str,
-        groups: &[String],
-        verb: &str,
-        plural: &str,
-        (namespace, name): (&str, &str),
-    ) -> bool {
-        let user = User {
-            name: user.to_owned(),
-            groups: groups.to_vec(),
-            ..User::default()
-        };
-        let attributes = RequestAttributes {
-            verb: verb.to_owned(),
-            group: manifests::kinds::GROUP.to_owned(),
-            resource: plural.to_owned(),
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            ..RequestAttributes::default()
-        };
-        let authorizer = self.api.authorizer();
-        authorizer
-            .allow_reason(&user.authenticated(), &attributes)
-            .is_some()
     }
 
     /// Subscribes to the leadership as this replica knows it.

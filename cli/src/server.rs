@@ -222,6 +222,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
         pid = std::process::id(),
         "serving"
     );
+    let _reviews = mesos::review_agent_clients(&args, &handle);
     let frameworks = match &args.mesos_listen {
         Some(address) => Some(mesos::serve(address, &args, &handle, &shutdown).await?),
         None => None,

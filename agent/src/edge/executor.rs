@@ -5,13 +5,14 @@
 //! state machine (`crate::executor`) and writes the journal. Only then does it respond, send events
 //! to executors and report statuses to the servers.
 
-mod api;
-mod endpoints;
-mod files;
+pub(crate) mod api;
+pub(crate) mod endpoints;
+pub(crate) mod files;
 mod journal;
+pub(crate) mod objects;
 mod peers;
 mod resize;
-mod scope;
+pub(crate) mod scope;
 mod streams;
 
 use std::collections::BTreeMap;

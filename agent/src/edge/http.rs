@@ -1,11 +1,13 @@
 //! The agent's HTTP API for logs and metrics, open only to the cluster's servers. They reach it
-//! through the agent's reverse tunnels (`sync/tunnels.rs`) or its HTTPS endpoint.
+//! through the agent's reverse tunnels (`sync/tunnels.rs`) or its HTTPS endpoint. Plain HTTP on
+//! the same port goes to `mesos_api.rs`.
 
 pub(crate) mod container;
 pub(crate) mod logs;
 pub(crate) mod metrics;
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ use hyper_util::service::TowerToHyperService;
 use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsAcceptor;
 use tracing::debug;
@@ -42,6 +44,9 @@ pub(crate) const CONNECTIONS_MAX: usize = LOGS_MAX + 256;
 /// TLS handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The first byte of every TLS connection, the record type of a handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
+
 /// Delay after `accept` fails, for example with EMFILE.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -49,10 +54,12 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const SERVERS_GROUP: &str = "stoa:servers";
 
 /// Serves forever. Each connection uses the TLS configuration that is current when it is accepted.
+/// Connections without TLS go to `plain`.
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     router: Router,
+    plain: mpsc::Sender<(TcpStream, SocketAddr)>,
 ) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -62,9 +69,16 @@ pub(crate) async fn serve(
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
-                let router = router.clone();
+                let (router, plain) = (router.clone(), plain.clone());
                 tokio::spawn(async move {
-                    if let Err(error) = serve_connection(stream, acceptor, router).await {
+                    let mut first = [0];
+                    let peeked = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first));
+                    if !matches!(peeked.await, Ok(Ok(1))) {
+                        debug!(%peer, "the client sent nothing");
+                    } else if first != [TLS_HANDSHAKE] {
+                        // A full queue closes the connection, so that the servers keep their slots.
+                        let _full = plain.try_send((stream, peer));
+                    } else if let Err(error) = serve_connection(stream, acceptor, router).await {
                         debug!(%peer, %error, "connection failed");
                     }
                     drop(slot);

@@ -31,13 +31,13 @@ use super::gpu;
 use super::http;
 use super::http::metrics::{self, AgentMetricsState};
 use super::kernel::{clock, host};
+use super::mesos_api::MesosAgentApi;
 use super::pod;
 use super::process::cgroup::Cgroups;
 use super::process::recover;
 use super::streaming;
 use super::sync::disk_space::DiskMonitor;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
-use super::sync::register::AgentRegistration;
 use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
@@ -351,11 +351,12 @@ impl Service {
         let mut tasks = JoinSet::new();
         let servers = SharedServerList::new(&self.options.name, &self.options.servers);
         let enrolment = self.enrolment(&servers);
+        let agent = self.registration(not_enforced)?;
         let agent_info = self.agent_info().map_err(AgentRunError::Recover)?;
         let executors =
             ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
         let executors = executors.await.map_err(AgentRunError::Recover)?;
-        let executor_events = executors.events();
+        let (executor_events, objects) = (executors.events(), executors.objects());
         let (executor_batches, executor_outbox) = mpsc::channel(1);
         // Start the executor API before joining, because executors can reconnect to the agent even
         // if no server is reachable.
@@ -364,15 +365,13 @@ impl Service {
         let tls_configs = AgentTlsConfigs::new(&identity)?;
         let client = client::connect_with(tls_configs.client_config(), servers.clone());
         let client = connected.get_or_init(|| client).clone();
-        let agent = AgentRegistration {
-            name: self.options.name.clone(),
-            attributes: self.options.attributes,
-            reserved: self.options.reserved,
-            resources: self.resources,
-            address: self.address,
-            boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
-            not_enforced,
-        };
+        let host = (self.data_dir.clone(), &self.options.supervisor[..]);
+        let mesos_api = MesosAgentApi::new(
+            host,
+            objects,
+            client.clone(),
+            (&self.options.name, &self.address),
+        );
         let period_ms = self.options.heartbeat_ms;
         let inventory = Arc::new(InventoryUploader::open(
             self.data_dir.root(),
@@ -395,7 +394,7 @@ impl Service {
         let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
-        tasks.spawn(http::serve(self.listener, tls, router));
+        tasks.spawn(mesos_api.serve_beside(self.listener, tls, router));
         let (ca_tx, ca_rx) = tokio::sync::watch::channel(String::new());
         tasks.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_rx));
         tasks.spawn(dialer.run(servers.clone()));

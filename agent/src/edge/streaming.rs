@@ -6,6 +6,7 @@
 //! backpressure only to its own command.
 
 mod attach;
+pub(crate) mod direct;
 mod exec;
 mod forward;
 mod query;
@@ -87,16 +88,10 @@ struct StreamingClient {
 
 /// Returns the router for the streaming and usage endpoints.
 pub(crate) fn router(data_dir: Arc<AgentDataDir>, supervisor: &[String]) -> Router {
-    let state = StreamingState {
-        data_dir,
-        supervisor: supervisor.into(),
-        stream_slots: Arc::new(Semaphore::new(STREAMS_MAX)),
-        usage_lock: Arc::default(),
-    };
     Router::new()
         .route("/v1/tasks/{uid}/{attempt}/{what}", get(handle_stream))
         .route("/v1/usage", get(usage::handle))
-        .with_state(state)
+        .with_state(StreamingState::new(data_dir, supervisor))
 }
 
 /// The HTTP status and message with which a streaming request is rejected.
@@ -204,6 +199,15 @@ fn handshake(
 }
 
 impl StreamingState {
+    pub(crate) fn new(data_dir: Arc<AgentDataDir>, supervisor: &[String]) -> Self {
+        Self {
+            data_dir,
+            supervisor: supervisor.into(),
+            stream_slots: Arc::new(Semaphore::new(STREAMS_MAX)),
+            usage_lock: Arc::default(),
+        }
+    }
+
     /// Creates a session for a run. Fails unless the run is running on this agent.
     fn session(
         &self,

@@ -2,12 +2,12 @@
 //! permissions. Local programs need no credentials.
 //!
 //! `credentials.rs` parses a request's credentials, `verifier.rs` checks them against
-//! `principals.rs` and `revocations.rs`, `local.rs` recognizes local programs, and `caller.rs`
-//! checks permissions.
+//! `principals.rs` and `revocations.rs`, and `caller.rs` checks permissions. `agent_client.rs`
+//! applies the same rules to the clients of agents.
 
+mod agent_client;
 mod caller;
 mod credentials;
-mod local;
 mod principals;
 mod revocations;
 mod verifier;
@@ -20,14 +20,13 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode, header};
 use jiff::Timestamp;
 use kube::Client;
-use mesos_listener::{MesosRequest, MesosResponse, text};
+use mesos_listener::{LocalTrustPolicy, MesosRequest, MesosResponse, text};
 
 pub use self::caller::MesosCaller;
 use self::credentials::Credentials;
-use self::local::LocalTrustPolicy;
 use self::principals::PrincipalAccount;
 use self::verifier::{Unavailable, Verifier};
-use crate::context::MasterContext;
+use crate::context::{AuthorizeFn, MasterContext};
 
 /// The user name of local programs that send no credentials.
 const LOCAL_USER: &str = "mesos:local";
@@ -63,13 +62,27 @@ struct CallerIdentity {
     issued_at: Option<Timestamp>,
 }
 
+/// Why a client has no identity.
+#[derive(Debug)]
+enum AuthRejection {
+    /// Holds the message for a 401.
+    Unauthenticated(String),
+    /// The credentials cannot be verified right now.
+    Unavailable(String),
+}
+
 impl MesosAuthenticator {
     /// Creates the authenticator. It watches the principals until it is dropped.
     #[must_use]
     pub fn new(context: &MasterContext) -> Self {
+        Self::with_client(&context.client)
+    }
+
+    /// Like [`Self::new`], given a client with system permissions.
+    pub(crate) fn with_client(client: &Client) -> Self {
         Self {
             local: LocalTrustPolicy::for_this_host(),
-            verifier: Arc::new(Verifier::new(&context.client)),
+            verifier: Arc::new(Verifier::new(client)),
             clients: ClearOnFullCache::default(),
         }
     }
@@ -84,39 +97,56 @@ impl MesosAuthenticator {
         request: &MesosRequest,
         realm: &str,
     ) -> Result<MesosCaller, MesosResponse> {
-        let presented = Credentials::from_header(request.header("authorization"));
-        let (mut reason, mut rejected) = ("it has no credentials", None);
-        if let Some(presented) = presented {
-            match self.verifier.identify(&presented).await {
-                Ok(Some(identity)) => {
-                    let caller = self.caller(context, identity);
-                    return Ok(caller.verified_by(Arc::clone(&self.verifier), presented));
-                }
-                Ok(None) => {
-                    reason = "its credentials are wrong, expired or revoked";
-                    rejected = Some(presented);
-                }
-                Err(Unavailable(error)) => {
-                    tracing::debug!(error, "cannot verify credentials right now");
-                    tokio::time::sleep(UNAVAILABLE_DELAY).await;
-                    let message = "Stoa cannot verify credentials right now: try again";
-                    return Err(text(StatusCode::SERVICE_UNAVAILABLE, message));
-                }
+        let distrust_reason = self.local.distrust_reason(request);
+        match self
+            .identify(request.header("authorization"), distrust_reason)
+            .await
+        {
+            Ok((identity, None)) => Ok(self.caller(context, identity)),
+            Ok((identity, Some(presented))) => {
+                let caller = self.caller(context, identity);
+                Ok(caller.verified_by(Arc::clone(&self.verifier), presented))
+            }
+            Err(AuthRejection::Unauthenticated(message)) => Err(unauthorized(message, realm)),
+            Err(AuthRejection::Unavailable(error)) => {
+                tracing::debug!(error, "cannot verify credentials right now");
+                tokio::time::sleep(UNAVAILABLE_DELAY).await;
+                let message = "Stoa cannot verify credentials right now: try again";
+                Err(text(StatusCode::SERVICE_UNAVAILABLE, message))
+            }
+        }
+    }
+
+    /// Returns a client's identity, and the credentials that prove it unless it is a local client.
+    async fn identify(
+        &self,
+        authorization: Option<&str>,
+        distrust_reason: Option<&str>,
+    ) -> Result<(CallerIdentity, Option<Credentials>), AuthRejection> {
+        let presented = Credentials::from_header(authorization);
+        let mut reason = "it has no credentials";
+        if let Some(credentials) = &presented {
+            match self.verifier.identify(credentials).await {
+                Ok(Some(identity)) => return Ok((identity, presented)),
+                Ok(None) => reason = "its credentials are wrong, expired or revoked",
+                Err(Unavailable(error)) => return Err(AuthRejection::Unavailable(error)),
             }
         }
         // Some clients send placeholder credentials even when none are needed.
-        match self.local.distrust_reason(request) {
+        let also = match distrust_reason {
+            Some(also) => also,
             None if self
                 .verifier
-                .may_be_real_credentials(rejected.as_ref())
+                .may_be_real_credentials(presented.as_ref())
                 .await =>
             {
-                let also = "they may be meant for a principal or an account of this cluster (a local program can send none instead)";
-                Err(unauthorized(reason, also, realm))
+                "they may be meant for a principal or an account of this cluster (a local program can send none instead)"
             }
-            None => Ok(self.caller(context, CallerIdentity::local())),
-            Some(also) => Err(unauthorized(reason, also, realm)),
-        }
+            None => return Ok((CallerIdentity::local(), None)),
+        };
+        Err(AuthRejection::Unauthenticated(unauthorized_text(
+            reason, also,
+        )))
     }
 
     fn caller(&self, context: &MasterContext, identity: CallerIdentity) -> MesosCaller {
@@ -174,6 +204,17 @@ impl CallerIdentity {
         }
     }
 
+    /// See [`MesosCaller::may`].
+    fn may(&self, authorize: &AuthorizeFn, verb: &str, plural: &str, object: (&str, &str)) -> bool {
+        // Local programs are confined to their namespace, even if stored role bindings grant more.
+        let reads_cluster =
+            matches!(plural, "agents" | "resourcepools") && matches!(verb, "list" | "watch");
+        if self.user == LOCAL_USER && object.0 != self.namespace && !reads_cluster {
+            return false;
+        }
+        authorize(&self.user, &self.groups, verb, plural, object)
+    }
+
     /// Returns the identity only if `name`, which the client sent, is its user name or principal.
     /// Frameworks are distinguished by this name.
     fn filter_by_name(self, name: &str) -> Option<Self> {
@@ -185,15 +226,18 @@ impl CallerIdentity {
 /// Prefix of ServiceAccount user names.
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
-fn unauthorized(reason: &str, also: &str, realm: &str) -> MesosResponse {
-    let message = format!(
+fn unauthorized_text(reason: &str, also: &str) -> String {
+    format!(
         "Stoa cannot authenticate this request: {reason}, and {also}.\nSend a principal and its \
          secret with HTTP Basic. To create a principal for the ServiceAccount NAME:\nkubectl \
          create secret generic NAME-login --type=kubernetes.io/basic-auth \
          --from-literal=username=NAME --from-literal=password=SECRET\nkubectl annotate secret \
          NAME-login {}=NAME\n",
         principals::ACCOUNT_NAME
-    );
+    )
+}
+
+fn unauthorized(message: String, realm: &str) -> MesosResponse {
     let mut response = text(StatusCode::UNAUTHORIZED, message);
     let challenge = HeaderValue::from_str(&format!("Basic realm=\"{realm}\""));
     let challenge = challenge.unwrap_or(HeaderValue::from_static("Basic"));
@@ -275,7 +319,7 @@ mod tests {
 
     #[test]
     fn a_401_explains_how_to_create_a_principal() {
-        let response = unauthorized("a", "b", "mesos-master-scheduler");
+        let response = unauthorized(unauthorized_text("a", "b"), "mesos-master-scheduler");
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
         assert_eq!(
             response.headers()[header::WWW_AUTHENTICATE],

@@ -16,6 +16,8 @@ pub mod subresources;
 
 pub(crate) mod lease;
 
+pub(crate) mod agent_access;
+
 pub(crate) mod scheduler;
 
 pub(crate) mod service;

@@ -1,5 +1,6 @@
 //! All code that uses sockets, clocks or `/proc`.
 
+pub(crate) mod local_trust;
 pub mod owner;
 mod read_body;
 pub(crate) mod record_stream;

@@ -23,9 +23,10 @@ mod edge;
 mod request;
 
 pub use body::MesosBody;
+pub use edge::local_trust::LocalTrustPolicy;
 pub use edge::owner;
 pub use edge::record_stream::{
     RecordSender, RecordStreamClosed, RecordStreamLimits, record_stream,
 };
-pub use edge::serve::{Options, Service, serve};
+pub use edge::serve::{Options, RequestBodyStream, Service, serve, serve_accepted};
 pub use request::{MesosRequest, MesosResponse, text};

@@ -42,6 +42,8 @@ fn agents() {
         ("create", "agents/config", "a1", "", true),
         ("get", "agents/config", "a1", "", false),
         ("create", "agents/config", "a2", "", false),
+        ("create", "agents/mesosaccess", "a1", "", true),
+        ("create", "agents/mesosaccess", "a2", "", false),
         ("get", "agents/line", "a1", "", true),
         ("get", "agents/line", "a2", "", false),
         ("list", "tasks", "", "spec.agent=a1", true),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::auth::reauthorizer::Reauthorizer;
 use super::auth::token_auth::TokenAuthenticator;
 use super::flow_control::RequestLimiter;
 use super::handlers::agent_proxy::AgentProxy;
+use super::handlers::mesos_access::MesosAccessFn;
 use super::handlers::metrics::ApiMetrics;
 use super::transport::request_body::BodyReader;
 use crate::engine::ApiEngine;
@@ -130,6 +131,8 @@ pub(crate) struct ApiContext {
     pub(crate) agents: AgentProxy,
     pub(crate) shutdown: CancellationToken,
     pub(crate) metrics: ApiMetrics,
+    /// Weak, because the function holds a client of this server.
+    pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
     documents: Mutex<Option<Arc<Documents>>>,
     servers: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
@@ -180,6 +183,7 @@ impl ApiContext {
             agents,
             shutdown: CancellationToken::new(),
             metrics: ApiMetrics::default(),
+            mesos_access: OnceLock::new(),
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
         }

@@ -8,6 +8,7 @@ pub(crate) mod exec;
 pub(crate) mod health;
 pub(crate) mod inventory;
 pub(crate) mod join;
+pub(crate) mod mesos_access;
 pub(crate) mod metrics;
 mod pod_container;
 mod pod_proxy;

@@ -87,6 +87,10 @@ impl ApiHandler {
         Self(context)
     }
 
+    pub(crate) fn context(&self) -> &ApiContext {
+        &self.0
+    }
+
     /// Returns the authorizer for this replica's current state.
     pub(crate) fn authorizer(&self) -> crate::authorize::Authorizer {
         self.0.engine.authorizer()

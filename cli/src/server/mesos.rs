@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use apiserver::Handle;
+use apiserver::{Handle, MesosAccessFn};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -42,6 +42,24 @@ pub(super) async fn serve(
             tracing::error!(%error, "the Mesos API has failed");
         }
     }))
+}
+
+/// Lets agents have the clients of their Mesos API reviewed, until the result is dropped.
+pub(super) fn review_agent_clients(args: &Args, handle: &Handle) -> Arc<MesosAccessFn> {
+    let policy = handle.clone();
+    let reviewer = Arc::new(master::AgentAccessReviewer::new(
+        handle.client(),
+        Arc::new(move |user, groups, verb, plural, object| {
+            policy.allows(user, groups, verb, plural, object)
+        }),
+        args.mesos_listen.is_some(),
+    ));
+    let review: Arc<MesosAccessFn> = Arc::new(move |authorization, request| {
+        let reviewer = Arc::clone(&reviewer);
+        Box::pin(async move { reviewer.review(authorization.as_deref(), &request).await })
+    });
+    handle.review_mesos_access(&review);
+    review
 }
 
 /// Returns the advertised address: the host from `--advertise` with this listener's port.

@@ -5,6 +5,7 @@
 //! Routes come from discovery and from the servers' route tables. A new kind is covered
 //! automatically, or the test fails until it has a sample.
 
+mod agent;
 mod api;
 mod mesos;
 mod tenant;
@@ -40,6 +41,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         let b = IsolationTenant::populate(&admin, &resources, B, MARKER_OF_B).await?;
         let framework = mesos::subscribe(&cluster.mesos_address(&leader)?, &a).await?;
         mesos::populate_storage(&cluster.mesos_address(&follower)?, &a).await?;
+        let task_of_a = agent::launch(&admin, &a, MARKER).await?;
         let requests = api::requests(&admin, &resources).await?;
         let before = a.snapshot(&admin, &resources).await?;
         let attempts = async {
@@ -48,7 +50,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
                 api::send_all(&client, &requests).await?;
                 mesos::send_all(&cluster.mesos_address(server)?, &b, &framework.id).await?;
             }
-            Ok(())
+            Box::pin(agent::send_all(&admin, &b, &task_of_a)).await
         };
         let changes = futures::future::try_join(a.update_forever(&admin), b.update_forever(&admin));
         tokio::select! {

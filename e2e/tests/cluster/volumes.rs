@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use harness::cluster::{ClusterConfig, TestCluster};
 use harness::{TestResult, error, host, objects, wait};
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client, ResourceExt};
-use manifests::kinds::{Agent, VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeStatus};
+use manifests::kinds::{Agent, VolumeObject, VolumePhase, VolumeStatus};
 use manifests::lifecycle::TaskState::{Finished, Running, Starting};
 use serde_json::{Value, json};
 
@@ -38,16 +38,10 @@ fn volumes(client: &Client) -> Api<VolumeObject> {
 
 async fn create_volume(client: &Client, name: &str) -> TestResult<()> {
     let volume: VolumeObject = serde_json::from_value(json!({
-        "metadata": {"name": name, "finalizers": [VOLUME_FINALIZER]},
+        "metadata": {"name": name},
         "spec": {"agent": "a1", "pool": "db", "size": "8Mi"},
     }))?;
-    objects::create(client, &volume).await?;
-    let allocated = Patch::Merge(json!({"status": {"allocated": "8Mi"}}));
-    let params = PatchParams::default();
-    volumes(client)
-        .patch_status(name, &params, &allocated)
-        .await?;
-    Ok(())
+    objects::create(client, &volume).await.map(drop)
 }
 
 async fn wait_for_volume(

@@ -173,6 +173,7 @@ const TABLES: &[LayerTable] = &[
             ],
             &["http", "executor", "prepare"],
             &["streaming", "pod"],
+            &["mesos_api"],
             &["runner"],
         ],
     ),

@@ -6,6 +6,7 @@
     reason = "a test's unwrap is its assertion; futures of whole proofs are made once"
 )]
 
+mod agent_api;
 mod executor;
 mod executor_limits;
 mod failover;
@@ -77,10 +78,19 @@ fn trials() -> Vec<Trial> {
     let need = Prerequisite::none();
     let own = own.into_iter();
     let own = own.map(|(name, proof)| need.trial(name, move |_| proof()));
+    let agent = [
+        need.trial("agent_api::serves_tools_where_offers_say", |_| {
+            agent_api::serves_tools_where_offers_say()
+        }),
+        need.trial("agent_api::is_closed_without_the_mesos_api", |_| {
+            agent_api::is_closed_without_the_mesos_api()
+        }),
+    ];
     let protocol = need.trial("protocol::details_match_mesos", |_| {
         protocol::details_match_mesos()
     });
     own.chain([protocol])
+        .chain(agent)
         .chain(volumes::trials())
         .chain(others::trials())
         .chain([jvm::trial()])

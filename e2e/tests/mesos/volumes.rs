@@ -355,9 +355,9 @@ async fn check_tasks(cluster: &TestCluster) -> TestResult<()> {
         json!({"agent": "a2", "pool": "jobs", "size": "16Mi"}),
     )
     .await?;
-    why("task/write", "is Finished").await?;
+    why("task/write", "succeeded").await?;
     apply("Task", "read", task("grep -x 42 data/value")).await?;
-    why("task/read", "is Finished").await?;
+    why("task/read", "succeeded").await?;
     cluster
         .stoa(&["delete", "volume/data"])
         .await?

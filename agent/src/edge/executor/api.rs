@@ -215,7 +215,7 @@ const NOT_EXECUTOR_PROCESS: &str = "the caller is not a process of this executor
      MESOS_EXECUTOR_AUTHENTICATION_TOKEN as a bearer token";
 
 /// Decodes the Mesos message in a request body.
-pub(super) fn decode_body(
+pub(crate) fn decode_body(
     request: &MesosRequest,
     kind: MesosMessageType,
 ) -> Result<Value, MesosResponse> {

@@ -72,7 +72,7 @@ async fn client_scope(state: &ExecutorApiState, request: &MesosRequest) -> Optio
 }
 
 /// Builds a JSON response.
-pub(super) fn json_response(value: &Value) -> MesosResponse {
+pub(crate) fn json_response(value: &Value) -> MesosResponse {
     encoded_response(value.to_string().into_bytes(), MesosWireFormat::Json)
 }
 
@@ -89,14 +89,7 @@ async fn handle_operator_call(
     request: &MesosRequest,
 ) -> Result<MesosResponse, MesosResponse> {
     let call = api::decode_body(request, MesosMessageType::AgentCall)?;
-    let Some(kind) = call.get("type").and_then(Value::as_str) else {
-        let reason = "Failed to validate agent::Call: Expecting 'type' to be present";
-        return Err(text(StatusCode::BAD_REQUEST, reason));
-    };
-    let Some(format) = MesosWireFormat::from_accept(request.header("accept")) else {
-        let reason = "Expecting 'Accept' to allow application/json or application/x-protobuf";
-        return Err(text(StatusCode::NOT_ACCEPTABLE, reason));
-    };
+    let (kind, format) = (call_type(&call)?, response_format(request)?);
     let value = match kind {
         "LIST_FILES" => Some(files::list(scope, &call).await?),
         "READ_FILE" => Some(files::read(scope, &call).await?),
@@ -111,14 +104,31 @@ async fn handle_operator_call(
             view::get_response(kind, &agent_info, &objects)
         }
     };
-    let value = value.ok_or_else(|| {
-        let reason = format!(
-            "a Stoa agent does not support {kind}: it only runs containers launched through the cluster"
-        );
-        text(StatusCode::NOT_IMPLEMENTED, reason)
-    })?;
-    Ok(encoded_response(
-        wire::encode(MesosMessageType::AgentResponse, format, &value),
+    let value = value.ok_or_else(|| unsupported_call(kind))?;
+    Ok(call_response(&value, format))
+}
+
+pub(crate) fn call_type(call: &Value) -> Result<&str, MesosResponse> {
+    let reason = "Failed to validate agent::Call: Expecting 'type' to be present";
+    let kind = call.get("type").and_then(Value::as_str);
+    kind.ok_or_else(|| text(StatusCode::BAD_REQUEST, reason))
+}
+
+pub(crate) fn response_format(request: &MesosRequest) -> Result<MesosWireFormat, MesosResponse> {
+    let reason = "Expecting 'Accept' to allow application/json or application/x-protobuf";
+    let format = MesosWireFormat::from_accept(request.header("accept"));
+    format.ok_or_else(|| text(StatusCode::NOT_ACCEPTABLE, reason))
+}
+
+pub(crate) fn call_response(value: &Value, format: MesosWireFormat) -> MesosResponse {
+    encoded_response(
+        wire::encode(MesosMessageType::AgentResponse, format, value),
         format,
-    ))
+    )
+}
+
+pub(crate) fn unsupported_call(kind: &str) -> MesosResponse {
+    let reason =
+        format!("a Stoa agent does not support {kind} on this port: see docs/mesos-agent.md");
+    text(StatusCode::NOT_IMPLEMENTED, reason)
 }

@@ -27,21 +27,12 @@ const READ_MAX: u64 = 16 * 4_096;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Handles `/files/NAME`.
-pub(super) async fn handle(
+pub(crate) async fn handle(
     scope: SandboxScope,
     name: &str,
     request: &MesosRequest,
 ) -> MesosResponse {
-    let query = GoUrl {
-        query: request.query.clone().unwrap_or_default(),
-        ..GoUrl::default()
-    };
-    let value = |name: &str| {
-        query
-            .query_pairs()
-            .find(|(own, _)| own == name)
-            .map(|(_, value)| value)
-    };
+    let value = |name: &str| query_value(request, name);
     let number = |name: &str| value(name).and_then(|text| text.parse::<i64>().ok());
     if name == "debug" {
         return blocking(move || attached_paths(&scope))
@@ -91,8 +82,18 @@ pub(super) async fn handle(
     }
 }
 
+/// Returns a query parameter.
+pub(crate) fn query_value(request: &MesosRequest, name: &str) -> Option<String> {
+    let query = GoUrl {
+        query: request.query.clone().unwrap_or_default(),
+        ..GoUrl::default()
+    };
+    let found = query.query_pairs().find(|(own, _)| own == name);
+    found.map(|(_, value)| value)
+}
+
 /// Handles LIST_FILES.
-pub(super) async fn list(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
+pub(crate) async fn list(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
     let path = path_field(call, "/list_files/path")?;
     let found = blocking(move || list_dir(&scope, &path)).await?;
     let infos = found.iter().map(|(path, metadata)| {
@@ -108,7 +109,7 @@ pub(super) async fn list(scope: SandboxScope, call: &Value) -> Result<Value, Mes
 }
 
 /// Handles READ_FILE.
-pub(super) async fn read(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
+pub(crate) async fn read(scope: SandboxScope, call: &Value) -> Result<Value, MesosResponse> {
     let path = path_field(call, "/read_file/path")?;
     let number = |path: &str| call.pointer(path).and_then(Value::as_i64);
     let offset = number("/read_file/offset").unwrap_or(0);

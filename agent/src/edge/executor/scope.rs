@@ -13,11 +13,13 @@ use crate::edge::kernel;
 
 /// The sandboxes that a client may read.
 #[derive(Clone, Debug)]
-pub(super) enum SandboxScope {
+pub(crate) enum SandboxScope {
     /// For a tool on the host: every sandbox in this directory.
     All(PathBuf),
     /// For a task's process: only that task's sandbox.
     Own(PathBuf),
+    /// For a client of the agent's Mesos API: the sandboxes that it may read.
+    Listed(Vec<PathBuf>),
 }
 
 /// An `O_PATH` descriptor of a file or directory within a [`SandboxScope`]. The descriptor refers
@@ -38,6 +40,7 @@ impl SandboxScope {
         match self {
             Self::All(root) => fs::read_dir(root)?.map(|one| Ok(one?.path())).collect(),
             Self::Own(sandbox) => Ok(vec![sandbox.clone()]),
+            Self::Listed(all) => Ok(all.clone()),
         }
     }
 
@@ -53,6 +56,13 @@ impl SandboxScope {
             Self::Own(sandbox) => {
                 let location = "outside this task's sandbox";
                 (sandbox.clone(), PathBuf::from(path), location)
+            }
+            Self::Listed(all) => {
+                let found = all.iter().find(|one| Path::new(path).starts_with(one));
+                // The error is the same whether or not another tenant has such a sandbox.
+                let reason = "no sandbox that you may read has this path";
+                let found = found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, reason))?;
+                (found.clone(), PathBuf::from(path), "outside the sandbox")
             }
         };
         let outside = || {

@@ -105,14 +105,14 @@ fn parse_host_usage(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
 }
 
 /// Returns the value of a `name value` line.
-fn field(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let mut words = line.split_whitespace();
         (words.next()? == name).then(|| words.next()?.parse().ok())?
     })
 }
 
-fn read_or_empty(path: &Path) -> String {
+pub(crate) fn read_or_empty(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 

@@ -11,6 +11,7 @@ use crate::disk_space::DiskThreshold;
 use crate::edge::kernel::clock;
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
 use crate::edge::process::cgroup::{self, Cgroups};
+use crate::edge::sync::register::AgentRegistration;
 use crate::edge::volume::LazyClient;
 use crate::executor::LocalAgentInfo;
 use crate::network::NetworkOptions;
@@ -65,6 +66,22 @@ impl Service {
             warn!("not enforced on this host: {line}");
         }
         cgroups
+    }
+
+    /// Returns what the agent reports about itself.
+    pub(super) fn registration(
+        &self,
+        not_enforced: Vec<String>,
+    ) -> Result<AgentRegistration, AgentRunError> {
+        Ok(AgentRegistration {
+            name: self.options.name.clone(),
+            attributes: self.options.attributes.clone(),
+            reserved: self.options.reserved.clone(),
+            resources: self.resources.clone(),
+            address: self.address.clone(),
+            boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
+            not_enforced,
+        })
     }
 
     /// Returns the agent information that is sent to Mesos executors.

@@ -69,7 +69,10 @@ fn exec_result(end: Option<&RunExit>, stop: Option<StopReason>) -> ExecResult {
 /// The container's stdin, its logs by channel, and its terminal.
 type AttachedStreams = (Option<StdinWriter>, Vec<(u8, LogStream)>, Option<Terminal>);
 
-async fn open(session: &StreamingSession, streams: &StdioOptions) -> io::Result<AttachedStreams> {
+pub(super) async fn open(
+    session: &StreamingSession,
+    streams: &StdioOptions,
+) -> io::Result<AttachedStreams> {
     let (process, instance) = resolve_log(&session.dir, streams.container.as_deref(), false)?;
     let record = session.dir.process_record(&process)?.unwrap_or_default();
     let terminal = record.history.terminal.as_deref().map(Terminal::open_slave);

@@ -28,20 +28,20 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A command killed by a signal gets this value plus the signal number as its exit code, as in
 /// shells.
-const SIGNAL_BASE: i32 = 128;
+pub(super) const SIGNAL_BASE: i32 = 128;
 
 /// Ctrl-D.
-const END_OF_INPUT: &[u8] = b"\x04";
+pub(super) const END_OF_INPUT: &[u8] = b"\x04";
 
 pub(super) type StdinWriter = Box<dyn AsyncWrite + Send + Unpin>;
-type OutputReader = Box<dyn AsyncRead + Send + Unpin>;
+pub(super) type OutputReader = Box<dyn AsyncRead + Send + Unpin>;
 
 /// A running exec command and the agent's ends of its standard streams.
-struct ExecProcess {
-    child: Child,
-    input: Option<StdinWriter>,
-    outputs: Vec<(u8, OutputReader)>,
-    terminal: Option<Terminal>,
+pub(super) struct ExecProcess {
+    pub(super) child: Child,
+    pub(super) input: Option<StdinWriter>,
+    pub(super) outputs: Vec<(u8, OutputReader)>,
+    pub(super) terminal: Option<Terminal>,
 }
 
 /// Runs the command. Returns its exit status, or `None` if the client disconnected.
@@ -87,13 +87,13 @@ pub(super) async fn run(
     })
 }
 
-fn exit_code(status: std::process::ExitStatus) -> i32 {
+pub(super) fn exit_code(status: std::process::ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
     let by_signal = status.signal().map(|signal| SIGNAL_BASE + signal);
     status.code().or(by_signal).unwrap_or(SIGNAL_BASE)
 }
 
-fn start(
+pub(super) fn start(
     session: &StreamingSession,
     command: &[String],
     streams: &StdioOptions,
@@ -183,7 +183,7 @@ async fn copy_output(
 }
 
 /// Waits until the command has exited, then sleeps for `DRAIN_TIMEOUT`.
-async fn drain_deadline(is_over: &CancellationToken) {
+pub(super) async fn drain_deadline(is_over: &CancellationToken) {
     is_over.cancelled().await;
     tokio::time::sleep(DRAIN_TIMEOUT).await;
 }

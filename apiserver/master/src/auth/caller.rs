@@ -69,14 +69,7 @@ impl MesosCaller {
     /// Returns true if the caller may use `verb` on an object, given as namespace and name. An
     /// empty namespace means all namespaces, and an empty name means all objects.
     pub(crate) fn may(&self, verb: &str, plural: &str, object: (&str, &str)) -> bool {
-        // Local programs are confined to their namespace, even if stored role bindings grant more.
-        let reads_cluster =
-            matches!(plural, "agents" | "resourcepools") && matches!(verb, "list" | "watch");
-        if self.is_local() && object.0 != self.namespace && !reads_cluster {
-            return false;
-        }
-        let CallerIdentity { user, groups, .. } = &self.identity;
-        (self.authorize)(user, groups, verb, plural, object)
+        self.identity.may(&self.authorize, verb, plural, object)
     }
 
     /// Like [`Self::may`], for an object in the caller's namespace.

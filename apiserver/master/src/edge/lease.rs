@@ -49,6 +49,19 @@ pub(super) async fn addresses(context: &MasterContext) -> Vec<String> {
     std::iter::once(own.clone()).chain(others).collect()
 }
 
+/// Returns true if any server has served the Mesos API in the last minute, which covers its restart.
+pub(super) async fn is_any_held(client: &kube::Client) -> Result<bool, String> {
+    let leases: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
+    let all = leases.list(&ListParams::default().match_any()).await;
+    let since = jiff::Timestamp::now() - Duration::from_secs(60);
+    let is_held = |lease: Lease| {
+        let is_mesos = lease.metadata.annotations?.contains_key(ADDRESS_ANNOTATION);
+        Some(is_mesos && lease.spec?.renew_time?.0 > since)
+    };
+    let all = all.map_err(|error| error.to_string())?;
+    Ok(all.into_iter().any(|lease| is_held(lease) == Some(true)))
+}
+
 /// Returns the Mesos address of a server.
 pub(super) async fn address(context: &MasterContext, server: &str) -> Option<String> {
     let leases: Api<Lease> = Api::namespaced(context.client.clone(), NAMESPACE);

@@ -28,7 +28,7 @@ pub(crate) struct RequestBodyReader {
 }
 
 /// A complete body and its share of the memory budget.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct BufferedBody {
     pub(crate) bytes: Bytes,
     budget: Option<OwnedSemaphorePermit>,

@@ -6,22 +6,25 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http::header::{AUTHORIZATION, EXPECT};
-use http::{Method, Request, StatusCode};
+use http::{HeaderMap, Method, Request, StatusCode};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::owner::{self, ConnectionOrigin, SocketOwner};
-use super::read_body::{self, BodyRejection, RequestBodyReader};
+use super::read_body::{self, BodyRejection, BufferedBody, RequestBodyReader};
 use super::socket::{self, PlainOrTlsStream, StallDetectingSocket};
 use crate::connection_limit::{MesosConnectionLimiter, MesosConnectionPermit};
 use crate::connection_state::HttpConnectionState;
@@ -46,10 +49,27 @@ const TOO_MANY_CONNECTIONS: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-
     Content-Length: 67\r\nRetry-After: 1\r\nConnection: close\r\n\r\n\
     too many connections are open here: close some, or try again later\n";
 
+/// A request body that a service reads while it arrives.
+pub type RequestBodyStream = BoxStream<'static, io::Result<Bytes>>;
+
 /// Handles requests.
 pub trait Service: Send + Sync + 'static {
     /// Handles a request. The returned future runs to completion even if the client disconnects.
     fn handle(self: Arc<Self>, request: MesosRequest) -> BoxFuture<'static, MesosResponse>;
+
+    /// Returns true if a request with these headers goes to [`Self::handle_stream`].
+    fn streams_body(&self, _headers: &HeaderMap) -> bool {
+        false
+    }
+
+    /// Handles a request whose body is not in `request`. No size limit or timeout applies to the body.
+    fn handle_stream(
+        self: Arc<Self>,
+        request: MesosRequest,
+        _body: RequestBodyStream,
+    ) -> BoxFuture<'static, MesosResponse> {
+        self.handle(request)
+    }
 }
 
 /// Listener options.
@@ -98,10 +118,32 @@ pub async fn serve(
     service: Arc<dyn Service>,
     stop: CancellationToken,
 ) {
+    let next = |listener: TcpListener| async move { Some((accept(&listener).await, listener)) };
+    serve_all(stream::unfold(listener, next), options, service, stop).await;
+}
+
+/// Like [`serve`], for connections that the caller has accepted, each with its client's address.
+pub async fn serve_accepted(
+    mut connections: mpsc::Receiver<(TcpStream, SocketAddr)>,
+    options: Options,
+    service: Arc<dyn Service>,
+    stop: CancellationToken,
+) {
+    let connections = stream::poll_fn(move |context| connections.poll_recv(context));
+    serve_all(connections, options, service, stop).await;
+}
+
+async fn serve_all(
+    connections: impl Stream<Item = (TcpStream, SocketAddr)>,
+    options: Options,
+    service: Arc<dyn Service>,
+    stop: CancellationToken,
+) {
+    let mut connections = Box::pin(connections.take_until(stop.clone().cancelled_owned()));
     let limiter =
         MesosConnectionLimiter::new(options.connections_max, options.connections_per_address_max);
     let server = Arc::new(MesosListener::new(&options, service, stop));
-    while let Some((tcp, peer)) = accept(&listener, &server.stop).await {
+    while let Some((tcp, peer)) = connections.next().await {
         match limiter.try_acquire(peer.ip()) {
             Some(permit) => {
                 let admitted = Arc::clone(&server).handle_connection(tcp, peer, permit);
@@ -110,32 +152,21 @@ pub async fn serve(
             None => server.reject_connection(tcp, peer),
         }
     }
-    drop(listener);
+    drop(connections);
     server.tasks.close();
     // Requests that take longer continue in the background.
     let _in_time = tokio::time::timeout(DRAIN_TIMEOUT * 2, server.tasks.wait()).await;
 }
 
-/// Returns the next connection, or `None` after `stop`.
-async fn accept(
-    listener: &TcpListener,
-    stop: &CancellationToken,
-) -> Option<(TcpStream, SocketAddr)> {
-    let next = async {
-        loop {
-            match listener.accept().await {
-                Ok(accepted) => return accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
+async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
-    };
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => None,
-        next = next => Some(next),
     }
 }
 
@@ -289,7 +320,12 @@ impl MesosListener {
         client: Arc<ConnectedPeer>,
     ) -> MesosResponse {
         let (mut head, mut body) = request.into_parts();
-        let (body, _budget) = match self.body_reader.read(&mut body).await {
+        let is_streamed = self.service.streams_body(&head.headers);
+        let read = match is_streamed {
+            true => Ok(BufferedBody::default()),
+            false => self.body_reader.read(&mut body).await,
+        };
+        let (bytes, _budget) = match read {
             Ok(buffered) => buffered.into_parts(),
             Err(BodyRejection(status, message)) => {
                 // Drain the rejected body, because most clients do not read the response until they
@@ -322,13 +358,18 @@ impl MesosListener {
             path: head.uri.path().to_owned(),
             query: head.uri.query().map(str::to_owned),
             headers: head.headers,
-            body,
+            body: bytes,
             peer: client.peer,
             local: client.local,
             tls: client.tls,
             owner,
         };
-        Arc::clone(&self.service).handle(request).await
+        let service = Arc::clone(&self.service);
+        if is_streamed {
+            let body = TryStreamExt::map_err(body.into_data_stream(), io::Error::other);
+            return service.handle_stream(request, Box::pin(body)).await;
+        }
+        service.handle(request).await
     }
 
     /// Sends a 503 on a connection that exceeds the connection limit. If too many rejections are

@@ -20,7 +20,8 @@ use serde_json::json;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
-    agent_config, agent_proxy, ca_rotation, inventory, join, pod_proxy, token_request, top,
+    agent_config, agent_proxy, ca_rotation, inventory, join, mesos_access, pod_proxy,
+    token_request, top,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -35,7 +36,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 12] = [
+pub const CLUSTER_ROUTES: [&str; 13] = [
     "transactions",
     "join",
     "jointokens",
@@ -48,6 +49,7 @@ pub const CLUSTER_ROUTES: [&str; 12] = [
     "agents/line",
     "agents/metrics",
     "agents/config",
+    "agents/mesosaccess",
 ];
 
 /// Returns true if this module routes the path.
@@ -132,6 +134,9 @@ pub(crate) async fn handle(
         }
         ("create", "agents", Some(agent), Some("config")) => {
             agent_config::handle(context, agent, &info.user, request).await
+        }
+        ("create", "agents", Some(agent), Some("mesosaccess")) => {
+            mesos_access::handle(context, agent, &info.user, request).await
         }
         ("list", "heartbeats", None, None) => heartbeat_ages(context).await,
         ("create", "datakeys", None, None) => rotate_data_key(context).await,

@@ -37,13 +37,16 @@ impl Drop for SubscribedFramework {
     }
 }
 
-fn call(path: &str, body: &Value) -> RawHttpRequest {
+pub(super) fn call(path: &str, body: &Value) -> RawHttpRequest {
     RawHttpRequest::new("POST", path, body.to_string().into())
         .with_header("Content-Type", "application/json")
         .with_header("Accept", "application/json")
 }
 
-fn with_credentials(tenant: &IsolationTenant, request: RawHttpRequest) -> RawHttpRequest {
+pub(super) fn with_credentials(
+    tenant: &IsolationTenant,
+    request: RawHttpRequest,
+) -> RawHttpRequest {
     request.with_header("Authorization", &format!("Bearer {}", tenant.token))
 }
 
@@ -130,7 +133,7 @@ fn requests(framework: &str) -> Vec<RawHttpRequest> {
     all
 }
 
-async fn send(address: &str, request: &RawHttpRequest) -> TestResult<String> {
+pub(super) async fn send(address: &str, request: &RawHttpRequest) -> TestResult<String> {
     let mut socket = RawHttpConnection::open(address).await?;
     socket.send(&request.to_bytes()).await?;
     let beginning = socket.response_start().await?;

@@ -62,7 +62,7 @@ fn binding(namespace: &str, role: &str) -> Value {
     })
 }
 
-async fn create(admin: &Client, path: &str, object: &Value) -> TestResult<Value> {
+pub(super) async fn create(admin: &Client, path: &str, object: &Value) -> TestResult<Value> {
     let body = object.to_string();
     let response = connect::send_body(admin, "POST", path, "application/json", body).await?;
     // Two resources may serve the same objects.

@@ -13,8 +13,8 @@ use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 
-use mesos_listener::MesosRequest;
-use mesos_listener::owner::ConnectionOrigin;
+use super::owner::ConnectionOrigin;
+use crate::request::MesosRequest;
 
 const ROOT: u32 = 0;
 
@@ -23,7 +23,7 @@ const FORWARDING_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x
 
 /// Decides whether a request comes from a trusted local program.
 #[derive(Clone, Debug)]
-pub(super) struct LocalTrustPolicy {
+pub struct LocalTrustPolicy {
     /// The server's uid. If it is unknown, everybody needs credentials.
     uid: Option<u32>,
     /// The host name.
@@ -31,7 +31,9 @@ pub(super) struct LocalTrustPolicy {
 }
 
 impl LocalTrustPolicy {
-    pub(super) fn for_this_host() -> Self {
+    /// Trusts root and this process's user.
+    #[must_use]
+    pub fn for_this_host() -> Self {
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         Self {
             uid: fs::metadata("/proc/self").ok().map(|own| own.uid()),
@@ -40,7 +42,8 @@ impl LocalTrustPolicy {
     }
 
     /// Returns why this request needs credentials, or `None` if it needs none.
-    pub(super) fn distrust_reason(&self, request: &MesosRequest) -> Option<&'static str> {
+    #[must_use]
+    pub fn distrust_reason(&self, request: &MesosRequest) -> Option<&'static str> {
         let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
         if !is_loopback(request.peer.ip()) || !is_loopback(request.local.ip()) {
             return Some(
@@ -123,9 +126,9 @@ impl LocalTrustPolicy {
 mod tests {
     use bytes::Bytes;
     use http::{HeaderMap, HeaderName, HeaderValue, Method};
-    use mesos_listener::owner::SocketOwner;
 
     use super::*;
+    use crate::owner::SocketOwner;
 
     const UID: u32 = 1000;
 
