@@ -262,6 +262,10 @@ impl VolumeManager {
 
     /// Unmounts the volumes of all runs, and keeps their data on disk.
     pub(crate) fn unmount_all(&self) {
+        // This also waits for a resize that began when the last run ended, and has mounted its volume.
+        if let Err(error) = self.persistent.sweep() {
+            warn!(%error, "cannot unmount the persistent volumes");
+        }
         for id in &self.provisioner.dirs.list_runs() {
             self.tracked().remove(id);
             if let Err(error) = self.provisioner.dirs.unmount(id) {

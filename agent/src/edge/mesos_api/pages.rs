@@ -106,10 +106,7 @@ fn metrics(view: &AgentView) -> BTreeMap<String, f64> {
         set(&format!("tasks_{state}"), tasks.count() as f64);
     }
     let executors = |is_counted: fn(&MesosTaskVersion) -> bool| {
-        let processes = view
-            .objects
-            .iter()
-            .filter(|one| one.executor_key().is_none());
+        let processes = view.objects.iter().filter(|one| one.owner_key().is_none());
         processes.filter(|one| is_counted(one)).count() as f64
     };
     let ended = executors(|one| one.state().is_terminal());

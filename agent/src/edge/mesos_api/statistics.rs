@@ -1,6 +1,7 @@
 //! The resource usage of containers, as Mesos's `ResourceStatistics`.
 
 use std::cell::LazyCell;
+use std::ops::Add;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ pub(super) struct ContainerReport {
 }
 
 /// `ResourceStatistics`. What the host does not measure is omitted.
-#[derive(Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 struct ContainerStatistics {
     timestamp: f64,
     cpus_limit: f64,
@@ -83,9 +84,8 @@ pub(super) fn sum<'a>(tasks: impl Iterator<Item = &'a MesosTaskVersion>, name: &
 
 fn measure(data_dir: &AgentDataDir, objects: &[MesosTaskVersion]) -> Vec<ContainerReport> {
     let host_processes = LazyCell::new(|| procs::list().unwrap_or_default());
-    let live = || objects.iter().filter(|one| !one.state().is_terminal());
-    let report = |process: &MesosTaskVersion| {
-        let dir = data_dir.run(&process.run);
+    let run_usage = |task: &MesosTaskVersion| {
+        let dir = data_dir.run(&task.run);
         let (spec, started) = (dir.spec().ok()??, dir.started().ok()??);
         let pids: Vec<i32> = match spec.cgroups.first() {
             Some(group) => cgroup::pids(group),
@@ -96,21 +96,53 @@ fn measure(data_dir: &AgentDataDir, objects: &[MesosTaskVersion]) -> Vec<Contain
                 session.map(|one| one.pid).collect()
             }
         };
-        let key = Some(process.key());
-        let tasks = || live().filter(|one| one.executor_key() == key);
+        Some(usage(&spec.cgroups, &pids, &read_or_empty))
+    };
+    let live = || objects.iter().filter(|one| !one.state().is_terminal());
+    let report = |process: &MesosTaskVersion| {
+        let own = Some(process.key());
+        let tasks = || live().filter(|one| one.owner_key() == own);
         let total = |name| sum(tasks(), name) + sum([process].into_iter(), name);
+        // The tasks of a default executor have runs of their own, which Mesos counts as part of it.
+        let used = tasks()
+            .filter_map(run_usage)
+            .fold(run_usage(process)?, ContainerStatistics::plus);
         let statistics = ContainerStatistics {
             timestamp: clock::now_us() as f64 / 1e6,
             cpus_limit: total(CPUS),
             mem_limit_bytes: (total(MEM) * f64::from(1 << 20)) as u64,
-            ..usage(&spec.cgroups, &pids, &read_or_empty)
+            ..used
         };
         Some(describe(process, statistics))
     };
     live()
-        .filter(|one| one.executor_key().is_none())
+        .filter(|one| one.owner_key().is_none())
         .filter_map(report)
         .collect()
+}
+
+impl ContainerStatistics {
+    /// Adds the usage of another run.
+    fn plus(self, other: Self) -> Self {
+        fn both<T: Add<Output = T>>(one: Option<T>, other: Option<T>) -> Option<T> {
+            one.into_iter().chain(other).reduce(Add::add)
+        }
+        Self {
+            cpus_user_time_secs: self.cpus_user_time_secs + other.cpus_user_time_secs,
+            cpus_system_time_secs: self.cpus_system_time_secs + other.cpus_system_time_secs,
+            cpus_nr_periods: both(self.cpus_nr_periods, other.cpus_nr_periods),
+            cpus_nr_throttled: both(self.cpus_nr_throttled, other.cpus_nr_throttled),
+            cpus_throttled_time_secs: both(
+                self.cpus_throttled_time_secs,
+                other.cpus_throttled_time_secs,
+            ),
+            mem_rss_bytes: self.mem_rss_bytes + other.mem_rss_bytes,
+            mem_total_bytes: both(self.mem_total_bytes, other.mem_total_bytes),
+            mem_cache_bytes: both(self.mem_cache_bytes, other.mem_cache_bytes),
+            processes: self.processes + other.processes,
+            ..self
+        }
+    }
 }
 
 fn describe(process: &MesosTaskVersion, statistics: ContainerStatistics) -> ContainerReport {

@@ -128,7 +128,7 @@ impl PersistentVolumes {
     }
 
     /// Finishes what a killed agent has left undone, for volumes with or without an object.
-    pub(super) fn sweep(&self) -> io::Result<()> {
+    pub(in crate::edge::volume) fn sweep(&self) -> io::Result<()> {
         let sweep = |path: &Path| {
             let dir = PersistentDir::lock(path)?;
             if path.extension().is_some() {
