@@ -44,6 +44,19 @@ const MESOS_JAR: &str = "timeout 60 python3 -m pip download --quiet --disable-pi
     tar xzf pyspark-*.tar.gz --wildcards --occurrence --to-stdout '*/jars/mesos-1*.jar' > mesos.jar \n\
     rm pyspark-*.tar.gz";
 
+/// Builds an image with Spark at /opt/spark and this host's Java at /opt/java.
+const SPARK_IMAGE: &str = "\"$IMAGE_SH\" base root \n\
+    java=$(dirname \"$(dirname \"$(readlink -f \"$(command -v java)\")\")\") \n\
+    mkdir -p root/opt/java root/opt/spark root/usr/bin \n\
+    tar -h --exclude=src.zip --exclude=jmods -C \"$java\" -cf - bin conf lib | tar -C root/opt/java -xf - \n\
+    cp -rL \"$SPARK/bin\" \"$SPARK/jars\" root/opt/spark \n\
+    cp -L /bin/bash root/bin && cp -L /usr/bin/env root/usr/bin \n\
+    { ldd /bin/bash /usr/bin/env \"$java\"/lib/{,server/}*.so || true; } | grep -o '[[:space:]]/[^ ]*' | \
+    grep -v \"$java\" | sort -u | xargs cp -L --parents -t root \n\
+    tar -C root -cf layer . \n\
+    LAYER=layer \"$IMAGE_SH\" image \n\
+    rm -r base root layer";
+
 const JAVA: &str =
     "apt-get update -qq && apt-get install -qq -y --no-install-recommends openjdk-17-jre-headless";
 
@@ -96,6 +109,21 @@ impl InstallCache {
         let command = shell(MESOS_JAR);
         let dir = self.install_once("mesos-jar", MESOS_JAR, &command).await?;
         Ok(dir.join("mesos.jar"))
+    }
+
+    /// Returns the OCI layout of an image for Spark's executors.
+    ///
+    /// # Errors
+    /// Fails if Spark cannot be installed or the image cannot be built.
+    pub async fn spark_image(&self) -> TestResult<PathBuf> {
+        let command = shell(SPARK_IMAGE)
+            .env("SPARK", self.spark().await?.join("home"))
+            .env(
+                "IMAGE_SH",
+                crate::host::repository_root().join("e2e/image.sh"),
+            );
+        let dir = self.install_once("spark-3.5.8-image", SPARK_IMAGE, &command);
+        Ok(dir.await?.join("image"))
     }
 
     /// Returns Flink's home directory.

@@ -8,7 +8,8 @@ use super::installer::InstallCache;
 use super::job::{ExternalJob, JobCommand};
 use super::report::MesosReport;
 use super::up::UpCluster;
-use crate::{TestError, TestResult, error, host, wait};
+use crate::multi_host::namespaces;
+use crate::{TestError, TestResult, containers, error, host, wait};
 
 /// Job timeout, enough for two cores that also run the cluster.
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
@@ -128,6 +129,29 @@ impl Spark {
         check_sums(&output, 1_000_000)
     }
 
+    /// Runs a job whose executors are in an image. Only the image has Spark and Java in `/opt`.
+    async fn run_in_image(&self, up: &UpCluster, containerizer: &str) -> TestResult<String> {
+        let image = InstallCache::open()?.spark_image().await?;
+        let name = format!("image-{containerizer}");
+        let mut command = self.submit_command(up, &name, true);
+        for setting in [
+            &format!("spark.mesos.executor.docker.image=oci:{}", image.display()),
+            &format!("spark.mesos.containerizer={containerizer}"),
+            "spark.mesos.executor.home=/opt/spark",
+            "spark.executorEnv.JAVA_HOME=/opt/java",
+        ] {
+            command = command.args(&["--conf", setting]);
+        }
+        let example = host::repository_root().join("manifests/examples/spark/sums.py");
+        let command = command.arg(example).arg("100000");
+        let output =
+            ExternalJob::run(&command, up.root(), &format!("{name}.log"), JOB_TIMEOUT).await?;
+        let tasks = up.tasks(&name).await?;
+        let has_images = !tasks.is_empty() && tasks.iter().all(|task| task.spec.image.is_some());
+        error::ensure(has_images, || "an executor had no image".to_owned())?;
+        check_sums(&output, 100_000)
+    }
+
     /// Runs a job and injects a fault while it is processing partitions.
     async fn run_with_fault(&self, up: &UpCluster, injected: SparkFault) -> TestResult<String> {
         let name = format!("{injected:?}");
@@ -187,6 +211,17 @@ pub async fn run(spark: &Spark, keep: bool) -> TestResult<MesosReport> {
         report
             .check(&shuffle, spark.run_shuffle(&up, is_coarse))
             .await;
+    }
+    for containerizer in ["docker", "mesos"] {
+        let what = format!("executors in an image, containerizer {containerizer}");
+        match containers::missing_busybox().or_else(namespaces::unavailable_reason) {
+            Some(reason) => eprintln!("skipping {what}: {reason}"),
+            None => {
+                report
+                    .check(&what, spark.run_in_image(&up, containerizer))
+                    .await
+            }
+        }
     }
     for (fault, what) in FAULTS {
         report.check(what, spark.run_with_fault(&up, fault)).await;
