@@ -257,7 +257,15 @@ async fn operators_and_tasks() -> TestResult<()> {
     check_tasks(&cluster).await?;
     cluster.stoa(&["cordon", "a2"]).await?.ok()?;
 
-    // The framework holds an offer of the whole agent, which the operator's calls take back.
+    // The framework holds an offer that fills its quota, which the operator's calls take back.
+    let pool = json!({
+        "apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": {"name": "db"},
+        "spec": {"quota": {"limits": {"cpus": "4"}}},
+    });
+    cluster
+        .stoa_with_stdin(&["apply", "-f", "-"], &pool.to_string())
+        .await?
+        .ok()?;
     let mut framework = subscribe(&address).await?;
     framework.next_offer().await?;
     let call = async |kind, body| operator(&address, kind, body).await;

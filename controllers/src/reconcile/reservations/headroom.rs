@@ -5,8 +5,9 @@ use manifests::resources::{Milli, Resources};
 
 use super::agent_fit::{ReservationObstacle, foreign_tasks};
 use crate::fairness::LimitExceeded;
-use crate::ledger::{AgentAccount, self_and_ancestors};
+use crate::ledger::{AgentAccount, is_within, self_and_ancestors};
 use crate::model::{CachedPool, CachedReservation, ObjectName, ReservationHold, saturating_add};
+use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
 
 /// Admits agents for one reservation, one at a time, within the pool limits.
@@ -78,12 +79,37 @@ impl<'a> ReservationHeadroom<'a> {
         for (pool, has) in &self.levels {
             let more = saturating_add(&after.unused_reserved(&pool.name), &leaving);
             let more = more.saturating_sub(&before.unused_reserved(&pool.name));
-            check_limits(pool, has, &more).map_err(ReservationObstacle::Limit)?;
+            let without_offers = |limit| match reservation.mesos.is_empty() {
+                true => Err(limit),
+                false => check_limits(
+                    pool,
+                    &has.saturating_sub(&offered_to(cache, &pool.name)),
+                    &more,
+                ),
+            };
+            let within = check_limits(pool, has, &more).or_else(without_offers);
+            within.map_err(ReservationObstacle::Limit)?;
             sums.push((*pool, saturating_add(has, &more)));
         }
         self.levels = sums;
         Ok(())
     }
+}
+
+/// Returns the unreserved resources in offers to the pool and its descendants. A reservation of the
+/// Mesos API takes its resources from those, so they must not count against it.
+fn offered_to(cache: &ObjectCache, pool: &str) -> Resources {
+    let offers = cache
+        .offers
+        .iter()
+        .filter(|offer| is_within(&offer.pool, pool));
+    offers.fold(Resources::default(), |sum, offer| {
+        let reserved = offer.reserved.values();
+        let rest = reserved.fold(offer.resources.clone(), |rest, part| {
+            rest.saturating_sub(part)
+        });
+        saturating_add(&sum, &rest.without_ports())
+    })
 }
 
 /// Returns the agent's account without this reservation.
