@@ -27,7 +27,7 @@ const GROWING: &str = "growing";
 
 /// How often, and at which interval, the agent checks that the kernel has detached the loop device
 /// of an unmounted image.
-const DETACH_TRIES: u32 = 20;
+const DETACH_TRIES: u32 = 100;
 const DETACH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The image in a locked volume directory.
