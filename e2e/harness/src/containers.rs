@@ -109,8 +109,9 @@ fn missing_program(program: &str) -> Option<String> {
     (!is_there).then(|| format!("{program} is not installed"))
 }
 
-/// `e2e/image.sh` includes busybox only if it is statically linked.
-fn missing_busybox() -> Option<String> {
+/// Returns why `e2e/image.sh` cannot include busybox, which must be statically linked.
+#[must_use]
+pub fn missing_busybox() -> Option<String> {
     let shell = "busybox true && ! ldd \"$(command -v busybox)\"";
     let tried = Command::new("sh").args(["-c", shell]).output();
     let is_there = tried.is_ok_and(|output| output.status.success());
