@@ -95,6 +95,17 @@ pub(crate) fn rewrite_agent_endpoint(env: &mut BTreeMap<String, String>, gateway
     }
 }
 
+/// Replaces the agent's address in Mesos's environment variables, for a run that has its own.
+pub(crate) fn rewrite_container_ip(env: &mut BTreeMap<String, String>, own: IpAddr) {
+    let Some(address) = env.get_mut("MESOS_CONTAINER_IP") else {
+        return;
+    };
+    let of_agent = std::mem::replace(address, own.to_string());
+    if let Some(bound) = env.get_mut("LIBPROCESS_IP").filter(|ip| **ip == of_agent) {
+        *bound = Ipv4Addr::UNSPECIFIED.to_string();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

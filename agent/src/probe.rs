@@ -12,3 +12,5 @@ pub(crate) mod container_prober;
 pub(crate) mod container_status;
 
 pub(crate) mod run_prober;
+
+pub(crate) mod mesos_health;

@@ -47,7 +47,7 @@ pub(crate) use requests::RunRequests;
 pub use run::Started;
 pub(crate) use run::{RunEvent, RunState};
 pub(crate) use run_entry::{ReportResponse, StatusReport};
-pub(crate) use spec::{FetchSpec, NamespaceUser, parent_volumes};
+pub(crate) use spec::{FetchSpec, HostAccount, NamespaceUser, parent_volumes};
 pub use spec::{LogRotation, RunSpec};
 pub(crate) use start_blocker::StartBlocker;
 pub(crate) use status::RunNote;

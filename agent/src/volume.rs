@@ -106,6 +106,8 @@ pub(crate) fn resolve_content(
     base_env: &BTreeMap<String, String>,
 ) -> Result<ResolvedContent, VolumeConfigError> {
     let mut content = ResolvedContent::default();
+    let inline = sources.with_inline_secrets(pod)?;
+    let sources = inline.as_ref().unwrap_or(sources);
     for run_container in &pod.containers {
         let container = &run_container.spec;
         let env = environment(container, sources, &implicit_env(container, pod, base_env))?;

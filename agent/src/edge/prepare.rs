@@ -3,6 +3,7 @@
 //!
 //! Each step does its own waiting and retrying. `release` frees a run's resources.
 
+mod fetched;
 mod images;
 mod parent;
 mod persistent;
@@ -22,9 +23,8 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::fetch::Fetcher;
 use super::fetch::download::DownloadTimeouts;
-use super::fetch::sandbox::Sandbox;
-use super::fetch::{FetchOutcome, Fetcher};
 use super::files::data_dir::{AgentDataDir, remove_tree};
 use super::files::disk_space::measure;
 use super::gpu::{GpuAllocator, GpuSearchPaths};
@@ -35,7 +35,7 @@ use super::volume::{LazyClient, PreparedVolumes, VolumeManager};
 use crate::disk_space::{DiskThreshold, shortage};
 use crate::image::image_store::ImageGcPressure;
 use crate::image::sources::RegistryOptions;
-use crate::network::{NetworkOptions, rewrite_agent_endpoint};
+use crate::network::{NetworkOptions, rewrite_agent_endpoint, rewrite_container_ip};
 use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers};
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
 use crate::volume::fill_addresses;
@@ -185,42 +185,6 @@ impl RunPreparer {
         outcome.map_or_else(PrepareOutcome::Failed, |()| PrepareOutcome::Ready)
     }
 
-    async fn fetch_files(
-        &self,
-        id: &RunId,
-        spec: &RunSpec,
-        stop: &CancellationToken,
-    ) -> PrepareOutcome {
-        if spec.files.is_empty() {
-            return PrepareOutcome::Ready;
-        }
-        let cause = match self.fetcher.fetch(id, stop.clone(), &self.events).await {
-            FetchOutcome::Fetched => match self.chown_fetched(id, spec).await {
-                Ok(()) => return PrepareOutcome::Ready,
-                Err(e) => ExitCause::NotPrepared {
-                    message: format!("cannot chown the fetched files to the namespace's user: {e}"),
-                },
-            },
-            FetchOutcome::Stopped => return PrepareOutcome::Stopped,
-            FetchOutcome::Failed(message) => ExitCause::NotFetched { message },
-        };
-        PrepareOutcome::Failed(cause)
-    }
-
-    /// Chowns the fetched files to the Unix user of the task's namespace, unless the run's command
-    /// has already started.
-    async fn chown_fetched(&self, id: &RunId, spec: &RunSpec) -> io::Result<()> {
-        let Some(user) = spec.namespace_user.as_ref().and_then(|user| user.id) else {
-            return Ok(());
-        };
-        if self.data_dir.run(id).read_claim()?.is_some() {
-            return Ok(());
-        }
-        let sandbox = self.data_dir.sandbox(id);
-        let done = spawn_blocking(move || Sandbox::open(&sandbox)?.chown_all(user));
-        done.await.map_err(io::Error::other).flatten()
-    }
-
     async fn prepare_containers(
         &self,
         id: &RunId,
@@ -285,6 +249,10 @@ impl RunPreparer {
             all.for_each(|env| rewrite_agent_endpoint(env, gateway));
         }
         let own = network.and_then(|own| own.address);
+        if let Some(own) = own {
+            let all = resources.env.values_mut();
+            all.for_each(|env| rewrite_container_ip(env, own));
+        }
         fill_addresses(&mut resources.env, &self.address, own);
     }
 

@@ -5,6 +5,7 @@
 //! process starts or exits or a probe is due.
 
 mod handler;
+mod mesos_checks;
 pub(crate) mod namespace;
 
 use std::fs::{self, File};
@@ -106,7 +107,13 @@ impl Prober {
                 shared,
                 id: id.clone(),
             };
-            tokio::spawn(watch.run());
+            let (shared, id) = (Arc::clone(self), id.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = Box::pin(watch.run()) => {}
+                    () = Box::pin(mesos_checks::run(&shared, &id)) => {}
+                }
+            });
         }
     }
 
@@ -175,16 +182,20 @@ impl Prober {
             | ProbeAction::Grpc { .. }
             | ProbeAction::Invalid(_) => &self.network_slots,
         };
-        // The semaphores are never closed.
-        let permit = slots.acquire().await;
-        let result = target.probe(probe);
-        tokio::pin!(result);
-        match timeout(PERMIT_HOLD_MAX, &mut result).await {
-            Ok(result) => result,
-            Err(_slow) => {
-                drop(permit);
-                result.await
-            }
+        with_permit(slots, target.probe(probe)).await
+    }
+}
+
+/// Runs a probe with a permit, which it holds for at most [`PERMIT_HOLD_MAX`].
+async fn with_permit<T>(slots: &Semaphore, probe: impl Future<Output = T>) -> T {
+    // The semaphores are never closed.
+    let permit = slots.acquire().await;
+    tokio::pin!(probe);
+    match timeout(PERMIT_HOLD_MAX, &mut probe).await {
+        Ok(result) => result,
+        Err(_slow) => {
+            drop(permit);
+            probe.await
         }
     }
 }

@@ -13,6 +13,7 @@ mod init;
 pub(crate) mod interrupted;
 pub(crate) mod kill;
 mod launch;
+mod mesos_user;
 mod namespace_user;
 mod pid_namespace;
 mod plain;

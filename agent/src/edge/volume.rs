@@ -15,6 +15,7 @@ mod host_path;
 mod persistent;
 mod provisioner;
 mod refresh;
+mod sandbox_path;
 mod volume_dirs;
 
 use std::collections::BTreeMap;

@@ -260,7 +260,8 @@ impl RunProber {
         Some(RunFailure {
             stop: StopReason::DeadlineExceeded,
             message,
-            grace_ms: None,
+            // Mesos gives such a task no grace period.
+            grace_ms: self.pod.mesos.as_ref().map(|_| 0),
         })
     }
 

@@ -12,7 +12,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use manifests::kinds::Ability;
+use manifests::kinds::{Ability, MesosRlimit};
 use serde::{Deserialize, Serialize};
 
 use self::rootfs::MountTree;
@@ -40,6 +40,13 @@ pub enum IsolationStep {
         of: RlimitResource,
         /// The limit, in bytes or as a count.
         to: u64,
+    },
+    /// Sets a soft and a hard rlimit.
+    Rlimit {
+        /// The resource and its limits.
+        limit: MesosRlimit,
+        /// Whether the hard limit may exceed the agent's.
+        may_raise: bool,
     },
     /// Sets the umask.
     Umask {
@@ -169,6 +176,16 @@ pub struct ProcessIdentity {
     pub capabilities: Option<u64>,
     /// A directory to make writable for the user, unless the user is root.
     pub sandbox: Option<PathBuf>,
+    /// The capabilities that the process keeps although its user is not root, as a bit mask.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub ambient: u64,
+    /// A line to add to the image's `/etc/passwd` if that lacks the user's uid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passwd_entry: Option<String>,
+}
+
+const fn is_zero(mask: &u64) -> bool {
+    *mask == 0
 }
 
 /// The host features that isolation steps depend on.
@@ -302,6 +319,7 @@ impl IsolationStep {
                 of: RlimitResource::CoreFile,
                 ..
             }
+            | Self::Rlimit { .. }
             | Self::Umask { .. }
             | Self::Descriptors
             | Self::OomScore { .. }
@@ -317,6 +335,7 @@ impl IsolationStep {
         match self {
             Self::Session
             | Self::Limit { .. }
+            | Self::Rlimit { .. }
             | Self::Umask { .. }
             | Self::Descriptors
             | Self::Users
@@ -347,6 +366,7 @@ impl IsolationStep {
             Self::Session
             | Self::Cgroup { .. }
             | Self::Limit { .. }
+            | Self::Rlimit { .. }
             | Self::Umask { .. }
             | Self::Descriptors
             | Self::Root(_)
@@ -374,6 +394,7 @@ impl fmt::Display for IsolationStep {
                 of: RlimitResource::OpenFiles,
                 to,
             } => write!(f, "a limit of {to} open files"),
+            Self::Rlimit { limit, .. } => write!(f, "the rlimit {:?}", limit.resource),
             Self::Umask { mask } => write!(f, "the file mode mask {mask:03o}"),
             Self::Descriptors => write!(f, "no inherited files"),
             Self::Namespaces { of } => write!(f, "namespaces of its own ({of:?})"),

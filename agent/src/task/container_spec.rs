@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
-use manifests::kinds::{PodSettings, Security, Volume};
+use manifests::kinds::{MesosContainer, MesosTerminal, PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
 
 pub use self::pod::{
@@ -70,6 +70,12 @@ pub struct RunContainers {
     /// The Pod's own settings, if the task runs a Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Box<PodSettings>>,
+    /// The Mesos settings, if the task is a Mesos task or executor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesos: Option<Box<MesosContainer>>,
+    /// Whether a missing `hostPath` is created as a directory, as in a Docker container of Mesos.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub creates_host_paths: bool,
 }
 
 impl RunContainers {
@@ -287,6 +293,15 @@ pub struct ProcessPlan {
     /// For a Pod's container: the version of its spec from which this plan was built.
     #[serde(default, skip_serializing_if = "is_default")]
     pub origin: PlanOrigin,
+    /// The program's `argv[0]`, if that is not the first word of `command`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub argv0: Option<String>,
+    /// For a Mesos task: the size of its terminal, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<MesosTerminal>,
+    /// Whether the command's children get the stop signal and the grace period too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stops_children: bool,
 }
 
 /// The PID namespace of a container.

@@ -7,6 +7,7 @@ mod account;
 mod command;
 mod expand;
 mod files;
+mod mesos;
 mod namespace_user;
 mod pod;
 mod pod_lifecycle;
@@ -90,6 +91,7 @@ fn plain_command_plan(spec: &RunSpec, features: &HostFeatures) -> Result<Process
         working_dir: spec.sandbox.clone(),
         steps: command_steps(spec, features)?,
         stop_signal: command::SIGTERM,
+        argv0: spec.mesos.as_ref().and_then(|run| run.argv0.clone()),
         ..ProcessPlan::default()
     })
 }
@@ -112,6 +114,7 @@ impl PlanContext<'_> {
         let steps = self.steps(&privileges, &working_dir, features)?;
         let command = self.command(&env)?;
         let own_pids = self.has_init_process(&command);
+        let mesos = self.spec.mesos.as_ref().filter(|_| container.name == MAIN);
         Ok(ProcessPlan {
             name: container.name.clone(),
             role: self.container.role,
@@ -125,6 +128,9 @@ impl PlanContext<'_> {
             restart: self.restart_policy(),
             hooks: self.hooks()?,
             origin: PlanOrigin::default(),
+            argv0: mesos.and_then(|run| run.argv0.clone()),
+            terminal: self.mesos_settings().and_then(|own| own.terminal),
+            stops_children: mesos.is_some(),
             env,
         })
     }
@@ -162,6 +168,7 @@ impl PlanContext<'_> {
             self.mount_tree(privileges, working_dir)?
                 .map(IsolationStep::Root),
         );
+        steps.extend(self.rlimit_steps());
         steps.extend(self.pod.own_users.then_some(IsolationStep::Users));
         steps.extend(privileges.steps());
         confine::check_supported(&steps, features).map(|()| steps)

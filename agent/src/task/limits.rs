@@ -2,6 +2,7 @@
 
 mod devices;
 
+use manifests::kinds::MEMORY_UNLIMITED_BYTES;
 use manifests::resources::{CPUS, MEM, PIDS, Resources};
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +48,9 @@ impl CgroupLimits {
         Self {
             cpu_request: millicores(request),
             cpu_limit: Some(millicores(limits)).filter(|limit| *limit > 0),
-            memory_bytes: memory_bytes(limits).or_else(|| memory_bytes(request)),
+            memory_bytes: memory_bytes(limits)
+                .or_else(|| memory_bytes(request))
+                .filter(|bytes| *bytes < MEMORY_UNLIMITED_BYTES),
             pids_max: pids.map_or(pids_max, |pids| pids.floor().clamp(1, PID_MAX_LIMIT)),
             ..Self::default()
         }

@@ -1,6 +1,7 @@
 //! `RunSpec`: everything that a supervisor needs to know about a run. It also serves as the run's
 //! checkpoint.
 
+mod mesos_run;
 mod parent;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,8 @@ use manifests::kinds::{PodSettings, RestartPolicy, Task, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::mesos_run::{HostAccount, MesosRun};
+pub(super) use self::mesos_run::{MESOS_LIBRARY, MESOS_SANDBOX};
 pub(crate) use self::parent::parent_volumes;
 use self::parent::{DEFAULT_EXECUTOR_COMMAND, ParentRun};
 use super::confine::{self, HostFeatures, IsolationStep, RlimitResource};
@@ -84,6 +87,9 @@ pub struct RunSpec {
     /// Set for a task of a Mesos task group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<ParentRun>,
+    /// Set for a Mesos task or executor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mesos: Option<MesosRun>,
 }
 
 /// The unprivileged user of a task's namespace. The agent fills in the fields when it prepares the run.
@@ -227,6 +233,7 @@ impl RunSpec {
             .runs_as_namespace_user()
             .then(NamespaceUser::default);
         spec.parent = ParentRun::from_task(task);
+        spec.mesos = MesosRun::from_task(task);
         spec.sandbox = sandbox.to_path_buf();
         spec.env = environment(task, id, agent, sandbox);
         Ok(spec)

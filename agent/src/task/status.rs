@@ -36,6 +36,10 @@ pub enum RunNote {
     Failure(String),
     /// Why the agent has frozen the run, or `None` once the run is thawed.
     Paused(Option<String>),
+    /// The number of consecutive failures of the Mesos health check. 0 means healthy.
+    HealthFailures(u32),
+    /// The result of the Mesos check, if it has one.
+    CheckResult(Option<i32>),
 }
 
 /// The details of a run that are reported along with its state.
@@ -48,6 +52,15 @@ pub(super) struct RunNotes {
     containers: Option<Arc<ContainersReport>>,
     failure: Option<String>,
     paused: Option<String>,
+    checks: CheckNotes,
+}
+
+/// The results of a Mesos task's checks. Those that this agent process has not determined yet are
+/// `None`, and stay in the task's status as they are.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct CheckNotes {
+    health_failures: Option<u32>,
+    result: Option<Option<i32>>,
 }
 
 impl RunNotes {
@@ -74,6 +87,8 @@ impl RunNotes {
             RunNote::Containers(containers_report) => self.containers = Some(containers_report),
             RunNote::Failure(fault) => self.failure = Some(fault),
             RunNote::Paused(paused) => self.paused = paused,
+            RunNote::HealthFailures(count) => self.checks.health_failures = Some(count),
+            RunNote::CheckResult(result) => self.checks.result = Some(result),
         }
     }
 }
@@ -97,6 +112,7 @@ pub(super) struct ObservedStatus {
     not_enforced: Vec<String>,
     conditions: Vec<Condition>,
     containers: Option<Arc<ContainersReport>>,
+    checks: CheckNotes,
 }
 
 impl ObservedStatus {
@@ -127,6 +143,7 @@ impl ObservedStatus {
             not_enforced: notes.not_enforced.clone(),
             conditions: notes.conditions.clone(),
             containers: notes.containers.clone(),
+            checks: notes.checks,
         })
     }
 
@@ -197,6 +214,12 @@ impl ObservedStatus {
         });
         if let (Some(containers_report), Some(fields)) = (&self.containers, patch.as_object_mut()) {
             fields.extend(containers_report.fields(self.finished_us));
+        }
+        if let Some(count) = self.checks.health_failures {
+            (patch["healthy"], patch["healthFailures"]) = (json!(count == 0), json!(count));
+        }
+        if let Some(result) = self.checks.result {
+            patch["checkResult"] = json!(result);
         }
         patch
     }

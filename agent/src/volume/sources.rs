@@ -12,6 +12,7 @@ use super::VolumeConfigError;
 use super::env::{HOST_ADDRESS, RUN_ADDRESS};
 use super::tokens::IssuedTokens;
 use crate::image::login::{PullSecret, PullSecretContent};
+use crate::task::container_spec::RunContainers;
 
 /// The identity of a run's task and agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,6 +73,33 @@ impl ConfigObjectKind {
 }
 
 impl ConfigSources {
+    /// Returns these sources with the secrets that a Mesos task carries itself, if it has any.
+    pub(super) fn with_inline_secrets(
+        &self,
+        pod: &RunContainers,
+    ) -> Result<Option<Self>, VolumeConfigError> {
+        let secrets = pod.mesos.as_ref().map(|own| &own.inline_secrets);
+        let Some(secrets) = secrets.filter(|all| !all.is_empty()) else {
+            return Ok(None);
+        };
+        let mut sources = self.clone();
+        for (name, keys) in secrets {
+            let invalid = || VolumeConfigError::Invalid(format!("the secret {name} is not Base64"));
+            let bytes = serde_json::from_value(serde_json::json!(keys)).ok();
+            let secret = ConfigData {
+                text: BTreeMap::new(),
+                bytes: bytes.ok_or_else(invalid)?,
+            };
+            let key = config_key(
+                ConfigObjectKind::Secret.plural(),
+                &self.identity.namespace,
+                name,
+            );
+            Arc::make_mut(&mut sources.objects).insert(key, secret);
+        }
+        Ok(Some(sources))
+    }
+
     /// Returns the named ConfigMap or Secret, or `None` if it is optional and missing.
     pub(super) fn object(
         &self,

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use crate::authorize::DISCOVERY_PATHS;
 use crate::rbac::GROUP;
-use crate::special::task::host_permissions::{AGENT_USERS, HOST_NETWORKS, HOST_PATHS, USERS};
+use crate::special::task::host_permissions::{
+    AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED, USERS,
+};
 
 /// The role and the group of Mesos clients that present no credentials.
 const MESOS: &str = "stoa:mesos-frameworks";
@@ -115,7 +117,8 @@ fn roles() -> Vec<Value> {
     ];
     roles.extend(system_roles());
     roles.push(role(MESOS, &[], &framework_rules()));
-    let host = rule(&["stoa.dev"], &[AGENT_USERS, HOST_PATHS], &["use"]);
+    let host = [AGENT_USERS, CAPABILITIES, HOST_PATHS, PRIVILEGED];
+    let host = rule(&["stoa.dev"], &host, &["use"]);
     roles.push(role(MESOS_LOCAL, &[], &[host]));
     let verbs = ["create", "delete", "get", "list", "update"];
     let storage = rule(&[""], &["configmaps"], &verbs);
@@ -128,6 +131,7 @@ fn framework_rules() -> Vec<Value> {
     let own = ["frameworks", "tasks", "offers"];
     vec![
         rule(&["stoa.dev"], &own, READ),
+        rule(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
         rule(&["stoa.dev"], &["frameworks", "tasks"], WRITE),
         rule(
             &["stoa.dev"],

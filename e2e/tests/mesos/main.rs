@@ -17,6 +17,7 @@ mod pods;
 mod protocol;
 mod strangers;
 mod table;
+mod tasks;
 mod volumes;
 
 use std::process::ExitCode;
@@ -92,6 +93,7 @@ fn trials() -> Vec<Trial> {
     own.chain([protocol])
         .chain(agent)
         .chain(volumes::trials())
+        .chain(tasks::trials())
         .chain(others::trials())
         .chain([jvm::trial()])
         .collect()

@@ -20,7 +20,11 @@ pub mod resource;
 
 pub mod agent_resources;
 
+pub mod fields;
+
 pub mod launch;
+
+pub mod check_status;
 
 pub mod network_status;
 

@@ -160,6 +160,9 @@ pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>)
             status["unreachable_time"] = time_info(at.0.as_microsecond());
         }
     }
+    if let Some(info) = info {
+        crate::check_status::add(&mut status, from, info);
+    }
     // Copy additional fields from the last status update that the executor sent.
     if let Some(report) = &from.report {
         for field in [
@@ -215,6 +218,7 @@ fn mesos_reason(stoa_reason: &str) -> Option<&'static str> {
     Some(match stoa_reason {
         "CommandFailed" | "CommandSignaled" => "REASON_COMMAND_EXECUTOR_FAILED",
         "LaunchFailed" | "FetchFailed" => "REASON_CONTAINER_LAUNCH_FAILED",
+        "DeadlineExceeded" => "REASON_MAX_COMPLETION_TIME_REACHED",
         "MemoryLimit" => "REASON_CONTAINER_LIMITATION_MEMORY",
         "MachineOutOfMemory" => "REASON_CONTAINER_LIMITATION",
         "DiskFull" => "REASON_CONTAINER_LIMITATION_DISK",

@@ -210,7 +210,7 @@ pub fn encode(message: MesosMessageType, format: MesosWireFormat, value: &Value)
 }
 
 /// Returns the parsed `messages.txt`.
-fn table() -> &'static ProtoSchemaTable {
+pub(crate) fn table() -> &'static ProtoSchemaTable {
     static TABLE: LazyLock<ProtoSchemaTable> = LazyLock::new(|| {
         let table = table::parse(include_str!("wire/messages.txt"));
         table.expect("the table is constant, and a test reads it")

@@ -95,10 +95,9 @@ impl Sandbox {
         Ok(fchmod(&dir, Mode::from_raw_mode(mode))?)
     }
 
-    /// Recursively sets the UID and GID of the sandbox's contents to `id`. Does not follow
-    /// symlinks.
-    pub(crate) fn chown_all(&self, id: u32) -> io::Result<()> {
-        let (user, group) = (Some(Uid::from_raw(id)), Some(Gid::from_raw(id)));
+    /// Recursively sets the UID and GID of the sandbox's contents. Does not follow symlinks.
+    pub(crate) fn chown_all(&self, uid: u32, gid: u32) -> io::Result<()> {
+        let (user, group) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {

@@ -4,7 +4,7 @@ use std::io::{self, PipeWriter};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,10 +36,10 @@ use crate::task::container_spec::RunNetwork;
 /// connect.
 #[derive(Clone, Debug)]
 pub(super) struct ProbeEndpoint {
-    address: IpAddr,
+    pub(super) address: IpAddr,
     /// The network namespace to connect from. Set only if the run cannot be reached from outside
     /// that namespace.
-    namespace: Option<PathBuf>,
+    pub(super) namespace: Option<PathBuf>,
 }
 
 impl ProbeEndpoint {
@@ -54,7 +54,11 @@ impl ProbeEndpoint {
         }
     }
 
-    async fn connect(&self, port: u16, time_limit: Duration) -> Result<TcpStream, String> {
+    pub(super) async fn connect(
+        &self,
+        port: u16,
+        time_limit: Duration,
+    ) -> Result<TcpStream, String> {
         let address = SocketAddr::new(self.address, port);
         let connected = match &self.namespace {
             None => dial::connect_for_task(address).await,
@@ -131,7 +135,10 @@ impl ProbeTarget {
                     address: SocketAddr::new(self.endpoint.address, *port),
                     path: path.clone(),
                 };
-                self.http(first, headers, time_limit).await
+                match self.http(first, headers, time_limit).await? {
+                    (200..400, _) => Ok(()),
+                    (status, url) => Err(format!("HTTP {status} from {url}")),
+                }
             }
             ProbeAction::Grpc { port, service } => {
                 let stream = self.endpoint.connect(*port, time_limit).await?;
@@ -143,19 +150,20 @@ impl ProbeTarget {
         }
     }
 
-    /// Runs an HTTP probe. A redirect that is not followed counts as success.
-    async fn http(
+    /// Sends an HTTP GET. Returns the last status, and the URL that it is for.
+    pub(super) async fn http(
         &self,
         mut url: HttpProbeUrl,
         headers: &[(String, String)],
         time_limit: Duration,
-    ) -> Result<(), String> {
-        for _ in 0..=REDIRECTS_MAX {
+    ) -> Result<(u16, HttpProbeUrl), String> {
+        let mut redirects = 0..REDIRECTS_MAX;
+        loop {
             let stream = self
                 .endpoint
                 .connect(url.address.port(), time_limit)
                 .await?;
-            let next = if url.is_secure {
+            let (status, next) = if url.is_secure {
                 let stream = unverified_tls::connect(stream, self.endpoint.address).await;
                 let stream = stream
                     .map_err(|error| format!("TLS handshake failed: {}", error_chain(&error)))?;
@@ -163,17 +171,32 @@ impl ProbeTarget {
             } else {
                 http_get(stream, &url, headers).await?
             };
-            match next.filter(|_| self.follows_redirects) {
+            match next.filter(|_| self.follows_redirects && redirects.next().is_some()) {
                 Some(next) => url = next,
-                None => break,
+                None => return Ok((status, url)),
             }
         }
-        Ok(())
     }
 
     /// Runs a command in the container of the probed process. Dropping the future terminates the
     /// command.
     pub(super) async fn exec(&self, command: &[String]) -> io::Result<Result<(), String>> {
+        let (status, output) = self.exec_with_output(command).await?;
+        if status.success() {
+            return Ok(Ok(()));
+        }
+        let how = status.code().map_or_else(
+            || "was killed by a signal".to_owned(),
+            |code| format!("exited with code {code}"),
+        );
+        Ok(Err(format!("its command {how}{}", output_suffix(&output))))
+    }
+
+    /// Like [`Self::exec`], but returns the command's exit status and the start of its output.
+    pub(super) async fn exec_with_output(
+        &self,
+        command: &[String],
+    ) -> io::Result<(ExitStatus, Vec<u8>)> {
         let (out, writer) = io::pipe()?;
         let mut child = ExecProbeChild(self.command(command, writer)?.spawn()?);
         let mut out = pipe::Receiver::from_owned_fd(OwnedFd::from(out))?;
@@ -188,7 +211,7 @@ impl ProbeTarget {
             }
         };
         if status.success() {
-            return Ok(Ok(()));
+            return Ok((status, output));
         }
         // Read the remaining output with a timeout. Output may still arrive after the command
         // exits, but background processes may hold the pipe open forever.
@@ -198,11 +221,7 @@ impl ProbeTarget {
         {
             append_capped(&mut output, &part[..count]);
         }
-        let how = status.code().map_or_else(
-            || "was killed by a signal".to_owned(),
-            |code| format!("exited with code {code}"),
-        );
-        Ok(Err(format!("its command {how}{}", output_suffix(&output))))
+        Ok((status, output))
     }
 
     fn command(&self, args: &[String], output: PipeWriter) -> io::Result<Command> {
@@ -257,12 +276,12 @@ fn output_suffix(output: &[u8]) -> String {
     })
 }
 
-/// Sends an HTTP GET. Returns the target of a redirect to the same host.
+/// Sends an HTTP GET. Returns the status, and the target of a redirect to the same host.
 async fn http_get<S>(
     stream: S,
     url: &HttpProbeUrl,
     headers: &[(String, String)],
-) -> Result<Option<HttpProbeUrl>, String>
+) -> Result<(u16, Option<HttpProbeUrl>), String>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -285,13 +304,16 @@ where
     let response = sender.send_request(request).await;
     let response = response.map_err(|error| broken(&error_chain(&error)))?;
     let status = response.status();
-    if status.is_success() || status.is_redirection() {
-        let location = response.headers().get(LOCATION);
-        let location = location.and_then(|location| location.to_str().ok());
-        Ok(location.and_then(|location| url.redirect(status.as_u16(), location)))
-    } else {
-        Err(format!("HTTP {} from {url}", status.as_u16()))
-    }
+    let location = response
+        .headers()
+        .get(LOCATION)
+        .filter(|_| status.is_redirection());
+    let location = location.and_then(|location| location.to_str().ok());
+    let status = status.as_u16();
+    Ok((
+        status,
+        location.and_then(|location| url.redirect(status, location)),
+    ))
 }
 
 /// Calls the gRPC health service.

@@ -138,7 +138,7 @@ impl ContainerExec {
             launch::restore_death_signal(&parent)
         };
         let (code, message) = match join() {
-            Ok(()) => program::exec_plan(&self.plan),
+            Ok(()) => program::exec_plan(&self.plan, None),
             Err(e) => (NOT_EXECUTABLE, format!("cannot enter the container: {e}")),
         };
         let _nobody_listens = writeln!(io::stderr(), "{message}");

@@ -53,12 +53,13 @@ impl LaunchStage {
             Ok(None) => {
                 // A controlling terminal enables Ctrl-C and job control.
                 let _no_terminal = ioctl_tiocsctty(stdio::stdin());
-                program::exec_plan(&self.plan)
+                program::exec_plan(&self.plan, self.plan.argv0.as_ref())
             }
             Ok(Some(command)) => {
                 let status_pipe = self.status_pipe.take();
+                let stop_signal = self.plan.stops_children.then_some(self.plan.stop_signal);
                 drop(self);
-                return init::run_init(command, status_pipe);
+                return init::run_init(command, status_pipe, stop_signal);
             }
             Err(e) => {
                 let message = format!("cannot prepare the command's process: {e}");

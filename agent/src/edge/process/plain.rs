@@ -26,6 +26,7 @@ pub(super) fn plan(spec: &RunSpec) -> io::Result<ProcessPlan> {
         working_dir: spec.sandbox.clone(),
         steps,
         stop_signal: 15,
+        argv0: spec.mesos.as_ref().and_then(|run| run.argv0.clone()),
         ..ProcessPlan::default()
     })
 }

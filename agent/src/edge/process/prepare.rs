@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 
 use super::cgroup::{self, Cgroups};
-use super::namespace_user;
+use super::{mesos_user, namespace_user};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::host;
 use crate::task::isolate::command_steps;
@@ -46,7 +46,8 @@ pub(crate) fn prepare(
     let containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
     spec.limits.oom_group = spec.limits.few_devices && containers.count() == 1;
     (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.limits);
-    let planned = command_steps(&spec, &host::features()).map_err(io::Error::other);
+    let planned = mesos_user::provision(data_dir.root(), &mut spec)
+        .and_then(|()| command_steps(&spec, &host::features()).map_err(io::Error::other));
     let written = planned.and_then(|steps| {
         spec.steps = steps;
         data_dir.run(id).preallocate()?;

@@ -1,6 +1,7 @@
 //! Runs the containers of one run inside the supervisor, from the first start to the last exit. A
 //! state machine in `crate::task` decides when to start and stop each container.
 
+mod children;
 mod exits;
 mod hooks;
 mod http_hook;
@@ -22,7 +23,7 @@ use rustix::process::{Pid, WaitOptions, wait};
 
 use self::hooks::HookProcess;
 use self::pod::SupervisedPod;
-use self::stdio::StdioOverride;
+use self::stdio::{ContainerStdio, StdioOverride};
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
 use super::launch::LaunchStage;
@@ -71,6 +72,8 @@ pub(super) struct SupervisedRun<'a> {
     oom_kills: u64,
     /// Empty unless the run is a Pod.
     pod: SupervisedPod,
+    /// The standard streams of a Mesos task, which has one process.
+    terminal: ContainerStdio,
 }
 
 /// The role of a forked child of the supervisor.
@@ -147,6 +150,7 @@ impl<'a> SupervisedRun<'a> {
             signals,
             pump,
             lifecycle,
+            terminal: ContainerStdio::for_mesos(&plans)?,
             containers: plans.into_iter().map(SupervisedContainer::new).collect(),
             has_plans,
             started: None,
@@ -212,8 +216,8 @@ impl<'a> SupervisedRun<'a> {
         self.mark_log_start(index);
         self.begin_instance(index)?;
         let own = self.pod.containers.get(index);
-        let own = own.map(|own| own.stdio.for_child()).transpose()?;
-        let StdioOverride { stdin, outputs } = own.unwrap_or_default();
+        let own = own.map_or(&self.terminal, |own| &own.stdio);
+        let StdioOverride { stdin, outputs } = own.for_child()?;
         let container = &mut self.containers[index];
         let (failure, failure_writer) = io::pipe()?;
         ioctl_fionbio(&failure, true)?;
@@ -275,7 +279,9 @@ impl<'a> SupervisedRun<'a> {
         let failures = processes.filter_map(|process| process.error_pipe.as_ref());
         let others = failures.map(AsFd::as_fd).chain([self.signals.as_fd()]);
         let others = others.chain(streams().flat_map(|stdio| stdio.watched()));
+        let others = others.chain(self.terminal.watched());
         self.pump.wait(&others.collect::<Vec<_>>(), timeout);
+        self.terminal.copy(&mut self.pump, 0);
         for (index, own) in self.pod.containers.iter_mut().enumerate() {
             own.stdio.copy(&mut self.pump, index);
         }

@@ -12,9 +12,9 @@ use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 
 use super::steps;
 use crate::edge::kernel::exec::exec;
-use crate::task::capability;
 use crate::task::container_spec::ProcessPlan;
 use crate::task::program::{self, ExecFailure, NOT_EXECUTABLE};
+use crate::task::{IsolationStep, capability};
 
 /// Bytes read from a file to determine its type.
 const PREFIX_BYTES_MAX: u64 = 4_096;
@@ -23,8 +23,8 @@ const PREFIX_BYTES_MAX: u64 = 4_096;
 const SHELL: &str = "/bin/sh";
 
 /// Execs a plan's command in the current working directory. Only returns on failure, with an exit
-/// code and a message.
-pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
+/// code and a message. `argv0` replaces the program's name.
+pub(super) fn exec_plan(plan: &ProcessPlan, argv0: Option<&String>) -> (u8, String) {
     let mut variables: Vec<String> = plan
         .env
         .iter()
@@ -36,7 +36,8 @@ pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
         let home_dir = steps::home_dir().unwrap_or_else(|| "/".to_owned());
         variables.push(format!("HOME={home_dir}"));
     }
-    let strings = c_strings(plan.command.iter().cloned())
+    let name = argv0.or(plan.command.first()).into_iter();
+    let strings = c_strings(name.chain(plan.command.iter().skip(1)).cloned())
         .and_then(|argv| Ok((argv, self::c_strings(variables.into_iter())?)));
     let (argv, environment) = match strings {
         Ok(strings) => strings,
@@ -65,7 +66,11 @@ pub(super) fn exec_plan(plan: &ProcessPlan) -> (u8, String) {
 /// Returns an explanation for exit code 127 if the command is a script with Windows line endings.
 /// Such line endings make `env` in the shebang line fail.
 pub(super) fn diagnose_not_found(plan: &ProcessPlan) -> Option<String> {
-    if plan.has_image() || plan.runs_as_namespace_user() {
+    let has_user = plan
+        .steps
+        .iter()
+        .any(|step| matches!(step, IsolationStep::Identity(_)));
+    if plan.has_image() || plan.runs_as_namespace_user() || has_user {
         // Do not inspect the script: either the command sees different files than the host does, or
         // the supervisor could read files that the command has no permission to read.
         return None;

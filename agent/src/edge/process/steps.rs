@@ -6,6 +6,7 @@ mod devices;
 mod identity;
 mod init_files;
 mod mount_points;
+mod rlimit;
 mod root;
 mod user_namespace;
 mod writable_layer;
@@ -52,6 +53,7 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
             of: RlimitResource::OpenFiles,
             to,
         } => set_rlimit(Resource::Nofile, *to)?,
+        IsolationStep::Rlimit { limit, may_raise } => rlimit::set(*limit, *may_raise)?,
         IsolationStep::Umask { mask } => _ = umask(Mode::from_raw_mode(*mask)),
         IsolationStep::Descriptors => {
             // Exec makes the command dumpable again.

@@ -140,6 +140,7 @@ fn supervise_run(
             if let Some(child) = process_set.run()? {
                 return Ok(SuperviseOutcome::Forked(child));
             }
+            process_set.wait_for_children();
             let is_suspended = process_set.is_suspended()?;
             let end = finish(process_set, &spec.cgroups)?;
             (!is_suspended).then_some(end)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
@@ -12,7 +12,7 @@ use tracing::info;
 
 use super::empty_dir::{EmptyDirOwner, EmptyDirProvisioner};
 use super::volume_dirs::{VolumeDirs, create_dir};
-use super::{atomic_writer, empty_dir, host_path};
+use super::{atomic_writer, empty_dir, host_path, sandbox_path};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::task::RunId;
 use crate::task::container_spec::{RunContainers, SHM_VOLUME};
@@ -32,6 +32,7 @@ pub(super) struct MeasuredVolume {
 /// Creates and updates volumes on disk.
 pub(super) struct VolumeProvisioner {
     pub(super) dirs: VolumeDirs,
+    data_dir: Arc<AgentDataDir>,
     empty_dirs: EmptyDirProvisioner,
     /// Held while a volume's files are updated. Without this lock, a concurrent update would treat
     /// the new files as stale and delete them.
@@ -55,7 +56,8 @@ type ProvisionedVolumes = (BTreeMap<String, PathBuf>, Vec<MeasuredVolume>);
 impl VolumeProvisioner {
     pub(super) fn new(data_dir: Arc<AgentDataDir>) -> Self {
         Self {
-            dirs: VolumeDirs::new(data_dir),
+            dirs: VolumeDirs::new(Arc::clone(&data_dir)),
+            data_dir,
             empty_dirs: EmptyDirProvisioner::default(),
             write_lock: Mutex::new(()),
         }
@@ -80,7 +82,16 @@ impl VolumeProvisioner {
             let path = if let Some(files) = files.get(name) {
                 self.write_projected(id, volume, files, owner.group)
             } else if let Some(source) = &volume.host_path {
-                host_path::resolve(source)
+                let mut source = source.clone();
+                if pod.creates_host_paths && !Path::new(&source.path).exists() {
+                    source.type_ = Some("DirectoryOrCreate".to_owned());
+                }
+                host_path::resolve(&source)
+            } else if let Some(source) = &volume.sandbox {
+                if source.parent {
+                    continue;
+                }
+                sandbox_path::provision(&self.data_dir, id, source)
             } else {
                 let source = volume.empty_dir.clone().unwrap_or_default();
                 let created = self.create_empty_dir(id, name, &source, owner);

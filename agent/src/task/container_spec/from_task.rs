@@ -30,6 +30,8 @@ impl RunContainers {
             (network != NetworkMode::Host).then(|| hostname(name))
         });
         let secrets = spec.image_pull_secrets.iter();
+        let mesos = spec.mesos.as_ref();
+        let info = mesos.and_then(|own| own.task.as_ref().or(own.executor.as_ref()));
         let given = task.status.as_ref().map(|status| status.ports.clone());
         Some(Self {
             containers: containers(spec),
@@ -53,6 +55,8 @@ impl RunContainers {
             pull_secrets: secrets.map(|secret| secret.name.clone()).collect(),
             run_max_ms: spec.max_run_time.map(|span| span.ms()),
             pod: spec.pod.clone(),
+            mesos: mesos.map(|own| own.container.clone().unwrap_or_default()),
+            creates_host_paths: info.is_some_and(|info| info["container"]["type"] == "DOCKER"),
         })
     }
 }
@@ -81,6 +85,7 @@ fn is_plain(spec: &TaskSpec) -> bool {
         || spec.working_dir.is_some()
         || spec.user.is_some()
         || spec.security_context.is_some()
+        || spec.mesos_container().is_some()
         || spec.lifecycle.is_some();
     let has_network = spec.network.is_some() || !spec.ports.is_empty();
     let has_deadline = spec.max_run_time.is_some();

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::ContainerPort;
 use super::PlanContext;
 use super::expand::expand;
 use super::files::SANDBOX;
+use crate::task::spec::MESOS_SANDBOX;
 
 /// The default stop signal.
 pub(super) const SIGTERM: i32 = 15;
@@ -153,6 +154,7 @@ impl PlanContext<'_> {
     /// Returns the sandbox path as the process sees it.
     pub(super) fn sandbox(&self) -> &Path {
         match self.image {
+            Some(_) if self.spec.mesos.is_some() => Path::new(MESOS_SANDBOX),
             Some(_) => Path::new(SANDBOX),
             None => &self.spec.sandbox,
         }
@@ -161,7 +163,10 @@ impl PlanContext<'_> {
     pub(super) fn working_dir(&self) -> PathBuf {
         let wanted = self.container.spec.working_dir.as_deref();
         match self.image {
-            Some(image) => Path::new("/").join(wanted.unwrap_or(&image.config.working_dir)),
+            Some(image) => match wanted.unwrap_or(&image.config.working_dir) {
+                "" if self.spec.mesos.is_some() => self.sandbox().to_path_buf(),
+                dir => Path::new("/").join(dir),
+            },
             None => wanted.map_or_else(
                 || self.spec.sandbox.clone(),
                 |wanted| self.spec.sandbox.join(wanted),

@@ -12,6 +12,7 @@ use super::privileges::ContainerPrivileges;
 use super::{PlanContext, namespace_user};
 use crate::task::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
 use crate::task::container_spec::{SHM_VOLUME, UnpackedImage};
+use crate::task::spec::MESOS_LIBRARY;
 
 /// The sandbox's path inside an image, also given in `STOA_SANDBOX`.
 pub(crate) const SANDBOX: &str = "/mnt/stoa/sandbox";
@@ -63,10 +64,17 @@ impl PlanContext<'_> {
                 .identity
                 .as_ref()
                 .is_some_and(|who| who.user.is_some());
-            let is_other = is_named || self.namespace_user().is_some();
+            let proc =
+                (self.mesos_host_pid() == Some(false)).then(|| mount("/proc", MountSource::Proc));
+            // An agent that cannot mount can still switch to a Mesos task's user.
+            let is_other = is_named && self.spec.mesos_account().is_none()
+                || self.mesos_hidden().is_some()
+                || self.namespace_user().is_some()
+                || proc.is_some();
             let is_plain =
                 volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;
-            let mut mounts = self.mask_data_dir();
+            let mut mounts: Vec<RootfsMount> =
+                proc.into_iter().chain(self.mask_data_dir()).collect();
             mounts.extend(files.into_iter().chain(volumes));
             return Ok((!is_plain).then(|| MountTree {
                 base: RootfsBase::Host,
@@ -83,8 +91,9 @@ impl PlanContext<'_> {
         let mut mounts = self.kernel_mounts(privileges);
         mounts.extend(self.shared_memory());
         if self.has_sandbox() {
-            mounts.push(mount(SANDBOX, writable(&self.spec.sandbox)));
+            mounts.push(mount(self.sandbox(), writable(&self.spec.sandbox)));
         }
+        mounts.extend(self.mesos_library());
         mounts.extend(self.prepared.mounts.clone());
         let mut own: Vec<RootfsMount> = files.into_iter().chain(volumes).collect();
         if self.pod_settings().is_some() {
@@ -109,11 +118,26 @@ impl PlanContext<'_> {
         if let Some(user) = self.namespace_user() {
             return namespace_user::mounts(user, sandbox);
         }
-        let data_dir = sandbox.parent().and_then(Path::parent);
+        let data_dir = self
+            .mesos_hidden()
+            .or(sandbox.parent().and_then(Path::parent));
         mask_except_sandbox(
             data_dir.filter(|data_dir| data_dir.parent().is_some()),
             sandbox,
         )
+    }
+
+    fn mesos_hidden(&self) -> Option<&Path> {
+        self.spec.mesos.as_ref()?.hidden.as_deref()
+    }
+
+    fn mesos_library(&self) -> Option<RootfsMount> {
+        let library = BindMount {
+            read_only: true,
+            optional: true,
+            ..BindMount::from_path(self.spec.mesos.as_ref()?.library.as_ref()?)
+        };
+        Some(mount(MESOS_LIBRARY, MountSource::Bind(library)))
     }
 
     /// Returns the mounts of `/proc`, `/dev` and `/sys`.
@@ -158,7 +182,7 @@ impl PlanContext<'_> {
     /// Returns the `/dev/shm` of a Pod, which is mounted over the container's own.
     fn shared_memory(&self) -> Option<RootfsMount> {
         let at = Path::new("/dev/shm");
-        let source = if self.pod_settings()?.host_ipc {
+        let source = if self.mesos_host_ipc() == Some(true) || self.pod_settings()?.host_ipc {
             at
         } else {
             self.prepared.volumes.get(SHM_VOLUME)?
@@ -231,6 +255,32 @@ impl PlanContext<'_> {
             .into())
     }
 
+    /// Returns the mount whose volume has the files of `wanted`, and their path in that volume. It
+    /// is another mount if `wanted` is of a path in the sandbox at which that one is mounted.
+    fn origin<'m>(&'m self, wanted: &'m VolumeMount) -> Result<(&'m VolumeMount, PathBuf), String> {
+        let in_sandbox = |mount: &VolumeMount| {
+            let volume = self.pod.volumes.iter().find(|one| one.name == mount.name);
+            volume?.sandbox.as_ref()
+        };
+        let inner = self.sub_path(wanted)?;
+        let Some(source) = in_sandbox(wanted) else {
+            return Ok((wanted, inner));
+        };
+        let inner: PathBuf = Path::new(&source.path).join(inner).components().collect();
+        let path = self.sandbox().join(&inner);
+        let others = self.container.spec.volume_mounts.iter().flatten();
+        let others = others.filter(|other| !source.parent && in_sandbox(other).is_none());
+        let covering = others.filter_map(|other| {
+            let at = self.mount_path(other);
+            let rest = path.strip_prefix(&at).ok()?;
+            at.starts_with(self.sandbox()).then_some((other, rest))
+        });
+        match covering.min_by_key(|(_, rest)| rest.components().count()) {
+            Some((other, rest)) => Ok((other, self.sub_path(other)?.iter().chain(rest).collect())),
+            None => Ok((wanted, inner)),
+        }
+    }
+
     /// Returns the volume mounts, parents before children.
     fn volumes(&self, privileges: &ContainerPrivileges) -> Result<Vec<RootfsMount>, String> {
         let wanted = self.container.spec.volume_mounts.iter().flatten();
@@ -250,9 +300,9 @@ impl PlanContext<'_> {
         wanted: &VolumeMount,
         privileges: &ContainerPrivileges,
     ) -> Result<RootfsMount, String> {
-        let path = self.prepared.volumes.get(&wanted.name);
+        let (origin, inner) = self.origin(wanted)?;
+        let path = self.prepared.volumes.get(&origin.name);
         let path = path.ok_or("the task has no volume of this name")?;
-        let inner = self.sub_path(wanted)?;
         let leads_out = |part| matches!(part, Component::ParentDir | Component::RootDir);
         if inner.components().any(leads_out) {
             return Err(format!("subPath: {} leads out of it", inner.display()));
@@ -262,7 +312,7 @@ impl PlanContext<'_> {
             Some("HostToContainer") => true,
             Some(other) => return Err(format!("mountPropagation: {other} is not supported")),
         };
-        let volume = self.pod.volumes.iter().find(|one| one.name == wanted.name);
+        let volume = self.pod.volumes.iter().find(|one| one.name == origin.name);
         let is_managed = volume.is_some_and(is_agent_managed);
         let persistent = volume.and_then(|volume| volume.persistent.as_ref());
         let is_read_only = is_managed || persistent.is_some_and(|source| source.read_only);
@@ -278,7 +328,10 @@ impl PlanContext<'_> {
             inner,
             writable_submounts: !is_recursive && !is_managed,
             has_mount_points: is_managed && (has_nested || at == Path::new("/etc")),
-            read_only: is_read_only || wanted.read_only.unwrap_or(false),
+            read_only: is_read_only
+                || [wanted, origin]
+                    .iter()
+                    .any(|one| one.read_only == Some(true)),
             follows,
             devices: privileges.privileged,
             ..BindMount::from_path(path)

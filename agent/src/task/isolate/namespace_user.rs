@@ -30,6 +30,8 @@ pub(crate) fn command_steps(
             step(user)?,
             IsolationStep::NoNewPrivileges,
         ]);
+    } else {
+        steps.extend(super::mesos::command_steps(spec));
     }
     Ok(steps)
 }

@@ -65,7 +65,8 @@ impl PlanContext<'_> {
     pub(super) fn has_init_process(&self, command: &[String]) -> bool {
         let program = command.first().map_or("", String::as_str);
         let by_default = !INIT_SYSTEMS.contains(&program);
-        self.image.is_some()
+        self.mesos_host_pid()
+            .map_or(self.image.is_some(), |is_shared| !is_shared)
             && self.pod_settings().is_none()
             && self.pod.init_process.unwrap_or(by_default)
     }
@@ -74,7 +75,7 @@ impl PlanContext<'_> {
     pub(super) fn pid_namespace(&self) -> Option<PidNamespace> {
         self.image?;
         let Some(pod) = self.pod_settings() else {
-            return Some(PidNamespace::Private);
+            return (self.mesos_host_pid() != Some(true)).then_some(PidNamespace::Private);
         };
         if pod.host_pid {
             return None;
@@ -90,7 +91,10 @@ impl PlanContext<'_> {
 
     /// Whether the container has the run's IPC namespace instead of the host's.
     pub(super) fn has_own_ipc(&self) -> bool {
-        self.image.is_some() && self.pod_settings().is_none_or(|pod| !pod.host_ipc)
+        let by_default =
+            self.image.is_some() && self.pod_settings().is_none_or(|pod| !pod.host_ipc);
+        self.mesos_host_ipc()
+            .map_or(by_default, |is_shared| !is_shared)
     }
 
     /// Returns the container's OOM priority, from the Pod's QoS class.

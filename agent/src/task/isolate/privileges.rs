@@ -134,15 +134,15 @@ impl PlanContext<'_> {
             .map(|group| validate_id("supplementalGroups", *group))
             .collect();
         let not_root = own.run_as_non_root.or(task_context.run_as_non_root);
-        let identity = ProcessIdentity {
+        let identity = self.with_mesos_user(ProcessIdentity {
             user,
             group,
             groups: groups?,
             strict_groups: false,
             not_root: not_root.unwrap_or(false),
             capabilities,
-            sandbox: None,
-        };
+            ..ProcessIdentity::default()
+        })?;
         // A plain command keeps its identity and needs no step.
         if identity == ProcessIdentity::default() {
             return Ok(None);
@@ -150,7 +150,9 @@ impl PlanContext<'_> {
         // Do not make the sandbox writable for the user if a volume is mounted over it, at `/mnt`
         // for example. The volume has its own owner, and may contain a symlink at the sandbox's
         // path.
-        let is_writable = self.has_sandbox() && !self.is_sandbox_covered();
+        // On the host, a Mesos task's user owns the sandbox already.
+        let is_owned = self.image.is_none() && self.spec.mesos_account().is_some();
+        let is_writable = self.has_sandbox() && !self.is_sandbox_covered() && !is_owned;
         Ok(Some(ProcessIdentity {
             sandbox: is_writable.then(|| self.sandbox().to_path_buf()),
             strict_groups: self.pod_settings().is_some_and(|pod| pod.strict_groups),

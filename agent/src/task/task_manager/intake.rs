@@ -139,6 +139,7 @@ impl TaskManager {
             Ok(mut spec) => {
                 let mesos = &self.settings.mesos;
                 mesos.add_to(&mut spec.env, &observed.task, &observed.id, agent);
+                spec.complete_mesos_env(&observed.task);
                 let waiting = RunState::Waiting {
                     checkpointed: false,
                 };

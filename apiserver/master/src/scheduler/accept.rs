@@ -197,7 +197,7 @@ impl AcceptPlanner<'_> {
                 Some(ResolvedExecutor::New { name }) => {
                     executor_task = Some(name.clone());
                     if !self.names.contains(name) {
-                        started = Some((name.clone(), launch::executor(&executor)?));
+                        started = Some((name.clone(), launch::executor(&executor, self.info)?));
                     }
                 }
                 None => return Err(format!("Executor '{id}' cannot be started")),
@@ -216,7 +216,7 @@ impl AcceptPlanner<'_> {
                     "'ExecutorInfo.type' must be CUSTOM; DEFAULT needs LAUNCH_GROUP".to_owned(),
                 );
             }
-            LaunchOperation::Single => launch::task(&info, self.agent, executor_task)?,
+            LaunchOperation::Single => launch::task(&info, self.info, self.agent, executor_task)?,
         };
         let mut task = accepted_task(name.clone(), spec);
         let mut executor = started.map(|(name, spec)| accepted_task(name, spec));

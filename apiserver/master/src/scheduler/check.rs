@@ -132,6 +132,9 @@ fn uuid_error(text: &Value) -> Option<String> {
 /// Returns the validation error of a `FrameworkInfo`, if any. Mesos reports it as an ERROR event.
 #[must_use]
 pub(crate) fn framework_info_error(info: &Value) -> Option<String> {
+    if let Some(reason) = mesos::fields::rejection("FrameworkInfo", info) {
+        return Some(reason);
+    }
     let capabilities = mesos::status::FrameworkCapabilities::from_info(info);
     let has_roles = info["roles"]
         .as_array()

@@ -180,4 +180,13 @@ mod tests {
             assert_eq!(needs.join(" "), expected, "{spec}");
         }
     }
+
+    #[test]
+    fn mesos_settings_of_an_image_need_permissions() {
+        let own = json!({"hostPID": true, "ambientCapabilities": ["SETUID"]});
+        let spec = json!({"image": "i", "mesos": {"container": own}});
+        let needs = required_permissions(&serde_json::from_value(spec).unwrap());
+        assert_eq!(needs[PRIVILEGED], "mesos.container.hostPID");
+        assert_eq!(needs[USERS], "mesos.container.ambientCapabilities");
+    }
 }

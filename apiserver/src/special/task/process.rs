@@ -66,11 +66,17 @@ pub(super) fn all(spec: &TaskSpec) -> Vec<TaskProcessSpec<'_>> {
     command.into_iter().chain(containers).collect()
 }
 
-/// The fields by which a Pod shares the host's namespaces, or sets kernel parameters that can affect
-/// other Pods.
+/// The fields by which an image shares the host's namespaces, or a Pod sets kernel parameters that
+/// can affect other Pods.
 pub(super) fn host_kernel_fields(spec: &TaskSpec) -> Vec<String> {
     let Some(pod) = &spec.pod else {
-        return Vec::new();
+        let has_image = || all(spec).iter().any(|process| process.image.is_some());
+        let own = spec.mesos_container().filter(|_| has_image()).into_iter();
+        let shared = own.flat_map(|own| [("hostPID", own.host_pid), ("hostIPC", own.host_ipc)]);
+        let shared = shared.filter(|(_, is_shared)| *is_shared == Some(true));
+        return shared
+            .map(|(field, _)| format!("mesos.container.{field}"))
+            .collect();
     };
     let shared = [("hostPID", pod.host_pid), ("hostIPC", pod.host_ipc)].into_iter();
     let shared = shared
@@ -180,9 +186,13 @@ impl<'a> TaskProcessSpec<'a> {
         let has_groups =
             |task: &Security| task.fs_group.is_some() || !task.supplemental_groups.is_empty();
         let groups = self.shared().is_some_and(has_groups);
+        // With SETUID, the image's user could become any other.
+        let mesos = self.spec.mesos_container().filter(|_| self.image.is_some());
+        let ambient = mesos.is_some_and(|own| !own.ambient_capabilities.is_empty());
         ids.map(|(field, _)| field)
             .or_else(|| self.spec.user.as_ref().map(|_| "user".to_owned()))
             .or_else(|| groups.then(|| "securityContext".to_owned()))
+            .or_else(|| ambient.then(|| "mesos.container.ambientCapabilities".to_owned()))
     }
 
     /// Returns the field that requests root.

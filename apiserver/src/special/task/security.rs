@@ -15,7 +15,7 @@ use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::host_permissions::{self, AGENT_USERS, PRIVILEGED};
+use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, PRIVILEGED};
 use super::parent;
 use super::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use super::process::{self, namespace_user_conflict};
@@ -24,6 +24,8 @@ use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
 const NAMESPACE_USER: &str = "namespaceUser";
+
+const MAY_RAISE_RLIMITS: &str = "mayRaiseRlimits";
 
 /// Keeps `namespaceUser: true` if an update leaves it out. Otherwise an administrator who applies a tenant's manifest
 /// again would run its command as root.
@@ -40,7 +42,8 @@ pub(crate) fn keep_namespace_user(resource: &ResourceDescriptor, object: &mut Va
 }
 
 /// Runs commands without an image as the namespace's user, unless the writer and the namespace allow the agent's.
-/// Gives images a network of their own where the namespace forbids the host's.
+/// Gives images a network of their own where the namespace forbids the host's. Decides whether a
+/// Mesos task may raise hard rlimits.
 pub(crate) fn confine(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
@@ -50,6 +53,16 @@ pub(crate) fn confine(
 ) {
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
+    // `spec.mesos` cannot change later. Only the agent knows whether an rlimit exceeds its own.
+    if let Some(Value::Object(own)) = object.pointer_mut("/spec/mesos/container")
+        && old.is_none()
+    {
+        own.remove(MAY_RAISE_RLIMITS);
+        let may_raise = || host_permissions::may_use(namespace, context, CAPABILITIES);
+        if own.contains_key("rlimits") && !is_enforced && may_raise() {
+            own.insert(MAY_RAISE_RLIMITS.to_owned(), true.into());
+        }
+    }
     if !is_enforced && host_permissions::may_use(namespace, context, AGENT_USERS) {
         return;
     }

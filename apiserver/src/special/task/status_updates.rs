@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::kinds::{MesosTask, TaskStatus};
 use manifests::lifecycle::TaskState;
-use mesos::{launch, network_status, status};
+use mesos::{check_status, launch, network_status, status};
 use objects::metadata;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -32,6 +32,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     now.updated_at = Some(event_time(&before, &now, at));
     let id = launch::task_id(info).to_owned();
     let uid = metadata::text(object, "uid").to_owned();
+    let seed = format!("{uid} {}", metadata::text(old, "resourceVersion"));
     let mut new_updates = Vec::new();
     let uuid = |status: &Value| status["uuid"].as_str().map(str::to_owned);
     let reported_uuid = now.report.as_ref().and_then(uuid);
@@ -39,7 +40,6 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
         // Use the executor's own status update.
         new_updates.extend(now.report.clone());
     } else if is_reportable(before.state, now.state) {
-        let seed = format!("{uid} {}", metadata::text(old, "resourceVersion"));
         let mut add = |state: TaskState| {
             let mut shown = now.clone();
             if state != now.state {
@@ -53,6 +53,10 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
                     ..shown
                 };
             }
+            if state == TaskState::Running {
+                // New results of checks get updates of their own.
+                (shown.healthy, shown.check_result) = (before.healthy, before.check_result);
+            }
             let mut update = status::from_status(&shown, &id, &uid, Some(info));
             update["uuid"] = update_uuid(&seed, state).into();
             new_updates.push(update);
@@ -62,6 +66,13 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
             add(TaskState::Running);
         }
         add(now.state);
+    }
+    for reason in check_status::update_reasons(&before, &now) {
+        now.updated_at = Some(MicroTime(at));
+        let mut update = status::from_status(&now, &id, &uid, Some(info));
+        update["reason"] = reason.into();
+        update["uuid"] = update_uuid(&format!("{seed} {reason}"), now.state).into();
+        new_updates.push(update);
     }
     if new_updates.is_empty() {
         return set_updated_at(object, before.updated_at.as_ref());

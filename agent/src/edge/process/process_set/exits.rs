@@ -16,6 +16,9 @@ impl SupervisedRun<'_> {
     pub(super) fn on_container_exit(&mut self, index: usize, status: ProcessExit) {
         // The process may have reported a launch error just before exiting.
         self.check_launch(index);
+        let has_grace = self.has_plans
+            && !self.containers[index].plan.has_image()
+            && self.children_grace_ms().is_some();
         let container = &mut self.containers[index];
         let Some(mut process) = container.process.take() else {
             return;
@@ -23,7 +26,7 @@ impl SupervisedRun<'_> {
         if let Some((hook, _)) = process.hook {
             kill::kill_all(&[hook.as_raw_nonzero().get()]);
         }
-        if self.has_plans && !container.plan.own_pids {
+        if self.has_plans && !container.plan.own_pids && !has_grace {
             // Kill leftover processes, which could hold a port that the restarted container needs.
             // In a PID namespace, the kernel kills them instead.
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);

@@ -84,7 +84,9 @@ impl SupervisedRun<'_> {
     }
 
     fn send_stop_signal(&mut self, index: usize) {
-        self.containers[index].request_stop();
+        if !self.stop_with_children(index) {
+            self.containers[index].request_stop();
+        }
         self.lifecycle.on_signaled(index, clock::now_ms());
     }
 

@@ -1,4 +1,5 @@
-//! The standard streams of a Pod's container that has `tty` or `stdinOnce`.
+//! The standard streams of a Pod's container that has `tty` or `stdinOnce`, and of a Mesos task
+//! that has `tty_info`.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -7,9 +8,10 @@ use std::path::Path;
 
 use rustix::io::ioctl_fionbio;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, ptsname, unlockpt};
+use rustix::termios::{Winsize, tcsetwinsize};
 
 use crate::edge::files::output::pump::LogPump;
-use crate::task::container_spec::ContainerDirective;
+use crate::task::container_spec::{ContainerDirective, ProcessPlan};
 
 /// Read buffer size: the capacity of a terminal's buffer.
 const CHUNK_BYTES: usize = 4_096;
@@ -64,6 +66,28 @@ impl ContainerStdio {
         let _writer = open_fifo()?;
         let reader = File::open(fifo)?;
         Ok(Self::StdinOnce { _writer, reader })
+    }
+
+    /// Opens the terminal of a run whose only process has one in its plan.
+    pub(super) fn for_mesos(plans: &[ProcessPlan]) -> io::Result<Self> {
+        let [
+            ProcessPlan {
+                terminal: Some(size),
+                ..
+            },
+        ] = plans
+        else {
+            return Ok(Self::Plain);
+        };
+        let relay = TerminalRelay::open(None)?;
+        let size = Winsize {
+            ws_row: size.rows,
+            ws_col: size.columns,
+            ws_xpixel: 0,
+            ws_ypixel: 0,
+        };
+        tcsetwinsize(&relay.master, size)?;
+        Ok(Self::Terminal(relay))
     }
 
     /// Returns the descriptors for the container's process.

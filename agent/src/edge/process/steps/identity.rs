@@ -1,19 +1,20 @@
 //! Switches a process's user and groups, and drops its capabilities.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 
-use rustix::fs::{FileType, Gid, Mode, OFlags, Uid, chmod, chown, fchown, fstat};
+use rustix::fs::{FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chmod, chown, fchown, fstat};
 use rustix::process::{DumpableBehavior, getegid, geteuid, set_dumpable_behavior};
 use rustix::stdio;
 use rustix::thread::{
     CapabilitySet, CapabilitySets, capabilities, capability_is_in_bounding_set,
-    remove_capability_from_bounding_set, set_capabilities, set_thread_groups, set_thread_res_gid,
-    set_thread_res_uid,
+    configure_capability_in_ambient_set, remove_capability_from_bounding_set, set_capabilities,
+    set_keep_capabilities, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
 
+use crate::edge::kernel::resolve;
 use crate::task::ProcessIdentity;
 use crate::task::isolate::{ResolvedUser, find_account};
 
@@ -33,9 +34,49 @@ pub(super) fn switch_to(identity: &ProcessIdentity) -> io::Result<()> {
     kept.map_or(Ok(()), restrict_bounding_set)?;
     if identity.user.is_some() || identity.group.is_some() || !identity.groups.is_empty() {
         chown_for_user(&account, identity.sandbox.as_deref())?;
+        if let Some(entry) = &identity.passwd_entry {
+            // Most programs run without it, and the root file system may be read-only.
+            let _stays_unnamed = ensure_passwd_entry(account.uid, entry);
+        }
+        if identity.ambient != 0 && account.uid != 0 {
+            set_keep_capabilities(true)?;
+            become_user(&account)?;
+            return raise_ambient(CapabilitySet::from_bits_retain(identity.ambient));
+        }
         become_user(&account)?;
     }
     kept.map_or(Ok(()), restrict_capabilities)
+}
+
+/// Adds a line to the image's `/etc/passwd` if the uid has none, because programs such as Hadoop
+/// fail without it. Never writes to a file of another mount.
+fn ensure_passwd_entry(uid: u32, entry: &str) -> io::Result<()> {
+    let (users, uid) = (read_account_file("/etc/passwd")?, uid.to_string());
+    if users
+        .lines()
+        .any(|line| line.split(':').nth(2) == Some(&uid))
+    {
+        return Ok(());
+    }
+    let root = rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let rules = ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
+    let mut file = File::from(resolve::open(root, Path::new("etc/passwd"), flags, rules)?);
+    let separator = if users.ends_with('\n') { "" } else { "\n" };
+    writeln!(file, "{separator}{entry}")
+}
+
+/// Leaves this process only these capabilities, in such a way that they survive exec.
+fn raise_ambient(wanted: CapabilitySet) -> io::Result<()> {
+    let kept = capabilities(None)?.permitted & wanted;
+    let sets = CapabilitySets {
+        effective: kept,
+        permitted: kept,
+        inheritable: kept,
+    };
+    set_capabilities(None, sets)?;
+    let mut all = kept.iter();
+    Ok(all.try_for_each(|one| configure_capability_in_ambient_set(one, true))?)
 }
 
 /// Switches to the UID `id`, with the GID `id` as the only group, and permanently drops all

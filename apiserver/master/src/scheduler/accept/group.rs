@@ -81,9 +81,13 @@ impl AcceptPlanner<'_> {
         };
         let mut plain = info.clone();
         let removed = plain.as_object_mut().and_then(|own| own.remove(field));
-        let mut spec = launch::task(&plain, self.agent, custom)?;
+        let mut spec = launch::task(&plain, self.info, self.agent, custom)?;
         if parent.is_some() {
-            share::inherit(&mut spec, info, &launch::executor(&info["executor"])?);
+            share::inherit(
+                &mut spec,
+                info,
+                &launch::executor(&info["executor"], self.info)?,
+            );
         }
         let mesos = spec.mesos.get_or_insert_default();
         mesos.parent = parent;

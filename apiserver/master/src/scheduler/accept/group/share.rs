@@ -28,6 +28,17 @@ pub(super) fn inherit(task: &mut TaskSpec, info: &Value, executor: &TaskSpec) {
             if let Some(source) = &mut volume.sandbox {
                 source.parent = true;
             }
+            if let Some(theirs) = executor
+                .mesos_container()
+                .filter(|_| volume.secret.is_some())
+            {
+                let own = task
+                    .mesos
+                    .get_or_insert_default()
+                    .container
+                    .get_or_insert_default();
+                own.inline_secrets.extend(theirs.inline_secrets.clone());
+            }
             add_volume(task, volume, mount.clone());
         }
     }

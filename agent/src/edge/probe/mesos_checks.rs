@@ -1,0 +1,192 @@
+//! Runs the `health_check` and `check` of a Mesos task.
+//!
+//! Their state is not saved: the task's status keeps the last results, and after a restart the agent
+//! counts failures from 0.
+
+use std::future::pending;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use manifests::kinds::MesosCheck;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::handler::{ProbeEndpoint, ProbeTarget};
+use super::{Prober, with_permit};
+use crate::edge::files::run::RunDir;
+use crate::edge::files::segments::MAIN_PROCESS;
+use crate::edge::kernel::clock;
+use crate::probe::mesos_health::MesosHealth;
+use crate::probe::redirect::HttpProbeUrl;
+use crate::task::{Event, RunFailure, RunId, RunNote, StopReason};
+
+/// The shortest interval between attempts. Mesos allows 0, which would keep a core busy.
+const INTERVAL_MIN_MS: u32 = 50;
+
+/// The checks of one run.
+struct MesosChecker<'a> {
+    prober: &'a Prober,
+    id: &'a RunId,
+    dir: RunDir,
+    /// The file of the run's network namespace, if it has one.
+    namespace: Option<PathBuf>,
+}
+
+/// Runs a run's checks, if it has any. Never returns; drop it when the run has finished.
+pub(super) async fn run(prober: &Prober, id: &RunId) {
+    let dir = prober.data_dir.run(id);
+    let records = dir.spec().and_then(|spec| {
+        let Some(settings) = spec.and_then(|spec| spec.container_spec?.mesos) else {
+            return Ok(None);
+        };
+        Ok(Some((settings, dir.prepared()?.unwrap_or_default())))
+    });
+    match records {
+        Ok(Some((settings, prepared))) => {
+            let namespace = prepared.network.map(|own| own.namespace);
+            let checker = MesosChecker {
+                prober,
+                id,
+                dir,
+                namespace,
+            };
+            tokio::join!(
+                checker.watch_health(settings.health_check.as_ref()),
+                checker.watch_result(settings.check.as_ref()),
+            );
+        }
+        Ok(None) => {}
+        Err(error) => warn!(run = %id, %error, "cannot read the run's Mesos checks"),
+    }
+    pending().await
+}
+
+impl MesosChecker<'_> {
+    async fn watch_health(&self, check: Option<&MesosCheck>) -> Option<()> {
+        let (check, mut health) = (check?, MesosHealth::default());
+        loop {
+            let (result, age_ms) = self.next_attempt(check).await?;
+            let problem = result.map_or_else(Some, |code| failure(check, code));
+            if let Some(verdict) = health.on_result(check, problem.is_none(), age_ms) {
+                self.note(RunNote::HealthFailures(verdict.failures)).await;
+                if let Some(problem) = problem.filter(|_| verdict.is_fatal) {
+                    let count = verdict.failures;
+                    let failure = RunFailure {
+                        stop: StopReason::Unhealthy,
+                        message: format!("its health check failed {count} times: {problem}"),
+                        grace_ms: None,
+                    };
+                    let event = Event::Failing(self.id.clone(), failure);
+                    self.prober.send(event).await;
+                }
+            }
+            sleep(interval(check)).await;
+        }
+    }
+
+    async fn watch_result(&self, check: Option<&MesosCheck>) -> Option<()> {
+        let (check, mut reported) = (check?, None);
+        loop {
+            let result = self.next_attempt(check).await?.0.ok();
+            if reported.replace(result) != Some(result) {
+                self.note(RunNote::CheckResult(result)).await;
+            }
+            sleep(interval(check)).await;
+        }
+    }
+
+    async fn note(&self, note: RunNote) {
+        self.prober.send(Event::Note(self.id.clone(), note)).await;
+    }
+
+    /// Makes an attempt once the delay is over, and returns its result and the command's age in
+    /// milliseconds. Returns `None` once the run is being stopped.
+    async fn next_attempt(&self, check: &MesosCheck) -> Option<(Result<i32, String>, u64)> {
+        loop {
+            if matches!(self.dir.kill_record(), Ok(Some(_))) {
+                return None;
+            }
+            let wait_ms = match self.age_ms() {
+                Some(age_ms) => u64::from(check.delay_ms).saturating_sub(age_ms),
+                None => check.interval_ms.max(INTERVAL_MIN_MS).into(),
+            };
+            if wait_ms > 0 {
+                sleep(Duration::from_millis(wait_ms)).await;
+                continue;
+            }
+            let result = self.attempt(check).await;
+            // The result does not count if the command has exited or was frozen meanwhile.
+            if let Some(age_ms) = self.age_ms() {
+                return Some((result, age_ms));
+            }
+        }
+    }
+
+    /// Returns the time since the command's start, if it is running and not frozen.
+    fn age_ms(&self) -> Option<u64> {
+        let record = self.dir.process_record(MAIN_PROCESS).ok()??;
+        record.running.filter(|_| !self.dir.is_paused())?;
+        let age_us = clock::now_us().saturating_sub(record.started_us?);
+        Some(u64::try_from(age_us / 1_000).unwrap_or(0))
+    }
+
+    async fn attempt(&self, check: &MesosCheck) -> Result<i32, String> {
+        let address = if check.ipv6 {
+            IpAddr::V6(Ipv6Addr::LOCALHOST)
+        } else {
+            IpAddr::V4(Ipv4Addr::LOCALHOST)
+        };
+        let namespace = self.namespace.clone();
+        let target = ProbeTarget {
+            endpoint: ProbeEndpoint { address, namespace },
+            follows_redirects: true,
+            ..self.prober.probe_target(None, &self.dir, MAIN_PROCESS)
+        };
+        let limit_ms = Some(check.timeout_ms).filter(|ms| *ms > 0);
+        let limit = Duration::from_millis(limit_ms.unwrap_or(u32::MAX).into());
+        let slots = if check.command.is_empty() {
+            &self.prober.network_slots
+        } else {
+            &self.prober.exec_slots
+        };
+        let limited = async { timeout(limit, Box::pin(perform(&target, check, limit))).await };
+        let result = with_permit(slots, limited).await;
+        result.unwrap_or_else(|_elapsed| Err(format!("no response within {limit:?}")))
+    }
+}
+
+/// Returns the exit code, the HTTP status, or 1 or 0 for a TCP connection that succeeds or fails.
+async fn perform(target: &ProbeTarget, check: &MesosCheck, limit: Duration) -> Result<i32, String> {
+    if !check.command.is_empty() {
+        let done = target.exec_with_output(&check.command).await;
+        let (status, _output) = done.map_err(|e| format!("cannot run its command: {e}"))?;
+        let killed = || "its command was killed by a signal".to_owned();
+        return status.code().ok_or_else(killed);
+    }
+    let Some(path) = check.path.clone() else {
+        let connected = target.endpoint.connect(check.port, limit).await;
+        return Ok(connected.is_ok().into());
+    };
+    let url = HttpProbeUrl {
+        is_secure: check.https,
+        address: SocketAddr::new(target.endpoint.address, check.port),
+        path,
+    };
+    Ok(target.http(url, &[], limit).await?.0.into())
+}
+
+/// Describes a result of [`perform`] that is unhealthy.
+fn failure(check: &MesosCheck, code: i32) -> Option<String> {
+    match (check.command.is_empty(), &check.path) {
+        (false, _) => (code != 0).then(|| format!("its command exited with code {code}")),
+        (true, Some(path)) => {
+            (!(200..400).contains(&code)).then(|| format!("HTTP {code} for {path}"))
+        }
+        (true, None) => (code == 0).then(|| format!("cannot connect to port {}", check.port)),
+    }
+}
+
+fn interval(check: &MesosCheck) -> Duration {
+    Duration::from_millis(check.interval_ms.max(INTERVAL_MIN_MS).into())
+}

@@ -1,0 +1,123 @@
+//! Converts `docker.parameters`, which Mesos passes to `docker run` as `--KEY=VALUE`.
+
+use manifests::resources::PIDS;
+
+use super::messages::{ContainerVolume, DockerParameter, RlimitInfo, SeccompInfo};
+use super::{SpecDraft, TaskInfoError, non_empty};
+
+/// The supported keys, for the error message.
+const SUPPORTED: &str = "cap-add, cap-drop, entrypoint, env, hostname, init, ipc=host, label, \
+    network, pid=host, pids-limit, privileged, read-only, security-opt, shm-size, stop-signal, \
+    tmpfs, tty, ulimit, user, volume and workdir";
+
+impl SpecDraft {
+    pub(super) fn add_docker_parameter(
+        &mut self,
+        DockerParameter { key, value }: &DockerParameter,
+    ) -> Result<(), TaskInfoError> {
+        let added = self.add_parameter(key, value);
+        added.map_err(|reason| format!("container.docker.parameters: '{key}': {reason}"))
+    }
+
+    fn add_parameter(&mut self, key: &str, value: &str) -> Result<(), String> {
+        let (own, flag) = (value.to_owned(), value != "false");
+        match (key, value) {
+            // Labels have no effect in Docker either. They stay in the `TaskInfo`.
+            ("label", _) => {}
+            // Unlike Mesos's users, this one is a user of the image.
+            ("user", _) => (self.spec.user, self.mesos.user) = (Some(own), None),
+            ("env", _) => {
+                let (name, text) = value.split_once('=').ok_or("write NAME=VALUE")?;
+                self.spec.env.insert(name.to_owned(), text.to_owned());
+            }
+            ("workdir", _) => self.spec.working_dir = Some(own),
+            ("entrypoint", _) => self.set_entrypoint(value)?,
+            ("hostname", _) => self.spec.network.get_or_insert_default().hostname = Some(own),
+            ("net" | "network", _) => self.set_network(value),
+            ("cap-add", _) => {
+                let changes = self.security.capabilities.get_or_insert_default();
+                changes.add.get_or_insert_default().push(own);
+            }
+            ("cap-drop", _) => {
+                let changes = self.security.capabilities.get_or_insert_default();
+                changes.drop.get_or_insert_default().push(own);
+            }
+            ("privileged", _) => self.security.privileged = Some(flag),
+            ("read-only", _) => self.security.read_only_root_filesystem = Some(flag),
+            ("security-opt", _) => self.add_security_option(value)?,
+            ("init", _) => self.spec.init_process = Some(flag),
+            ("tty", _) => self.container.terminal = flag.then(Default::default),
+            ("pid", "host") => self.container.host_pid = Some(true),
+            ("ipc", "host") => self.container.host_ipc = Some(true),
+            ("pids-limit", _) => self.spec.limits.insert(PIDS, own),
+            ("stop-signal", _) => {
+                self.spec.lifecycle.get_or_insert_default().stop_signal = Some(own)
+            }
+            ("shm-size", _) => self.add_tmpfs("/dev/shm", Some(quantity(value))),
+            ("tmpfs", _) if !value.contains(':') => self.add_tmpfs(value, None),
+            ("ulimit", _) => self.add_rlimit(&rlimit(value).ok_or("write NAME=SOFT[:HARD]")?)?,
+            ("volume", _) => {
+                let volume = volume(value).ok_or("write /HOST-PATH:/PATH[:ro|:rw]")?;
+                self.add_volume(&volume)?;
+            }
+            _ => return Err(format!("Stoa supports only {SUPPORTED}")),
+        }
+        Ok(())
+    }
+
+    /// Replaces the image's entrypoint, or the shell that Mesos puts in its place.
+    fn set_entrypoint(&mut self, program: &str) -> Result<(), String> {
+        let program = non_empty(program).ok_or("name a program")?;
+        match self.spec.command.first_mut() {
+            Some(first) => *first = program,
+            None => self.spec.command.push(program),
+        }
+        Ok(())
+    }
+
+    fn add_security_option(&mut self, option: &str) -> Result<(), String> {
+        match option.replace(':', "=").as_str() {
+            "no-new-privileges" | "no-new-privileges=true" => {
+                self.security.allow_privilege_escalation = Some(false);
+                Ok(())
+            }
+            "seccomp=unconfined" => self.add_seccomp(&SeccompInfo {
+                unconfined: true,
+                ..SeccompInfo::default()
+            }),
+            _ => Err("Stoa supports only no-new-privileges and seccomp=unconfined".to_owned()),
+        }
+    }
+}
+
+/// Converts a size such as `64m` or `1GB`, whose units are binary, to a quantity.
+fn quantity(size: &str) -> String {
+    let size = size.to_ascii_uppercase();
+    let size = size.trim_end_matches('B').trim_end_matches('I');
+    let has_unit = size.ends_with(['K', 'M', 'G', 'T']);
+    format!("{size}{}", if has_unit { "i" } else { "" })
+}
+
+/// Parses `NAME=SOFT[:HARD]`, where -1 means unlimited.
+fn rlimit(text: &str) -> Option<RlimitInfo> {
+    let (name, limits) = text.split_once('=')?;
+    let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
+    let number = |text: &str| text.parse::<i64>().ok().map(i64::cast_unsigned);
+    Some(RlimitInfo {
+        type_: name.to_ascii_uppercase(),
+        soft: Some(number(soft)?),
+        hard: Some(number(hard)?),
+    })
+}
+
+/// Parses a bind mount. A relative source would name a volume of Docker's own.
+fn volume(text: &str) -> Option<ContainerVolume> {
+    let (host, rest) = text.split_once(':')?;
+    let (at, mode) = rest.split_once(':').unwrap_or((rest, "rw"));
+    (host.starts_with('/') && matches!(mode, "ro" | "rw")).then(|| ContainerVolume {
+        mode: mode.to_ascii_uppercase(),
+        container_path: at.to_owned(),
+        host_path: host.to_owned(),
+        source: None,
+    })
+}
