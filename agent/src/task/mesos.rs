@@ -73,8 +73,10 @@ impl MesosEnvironment {
             set("MESOS_EXECUTOR_AUTHENTICATION_TOKEN", &self.secret(id));
         } else if let Some(info) = &mesos.task {
             // Mesos names a command executor after its task.
-            set("MESOS_TASK_ID", string_at(info, "/task_id/value"));
-            set("MESOS_EXECUTOR_ID", string_at(info, "/task_id/value"));
+            let id = string_at(info, "/task_id/value");
+            let of_group = info["executor"]["executor_id"]["value"].as_str();
+            set("MESOS_TASK_ID", id);
+            set("MESOS_EXECUTOR_ID", of_group.unwrap_or(id));
         }
         if let Some(library) = &self.library {
             for name in ["MESOS_NATIVE_JAVA_LIBRARY", "MESOS_NATIVE_LIBRARY"] {

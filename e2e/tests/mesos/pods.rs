@@ -9,14 +9,25 @@ use serde_json::{Value, json};
 
 use crate::executor::large_offer;
 use crate::lifecycle::start_small_cluster;
+use crate::volumes::{free, held, offer_with, volume};
+
+/// An id that is not a valid object name.
+const FRAMEWORK_ID: &str = "Pods";
 
 pub(crate) fn have_a_default_executor() {
     host::run_test(async || {
         let (mut cluster, address) = start_small_cluster().await?;
-        let info = scheduler::framework_info("pods", 600.0);
+        let mut info = scheduler::framework_info("pods", 600.0);
+        info["id"] = json!({"value": FRAMEWORK_ID});
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Protobuf, info).await?;
         check_lifecycle(&mut cluster, &address, &mut framework).await?;
         check_last_task(&mut framework).await?;
+        let agent = cluster.stoa(&["get", "agent/a1", "-o", "json"]).await?;
+        if agent.stdout.contains("\"Mounts\"") {
+            check_sharing(&mut framework).await?;
+            framework.call("TEARDOWN", Value::Null).await?;
+            check_volume(&address).await?;
+        }
         cluster.finish();
         Ok(())
     });
@@ -24,7 +35,10 @@ pub(crate) fn have_a_default_executor() {
 
 fn executor(id: &str) -> Value {
     let resources = scheduler::resources(0.2, 32.0);
-    json!({"type": "DEFAULT", "executor_id": {"value": id}, "resources": resources})
+    json!({
+        "type": "DEFAULT", "executor_id": {"value": id}, "resources": resources,
+        "framework_id": {"value": FRAMEWORK_ID},
+    })
 }
 
 fn group(executor: &Value, tasks: &[Value]) -> Value {
@@ -88,4 +102,70 @@ async fn check_last_task(framework: &mut TestScheduler) -> TestResult<()> {
     }
     executor_end(framework, "brief").await?;
     executor_end(framework, "brief").await.map(drop)
+}
+
+/// Mounts a path of the executor's sandbox at `in`.
+fn with_parent_volume(mut task: Value, path: &str) -> Value {
+    let source = json!({"type": "SANDBOX_PATH", "sandbox_path": {"type": "PARENT", "path": path}});
+    let volume = json!({"container_path": "in", "mode": "RW", "source": source});
+    task["container"] = json!({"type": "MESOS", "volumes": [volume]});
+    task
+}
+
+/// The tasks share the executor's network, host name and sandbox.
+async fn check_sharing(framework: &mut TestScheduler) -> TestResult<()> {
+    let mut pod = executor("shared");
+    let networks = json!([{"name": "mesos-bridge"}]);
+    pod["container"] = json!({"type": "MESOS", "hostname": "pod-0", "network_infos": networks});
+    let offer = large_offer(framework).await?;
+    let of_host = std::fs::read_link("/proc/self/ns/net")?;
+    let task = |id: &str, other: &str| {
+        let command = format!(
+            "readlink /proc/self/ns/net > in/new.{id} && mv in/new.{id} in/{id} && \
+             until test -e in/{other}; do sleep 0.05; done && cmp in/{id} in/{other} && \
+             test \"$(cat in/{id})\" != '{}' && test \"$(uname -n)\" = pod-0",
+            of_host.display()
+        );
+        with_parent_volume(command_task(id, &offer, &command), "a/b")
+    };
+    let mut tasks = [task("left", "right"), task("right", "left")];
+    tasks[1]["command"]["user"] = "nobody".into();
+    framework.accept(&offer, &[group(&pod, &tasks)]).await?;
+    for task in ["left", "right"] {
+        framework.wait_for_state(task, "TASK_FINISHED").await?;
+    }
+    executor_end(framework, "shared").await?;
+
+    pod["container"]["network_infos"][0]["name"] = "no-such-network".into();
+    let offer = large_offer(framework).await?;
+    let operation = group(&pod, &[command_task("offline", &offer, "true")]);
+    framework.accept(&offer, &[operation]).await?;
+    let failed = framework.wait_for_state("offline", "TASK_FAILED").await?;
+    assert_eq!(failed["reason"], "REASON_CONTAINER_LAUNCH_FAILED");
+    let message = failed["message"].as_str().unwrap();
+    assert!(message.contains("no-such-network"), "{message}");
+    Ok(())
+}
+
+/// The executor's persistent volume outlives it, and belongs to the framework's user.
+async fn check_volume(address: &str) -> TestResult<()> {
+    let mut info = scheduler::framework_info("db", 600.0);
+    (info["role"], info["principal"], info["user"]) = ("db".into(), "p".into(), "nobody".into());
+    let mut framework = TestScheduler::start(address, MesosWireFormat::Json, info).await?;
+    let offer = offer_with(&mut framework, &[free("cpus", 4.0), free("disk", 4_096.0)]).await?;
+    let reserve = json!({"type": "RESERVE", "reserve": {"resources": [held("disk", 16.0)]}});
+    let create = json!({"type": "CREATE", "create": {"volumes": [volume(16.0)]}});
+    framework.accept(&offer, &[reserve, create]).await?;
+    let pod =
+        json!({"type": "DEFAULT", "executor_id": {"value": "db"}, "resources": [volume(16.0)]});
+    for (id, command) in [
+        ("write", "echo kept > in/row"),
+        ("read", "grep kept in/row"),
+    ] {
+        let offer = offer_with(&mut framework, &[volume(16.0), free("cpus", 4.0)]).await?;
+        let task = with_parent_volume(command_task(id, &offer, command), "data");
+        framework.accept(&offer, &[group(&pod, &[task])]).await?;
+        framework.wait_for_state(id, "TASK_FINISHED").await?;
+    }
+    executor_end(&mut framework, "db").await.map(drop)
 }

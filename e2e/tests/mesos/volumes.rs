@@ -29,12 +29,12 @@ pub(crate) fn trials() -> [Trial; 2] {
     ]
 }
 
-fn free(name: &str, value: f64) -> Value {
+pub(crate) fn free(name: &str, value: f64) -> Value {
     json!({"name": name, "type": "SCALAR", "scalar": {"value": value}, "role": "*"})
 }
 
 /// Each resource has its own label, as in the DC/OS SDK.
-fn held(name: &str, value: f64) -> Value {
+pub(crate) fn held(name: &str, value: f64) -> Value {
     let labels = json!({"labels": [{"key": "resource_id", "value": name}]});
     let mut resource = free(name, value);
     resource["role"] = "db".into();
@@ -42,7 +42,7 @@ fn held(name: &str, value: f64) -> Value {
     resource
 }
 
-fn volume(size: f64) -> Value {
+pub(crate) fn volume(size: f64) -> Value {
     let mut resource = held("disk", size);
     resource["disk"] = json!({
         "persistence": {"id": "db#data#1", "principal": "p"},
@@ -76,7 +76,10 @@ async fn subscribe(address: &str) -> TestResult<TestScheduler> {
 }
 
 /// Declines offers until one has all these resources.
-async fn offer_with(framework: &mut TestScheduler, wanted: &[Value]) -> TestResult<Value> {
+pub(crate) async fn offer_with(
+    framework: &mut TestScheduler,
+    wanted: &[Value],
+) -> TestResult<Value> {
     wait::until("an offer", TIMEOUT, async || {
         let offer = framework.next_offer().await?;
         let resources = offer["resources"].as_array().unwrap();

@@ -111,6 +111,10 @@ pub fn executor(info: &Value, framework: &Value) -> Result<TaskSpec, TaskInfoErr
     if process.command.is_none() && draft.spec.image.is_some() {
         return Err("A DEFAULT executor cannot have an image; set it on each task".to_owned());
     }
+    if process.command.is_none() {
+        // The framework's user owns the executor's volumes, so that its tasks can write to them.
+        draft.mesos.user = non_empty(&parse::<FrameworkDefaults>(framework)?.user);
+    }
     draft.spec.resources = amounts::from_mesos(&info["resources"])?;
     draft.spec.kill_policy = grace_period(&info["shutdown_grace_period"]);
     draft.mesos.executor = Some(info.clone());

@@ -19,6 +19,10 @@ pub(super) fn provision(
     source: &SandboxVolume,
 ) -> Result<PathBuf, String> {
     let sandbox = data_dir.sandbox(id);
+    if source.parent {
+        // `share_with_parent` replaces the mounts of this volume.
+        return Ok(sandbox);
+    }
     let path = SandboxPath::parse(Path::new(&source.path))?;
     let created = ensure_dir(&sandbox, &path);
     created.map_err(|error| format!("cannot create {} in the sandbox: {error}", source.path))?;

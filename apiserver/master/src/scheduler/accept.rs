@@ -162,6 +162,11 @@ pub(crate) fn plan(
 }
 
 impl AcceptPlanner<'_> {
+    /// Returns the framework's Mesos id, which may differ from the name of its object.
+    fn framework_id(&self) -> &str {
+        check::id_value(&self.info["id"]).unwrap_or(self.framework)
+    }
+
     fn launch(&mut self, info: &Value) {
         if let Err(reason) = self.add(info, LaunchOperation::Single) {
             let status = master_status(
@@ -181,7 +186,7 @@ impl AcceptPlanner<'_> {
         let mut started = None;
         let mut executor_task = None;
         if let Some(own) = info.get("executor") {
-            let executor = with_defaults(self.framework, own);
+            let executor = with_defaults(self.framework_id(), own);
             let id = check::id_value(&executor["executor_id"]).unwrap_or_default();
             match self.resolved_executors.get(id) {
                 Some(ResolvedExecutor::Running {

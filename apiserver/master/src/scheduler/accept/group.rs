@@ -41,7 +41,7 @@ impl AcceptPlanner<'_> {
     }
 
     fn add_group(&mut self, executor: &Value, infos: &[Value]) -> Result<(), String> {
-        validate::group(self.framework, executor, infos)?;
+        validate::group(self.framework_id(), executor, infos)?;
         let first = infos.first().map(launch::task_id).unwrap_or_default();
         let (group, start) = (names::group(first, self.now_s), self.plan.tasks.len());
         for (index, info) in infos.iter().enumerate() {
