@@ -34,7 +34,7 @@ pub(crate) enum ResolvedExecutor {
 /// The framework whose tasks are launched.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LaunchingFramework<'a> {
-    /// The framework's id.
+    /// The name of the Framework.
     pub id: &'a str,
     /// The framework's `FrameworkInfo`. It is copied to each executor's Task, because executors
     /// need it and agents may not read Framework objects.
@@ -53,9 +53,6 @@ pub(crate) const FRAMEWORK_INFO_ANNOTATION: &str = "mesos.stoa.dev/framework";
 pub(crate) struct AcceptPlan {
     /// The Tasks to create, executors before their tasks.
     pub tasks: Vec<AcceptedTask>,
-    /// The `TaskInfo` of each planned task. It is needed to build a status update if the launch
-    /// fails.
-    pub infos: Vec<Value>,
     /// Events for rejected tasks and operations.
     pub rejections: Vec<Value>,
     /// The effect of the operations on Reservations and Volumes.
@@ -235,7 +232,6 @@ impl AcceptPlanner<'_> {
             self.plan.tasks.push(executor);
         }
         self.plan.tasks.push(task);
-        self.plan.infos.push(info);
         Ok(())
     }
 }

@@ -30,6 +30,10 @@ pub(crate) fn plan(
     kind: &str,
     body: &Value,
 ) -> Result<Transaction, OperatorError> {
+    let operation = serde_json::json!({kind.to_ascii_lowercase(): body});
+    if let Some(reason) = mesos::fields::rejection("Offer.Operation", &operation) {
+        return Err(OperatorError::bad_request(reason));
+    }
     let name = body["agent_id"]["value"].as_str().unwrap_or_default();
     let agent = snapshot.agent(name);
     let agent =

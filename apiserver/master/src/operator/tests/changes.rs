@@ -238,6 +238,10 @@ fn reservations_grow_and_shrink() {
             json!([{"name": "disk", "role": "eng", "disk": {"persistence": {"id": "x"}}}]),
             "400",
         ),
+        (
+            json!([{"name": "disk", "role": "eng", "scalar": {"value": 1}, "disk": {"source": {"type": "MOUNT"}}}]),
+            "400",
+        ),
         (reserved("cpus", 100.0, "eng"), "409"),
         (reserved("cpus", 1.0, "eng"), "ok"),
     ] {

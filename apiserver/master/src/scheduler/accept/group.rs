@@ -19,15 +19,15 @@ impl AcceptPlanner<'_> {
     /// Adds all tasks of a task group to the plan, or none if one is invalid.
     pub(super) fn launch_group(&mut self, group: &Value) {
         let infos = list(&group["task_group"]["tasks"]);
-        let before = (
-            self.remaining.clone(),
-            self.plan.clone(),
-            self.names.clone(),
-        );
+        let (remaining, count) = (self.remaining.clone(), self.plan.tasks.len());
         let Err(reason) = self.add_group(&group["executor"], infos) else {
             return;
         };
-        (self.remaining, self.plan, self.names) = before;
+        self.remaining = remaining;
+        for task in self.plan.tasks.drain(count..) {
+            let name = task.metadata.and_then(|metadata| metadata.name);
+            self.names.remove(&name.unwrap_or_default());
+        }
         for info in infos {
             let status = master_status(
                 info,

@@ -80,6 +80,7 @@ impl AcceptPlanner<'_> {
     }
 
     fn try_convert(&mut self, kind: &str, operation: &Value) -> Result<Vec<Value>, String> {
+        mesos::fields::rejection("Offer.Operation", operation).map_or(Ok(()), Err)?;
         let capabilities = FrameworkCapabilities::from_info(self.info);
         let author = OperationAuthor {
             principal: self.info["principal"]

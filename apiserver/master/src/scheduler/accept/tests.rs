@@ -79,8 +79,16 @@ fn an_executor_is_started_once_before_its_tasks() {
     ]);
     assert_eq!(names(&plan), ["f.e", "f.1", "f.2"]);
     assert_eq!(plan.rejections.len(), 1);
-    assert_eq!(plan.infos[0]["executor"]["framework_id"]["value"], "f");
-    assert_eq!(plan.infos[0]["executor"]["type"], "CUSTOM");
+    let info = plan.tasks[0]
+        .spec
+        .clone()
+        .unwrap()
+        .mesos
+        .unwrap()
+        .executor
+        .unwrap();
+    assert_eq!(info["framework_id"]["value"], "f");
+    assert_eq!(info["type"], "CUSTOM");
 }
 
 #[test]

@@ -112,3 +112,25 @@ fn the_default_executor_runs_only_groups() {
     let plan = accept(&[json!({"type": "LAUNCH", "launch": {"task_infos": [task]}})]);
     assert_eq!((plan.tasks.len(), plan.rejections.len()), (0, 1));
 }
+
+#[test]
+fn an_executor_names_its_framework_by_the_mesos_id() {
+    let own = json!({"id": {"value": "My Service"}});
+    let mut executor = default_executor();
+    executor["framework_id"] = own["id"].clone();
+    let operations = [group(&executor, &[info("1", 0.1, &command())])];
+    let name = "f.d".to_owned();
+    let resolved = BTreeMap::from([("D".to_owned(), ResolvedExecutor::New { name })]);
+    let mut framework = framework();
+    framework.info = &own;
+    let plan = plan(framework, &[offer()], &operations, &resolved, 0.0);
+    let stored = plan.tasks[0]
+        .spec
+        .clone()
+        .unwrap()
+        .mesos
+        .unwrap()
+        .executor
+        .unwrap();
+    assert_eq!(stored["framework_id"], own["id"]);
+}
