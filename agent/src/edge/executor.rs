@@ -43,7 +43,7 @@ use api::ExecutorApiState;
 use journal::ExecutorJournal;
 pub(crate) use streams::ExecutorStreams;
 
-/// Interval between heartbeats on every stream. Some clients only handle an event once the next one
+/// Interval between heartbeats on every JSON stream. Some clients only handle an event once the next one
 /// arrives.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 

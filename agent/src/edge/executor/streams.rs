@@ -27,6 +27,11 @@ pub(crate) struct ExecutorStreams(Mutex<BTreeMap<u64, ExecutorStream>>);
 
 impl ExecutorStream {
     fn send(&self, event: &Value) {
+        // Executors that were generated from an older protocol, such as mesos-go's, exit on this
+        // event. The clients that need it to see the previous event all use JSON.
+        if self.format == MesosWireFormat::Protobuf && event["type"] == "HEARTBEAT" {
+            return;
+        }
         let message = wire::encode(MesosMessageType::ExecutorEvent, self.format, event);
         if self
             .sender

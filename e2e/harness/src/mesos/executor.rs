@@ -147,6 +147,11 @@ impl TestExecutor {
                 );
             }
             "SHUTDOWN" => return Ok(ExecutorFlow::Stop),
+            "HEARTBEAT" if self.endpoint.format == MesosWireFormat::Protobuf => {
+                return Err(TestError::new(
+                    "like mesos-go's, this executor knows no HEARTBEAT",
+                ));
+            }
             // SUBSCRIBED and heartbeats need no action.
             _ => {}
         }
