@@ -181,6 +181,13 @@ async fn outlives_faults() -> TestResult<()> {
     ];
     let offer = offer_with(&mut framework, &all).await?;
 
+    // The id of a task that has ended can be used again.
+    framework
+        .accept(&offer, &[launch("write", &offer, "test -s data/value")])
+        .await?;
+    framework.wait_for_state("write", "TASK_FINISHED").await?;
+    let offer = offer_with(&mut framework, &all).await?;
+
     cluster.kill("a1").await?;
     cluster.restart("a1")?;
     let (mut framework, _) =

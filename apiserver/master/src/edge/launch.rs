@@ -17,6 +17,7 @@ use manifests::bundle::Transaction;
 use manifests::kinds::{Acceptance, Offer, OfferSpec, Reservation};
 use mesos::names;
 use serde_json::Value;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::calls::{SchedulerCallContext, ids, parse_refuse_seconds};
@@ -33,6 +34,9 @@ const ATTEMPTS_MAX: usize = 16;
 /// How long to retry a launch whose outcome is unknown. Some clients time out if the response takes
 /// longer.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// How often to check whether a deleted task is gone.
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl SchedulerCallContext<'_> {
     pub(super) async fn accept(&self, body: &Value) -> kube::Result<()> {
@@ -270,9 +274,17 @@ impl SchedulerCallContext<'_> {
             return Ok(false);
         }
         match tasks.delete(name, &DeleteParams::default()).await {
-            Ok(_) => Ok(tasks.get_metadata_opt(name).await?.is_none()),
-            Err(error) if status_code(&error) == 404 => Ok(true),
-            Err(error) => Err(error),
+            Err(error) if status_code(&error) != 404 => return Err(error),
+            Ok(_) | Err(_) => {}
         }
+        // The object stays until the controllers have removed its finalizer.
+        let deadline = Instant::now() + LAUNCH_TIMEOUT;
+        while tasks.get_metadata_opt(name).await?.is_some() {
+            if Instant::now() > deadline {
+                return Ok(false);
+            }
+            sleep(DELETION_POLL_INTERVAL).await;
+        }
+        Ok(true)
     }
 }
