@@ -243,9 +243,12 @@ impl RunEntry {
                 self.detail_due_ms = None;
                 return ReportDue::Nothing;
             }
-            let delay_ms = self.spec.pod().map_or(DETAIL_DEBOUNCE_MS, |_| 0);
-            let at_ms = *self.detail_due_ms.get_or_insert(now_ms + delay_ms);
-            if now_ms < at_ms {
+            let is_urgent =
+                self.spec.pod().is_some() || observed.has_new_checks(self.reported.as_ref());
+            let at_ms = *self
+                .detail_due_ms
+                .get_or_insert(now_ms + DETAIL_DEBOUNCE_MS);
+            if now_ms < at_ms && !is_urgent {
                 return ReportDue::Later(at_ms);
             }
         }

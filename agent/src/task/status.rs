@@ -224,6 +224,12 @@ impl ObservedStatus {
         patch
     }
 
+    /// Whether a Mesos check has another result than in the last report. Frameworks expect an update
+    /// for each.
+    pub(super) fn has_new_checks(&self, reported: Option<&Self>) -> bool {
+        self.checks != reported.map(|last| last.checks).unwrap_or_default()
+    }
+
     /// Whether the patch would leave this status unchanged.
     pub(super) fn is_reflected_in(&self, status: &TaskStatus, agent: &str) -> bool {
         let patch = self.patch(agent, &status.conditions);

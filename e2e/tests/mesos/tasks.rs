@@ -179,11 +179,12 @@ async fn check_checks(tasks: &mut TaskLauncher, dir: &Path) -> TestResult<()> {
         check
     };
     let (marker, listener) = (dir.join("healthy"), TcpListener::bind("127.0.0.1:0")?);
-    let command = json!({"value": format!("test -e {} || exit 7", marker.display())});
+    let command =
+        json!({"value": format!("test -e {} || {{ echo missing; exit 7; }}", marker.display())});
     let both = json!({
         "check": often(json!({"type": "COMMAND", "command": {"command": command}})),
         "health_check": often(json!({
-            "type": "COMMAND", "command": command, "grace_period_seconds": 600.0, "consecutive_failures": 20,
+            "type": "COMMAND", "command": command, "grace_period_seconds": 600.0, "consecutive_failures": 40,
         })),
     });
     let tcp = often(json!({"type": "TCP", "tcp": {"port": listener.local_addr()?.port()}}));
@@ -208,7 +209,12 @@ async fn check_checks(tasks: &mut TaskLauncher, dir: &Path) -> TestResult<()> {
         .await?;
     assert_eq!(healthy["healthy"], true);
     fs::remove_file(&marker)?;
+    tasks.running_with("both", "/healthy", json!(false)).await?;
     let killed = tasks.0.wait_for_state("both", "TASK_KILLED").await?;
+    assert!(
+        killed["message"].to_string().contains("code 7: missing"),
+        "{killed}"
+    );
     assert_eq!(killed["healthy"], false);
     let succeeded = "/check_status/tcp/succeeded";
     tasks.running_with("tcp", succeeded, json!(true)).await?;

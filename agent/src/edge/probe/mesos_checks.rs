@@ -24,6 +24,12 @@ use crate::task::{Event, RunFailure, RunId, RunNote, StopReason};
 /// The shortest interval between attempts. Mesos allows 0, which would keep a core busy.
 const INTERVAL_MIN_MS: u32 = 50;
 
+/// The result of an attempt and the output of its command, or why it has no result.
+type CheckOutcome = Result<(i32, Vec<u8>), String>;
+
+/// The most characters of a failed command's output in the task's message.
+const OUTPUT_CHARS_MAX: usize = 512;
+
 /// The checks of one run.
 struct MesosChecker<'a> {
     prober: &'a Prober,
@@ -67,7 +73,7 @@ impl MesosChecker<'_> {
         let (check, mut health) = (check?, MesosHealth::default());
         loop {
             let (result, age_ms) = self.next_attempt(check).await?;
-            let problem = result.map_or_else(Some, |code| failure(check, code));
+            let problem = result.map_or_else(Some, |(code, output)| failure(check, code, &output));
             if let Some(verdict) = health.on_result(check, problem.is_none(), age_ms) {
                 self.note(RunNote::HealthFailures(verdict.failures)).await;
                 if let Some(problem) = problem.filter(|_| verdict.is_fatal) {
@@ -88,7 +94,7 @@ impl MesosChecker<'_> {
     async fn watch_result(&self, check: Option<&MesosCheck>) -> Option<()> {
         let (check, mut reported) = (check?, None);
         loop {
-            let result = self.next_attempt(check).await?.0.ok();
+            let result = self.next_attempt(check).await?.0.ok().map(|(code, _)| code);
             if reported.replace(result) != Some(result) {
                 self.note(RunNote::CheckResult(result)).await;
             }
@@ -102,7 +108,7 @@ impl MesosChecker<'_> {
 
     /// Makes an attempt once the delay is over, and returns its result and the command's age in
     /// milliseconds. Returns `None` once the run is being stopped.
-    async fn next_attempt(&self, check: &MesosCheck) -> Option<(Result<i32, String>, u64)> {
+    async fn next_attempt(&self, check: &MesosCheck) -> Option<(CheckOutcome, u64)> {
         loop {
             if matches!(self.dir.kill_record(), Ok(Some(_))) {
                 return None;
@@ -131,7 +137,7 @@ impl MesosChecker<'_> {
         Some(u64::try_from(age_us / 1_000).unwrap_or(0))
     }
 
-    async fn attempt(&self, check: &MesosCheck) -> Result<i32, String> {
+    async fn attempt(&self, check: &MesosCheck) -> CheckOutcome {
         let address = if check.ipv6 {
             IpAddr::V6(Ipv6Addr::LOCALHOST)
         } else {
@@ -157,29 +163,37 @@ impl MesosChecker<'_> {
 }
 
 /// Returns the exit code, the HTTP status, or 1 or 0 for a TCP connection that succeeds or fails.
-async fn perform(target: &ProbeTarget, check: &MesosCheck, limit: Duration) -> Result<i32, String> {
+async fn perform(target: &ProbeTarget, check: &MesosCheck, limit: Duration) -> CheckOutcome {
     if !check.command.is_empty() {
         let done = target.exec_with_output(&check.command).await;
-        let (status, _output) = done.map_err(|e| format!("cannot run its command: {e}"))?;
+        let (status, output) = done.map_err(|e| format!("cannot run its command: {e}"))?;
         let killed = || "its command was killed by a signal".to_owned();
-        return status.code().ok_or_else(killed);
+        return Ok((status.code().ok_or_else(killed)?, output));
     }
     let Some(path) = check.path.clone() else {
         let connected = target.endpoint.connect(check.port, limit).await;
-        return Ok(connected.is_ok().into());
+        return Ok((connected.is_ok().into(), Vec::new()));
     };
     let url = HttpProbeUrl {
         is_secure: check.https,
         address: SocketAddr::new(target.endpoint.address, check.port),
         path,
     };
-    Ok(target.http(url, &[], limit).await?.0.into())
+    Ok((target.http(url, &[], limit).await?.0.into(), Vec::new()))
 }
 
 /// Describes a result of [`perform`] that is unhealthy.
-fn failure(check: &MesosCheck, code: i32) -> Option<String> {
+fn failure(check: &MesosCheck, code: i32, output: &[u8]) -> Option<String> {
+    let output: String = String::from_utf8_lossy(output)
+        .trim()
+        .chars()
+        .take(OUTPUT_CHARS_MAX)
+        .collect();
+    let colon = if output.is_empty() { "" } else { ": " };
     match (check.command.is_empty(), &check.path) {
-        (false, _) => (code != 0).then(|| format!("its command exited with code {code}")),
+        (false, _) => {
+            (code != 0).then(|| format!("its command exited with code {code}{colon}{output}"))
+        }
         (true, Some(path)) => {
             (!(200..400).contains(&code)).then(|| format!("HTTP {code} for {path}"))
         }
