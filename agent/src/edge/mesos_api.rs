@@ -10,6 +10,7 @@ mod containers;
 mod pages;
 mod statistics;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ use super::executor::scope::SandboxScope;
 use super::executor::{endpoints, files};
 use super::files::data_dir::AgentDataDir;
 use super::streaming::StreamingState;
+use crate::executor::view::virtual_paths;
 use crate::executor::{LocalAgentInfo, MesosTaskVersion};
 use crate::task::RunId;
 use access::{AccessReviewer, AgentApiClient};
@@ -183,33 +185,31 @@ impl MesosAgentApi {
         Ok(endpoints::call_response(&response, format))
     }
 
-    /// Returns the sandbox that contains `path`, if the client may read it. Without a path, returns
-    /// all sandboxes that it may read.
+    /// Returns the sandboxes that the client may read. That of a deleted Task is included only if it
+    /// contains `path`.
     async fn sandboxes(&self, view: &AgentView, path: Option<&str>) -> ApiResult<SandboxScope> {
         let may_read = |namespace: &str| {
             view.client
                 .grant
                 .allows(MesosTaskPermission::Files, namespace)
         };
-        let Some(path) = path else {
-            let readable = view
-                .objects
-                .iter()
-                .filter(|task| may_read(task.namespace()));
-            let sandboxes = readable.map(|task| self.data_dir.sandbox(&task.run));
-            return Ok(SandboxScope::Listed(
-                sandboxes.filter(|path| path.exists()).collect(),
-            ));
-        };
-        let mut readable = Vec::new();
+        let objects = view
+            .objects
+            .iter()
+            .filter(|task| may_read(task.namespace()));
+        let objects: Vec<MesosTaskVersion> = objects.cloned().collect();
+        let paths = virtual_paths(&view.agent, &objects).into_iter();
+        let mut readable: BTreeMap<_, _> = paths
+            .map(|(shown, run)| (shown, self.data_dir.sandbox(&run)))
+            .collect();
         // A sandbox outlives its Task, so the run's own record decides.
-        if let Some((run, namespace)) = self.mesos_run_at(Path::new(path))
+        if let Some((run, namespace)) = path.and_then(|path| self.mesos_run_at(Path::new(path)))
             && view
                 .client
                 .may(MesosTaskPermission::Files, &namespace)
                 .await?
         {
-            readable.push(self.data_dir.sandbox(&run));
+            readable.insert(self.data_dir.sandbox(&run), self.data_dir.sandbox(&run));
         }
         Ok(SandboxScope::Listed(readable))
     }

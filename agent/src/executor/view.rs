@@ -1,12 +1,15 @@
 //! Read-only views of this agent in Mesos's format: the GET calls of the operator API, and
 //! `/state`.
 
+mod paths;
+
 use std::collections::BTreeMap;
 
 use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList};
 use mesos::{amounts, status};
 use serde_json::{Map, Value, json};
 
+pub(crate) use self::paths::virtual_paths;
 use super::event::{LocalAgentInfo, executor_info, framework_info};
 use super::object::MesosTaskVersion;
 

@@ -178,6 +178,12 @@ impl AgentUnderTest {
             error::ensure(file["data"] == "here\n", || file.to_string())
         })
         .await?;
+        let framework = state["frameworks"][0]["id"].as_str().unwrap();
+        let latest = format!("/files/read?path=/frameworks/{framework}/executors/web/runs/latest");
+        let file = self.json(&get(&format!("{latest}/file&offset=0"))).await?;
+        assert_eq!(file["data"], "here\n");
+        self.send(&get(&format!("{latest}/../../../../../../etc/passwd")), 403)
+            .await?;
         let listed = self
             .json(&call("LIST_FILES", &json!({"path": sandbox})))
             .await?;

@@ -1,6 +1,7 @@
 //! Access control for sandbox files on the executor port, and path resolution that cannot escape a
 //! sandbox.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
@@ -18,8 +19,9 @@ pub(crate) enum SandboxScope {
     All(PathBuf),
     /// For a task's process: only that task's sandbox.
     Own(PathBuf),
-    /// For a client of the agent's Mesos API: the sandboxes that it may read.
-    Listed(Vec<PathBuf>),
+    /// For a client of the agent's Mesos API: the sandboxes that it may read, by the paths
+    /// under which it sees them.
+    Listed(BTreeMap<PathBuf, PathBuf>),
 }
 
 /// An `O_PATH` descriptor of a file or directory within a [`SandboxScope`]. The descriptor refers
@@ -40,7 +42,7 @@ impl SandboxScope {
         match self {
             Self::All(root) => fs::read_dir(root)?.map(|one| Ok(one?.path())).collect(),
             Self::Own(sandbox) => Ok(vec![sandbox.clone()]),
-            Self::Listed(all) => Ok(all.clone()),
+            Self::Listed(all) => Ok(all.keys().cloned().collect()),
         }
     }
 
@@ -58,11 +60,17 @@ impl SandboxScope {
                 (sandbox.clone(), PathBuf::from(path), location)
             }
             Self::Listed(all) => {
-                let found = all.iter().find(|one| Path::new(path).starts_with(one));
+                let found = Path::new(path)
+                    .ancestors()
+                    .find_map(|above| all.get_key_value(above));
                 // The error is the same whether or not another tenant has such a sandbox.
                 let reason = "no sandbox that you may read has this path";
-                let found = found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, reason))?;
-                (found.clone(), PathBuf::from(path), "outside the sandbox")
+                let (shown, sandbox) =
+                    found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, reason))?;
+                let inner = Path::new(path)
+                    .strip_prefix(shown)
+                    .map_err(io::Error::other)?;
+                (sandbox.clone(), sandbox.join(inner), "outside the sandbox")
             }
         };
         let outside = || {

@@ -150,7 +150,7 @@ impl<'a> SupervisedRun<'a> {
             signals,
             pump,
             lifecycle,
-            terminal: ContainerStdio::for_mesos(&plans)?,
+            terminal: ContainerStdio::for_mesos(&plans, dir)?,
             containers: plans.into_iter().map(SupervisedContainer::new).collect(),
             has_plans,
             started: None,

@@ -117,7 +117,9 @@ pub(super) async fn open(
 fn open_stdin(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
     let path = dir.stdin_fifo(process);
     if !fs::exists(&path)? {
-        let message = format!("container {process:?} has no stdin; set `stdin: true` on it");
+        let message = format!(
+            "container {process:?} has no stdin; set `stdin: true` on it, or `tty_info` on a Mesos task"
+        );
         return Err(io::Error::new(ErrorKind::NotFound, message));
     }
     let sender = pipe::OpenOptions::new().open_sender(path)?;

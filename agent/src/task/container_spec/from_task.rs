@@ -162,6 +162,11 @@ fn main_container(spec: &TaskSpec) -> Container {
         readiness_probe: spec.readiness_probe.as_deref().cloned(),
         liveness_probe: spec.liveness_probe.as_deref().cloned(),
         lifecycle: spec.lifecycle.as_deref().cloned(),
+        // A client can attach to the input of a Mesos task that has a terminal.
+        stdin: spec
+            .mesos_container()
+            .and_then(|own| own.terminal.as_ref())
+            .map(|_| true),
         resources: Some(ResourceRequirements {
             requests: quantities(&spec.resources),
             limits: quantities(&spec.limits),

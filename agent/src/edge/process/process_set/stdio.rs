@@ -49,37 +49,47 @@ pub(super) struct StdioOverride {
     pub(super) outputs: Option<[OwnedFd; 2]>,
 }
 
+/// A FIFO that is open for writing can be opened for reading without blocking.
+fn open_fifo(fifo: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).open(fifo)
+}
+
+fn open_optional(fifo: &Path) -> io::Result<Option<File>> {
+    match open_fifo(fifo) {
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
 impl ContainerStdio {
     pub(super) fn open(directive: &ContainerDirective, fifo: &Path) -> io::Result<Self> {
-        // A FIFO that is open for writing can be opened for reading without blocking.
-        let open_fifo = || File::options().read(true).write(true).open(fifo);
         if directive.has_terminal {
-            let fifo = match open_fifo() {
-                Err(e) if e.kind() == ErrorKind::NotFound => None,
-                opened => Some(opened?),
-            };
-            return TerminalRelay::open(fifo).map(Self::Terminal);
+            return TerminalRelay::open(open_optional(fifo)?).map(Self::Terminal);
         }
         if !directive.stdin_once {
             return Ok(Self::Plain);
         }
-        let _writer = open_fifo()?;
+        let _writer = open_fifo(fifo)?;
         let reader = File::open(fifo)?;
         Ok(Self::StdinOnce { _writer, reader })
     }
 
     /// Opens the terminal of a run whose only process has one in its plan.
-    pub(super) fn for_mesos(plans: &[ProcessPlan]) -> io::Result<Self> {
+    pub(super) fn for_mesos(
+        plans: &[ProcessPlan],
+        dir: &crate::edge::files::run::RunDir,
+    ) -> io::Result<Self> {
         let [
             ProcessPlan {
                 terminal: Some(size),
+                name,
                 ..
             },
         ] = plans
         else {
             return Ok(Self::Plain);
         };
-        let relay = TerminalRelay::open(None)?;
+        let relay = TerminalRelay::open(open_optional(&dir.stdin_fifo(name))?)?;
         let size = Winsize {
             ws_row: size.rows,
             ws_col: size.columns,
