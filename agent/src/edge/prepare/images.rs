@@ -1,15 +1,20 @@
 //! Pulls a run's images concurrently, with backoff on transient errors.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Container;
+use rustix::fs::OFlags;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::{RunPreparer, prepare_failure};
+use crate::edge::fetch::sandbox::Sandbox;
 use crate::edge::image::{ImageRequest, PullProgressFn};
 use crate::image::login::PullSecret;
 use crate::image::name::PullPolicy;
@@ -25,6 +30,26 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// Maximum concurrent image pulls per run.
 const CONCURRENCY: usize = 4;
 
+/// Where a Mesos task's URIs put Docker's configuration, in the sandbox.
+const LOGIN_FILES: [&str; 2] = [".docker/config.json", ".dockercfg"];
+
+/// Maximum size of such a file.
+const LOGIN_BYTES_MAX: u64 = 1 << 20;
+
+/// Reads the registry credentials in a sandbox. Symlinks do not lead out of it.
+fn sandbox_logins(sandbox: &Path) -> impl Iterator<Item = PullSecret> {
+    LOGIN_FILES.into_iter().filter_map(|name| {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = Sandbox::open(sandbox).and_then(|own| own.open_beneath(Path::new(name), flags));
+        let mut bytes = Vec::new();
+        File::from(file.ok()?)
+            .take(LOGIN_BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .ok()?;
+        Some(PullSecret::parse(name, &bytes))
+    })
+}
+
 impl RunPreparer {
     /// Pulls the image of each container that has one and returns the images by container name.
     /// Pulls are concurrent, subject to the agent-wide download limit.
@@ -35,9 +60,13 @@ impl RunPreparer {
         secrets: &[PullSecret],
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
+        let mut secrets = secrets.to_vec();
+        if pod.mesos.is_some() {
+            secrets.extend(sandbox_logins(&self.data_dir.sandbox(id)));
+        }
         let containers = pod.containers.iter().map(|member| &member.spec);
         let named = containers.filter_map(|container| {
-            Some((container.name.clone(), pull_request(container, secrets)?))
+            Some((container.name.clone(), pull_request(container, &secrets)?))
         });
         self.pull_all(id, named.collect(), stop).await
     }
@@ -112,9 +141,14 @@ impl RunPreparer {
                 .await;
             // Cancellation ends this wait early, and the next pull attempt then returns
             // immediately.
-            let changed = self.volumes.changed_pull_secrets(id, &request.credentials);
+            let (files, known): (Vec<_>, Vec<_>) = request
+                .credentials
+                .iter()
+                .cloned()
+                .partition(|one| LOGIN_FILES.contains(&&*one.name));
+            let changed = self.volumes.changed_pull_secrets(id, &known);
             if let Ok(Some(secrets)) = timeout(delay, stop.run_until_cancelled(changed)).await {
-                request.credentials = secrets;
+                request.credentials = [secrets, files].concat();
             }
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
@@ -144,6 +178,21 @@ mod tests {
     use super::super::PreparerConfig;
     use super::*;
     use crate::edge::files::data_dir::AgentDataDir;
+
+    #[test]
+    fn logins_are_read_from_the_sandbox_and_not_through_a_symlink() {
+        let root = tempfile::tempdir().unwrap();
+        let (sandbox, login) = (
+            root.path().join("box"),
+            br#"{"auths": {"r": {"auth": "YTpi"}}}"#,
+        );
+        std::fs::create_dir_all(sandbox.join(".docker")).unwrap();
+        std::fs::write(sandbox.join(LOGIN_FILES[0]), login).unwrap();
+        std::fs::write(root.path().join("other"), login).unwrap();
+        std::os::unix::fs::symlink("../other", sandbox.join(LOGIN_FILES[1])).unwrap();
+        let found: Vec<_> = sandbox_logins(&sandbox).collect();
+        assert_eq!(found, [PullSecret::parse(LOGIN_FILES[0], login)]);
+    }
 
     #[tokio::test]
     async fn failed_pull_cancels_the_other_pulls() {

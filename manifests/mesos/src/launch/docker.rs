@@ -1,14 +1,15 @@
 //! Converts `docker.parameters`, which Mesos passes to `docker run` as `--KEY=VALUE`.
 
-use manifests::resources::PIDS;
+use manifests::resources::{CPUS, PIDS};
 
 use super::messages::{ContainerVolume, DockerParameter, RlimitInfo, SeccompInfo};
 use super::{SpecDraft, TaskInfoError, non_empty};
 
 /// The supported keys, for the error message.
-const SUPPORTED: &str = "cap-add, cap-drop, entrypoint, env, hostname, init, ipc=host, label, \
-    network, pid=host, pids-limit, privileged, read-only, security-opt, shm-size, stop-signal, \
-    tmpfs, tty, ulimit, user, volume and workdir";
+const SUPPORTED: &str = "cap-add, cap-drop, cpu-quota, cpus, entrypoint, env, hostname, init, \
+    ipc=host, label, log-driver=none|json-file|local, log-opt=max-size|max-file, network, pid=host, \
+    pids-limit, privileged, read-only, rm, security-opt, shm-size, stop-signal, tmpfs, tty, ulimit, \
+    user, volume and workdir";
 
 impl SpecDraft {
     pub(super) fn add_docker_parameter(
@@ -24,6 +25,18 @@ impl SpecDraft {
         match (key, value) {
             // Labels have no effect in Docker either. They stay in the `TaskInfo`.
             ("label", _) => {}
+            // These only keep Docker from storing an ended container and a second copy of its output.
+            // Stoa stores neither.
+            ("rm", _) | ("log-driver", "none" | "json-file" | "local") => {}
+            ("log-opt", _) if value.starts_with("max-size=") || value.starts_with("max-file=") => {}
+            ("cpus", _) => self.spec.limits.insert(CPUS, own),
+            ("cpu-quota", _) => {
+                // Microseconds in Docker's period of 100 ms.
+                let quota: u32 = value
+                    .parse()
+                    .map_err(|_not_a_number| "write a positive number")?;
+                self.spec.limits.insert(CPUS, format!("{}m", quota / 100));
+            }
             // Unlike Mesos's users, this one is a user of the image.
             ("user", _) => (self.spec.user, self.mesos.user) = (Some(own), None),
             ("env", _) => {
@@ -54,7 +67,10 @@ impl SpecDraft {
                 self.spec.lifecycle.get_or_insert_default().stop_signal = Some(own)
             }
             ("shm-size", _) => self.add_tmpfs("/dev/shm", Some(quantity(value))),
-            ("tmpfs", _) if !value.contains(':') => self.add_tmpfs(value, None),
+            ("tmpfs", _) => {
+                let (at, options) = value.split_once(':').unwrap_or((value, ""));
+                self.add_tmpfs(at, tmpfs_size(options)?);
+            }
             ("ulimit", _) => self.add_rlimit(&rlimit(value).ok_or("write NAME=SOFT[:HARD]")?)?,
             ("volume", _) => {
                 let volume = volume(value).ok_or("write /HOST-PATH:/PATH[:ro|:rw]")?;
@@ -96,6 +112,23 @@ fn quantity(size: &str) -> String {
     let size = size.trim_end_matches('B').trim_end_matches('I');
     let has_unit = size.ends_with(['K', 'M', 'G', 'T']);
     format!("{size}{}", if has_unit { "i" } else { "" })
+}
+
+/// Returns the size among the options of a tmpfs.
+fn tmpfs_size(options: &str) -> Result<Option<String>, String> {
+    let mut size = None;
+    for option in options.split(',') {
+        match option.strip_prefix("size=") {
+            Some(text) => size = Some(quantity(text)),
+            None if matches!(option, "" | "rw" | "nosuid" | "exec") => {}
+            None => {
+                return Err(format!(
+                    "Stoa supports size, rw, nosuid and exec, but not {option}"
+                ));
+            }
+        }
+    }
+    Ok(size)
 }
 
 /// Parses `NAME=SOFT[:HARD]`, where -1 means unlimited.

@@ -118,6 +118,9 @@ fn an_app_of_marathon_is_converted() {
         ("shm-size", "1gb"),
         ("ulimit", "memlock=-1"),
         ("cap-add", "IPC_LOCK"),
+        ("log-driver", "none"),
+        ("cpu-quota", "150000"),
+        ("tmpfs", "/run:rw,size=1m"),
     ];
     let mut container = docker(&json!({
         "network": "BRIDGE", "port_mappings": mapping, "force_pull_image": true,
@@ -134,6 +137,7 @@ fn an_app_of_marathon_is_converted() {
         "/ports": [{"containerPort": 80, "hostPort": 31_000, "protocol": "TCP"}],
         "/volumes/0/hostPath/path": "/etc/ssl", "/volumeMounts/0/readOnly": true,
         "/volumes/1/sandbox": {"path": "data"}, "/volumes/2/emptyDir/sizeLimit": "1Gi",
+        "/volumes/3/emptyDir/sizeLimit": "1Mi", "/limits/cpus": "1500m",
         "/securityContext/capabilities": {"add": ["IPC_LOCK"]},
         "/mesos/container/rlimits": [{"resource": "MEMLOCK"}],
         "/mesos/container/healthCheck": {
