@@ -371,9 +371,9 @@ fn output_stream(
     request: &MesosRequest,
 ) -> ApiResult<((RecordSender, MesosWireFormat), MesosResponse)> {
     // Older clients name the format of the records in `Accept`.
-    let is_record_io = request
-        .header("accept")
-        .is_some_and(|all| all.contains(RECORD_IO));
+    // mesos-go sends that header twice.
+    let mut accepted = request.headers.get_all("accept").into_iter();
+    let is_record_io = accepted.any(|one| one.to_str().is_ok_and(|all| all.contains(RECORD_IO)));
     let accept = request.header(if is_record_io {
         "message-accept"
     } else {
