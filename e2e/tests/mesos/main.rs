@@ -10,6 +10,7 @@ mod agent_api;
 mod executor;
 mod executor_limits;
 mod failover;
+mod frameworks;
 mod jvm;
 mod lifecycle;
 mod others;
@@ -90,7 +91,7 @@ fn trials() -> Vec<Trial> {
     let protocol = need.trial("protocol::details_match_mesos", |_| {
         protocol::details_match_mesos()
     });
-    own.chain([protocol])
+    own.chain([protocol, frameworks::trial()])
         .chain(agent)
         .chain(volumes::trials())
         .chain(tasks::trials())
