@@ -75,6 +75,7 @@ impl PlanContext<'_> {
                 volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;
             let mut mounts: Vec<RootfsMount> =
                 proc.into_iter().chain(self.mask_data_dir()).collect();
+            let volumes = self.uncover_sandbox(&mut mounts, volumes);
             mounts.extend(files.into_iter().chain(volumes));
             return Ok((!is_plain).then(|| MountTree {
                 base: RootfsBase::Host,
@@ -125,6 +126,31 @@ impl PlanContext<'_> {
             data_dir.filter(|data_dir| data_dir.parent().is_some()),
             sandbox,
         )
+    }
+
+    /// Returns the volumes with the sandbox mounted after any that is above it. The DC/OS SDK mounts
+    /// one at `/tmp` in every task, and the data directory may be there. The `earlier` mounts that
+    /// such a volume would cover are removed, so that the mount point is created in the volume.
+    fn uncover_sandbox(
+        &self,
+        earlier: &mut Vec<RootfsMount>,
+        mut volumes: Vec<RootfsMount>,
+    ) -> Vec<RootfsMount> {
+        let sandbox = &self.spec.sandbox;
+        let is_above =
+            |volume: &RootfsMount| volume.at != *sandbox && sandbox.starts_with(&volume.at);
+        if self.spec.mesos.is_some()
+            && let Some(last) = volumes.iter().rposition(is_above)
+        {
+            let is_covered = |at: &Path| {
+                volumes
+                    .iter()
+                    .any(|one| is_above(one) && at.starts_with(&one.at))
+            };
+            earlier.retain(|mount| !is_covered(&mount.at));
+            volumes.insert(last + 1, mount(sandbox, writable(sandbox)));
+        }
+        volumes
     }
 
     fn mesos_hidden(&self) -> Option<&Path> {
