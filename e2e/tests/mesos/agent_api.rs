@@ -107,9 +107,12 @@ impl AgentUnderTest {
     }
 
     async fn stream(&self, request: RawHttpRequest) -> TestResult<OutputStream> {
-        let request = request
-            .with_header("Accept", "application/recordio")
+        let mut request = request
+            .with_header("Accept", "application/json")
             .with_header("Message-Accept", "application/json");
+        // A second header, as from mesos-go.
+        let second = ("Accept".to_owned(), "application/recordio".to_owned());
+        request.headers.push(second);
         let mut socket = RawHttpConnection::open(&self.address).await?;
         socket.send(&request.to_bytes()).await?;
         let head = socket.read_head().await?;

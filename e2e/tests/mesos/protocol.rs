@@ -157,9 +157,13 @@ async fn check_ids_and_roles(address: &str) -> TestResult<()> {
         assert_eq!(offer["framework_id"]["value"], id);
         assert_eq!(offer["allocation_info"]["role"], role);
         let command = format!("test \"$MESOS_FRAMEWORK_ID\" = {id}");
-        framework
-            .launch(&offer, &[scheduler::command_task("t", &offer, &command)])
-            .await?;
+        let executor = json!({
+            "type": "DEFAULT", "executor_id": {"value": "e"}, "framework_id": {"value": id},
+            "resources": scheduler::resources(0.1, 32.0),
+        });
+        let tasks = json!({"tasks": [scheduler::command_task("t", &offer, &command)]});
+        let group = json!({"type": "LAUNCH_GROUP", "launch_group": {"executor": executor, "task_group": tasks}});
+        framework.accept(&offer, &[group]).await?;
         framework.wait_for_state("t", "TASK_FINISHED").await?;
         wait::until("/frameworks to show the task", TIMEOUT, async || {
             let shown = page(address, &format!("/frameworks?framework_id={id}")).await?;
