@@ -30,7 +30,8 @@ impl HttpProbeUrl {
         let own = FetchUrl::parse(&self.to_string()).ok()?;
         let next = own.resolve_redirect(location).ok()?;
         let ((own_host, _), (host, port)) = (own.host_and_port(), next.host_and_port());
-        (host == own_host).then(|| Self {
+        let is_own = host == own_host || host == "localhost" && self.address.ip().is_loopback();
+        is_own.then(|| Self {
             is_secure: next.is_secure(),
             address: SocketAddr::new(self.address.ip(), port),
             path: next.path().to_owned(),
@@ -68,5 +69,9 @@ mod tests {
             let next = url.redirect(status, location).map(|next| next.to_string());
             assert_eq!(next.as_deref(), wanted, "{location}");
         }
+        assert!(url.redirect(302, "http://localhost/c").is_none());
+        let address = "127.0.0.1:81".parse().unwrap();
+        let local = HttpProbeUrl { address, ..url }.redirect(302, "http://localhost:82/c");
+        assert_eq!(local.unwrap().to_string(), "http://127.0.0.1:82/c");
     }
 }

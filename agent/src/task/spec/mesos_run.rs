@@ -72,7 +72,14 @@ impl RunSpec {
         };
         let settings = mesos.container.as_deref();
         let terminal = settings.and_then(|own| own.terminal).map(|_| "xterm");
+        let uid = task
+            .metadata
+            .uid
+            .as_ref()
+            .filter(|_| task.spec.image.is_some());
+        let container = uid.map(|uid| format!("mesos-{uid}"));
         for (name, value) in [
+            ("MESOS_CONTAINER_NAME", container.as_deref()),
             ("LIBPROCESS_PORT", Some("0")),
             ("LIBPROCESS_IP", mesos.agent_ip.as_deref()),
             ("MESOS_CONTAINER_IP", mesos.agent_ip.as_deref()),
