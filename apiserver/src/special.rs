@@ -143,10 +143,27 @@ pub(crate) fn check(
         SpecialKind::Service => service::check(object, old),
         SpecialKind::Csr => csr::check(object, old),
         SpecialKind::Typed => strategy::find(resource).map_or(Vec::new(), |own| own.check(object)),
-        SpecialKind::None
-        | SpecialKind::ServiceAccount
+        SpecialKind::None => check_mesos_unchanged(resource, object, old),
+        SpecialKind::ServiceAccount
         | SpecialKind::Task
         | SpecialKind::Offer
         | SpecialKind::Review => Vec::new(),
     }
+}
+
+/// Rejects a change to `spec.mesos` of a Reservation or Volume. A CEL rule cannot do this, because
+/// it does not see fields that have no schema.
+fn check_mesos_unchanged(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
+    let applies = resource.group == manifests::kinds::GROUP
+        && matches!(resource.kind.as_str(), "Reservation" | "Volume");
+    if !applies || old.is_none_or(|old| old["spec"]["mesos"] == object["spec"]["mesos"]) {
+        return Vec::new();
+    }
+    let kind = resource.kind.to_lowercase();
+    let text = format!("may not be changed; create another {kind} instead");
+    vec![StatusCause::forbidden("spec.mesos", &text)]
 }

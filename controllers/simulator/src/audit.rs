@@ -55,6 +55,15 @@ impl ResourceClaim {
         Some(Self { resources, ..claim })
     }
 
+    /// Returns a Volume's claim, or `None` if nothing is allocated to it yet.
+    #[must_use]
+    pub(crate) fn from_volume(volume: &Value) -> Option<Self> {
+        let mut charged = volume.clone();
+        charged["spec"]["framework"] = "".into();
+        charged["spec"]["resources"]["disk"] = volume["status"]["allocated"].as_str()?.into();
+        Self::new(&charged)
+    }
+
     /// Returns an offer's claim, or `None` if it is no longer open.
     #[must_use]
     pub(crate) fn from_offer(offer: &Value) -> Option<Self> {

@@ -1,4 +1,4 @@
-//! The scenario commands `pool` and `namespace`.
+//! The scenario commands `pool`, `namespace` and `volume`.
 
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
@@ -46,5 +46,12 @@ pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
             "limits": from.amounts("limits")?,
             "guarantees": from.amounts("guarantees")?,
         },
+    }))
+}
+
+/// Returns the spec of a Volume, which its pool is charged for.
+pub(super) fn volume(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+    Ok(json!({
+        "agent": from.required("agent")?, "pool": from.required("pool")?, "size": from.required("size")?,
     }))
 }

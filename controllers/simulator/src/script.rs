@@ -16,6 +16,7 @@
 //! | `task NAME spread=rack:1 taints=Honor affinity=Ignore domains=3` | the `nodeTaintsPolicy`, `nodeAffinityPolicy` and `minDomains` of `spread` |
 //! | `group NAME framework= size= same cpus= last=4` | writes a task group; `same` puts all members on one agent; `last` is the CPUs of the last member |
 //! | `reservation NAME pool= count= exclusive drain from= expires=1060 select=rack:r1 cpus=` | writes a reservation |
+//! | `volume NAME agent= pool= size=1Gi` | writes a volume |
 //! | `pool NAME preempts fair lend defrag halflife=1h` | enables preemption by priority or down to fair shares, lending of the guarantee, or defragmentation; sets the half-life of past usage |
 //! | `task NAME revocable` | a task that uses revocable resources |
 //! | `budget NAME min=1 max=50% select=app:web` | writes a disruption budget |
@@ -44,7 +45,7 @@ use super::budget::budget;
 use super::fields::{CommandFields, invalid_value, parse_number};
 use super::mesos::MesosSimEvent;
 use super::placement_rules::{placement_rules, taints};
-use super::pools::{namespace, pool};
+use super::pools::{namespace, pool, volume};
 use super::problem::{Error, ScenarioProblem};
 use super::view::ShowView;
 
@@ -136,6 +137,7 @@ fn command(
         "task" => tasks(name, from)?,
         "group" => write("taskgroups", "TaskGroup", name, &group(from)?),
         "reservation" => write("reservations", "Reservation", name, &reservation(from)?),
+        "volume" => write("volumes", "Volume", name, &volume(from)?),
         "budget" => ScenarioCommand::Write {
             resource: "poddisruptionbudgets",
             objects: vec![budget(NAMESPACE, name, from)?],
@@ -168,8 +170,8 @@ fn command(
         _unknown => {
             return Err(ScenarioProblem::UnknownWord {
                 word: word.to_owned(),
-                known: "pool, agent, framework, task, group, reservation, budget, namespace, delete, run, \
-                        finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
+                known: "pool, agent, framework, task, group, reservation, volume, budget, namespace, delete, \
+                        run, finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
                         silence, pass, leader, show"
                     .to_owned(),
             });

@@ -358,6 +358,7 @@ impl ServerModel {
         let claim_key = (resource.to_owned(), key.clone());
         let claim = object.as_ref().and_then(|object| match resource {
             "tasks" => ResourceClaim::from_task(object),
+            "volumes" => ResourceClaim::from_volume(object),
             "offers" => ResourceClaim::from_offer(object),
             _without_resources => None,
         });

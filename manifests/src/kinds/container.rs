@@ -118,6 +118,10 @@ pub struct SandboxVolume {
     /// The path, relative to the sandbox. If another volume is mounted there, it means that volume.
     pub path: String,
     /// For a task of a Mesos task group: if true, the sandbox is that of the group's executor.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        default,
+        rename = "ofParent",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub parent: bool,
 }

@@ -32,6 +32,8 @@ pub const VOLUME_FINALIZER: &str = "stoa.dev/volume";
     .message("agent and pool are immutable; create another volume instead"),
     validation = kube::core::Rule::new(super::task::immutable_rule("reservation"))
         .message("reservation is immutable; create another volume instead"),
+    validation = kube::core::Rule::new(super::task::immutable_rule("shared"))
+        .message("shared is immutable; create another volume instead"),
     printcolumn(name = "Agent", type_ = "string", json_path = ".spec.agent"),
     printcolumn(name = "Pool", type_ = "string", json_path = ".spec.pool"),
     printcolumn(name = "Size", type_ = "string", json_path = ".spec.size"),

@@ -295,23 +295,17 @@ pub const CHANGES: &[SpecChangeRule] = &[
         "An agent without enough free capacity is replaced, unless it runs tasks of the \
          reservation. In that case the reservation is `Degraded` until the capacity is free.",
     ),
-    future_only("Reservation", "mesos", ""),
-    SpecChangeRule {
-        note: "Create another volume.",
-        ..immutable("Volume", "agent")
-    },
-    SpecChangeRule {
-        note: "Create another volume.",
-        ..immutable("Volume", "pool")
-    },
-    SpecChangeRule {
-        kind: "Volume",
-        note: "The volume grows once the space is free, and shrinks once its data fits.",
-        ..task_field("size")
-    },
-    future_only("Volume", "shared", ""),
+    immutable("Reservation", "mesos"),
+    immutable("Volume", "agent"),
+    immutable("Volume", "pool"),
+    immutable("Volume", "shared"),
     immutable("Volume", "reservation"),
-    future_only("Volume", "mesos", ""),
+    immutable("Volume", "mesos"),
+    future_only(
+        "Volume",
+        "size",
+        "The volume grows once the space is free, and shrinks once its data fits.",
+    ),
     future_only("Agent", "unschedulable", ""),
     future_only(
         "Agent",

@@ -286,7 +286,7 @@ mod tests {
             volumes: paths.map(|(name, at)| (name.into(), at.into())).into(),
             ..PreparedResources::default()
         };
-        let volume = json!({"name": "p", "sandbox": {"path": path, "parent": true}});
+        let volume = json!({"name": "p", "sandbox": {"path": path, "ofParent": true}});
         let mount = json!({"name": "p", "mountPath": "m"});
         let mut own = spec("t", json!({"volumes": [volume], "volumeMounts": [mount]}));
         let mut resources = PreparedResources::default();

@@ -64,6 +64,16 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
             json!({"serial": "01ab"}),
             json!({"reason": "lost"}),
         ),
+        ("Reservation", "mesos") => (
+            "reservations",
+            json!({"pool": "p", "resources": resources, "mesos": [{"role": "p"}]}),
+            json!({"mesos": [{"role": "q"}]}),
+        ),
+        ("Volume", field) => (
+            "volumes",
+            json!({"agent": "a", "pool": "p", "size": "1Gi", "mesos": {"a": 1}}),
+            volume_change(field),
+        ),
         other => panic!("{other:?} has no example: the table says that its change is refused"),
     };
     (plural, spec, change)
@@ -375,5 +385,13 @@ async fn every_kind_of_write_updates_the_conditions_that_helm_waits_on() {
     ] {
         let written = fixture.merge("tasks", "x", subresource, patch).await;
         assert_eq!(progress(written.unwrap()), expected);
+    }
+}
+
+fn volume_change(field: &str) -> Value {
+    match field {
+        "shared" => json!({"shared": true}),
+        "mesos" => json!({"mesos": {"a": 2}}),
+        _ => json!({field: "other"}),
     }
 }

@@ -586,6 +586,26 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
          e on n1: cpus 2 Open",
     ),
     (
+        "Volume",
+        "size",
+        "pool p
+         agent n1 cpus=4 disk=10Gi
+         framework f pool=p
+         volume v agent=n1 pool=p size=4Gi
+         task t framework=f cpus=1 disk=5Gi
+         volume v agent=n1 pool=p size=6Gi
+         show status kind=volumes name=v fields=allocated,waiting
+         finish t
+         pass 1000
+         show status kind=volumes name=v fields=allocated,waiting
+         task u framework=f cpus=1 disk=5Gi
+         show tasks",
+        "\"4Gi\" \"agent n1 does not have 2Gi of free disk for pool p\"
+         \"6Gi\" null
+         t Finished n1
+         u Pending -",
+    ),
+    (
         "Reservation",
         "count",
         "pool p

@@ -116,7 +116,7 @@ mod tests {
         inherit(&mut task, &json!({}), &executor);
         let expected = json!({
             "network": {"mode": "Bridge"},
-            "volumes": [{"name": "shared-0", "sandbox": {"path": "tmp", "parent": true}}],
+            "volumes": [{"name": "shared-0", "sandbox": {"path": "tmp", "ofParent": true}}],
             "volumeMounts": [{"name": "shared-0", "mountPath": "/tmp"}],
         });
         assert_eq!(task, spec(expected));
@@ -135,7 +135,7 @@ mod tests {
                 "volumes": [{"name": "a", "persistent": {"name": "a"}}, {"name": "b", "persistent": {"name": "b"}}],
                 "volumeMounts": [{"name": "a", "mountPath": "data"}, {"name": "b", "mountPath": "dat"}],
             }),
-            json!({"volumes": [{"name": "p", "sandbox": {"path": "./data/x", "parent": true}}]}),
+            json!({"volumes": [{"name": "p", "sandbox": {"path": "./data/x", "ofParent": true}}]}),
         ];
         let mut planned = specs.map(|fields| AcceptedTask {
             spec: Some(spec(fields)),
@@ -149,7 +149,10 @@ mod tests {
             executor,
             json!([{"name": "shared-0", "persistent": {"name": "a"}}])
         );
-        assert_eq!(owner[0]["sandbox"], json!({"path": "data", "parent": true}));
+        assert_eq!(
+            owner[0]["sandbox"],
+            json!({"path": "data", "ofParent": true})
+        );
         assert_eq!(owner[1]["persistent"]["name"], "b");
     }
 }
