@@ -55,13 +55,18 @@ case $(uname -m) in
 esac
 [ -z "$root" ] || tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -C "$root" -cf "$drafts/layer" .
 content=$(sha256sum < "$drafts/layer" | cut -d ' ' -f 1)
-gzip -n "$drafts/layer"
+if [ -n "$root" ]; then
+    gzip -n "$drafts/layer"
+    layer=$(blob layer.v1.tar+gzip "$drafts/layer.gz")
+else
+    # A given archive may be large, and a development build of the agent takes minutes to decompress it.
+    layer=$(blob layer.v1.tar "$drafts/layer")
+fi
 cat > "$drafts/config" <<END
 {"architecture": "$arch", "os": "linux",
  "config": {"Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "Cmd": ["/bin/sh"]},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$content"]}}
 END
-layer=$(blob layer.v1.tar+gzip "$drafts/layer.gz")
 config=$(blob config.v1+json "$drafts/config")
 cat > "$drafts/manifest" <<END
 {"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
