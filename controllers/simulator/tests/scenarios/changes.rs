@@ -593,6 +593,7 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
          framework f pool=p
          volume v agent=n1 pool=p size=4Gi
          task t framework=f cpus=1 disk=5Gi
+         show tasks
          volume v agent=n1 pool=p size=6Gi
          show status kind=volumes name=v fields=allocated,waiting
          finish t
@@ -600,7 +601,8 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
          show status kind=volumes name=v fields=allocated,waiting
          task u framework=f cpus=1 disk=5Gi
          show tasks",
-        "\"4Gi\" \"agent n1 does not have 2Gi of free disk for pool p\"
+        "t Staging n1
+         \"4Gi\" \"agent n1 does not have 2Gi of free disk for pool p\"
          \"6Gi\" null
          t Finished n1
          u Pending -",
