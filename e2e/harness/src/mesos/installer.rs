@@ -53,6 +53,7 @@ const SPARK_IMAGE: &str = "\"$IMAGE_SH\" base root \n\
     cp -L /bin/bash root/bin && cp -L /usr/bin/env root/usr/bin \n\
     { ldd /bin/bash /usr/bin/env \"$java\"/lib/{,server/}*.so || true; } | grep -o '[[:space:]]/[^ ]*' | \
     grep -v \"$java\" | sort -u | xargs cp -L --parents -t root \n\
+    cp -L --parents /lib/*/lib{pthread.so.0,dl.so.2,rt.so.1} root \n\
     tar -C root -cf layer . \n\
     LAYER=layer \"$IMAGE_SH\" image \n\
     rm -r base root layer";
