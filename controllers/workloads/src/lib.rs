@@ -1,0 +1,5 @@
+//! The workload controllers.
+#![cfg_attr(
+    test,
+    allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
+)]
