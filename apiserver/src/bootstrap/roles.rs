@@ -62,6 +62,58 @@ const POD_ACCESS: &[&str] = &[
 /// PodDisruptionBudgets. Only the controllers write their status.
 const BUDGETS: &[&str] = &["poddisruptionbudgets", "poddisruptionbudgets/status"];
 
+/// Workloads and network resources in the roles `view` and `edit`, by API group.
+const WORKLOADS: [(&str, &[&str]); 5] = [
+    ("", &["replicationcontrollers"]),
+    (
+        "apps",
+        &["daemonsets", "deployments", "replicasets", "statefulsets"],
+    ),
+    ("autoscaling", &["horizontalpodautoscalers"]),
+    ("batch", &["cronjobs", "jobs"]),
+    ("networking.k8s.io", &["ingresses", "networkpolicies"]),
+];
+
+/// The scale subresources, which both roles also cover.
+const SCALES: [(&str, &[&str]); 2] = [
+    ("", &["replicationcontrollers/scale"]),
+    (
+        "apps",
+        &[
+            "deployments/scale",
+            "replicasets/scale",
+            "statefulsets/scale",
+        ],
+    ),
+];
+
+/// What the controllers write for those. The role `edit` may not write endpoints, because they could
+/// direct a load balancer or an Ingress to another tenant's Pods (CVE-2021-25740).
+const CONTROLLER_WRITTEN: [(&str, &[&str]); 6] = [
+    (
+        "",
+        &[
+            "endpoints",
+            "replicationcontrollers/status",
+            "services/status",
+        ],
+    ),
+    (
+        "apps",
+        &[
+            "controllerrevisions",
+            "daemonsets/status",
+            "deployments/status",
+            "replicasets/status",
+            "statefulsets/status",
+        ],
+    ),
+    ("autoscaling", &["horizontalpodautoscalers/status"]),
+    ("batch", &["cronjobs/status", "jobs/status"]),
+    ("discovery.k8s.io", &["endpointslices"]),
+    ("networking.k8s.io", &["ingresses/status"]),
+];
+
 /// Paths for anonymous clients.
 const PUBLIC: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/"];
 
@@ -218,7 +270,7 @@ fn namespaced_kinds() -> impl Iterator<Item = (&'static StoaKindInfo, String)> {
 }
 
 fn view_rules() -> Vec<Value> {
-    vec![
+    let mut rules = vec![
         rule(&[""], VIEWED_CORE, READ),
         rule(&["events.k8s.io"], &["events"], READ),
         rule(&["policy"], BUDGETS, READ),
@@ -229,11 +281,14 @@ fn view_rules() -> Vec<Value> {
         ),
         rule(&[METRICS_GROUP], &["pods"], READ),
         rule(&["stoa.dev"], &viewable_resources(), READ),
-    ]
+    ];
+    let viewed = WORKLOADS.iter().chain(&SCALES).chain(&CONTROLLER_WRITTEN);
+    rules.extend(viewed.map(|(group, resources)| rule(&[group], resources, READ)));
+    rules
 }
 
 fn edit_rules() -> Vec<Value> {
-    vec![
+    let mut rules = vec![
         rule(&[""], EDITED_CORE, WRITE),
         rule(&[""], &["secrets"], READ),
         rule(&[""], &["serviceaccounts"], &["impersonate"]),
@@ -254,7 +309,12 @@ fn edit_rules() -> Vec<Value> {
         ),
         rule(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
         rule(&["stoa.dev"], &exec_subresources(), &["create"]),
-    ]
+        rule(&[""], &["services/proxy"], READ),
+        rule(&[""], &["services/proxy"], WRITE),
+    ];
+    let edited = WORKLOADS.iter().chain(&SCALES);
+    rules.extend(edited.map(|(group, resources)| rule(&[group], resources, WRITE)));
+    rules
 }
 
 fn admin_rules() -> Vec<Value> {

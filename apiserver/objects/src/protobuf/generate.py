@@ -19,18 +19,24 @@ from pathlib import Path
 
 # The kinds that clients may send, by apiVersion. Every type that they contain follows.
 KINDS = {
-    "v1": "Binding ConfigMap Event LimitRange Namespace Node Pod PodTemplate ResourceQuota Secret Service "
-    "ServiceAccount",
+    "v1": "Binding ConfigMap Endpoints Event LimitRange Namespace Node Pod PodTemplate ReplicationController "
+    "ResourceQuota Secret Service ServiceAccount",
     "admissionregistration.k8s.io/v1": "MutatingWebhookConfiguration ValidatingAdmissionPolicy "
     "ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration",
     "apiextensions.k8s.io/v1": "CustomResourceDefinition",
+    "apps/v1": "ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet",
     "authentication.k8s.io/v1": "SelfSubjectReview TokenRequest TokenReview",
     "authorization.k8s.io/v1": "LocalSubjectAccessReview SelfSubjectAccessReview SelfSubjectRulesReview "
     "SubjectAccessReview",
+    "autoscaling/v1": "HorizontalPodAutoscaler Scale",
+    "autoscaling/v2": "HorizontalPodAutoscaler",
+    "batch/v1": "CronJob Job",
     "certificates.k8s.io/v1": "CertificateSigningRequest",
     "coordination.k8s.io/v1": "Lease",
+    "discovery.k8s.io/v1": "EndpointSlice",
     "events.k8s.io/v1": "Event",
     "meta.k8s.io/v1": "DeleteOptions",
+    "networking.k8s.io/v1": "IPAddress Ingress IngressClass NetworkPolicy ServiceCIDR",
     "node.k8s.io/v1": "RuntimeClass",
     "policy/v1": "Eviction PodDisruptionBudget",
     "rbac.authorization.k8s.io/v1": "ClusterRole ClusterRoleBinding Role RoleBinding",
@@ -115,9 +121,10 @@ def definition(type_):
 
 
 def short_name(type_):
-    """k8s.io.api.core.v1.Pod becomes core.Pod."""
+    """k8s.io.api.core.v1.Pod becomes core.Pod. Any version but v1 stays: autoscaling.v2.MetricSpec."""
     *package, name = type_.split(".")
-    return ".".join([part for part in package if not re.fullmatch(r"v\d\w*", part)][-1:] + [name])
+    package = package[:-1] if package[-1] == "v1" else package
+    return ".".join(package[-2 if re.fullmatch(r"v\d\w*", package[-1]) else -1 :] + [name])
 
 
 def key_default(type_, key):

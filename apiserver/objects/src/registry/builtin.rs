@@ -19,6 +19,7 @@ pub mod pod;
 
 use std::sync::{Arc, OnceLock};
 
+use k8s_openapi::Resource;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
 use manifests::jsonpath::JsonPathExpr;
@@ -85,6 +86,16 @@ fn base_descriptor(group: &str, kind: &str, plural: &str, schema: Value) -> Reso
         strategic_merge: true,
         origin: ResourceOrigin::BuiltIn,
         ..ResourceDescriptor::default()
+    }
+}
+
+/// Describes a kind that has a `KindStrategy` in the server.
+fn typed<T: Resource + JsonSchema>() -> ResourceDescriptor {
+    ResourceDescriptor {
+        version: T::VERSION.to_owned(),
+        storage_version: T::VERSION.to_owned(),
+        special: SpecialKind::Typed,
+        ..base_descriptor(T::GROUP, T::KIND, T::URL_PATH_SEGMENT, schema_of::<T>())
     }
 }
 
@@ -252,6 +263,11 @@ fn column(name: &str, type_: &str, source: ColumnSource) -> Column {
         source,
         ..Column::default()
     }
+}
+
+/// A column whose cell is the next that the kind's strategy computes.
+fn computed(name: &str) -> Column {
+    column(name, "string", ColumnSource::Strategy)
 }
 
 fn path_column(name: &str, type_: &str, json_path: &str) -> Column {

@@ -1,14 +1,12 @@
 //! Pod, Node, the kinds that Pods refer to, and their metrics.
 
-use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Node, Pod, PodTemplate};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
-use schemars::JsonSchema;
 use serde_json::json;
 
-use super::{age_column, base_descriptor, column, path_column, schema_of, wide};
-use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
+use super::{age_column, base_descriptor, column, computed, path_column, typed, wide};
+use crate::registry::{Column, ColumnSource, ResourceDescriptor, Subresources};
 
 /// The API group of the metrics that `kubectl top` reads.
 pub const METRICS_GROUP: &str = "metrics.k8s.io";
@@ -76,17 +74,6 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 7] {
         nodes,
         pods,
     ]
-}
-
-fn typed<T: Resource + JsonSchema>() -> ResourceDescriptor {
-    ResourceDescriptor {
-        special: SpecialKind::Typed,
-        ..base_descriptor(T::GROUP, T::KIND, T::URL_PATH_SEGMENT, schema_of::<T>())
-    }
-}
-
-fn computed(name: &str) -> Column {
-    column(name, "string", ColumnSource::Strategy)
 }
 
 fn pod() -> ResourceDescriptor {
