@@ -25,7 +25,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-pub use check::check;
+pub use check::{check, closest_name};
 pub use emit::to_yaml;
 pub use encoding::to_utf8;
 
@@ -137,6 +137,20 @@ pub fn decode(bytes: &[u8]) -> DecodedManifests {
     decoded.reject_duplicates();
     decoded.problems.sort();
     decoded
+}
+
+/// Reads the documents of a file, whatever their shape. Omits those with a syntax error, which
+/// [`decode`] reports.
+#[must_use]
+pub fn untyped_documents(bytes: &[u8]) -> Vec<ManifestDocument> {
+    let mut documents = Vec::new();
+    for part in split::split(&encoding::normalize(bytes)) {
+        let read = tree::parse(part.text, part.line, true);
+        if read.diagnostics.iter().all(|diagnostic| diagnostic.warning) {
+            documents.extend(read.roots.iter().map(|root| document(&part, root)));
+        }
+    }
+    documents
 }
 
 /// Parses one YAML or JSON document of any shape. A document with only comments is null. Errors

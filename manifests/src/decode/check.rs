@@ -92,7 +92,8 @@ fn unknown_field_message(schema: &Value, path: &str) -> String {
 }
 
 /// Returns the name closest to a misspelled one, within an edit distance of 2.
-fn closest_name<'a>(names: impl Iterator<Item = &'a str>, written: &str) -> Option<&'a str> {
+#[must_use]
+pub fn closest_name<'a>(names: impl Iterator<Item = &'a str>, written: &str) -> Option<&'a str> {
     let closest = names
         .map(|name| (edit_distance(name, written), name))
         .min()?;
