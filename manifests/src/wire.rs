@@ -2,12 +2,17 @@
 //! usage and task configuration.
 
 mod config;
+mod ingress;
 mod mesos_access;
 
 use serde::{Deserialize, Serialize};
 
 pub use config::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
+};
+pub use ingress::{
+    INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
+    IngressSecretsResponse, is_builtin_ingress,
 };
 pub use mesos_access::{
     MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,

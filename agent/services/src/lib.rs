@@ -3,3 +3,10 @@
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
+
+mod route;
+
+pub use route::{
+    EndpointHost, EndpointScope, RouteEndpoint, ServiceFrontend, ServiceId, ServicePortId,
+    ServicePortRoute, ServiceProtocol, SourceRange,
+};
