@@ -66,8 +66,8 @@ pub use reservation::AgentSelector;
 pub use reservation::{Reservation, ReservationSpec, ReservationStatus};
 pub use revocation::{Revocation, RevocationSpec};
 pub use task::{
-    DebugContainer, Eviction, KillPolicy, PodSettings, Process, RestartPolicy, Retry, Task,
-    TaskSpec, TaskStatus, Unreachable, Uri,
+    DebugContainer, Eviction, KillPolicy, PodGang, PodSettings, Process, RestartPolicy, Retry,
+    Task, TaskSpec, TaskStatus, Unreachable, Uri,
 };
 pub use volume::{
     VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeReference, VolumeSpec, VolumeStatus,

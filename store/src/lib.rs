@@ -38,6 +38,7 @@ mod snapshot;
 
 mod divergence;
 mod image;
+mod memory;
 mod reach;
 
 mod archive;
@@ -64,5 +65,6 @@ pub use health::StoreHealthCheck;
 pub use history::{Compacted, KeyChange};
 pub use item::{KvItem, NodeId, Revision};
 pub use member::{NewMember, RaftLeadership, RaftMember, RaftRole, Reachability, ReplicaStatus};
+pub use memory::MemoryStore;
 pub use snapshot::StoreView;
 pub use txn::{Txn, TxnGuard, TxnOp, TxnOutcome};

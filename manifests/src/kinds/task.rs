@@ -13,7 +13,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::pod::{DebugContainer, PodSettings};
+pub use self::pod::{DebugContainer, PodGang, PodSettings};
 pub use self::status::{Eviction, Process, TaskStatus};
 use super::constraint::Constraint;
 use super::container::{Network, Security, Volume};

@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::kinds::{
     Constraint, ConstraintOperator, DebugContainer, HOST_TOPOLOGY_KEYS, KillPolicy, Network,
-    PodSettings, RestartPolicy, Security, TaskSpec, Unreachable, Uri,
+    PodGang, PodSettings, RestartPolicy, Security, TaskSpec, Unreachable, Uri,
 };
 use manifests::{names, sizes, validate};
 use serde_json::json;
@@ -27,6 +27,7 @@ pub(crate) struct PodAnnotations {
     bid: Option<f64>,
     expected_duration: Option<Span>,
     uris: Vec<Uri>,
+    gang: Option<PodGang>,
     /// The names of the ports whose host port the allocator chooses.
     pub(super) host_ports: Vec<String>,
 }
@@ -39,7 +40,13 @@ impl PodAnnotations {
     pub(super) const HOST_PORTS: &str = "stoa.dev/host-ports";
 
     /// The annotations that take effect when the Pod is created.
-    pub(super) const IMMUTABLE: [&str; 3] = [Self::POOL, Self::URIS, Self::HOST_PORTS];
+    pub(super) const IMMUTABLE: [&str; 5] = [
+        Self::POOL,
+        Self::URIS,
+        Self::HOST_PORTS,
+        PodGang::NAME_ANNOTATION,
+        PodGang::SIZE_ANNOTATION,
+    ];
 
     /// Reads the annotations of a valid Pod.
     #[must_use]
@@ -84,6 +91,17 @@ impl PodAnnotations {
             Self::EXPECTED_DURATION => {
                 self.expected_duration =
                     Some(text.parse::<Span>().map_err(|error| error.to_string())?)
+            }
+            PodGang::NAME_ANNOTATION => {
+                text.clone_into(&mut self.gang.get_or_insert_default().name)
+            }
+            PodGang::SIZE_ANNOTATION => {
+                let size = text
+                    .parse()
+                    .ok()
+                    .filter(|size| (1..=PodGang::SIZE_MAX).contains(size));
+                self.gang.get_or_insert_default().size =
+                    size.ok_or("must be a number from 1 to 256")?;
             }
             Self::URIS => self.uris = parse_uris(text)?,
             Self::HOST_PORTS => {
@@ -235,6 +253,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         dns_config: spec.dns_config.clone(),
         sysctls: security.sysctls.unwrap_or_default(),
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
+        gang: PodAnnotations::of(pod).gang,
     }
 }
 

@@ -81,6 +81,30 @@ pub struct PodSettings {
     /// (`supplementalGroupsPolicy: Strict`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict_groups: bool,
+    /// The gang that the Pod starts with, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gang: Option<PodGang>,
+}
+
+/// Pods of one namespace that start together or not at all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PodGang {
+    /// The name that the gang's Pods share.
+    pub name: String,
+    /// The number of Pods that must be waiting before any is placed.
+    pub size: u32,
+}
+
+impl PodGang {
+    /// The annotation of an Indexed Job whose Pods are a gang. Its value is `true` or `false`.
+    pub const JOB_ANNOTATION: &str = "stoa.dev/gang";
+    /// The annotation of a Pod that sets `name`.
+    pub const NAME_ANNOTATION: &str = "stoa.dev/gang-name";
+    /// The annotation of a Pod that sets `size`.
+    pub const SIZE_ANNOTATION: &str = "stoa.dev/gang-size";
+    /// The largest gang, as for a TaskGroup. One transaction binds all its members.
+    pub const SIZE_MAX: u32 = 256;
 }
 
 /// An ephemeral container of a Pod.
