@@ -45,7 +45,7 @@ pub use agent::{
     Reserved,
 };
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};
-pub use container::{Network, SandboxVolume, Security, Volume};
+pub use container::{Network, SandboxVolume, Security, TaskDnsPolicy, Volume};
 pub use framework::{
     Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, Scheduler,
 };

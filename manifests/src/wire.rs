@@ -82,6 +82,21 @@ pub const TUNNEL_PROTOCOL: &str = "stoa-line";
 pub struct Heartbeat {
     /// `status.bootId` of the agent process.
     pub boot_id: String,
+    /// The revision of EndpointSlices that the agent's rules, proxy and Ingress have reached. It is
+    /// missing if the agent does not serve Services.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routing_revision: Option<u64>,
+}
+
+/// How far all agents have applied the changes of EndpointSlices.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RoutingProgress {
+    /// The lowest `routingRevision` of the live agents. 0 while a new leader does not know them all.
+    pub revision: u64,
+    /// The shortest interval between the heartbeats that an agent sends ahead of their time. It
+    /// grows with the number of agents.
+    pub interval_ms: u64,
 }
 
 /// The response to a heartbeat.
@@ -99,6 +114,9 @@ pub struct HeartbeatAck {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[serde(rename = "authority")]
     pub ca_set_id: String,
+    /// The response to a `routingRevision`. Older servers leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routing: Option<RoutingProgress>,
 }
 
 /// Maximum number of runs in one [`AgentInventory`].

@@ -28,31 +28,17 @@
 //! blocks them from ports published only on 127.0.0.1: local packets to that address pass through
 //! `output`, and the kernel drops external ones unless a DNAT rule rewrites them first.
 
-mod expressions;
+pub(crate) mod batch;
+pub(crate) mod expressions;
+pub(crate) mod sets;
 
 use std::net::Ipv4Addr;
 
-use super::message::{ACKNOWLEDGE, APPEND, CREATE, message, nest, string, u32_be};
 use super::port::{PortProtocol, PublishedPort};
 use super::subnet::Subnet;
-
-/// The high byte of the message type is the nftables subsystem, 10.
-const SUBSYS_NFTABLES: u16 = 10 << 8;
-const NEW_TABLE: u16 = 0;
-const DELETE_TABLE: u16 = 2;
-const NEW_CHAIN: u16 = 3;
-const NEW_RULE: u16 = 6;
-const NEW_MAP: u16 = 9;
-const NEW_ELEMENTS: u16 = 12;
-const DELETE_ELEMENTS: u16 = 14;
-
-/// Batch delimiters. The messages between them are applied atomically.
-const BATCH_BEGIN: u16 = 16;
-const BATCH_END: u16 = 17;
-
-/// Maximum map elements per message. The attribute length has 16 bits, and an element takes about
-/// 50 bytes.
-const ELEMENTS_MAX: usize = 500;
+use batch::{BaseChain, NetfilterHook, NftBatch};
+use sets::NftType::{Address, Port, Protocol};
+use sets::{NftElement, NftKey, NftSet};
 
 /// The map of ports published on all host addresses.
 const PORTS: &str = "ports";
@@ -96,213 +82,90 @@ impl DnatEntry {
         }
     }
 
-    /// Encodes the map key: the concatenated fields, each padded to four bytes.
-    fn key(&self) -> Vec<u8> {
-        let address = self.address.map(|address| address.octets());
-        let protocol = [self.protocol.number(), 0, 0, 0];
-        let fields = address
+    fn element(&self) -> NftElement {
+        let key = self
+            .address
             .into_iter()
-            .chain([protocol, padded_port(self.port)]);
-        fields.flatten().collect()
-    }
-
-    fn target(&self) -> Vec<u8> {
+            .fold(NftKey::default(), NftKey::address);
+        let key = key.protocol(self.protocol.number()).port(self.port);
         let (address, port) = self.to;
-        [address.octets(), padded_port(port)].concat()
+        NftElement::new(key).with_value(NftKey::default().address(address).port(port))
     }
-
-    fn element(&self, with_target: bool) -> Vec<u8> {
-        let mut parts = vec![expressions::value(1, &self.key())];
-        if with_target {
-            parts.push(expressions::value(2, &self.target()));
-        }
-        nest(1, &parts)
-    }
-}
-
-fn padded_port(port: u16) -> [u8; 4] {
-    let [high, low] = port.to_be_bytes();
-    [high, low, 0, 0]
 }
 
 /// Builds a batch that atomically creates or replaces the table of a bridge.
 pub(crate) fn replace_table(bridge: &str, subnet: Subnet, forwards: &[DnatEntry]) -> Vec<u8> {
-    let table = || string(1, bridge);
-    let mut messages = vec![
-        // Create the table first, because deleting a missing table fails.
-        nft_message(NEW_TABLE, CREATE, &[table()]),
-        nft_message(DELETE_TABLE, 0, &[table()]),
-        nft_message(NEW_TABLE, CREATE, &[table()]),
-        map(bridge, PORTS, 1, &[PROTOCOL, SERVICE]),
-        map(bridge, ADDRESSES, 2, &[ADDRESS, PROTOCOL, SERVICE]),
+    use BaseChain::{Filter, Nat};
+    use NetfilterHook::{Forward, Output, Postrouting, Prerouting};
+    let mut batch = NftBatch::replace(bridge);
+    batch.add_set(PORTS, &NftSet::Map(&[Protocol, Port], &[Address, Port]));
+    batch.add_set(
+        ADDRESSES,
+        &NftSet::Map(&[Address, Protocol, Port], &[Address, Port]),
+    );
+    let chains = [
+        (
+            "guard",
+            Filter(Prerouting, -300),
+            guard_rules(bridge, subnet),
+        ),
+        ("forward", Filter(Forward, 0), forward_rules(bridge, subnet)),
+        (
+            "prerouting",
+            Nat(Prerouting, -100),
+            prerouting_rules(bridge, subnet),
+        ),
+        ("output", Nat(Output, -100), dnat_rules(bridge, subnet)),
+        (
+            "postrouting",
+            Nat(Postrouting, 100),
+            postrouting_rules(bridge, subnet),
+        ),
     ];
-    for chain in CHAINS {
-        messages.push(chain.message(bridge));
-        let rules = (chain.rules)(bridge, subnet);
-        messages.extend(rules.iter().map(|rule| {
-            let parts = [table(), string(2, chain.name), nest(4, rule)];
-            nft_message(NEW_RULE, CREATE | APPEND, &parts)
-        }));
+    for (name, base, rules) in chains {
+        batch.add_base_chain(name, base);
+        for rule in rules {
+            batch.add_rule(name, &[rule]);
+        }
     }
-    messages.extend(elements(NEW_ELEMENTS, bridge, forwards));
-    batch(bridge, &messages)
+    change_ports(batch, NftBatch::add_elements, forwards)
 }
 
 /// Builds a batch that publishes ports. It fails as a whole if a port is already forwarded
 /// elsewhere or the table is missing.
 pub(crate) fn publish_ports(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
-    batch(bridge, &elements(NEW_ELEMENTS, bridge, forwards))
+    change_ports(NftBatch::update(bridge), NftBatch::add_elements, forwards)
 }
 
 /// Builds a batch that unpublishes ports. It fails as a whole if a port is not published.
 pub(crate) fn unpublish_ports(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
-    batch(bridge, &elements(DELETE_ELEMENTS, bridge, forwards))
+    change_ports(
+        NftBatch::update(bridge),
+        NftBatch::delete_elements,
+        forwards,
+    )
 }
 
 /// Builds a batch that deletes the table if it exists.
 pub(crate) fn delete_table(bridge: &str) -> Vec<u8> {
-    let table = [string(1, bridge)];
-    let messages = [
-        batch_delimiter(BATCH_BEGIN),
-        nft_message(NEW_TABLE, CREATE, &table),
-        nft_message(DELETE_TABLE, ACKNOWLEDGE, &table),
-        batch_delimiter(BATCH_END),
-    ];
-    messages.concat()
+    NftBatch::delete_table(bridge)
 }
 
-/// Wraps messages in an atomic batch. A no-op message is appended, and its acknowledgement signals
-/// that the batch is complete.
-fn batch(bridge: &str, messages: &[Vec<u8>]) -> Vec<u8> {
-    let last = nft_message(NEW_TABLE, CREATE | ACKNOWLEDGE, &[string(1, bridge)]);
-    [
-        batch_delimiter(BATCH_BEGIN),
-        messages.concat(),
-        last,
-        batch_delimiter(BATCH_END),
-    ]
-    .concat()
-}
-
-fn batch_delimiter(kind: u16) -> Vec<u8> {
-    message(kind, 0, &[0, 0, 0, 10], &[])
-}
-
-/// Builds an nftables message for the IPv4 family.
-fn nft_message(kind: u16, flags: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
-    message(SUBSYS_NFTABLES | kind, flags, &[2, 0, 0, 0], attributes)
-}
-
-/// The data type IDs that `nft` uses to print fields.
-const ADDRESS: u32 = 7;
-const PROTOCOL: u32 = 12;
-const SERVICE: u32 = 13;
-
-fn map(bridge: &str, name: &str, id: u32, key: &[u32]) -> Vec<u8> {
-    /// `NFT_SET_MAP`: each element has a value.
-    const SET_MAP: u32 = 8;
-    let kind = |fields: &[u32]| {
-        fields
-            .iter()
-            .fold(0_u32, |kind, field| (kind << 6) | *field)
-    };
-    let length: u32 = key.iter().map(|_field| 4_u32).sum();
-    let parts = [
-        string(1, bridge),
-        string(2, name),
-        u32_be(3, SET_MAP),
-        u32_be(4, kind(key)),
-        u32_be(5, length),
-        u32_be(6, kind(&[ADDRESS, SERVICE])),
-        u32_be(7, 8),
-        u32_be(10, id),
-    ];
-    nft_message(NEW_MAP, CREATE, &parts)
-}
-
-fn elements(kind: u16, bridge: &str, forwards: &[DnatEntry]) -> Vec<Vec<u8>> {
-    let with_target = kind == NEW_ELEMENTS;
-    let flags = if with_target { CREATE } else { 0 };
-    let mut messages = Vec::new();
+fn change_ports(
+    mut batch: NftBatch,
+    change: fn(&mut NftBatch, &str, &[NftElement]),
+    forwards: &[DnatEntry],
+) -> Vec<u8> {
     for map in [PORTS, ADDRESSES] {
         let of_map = forwards.iter().filter(|forward| forward.map() == map);
-        let elements: Vec<_> = of_map.map(|one| one.element(with_target)).collect();
-        messages.extend(elements.chunks(ELEMENTS_MAX).map(|elements| {
-            let parts = [string(1, bridge), string(2, map), nest(3, elements)];
-            nft_message(kind, flags, &parts)
-        }));
+        let elements: Vec<_> = of_map.map(DnatEntry::element).collect();
+        change(&mut batch, map, &elements);
     }
-    messages
+    batch.finish()
 }
 
 /// The expressions of one rule.
 type NftRule = Vec<Vec<u8>>;
-
-/// A base chain: a netfilter hook and its rules.
-struct NftChain {
-    name: &'static str,
-    kind: &'static str,
-    hook: u32,
-    priority: i32,
-    rules: fn(&str, Subnet) -> Vec<NftRule>,
-}
-
-const CHAINS: [NftChain; 5] = [
-    NftChain {
-        name: "guard",
-        kind: "filter",
-        hook: 0,
-        priority: -300,
-        rules: guard_rules,
-    },
-    NftChain {
-        name: "forward",
-        kind: "filter",
-        hook: 2,
-        priority: 0,
-        rules: forward_rules,
-    },
-    NftChain {
-        name: "prerouting",
-        kind: "nat",
-        hook: 0,
-        priority: -100,
-        rules: prerouting_rules,
-    },
-    NftChain {
-        name: "output",
-        kind: "nat",
-        hook: 3,
-        priority: -100,
-        rules: dnat_rules,
-    },
-    NftChain {
-        name: "postrouting",
-        kind: "nat",
-        hook: 4,
-        priority: 100,
-        rules: postrouting_rules,
-    },
-];
-
-impl NftChain {
-    fn message(&self, bridge: &str) -> Vec<u8> {
-        /// The chain's default policy.
-        const ACCEPT: u32 = 1;
-        let hook = [
-            u32_be(1, self.hook),
-            u32_be(2, self.priority.cast_unsigned()),
-        ];
-        let parts = [
-            string(1, bridge),
-            string(3, self.name),
-            nest(4, &hook),
-            u32_be(5, ACCEPT),
-            string(7, self.kind),
-        ];
-        nft_message(NEW_CHAIN, CREATE, &parts)
-    }
-}
 
 fn guard_rules(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
     let parts = [
@@ -394,21 +257,5 @@ mod tests {
         let digest = Sha256::digest(replace_table("stoa0", block, &forwards()));
         let start: Vec<u8> = digest.iter().copied().take(8).collect();
         assert_eq!(start, GOLDEN);
-    }
-
-    #[test]
-    fn many_ports_are_split_across_messages() {
-        let many = |count: u16| {
-            let mut one = forwards()[0];
-            let ports = (1..=count).map(|port| {
-                one.port = port;
-                one
-            });
-            elements(NEW_ELEMENTS, "stoa0", &ports.collect::<Vec<_>>())
-        };
-        let counts = [0, 1, 500, 501, 60_000].map(|count| many(count).len());
-        assert_eq!(counts, [0, 1, 1, 2, 120]);
-        let longest = many(500)[0].len();
-        assert!(longest < usize::from(u16::MAX), "{longest}");
     }
 }

@@ -25,6 +25,18 @@ pub struct Network {
     /// `Host` mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
+    /// The name servers of a task in `Bridge` mode. Defaults to `ClusterFirst`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_policy: Option<TaskDnsPolicy>,
+}
+
+/// The name servers of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum TaskDnsPolicy {
+    /// The cluster's DNS, which forwards other names to the host's name servers.
+    ClusterFirst,
+    /// The host's name servers.
+    Default,
 }
 
 /// Security settings for all processes of a task. A container can override them.

@@ -97,6 +97,10 @@ impl SemanticValidator {
     fn network(&mut self, network: &ValueAtPath<'_>) {
         let (mode, host) = (network.field("mode"), network.field("hostname"));
         let text = mode.text().unwrap_or_default();
+        let dns_policy = network.field("dnsPolicy");
+        if dns_policy.text() == Some("ClusterFirst") && text != "Bridge" {
+            self.invalid(&dns_policy, "ClusterFirst needs network: {mode: Bridge}");
+        }
         let mut modes = NETWORK_MODES.into_iter();
         let meant = modes.find(|known| known.eq_ignore_ascii_case(text));
         if let Some(known) = meant.filter(|known| *known != text) {

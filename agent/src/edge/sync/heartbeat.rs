@@ -237,6 +237,7 @@ pub(super) async fn send(
 ) -> kube::Result<HeartbeatAck> {
     let body = serde_json::to_vec(&Heartbeat {
         boot_id: registration.boot_id.clone(),
+        routing_revision: None,
     });
     let request = Request::post(format!(
         "/apis/stoa.dev/v1/agents/{}/heartbeat",

@@ -250,6 +250,7 @@ async fn heartbeat(
         servers,
         cluster,
         ca_set_id: ca,
+        routing: None,
     };
     response::object(200, &ack)
 }

@@ -251,6 +251,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         host_aliases: spec.host_aliases.clone().unwrap_or_default(),
         dns_policy: spec.dns_policy.clone().unwrap_or_default(),
         dns_config: spec.dns_config.clone(),
+        no_service_links: spec.enable_service_links == Some(false),
         sysctls: security.sysctls.unwrap_or_default(),
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
         gang: PodAnnotations::of(pod).gang,
@@ -280,6 +281,7 @@ fn network(pod: &Pod, spec: &PodSpec) -> Network {
         return Network {
             mode: "Host".to_owned(),
             hostname: None,
+            dns_policy: None,
         };
     }
     let long = fqdn(pod, spec).filter(|_| spec.set_hostname_as_fqdn == Some(true));
@@ -291,6 +293,7 @@ fn network(pod: &Pod, spec: &PodSpec) -> Network {
     Network {
         mode: "Bridge".to_owned(),
         hostname: Some(hostname),
+        dns_policy: None,
     }
 }
 

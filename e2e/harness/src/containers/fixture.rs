@@ -270,6 +270,7 @@ pub(super) fn bridge_network() -> Option<Network> {
     Some(Network {
         mode: "Bridge".to_owned(),
         hostname: None,
+        dns_policy: None,
     })
 }
 

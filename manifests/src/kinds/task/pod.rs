@@ -73,6 +73,10 @@ pub struct PodSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<PodDNSConfig>")]
     pub dns_config: Option<PodDNSConfig>,
+    /// If true, the containers get no variables for the Services of their namespace
+    /// (`enableServiceLinks: false`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_service_links: bool,
     /// Kernel parameters of the Pod's namespaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "kubernetes::list::<Sysctl>")]
