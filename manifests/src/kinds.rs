@@ -26,6 +26,10 @@ pub mod agent;
 
 pub(crate) mod ability;
 
+pub mod pod_network;
+
+pub mod peer_set;
+
 pub(crate) mod revocation;
 
 pub(crate) mod mesos;
@@ -116,6 +120,12 @@ pub const KINDS: &[StoaKindInfo] = &[
         ..StoaKindInfo::new("Agent", Agent::crd)
     },
     StoaKindInfo::new("Revocation", Revocation::crd),
+    StoaKindInfo::new("PodNetwork", pod_network::PodNetwork::crd),
+    StoaKindInfo::new("PodBlock", pod_network::PodBlock::crd),
+    StoaKindInfo {
+        is_editable: false,
+        ..StoaKindInfo::new("PeerSet", peer_set::PeerSet::crd)
+    },
 ];
 
 /// The last stage of `stoa apply`, for objects that no others depend on.

@@ -17,6 +17,8 @@ pub mod lifecycle;
 
 pub mod resources;
 
+pub mod subnet;
+
 pub mod kinds;
 
 pub mod names;

@@ -32,7 +32,7 @@ use super::keyed_mutex::KeyedMutex;
 use crate::network::cni;
 use crate::network::dns::Dns;
 use crate::network::port::{PublishedPort, published_ports};
-use crate::network::subnet::Subnet;
+use crate::network::subnet::{Subnet, local_blocks};
 use crate::network::{NetworkOptions, NetworkRecord};
 use crate::task::RunId;
 use crate::task::container_spec::{NetworkMode, RunContainers, RunNetwork};
@@ -394,7 +394,7 @@ impl Inner {
             };
             endpoints.insert(id, endpoint);
         }
-        bridges.extend(self.options.subnet.blocks());
+        bridges.extend(local_blocks(self.options.subnet));
         self.bridge().recover(&bridges, endpoints)
     }
 

@@ -400,7 +400,9 @@ mod tests {
             let found = definition::descriptors(&value, None);
             assert_eq!(found.len(), 1);
             let kind = &found[0].kind;
-            assert_eq!(found[0].subresources.status, kind != "Revocation", "{kind}");
+            let without = ["Revocation", "PodNetwork", "PodBlock", "PeerSet"];
+            let has_status = without.iter().all(|name| kind != *name);
+            assert_eq!(found[0].subresources.status, has_status, "{kind}");
         }
     }
 }

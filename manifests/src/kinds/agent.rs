@@ -23,6 +23,9 @@ pub const DRAINED: &str = "Drained";
 /// something blocks that, and absent otherwise.
 pub const TASKS_REPLACED: &str = "TasksReplaced";
 
+/// Condition that is True while the agent cannot connect Pods to the cluster network.
+pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
+
 /// A host that runs tasks. The agent process creates this object when it registers.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
@@ -219,6 +222,12 @@ pub struct AgentStatus {
     /// The IP address to which the agent resolves its host, if `address` has a host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<String>,
+    /// The agent's block of the PodNetwork. The agent claims one when it first needs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_cidr: Option<String>,
+    /// The agent's `--pod-routing`: Auto, Direct or Vxlan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_routing: Option<String>,
     /// Version of the agent binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,

@@ -80,13 +80,17 @@ fn every_kind_has_its_names_status_and_columns() {
         .iter()
         .map(|definition| {
             let version = &definition.spec.versions[0];
-            // A Revocation has no status.
+            let without = ["Revocation", "PodNetwork", "PodBlock", "PeerSet"];
             let status = version
                 .subresources
                 .as_ref()
                 .and_then(|all| all.status.as_ref());
             let kind = &definition.spec.names.kind;
-            assert_eq!(status.is_some(), kind != "Revocation", "{kind}");
+            assert_eq!(
+                status.is_some(),
+                !without.contains(&kind.as_str()),
+                "{kind}"
+            );
             assert_eq!(
                 version
                     .additional_printer_columns

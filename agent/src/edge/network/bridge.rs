@@ -18,7 +18,7 @@ use crate::network::NetworkOptions;
 use crate::network::link::{self, InterfaceIndex, Mac};
 use crate::network::nftables::{self, DnatEntry};
 use crate::network::port::PublishedPort;
-use crate::network::subnet::{IpLeases, Subnet};
+use crate::network::subnet::{IpLeases, Subnet, local_blocks};
 use crate::task::RunId;
 
 /// The bridge and the runs connected to it.
@@ -151,7 +151,7 @@ impl BridgeManager {
             .iter()
             .filter_map(|response| link::read_address(response))
             .collect();
-        for (name, subnet) in self.options.subnet.blocks() {
+        for (name, subnet) in local_blocks(self.options.subnet) {
             let is_used = |&(address, prefix): &(Ipv4Addr, u8)| subnet.overlaps(address, prefix);
             if used.iter().any(is_used) {
                 continue;
