@@ -1,5 +1,52 @@
-//! The workload controllers.
+//! The workload controllers: what keeps Deployments, Jobs and the other workloads at their desired
+//! state, and the endpoints of Services current.
+//!
+//! They run on the leader, beside the allocator, with a cache, a loop and a write queue of their
+//! own. They use only the wire API, and never place a Pod.
+//!
+//! Start reading at `controller.rs`: a controller is a function from the cache and the time to a
+//! `WritePlan`, which is one transaction. `core.rs` decides which controller runs when.
+//!
+//! Everything outside `edge/` is pure and has table tests. `e2e/simulation` runs the core against
+//! the real API verbs, and `stoa-e2e compare` against Kubernetes' controllers.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
+
+mod object;
+
+mod kind_store;
+
+mod endpoint_task;
+
+mod cache;
+
+mod plan;
+
+mod controller;
+
+mod ownership;
+
+mod pods;
+
+// Workloads that keep Pods running.
+
+// Workloads that run to completion, and autoscaling.
+
+// Services.
+
+mod recorder;
+
+mod sync_queue;
+
+mod core;
+
+mod edge;
+
+#[cfg(test)]
+mod fixture;
+
+pub use cache::{CachedObject, WATCHED_KINDS, WatchedKind};
+pub use core::{WorkloadCore, WorkloadStep};
+pub use edge::{WorkloadsError, run};

@@ -1,0 +1,155 @@
+//! `WorkloadCache`: every object that the workload controllers read, and the kinds that they watch.
+
+use std::sync::Arc;
+
+use client::ListWatchUpdate;
+use k8s_openapi::api::apps::v1::{
+    ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
+};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Endpoints, Namespace, Node, Pod, ReplicationController, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Resource;
+use manifests::kinds::Agent;
+
+use crate::endpoint_task::EndpointTask;
+use crate::kind_store::{KindStore, ObjectVersions};
+use crate::object::{ApiObject, NamespacedName};
+
+/// A kind that the controllers watch.
+#[derive(Debug)]
+pub struct WatchedKind {
+    /// The name of its resource, e.g. `pods`.
+    pub plural: &'static str,
+    /// Returns the URL path of its objects in all namespaces.
+    pub path: fn() -> String,
+    /// Decodes one object from JSON.
+    pub decode: fn(&str) -> serde_json::Result<CachedObject>,
+}
+
+macro_rules! watched_kinds {
+    ($($field:ident: $kind:ident = $plural:literal,)*) => {
+        /// The cached objects. They have no `managedFields`, and Pods lack what [`trim_pod`] removes.
+        #[derive(Debug, Default)]
+        pub(crate) struct WorkloadCache {
+            $(pub $field: KindStore<$kind>,)*
+        }
+
+        /// A change that the cache already shows.
+        #[derive(Debug)]
+        #[expect(dead_code, reason = "no controller reacts to some kinds")]
+        pub(crate) enum ObjectChange {
+            $($kind(ObjectVersions<$kind>),)*
+        }
+
+        #[derive(Debug)]
+        enum TypedObject {
+            $($kind(Arc<$kind>),)*
+        }
+
+        /// Every kind that the controllers watch.
+        pub const WATCHED_KINDS: &[WatchedKind] = &[$(WatchedKind {
+            plural: $plural,
+            path: || $kind::url_path(&(), None),
+            decode: |json| {
+                let mut object: $kind = serde_json::from_str(json)?;
+                object.meta_mut().managed_fields = None;
+                Ok(CachedObject::new(TypedObject::$kind(Arc::new(object))))
+            },
+        },)*];
+
+        impl CachedObject {
+            pub(crate) fn metadata(&self) -> &ObjectMeta {
+                match &self.0 {
+                    $(TypedObject::$kind(object) => object.meta(),)*
+                }
+            }
+        }
+
+        impl WorkloadCache {
+            /// Applies an update from the watch of one resource, and returns what has changed.
+            pub(crate) fn apply(
+                &mut self,
+                plural: &str,
+                update: ListWatchUpdate<CachedObject>,
+            ) -> Vec<ObjectChange> {
+                match (plural, update) {
+                    $((_, ListWatchUpdate::Item(CachedObject(TypedObject::$kind(object)))) => {
+                        self.$field.put(object).into_iter().map(ObjectChange::$kind).collect()
+                    }
+                    (_, ListWatchUpdate::Deleted(CachedObject(TypedObject::$kind(object)))) => {
+                        let removal = self.$field.remove(&object.key());
+                        removal.into_iter().map(ObjectChange::$kind).collect()
+                    }
+                    ($plural, ListWatchUpdate::Reset) => {
+                        self.$field.start_list();
+                        Vec::new()
+                    }
+                    ($plural, ListWatchUpdate::Synced(_)) => {
+                        self.$field.finish_list().into_iter().map(ObjectChange::$kind).collect()
+                    })*
+                    (_, ListWatchUpdate::Reset | ListWatchUpdate::Synced(_)) => Vec::new(),
+                }
+            }
+
+            pub(crate) fn metadata(&self, plural: &str, key: &NamespacedName) -> Option<&ObjectMeta> {
+                match plural {
+                    $($plural => self.$field.get(key).map(Resource::meta),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+watched_kinds! {
+    pods: Pod = "pods",
+    tasks: EndpointTask = "tasks",
+    nodes: Node = "nodes",
+    agents: Agent = "agents",
+    namespaces: Namespace = "namespaces",
+    replica_sets: ReplicaSet = "replicasets",
+    replication_controllers: ReplicationController = "replicationcontrollers",
+    deployments: Deployment = "deployments",
+    stateful_sets: StatefulSet = "statefulsets",
+    daemon_sets: DaemonSet = "daemonsets",
+    revisions: ControllerRevision = "controllerrevisions",
+    jobs: Job = "jobs",
+    cron_jobs: CronJob = "cronjobs",
+    autoscalers: HorizontalPodAutoscaler = "horizontalpodautoscalers",
+    services: Service = "services",
+    endpoints: Endpoints = "endpoints",
+    endpoint_slices: EndpointSlice = "endpointslices",
+    ingresses: Ingress = "ingresses",
+    network_policies: NetworkPolicy = "networkpolicies",
+}
+
+/// An object of one of [`WATCHED_KINDS`].
+#[derive(Debug)]
+pub struct CachedObject(TypedObject);
+
+impl CachedObject {
+    fn new(mut object: TypedObject) -> Self {
+        if let TypedObject::Pod(pod) = &mut object {
+            trim_pod(Arc::make_mut(pod));
+        }
+        Self(object)
+    }
+}
+
+/// Removes the large parts of a Pod that no controller reads. A cached Pod may be patched, but never
+/// written back.
+fn trim_pod(pod: &mut Pod) {
+    let Some(spec) = &mut pod.spec else { return };
+    spec.volumes = None;
+    // A container takes over a kilobyte, and a decoded list has space for four.
+    spec.containers.shrink_to_fit();
+    let init = spec.init_containers.iter_mut().flatten();
+    for container in spec.containers.iter_mut().chain(init) {
+        (container.command, container.args) = (None, None);
+        (container.env, container.volume_mounts) = (None, None);
+    }
+}

@@ -1,0 +1,213 @@
+//! `WorkloadCore`: watch updates and responses in, transactions out.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::{FailureStatus, ListWatchUpdate};
+use jiff::Timestamp;
+use manifests::bundle::{Transaction, TransactionGuard};
+use serde_json::Value;
+
+use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
+use crate::controller::{SyncContext, WorkloadController};
+use crate::object::parse_revision;
+use crate::plan::PlannedEvent;
+use crate::recorder::WorkloadRecorder;
+use crate::sync_queue::{SentWrite, SyncKey, SyncQueue};
+
+/// Most plans that are being written at once. The API server's other clients then keep their share,
+/// and a few plans that wait for a slow webhook do not stop the rest.
+const PLANS_IN_FLIGHT_MAX: usize = 16;
+
+/// Most reconciliations in one step, so that the edge reads its watches in between.
+const SYNCS_PER_STEP_MAX: usize = 256;
+
+/// Returns every controller.
+fn controllers() -> Vec<Box<dyn WorkloadController>> {
+    vec![
+        // Workloads that keep Pods running.
+
+        // Workloads that run to completion, and autoscaling.
+
+        // Services.
+    ]
+}
+
+/// All workload controllers with their cache, for one term of leadership.
+#[derive(Debug)]
+pub struct WorkloadCore {
+    epoch: u64,
+    cache: WorkloadCache,
+    controllers: Vec<Box<dyn WorkloadController>>,
+    /// For each resource that has been listed, the revision that its cache has reached.
+    revisions: BTreeMap<&'static str, u64>,
+    /// The resources whose list is incomplete. Nothing is reconciled meanwhile.
+    listing: BTreeSet<&'static str>,
+    needs_tasks: bool,
+    queue: SyncQueue,
+    recorder: WorkloadRecorder,
+    in_flight: BTreeMap<u64, SentPlan>,
+    last_id: u64,
+    random: Cell<u64>,
+}
+
+#[derive(Debug)]
+struct SentPlan {
+    key: SyncKey,
+    writes: Vec<SentWrite>,
+    events: Vec<PlannedEvent>,
+}
+
+/// What the edge must do after a step.
+#[derive(Debug, Default)]
+pub struct WorkloadStep {
+    /// Transactions to send until their outcome is known, each with the id for
+    /// [`WorkloadCore::on_response`]. Their first guard is the epoch.
+    pub transactions: Vec<(u64, Transaction)>,
+    /// When to step again, if nothing happens before.
+    pub wake_at: Option<Timestamp>,
+}
+
+impl WorkloadCore {
+    /// Starts with an empty cache. `seed` decides the generated names.
+    #[must_use]
+    pub fn new(epoch: u64, seed: u64) -> Self {
+        let mut core = Self {
+            epoch,
+            cache: WorkloadCache::default(),
+            controllers: controllers(),
+            revisions: BTreeMap::new(),
+            listing: WATCHED_KINDS.iter().map(|kind| kind.plural).collect(),
+            needs_tasks: false,
+            queue: SyncQueue::default(),
+            recorder: WorkloadRecorder::default(),
+            in_flight: BTreeMap::new(),
+            last_id: 0,
+            random: Cell::new(seed),
+        };
+        core.listing.remove("tasks");
+        core
+    }
+
+    /// Whether the edge must watch this resource. Tasks change often, and matter only once something
+    /// selects them by their labels.
+    #[must_use]
+    pub fn needs(&self, plural: &str) -> bool {
+        plural != "tasks" || self.needs_tasks
+    }
+
+    /// Takes an update from the list-watch of one of [`WATCHED_KINDS`].
+    pub fn on_watch(&mut self, plural: &'static str, update: ListWatchUpdate<CachedObject>) {
+        let version = match &update {
+            ListWatchUpdate::Reset => {
+                self.listing.insert(plural);
+                None
+            }
+            ListWatchUpdate::Item(object) | ListWatchUpdate::Deleted(object) => {
+                object.metadata().resource_version.as_deref()
+            }
+            ListWatchUpdate::Synced(version) => {
+                self.listing.remove(plural);
+                Some(version.as_str())
+            }
+        };
+        if !self.listing.contains(plural) {
+            let reached = self.revisions.entry(plural).or_default();
+            *reached = parse_revision(version).max(*reached);
+        }
+        let mut keys = Vec::new();
+        for change in self.cache.apply(plural, update) {
+            if selects_tasks(&change) && !std::mem::replace(&mut self.needs_tasks, true) {
+                let is_listed = self.revisions.contains_key("tasks");
+                self.listing.extend((!is_listed).then_some("tasks"));
+            }
+            for (index, controller) in self.controllers.iter_mut().enumerate() {
+                controller.observe(&change, &self.cache, &mut keys);
+                keys.drain(..).for_each(|key| self.queue.mark((index, key)));
+            }
+        }
+    }
+
+    /// Takes the outcome of a transaction: the result of each operation, or the rejection.
+    pub fn on_response(
+        &mut self,
+        id: u64,
+        outcome: Result<Vec<Value>, FailureStatus>,
+        now: Timestamp,
+    ) {
+        // Events are written on a best-effort basis, and are not tracked.
+        let Some(plan) = self.in_flight.remove(&id) else {
+            return;
+        };
+        match outcome {
+            Ok(results) => {
+                let source = self.controllers[plan.key.0].name();
+                self.recorder.record(source, plan.events, now);
+                self.queue.on_applied(&plan.key, plan.writes, &results, now);
+            }
+            Err(status) => self.queue.on_rejected(&plan.key, &plan.writes, status, now),
+        }
+    }
+
+    /// Reconciles the keys that are due.
+    pub fn step(&mut self, now: Timestamp) -> WorkloadStep {
+        let mut step = WorkloadStep::default();
+        if !self.listing.is_empty() {
+            return step;
+        }
+        self.queue.release(&self.cache, &self.revisions, now);
+        for _ in 0..SYNCS_PER_STEP_MAX {
+            let has_slot = self.in_flight.len() < PLANS_IN_FLIGHT_MAX;
+            let Some(key) = has_slot.then(|| self.queue.pop()).flatten() else {
+                break;
+            };
+            step.transactions.extend(self.reconcile(key, now));
+        }
+        for operations in self.recorder.take() {
+            self.last_id += 1;
+            let guards = vec![TransactionGuard::Epoch(self.epoch)];
+            let transaction = Transaction::new(guards, operations);
+            step.transactions.push((self.last_id, transaction));
+        }
+        let can_go_on = self.in_flight.len() < PLANS_IN_FLIGHT_MAX && self.queue.has_ready();
+        step.wake_at = can_go_on.then_some(now).or(self.queue.next_timer());
+        step
+    }
+
+    fn reconcile(&mut self, key: SyncKey, now: Timestamp) -> Option<(u64, Transaction)> {
+        let (creates_max, failure) = self.queue.limits(&key, now);
+        let context = SyncContext {
+            cache: &self.cache,
+            now,
+            creates_max,
+            failure,
+            random: &self.random,
+        };
+        let controller = &mut self.controllers[key.0];
+        let mut plan = controller.reconcile(&key.1, &context);
+        self.queue
+            .on_planned(&key, plan.requeue_at, !plan.is_empty(), now);
+        if plan.is_empty() {
+            self.recorder.record(controller.name(), plan.events, now);
+            return None;
+        }
+        self.last_id += 1;
+        let sent = SentPlan {
+            key,
+            writes: plan.operations.iter().map(SentWrite::of).collect(),
+            events: plan.events,
+        };
+        self.in_flight.insert(self.last_id, sent);
+        plan.guards.insert(0, TransactionGuard::Epoch(self.epoch));
+        let transaction = Transaction::new(plan.guards, plan.operations);
+        Some((self.last_id, transaction))
+    }
+}
+
+fn selects_tasks(change: &ObjectChange) -> bool {
+    if let ObjectChange::Service(service) = change {
+        let spec = service.latest().spec.as_ref();
+        return spec.is_some_and(|spec| spec.selector.is_some());
+    }
+    matches!(change, ObjectChange::NetworkPolicy(_))
+}

@@ -1,0 +1,82 @@
+//! A cache and a clock for the tests of one controller.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use client::ListWatchUpdate;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::cache::{CachedObject, WATCHED_KINDS, WorkloadCache};
+use crate::controller::{BATCH_MAX, SyncContext, WorkloadController, WriteFailure};
+use crate::object::NamespacedName;
+use crate::plan::WritePlan;
+
+/// One controller with its cache.
+pub(crate) struct ControllerFixture<C> {
+    pub controller: C,
+    pub cache: WorkloadCache,
+    pub now: Timestamp,
+    pub failure: Option<WriteFailure>,
+    /// The names that the controller has queued.
+    pub queued: BTreeSet<String>,
+    random: Cell<u64>,
+}
+
+/// Decodes an object. Its uid defaults to `uid-NAME`, and its namespace to `default`.
+pub(crate) fn decode(plural: &str, mut object: Value) -> CachedObject {
+    let metadata = object["metadata"].as_object_mut().unwrap();
+    let uid = format!("uid-{}", metadata["name"].as_str().unwrap());
+    metadata.entry("uid").or_insert(json!(uid));
+    metadata.entry("resourceVersion").or_insert(json!("1"));
+    if !matches!(plural, "nodes" | "agents" | "namespaces") {
+        metadata.entry("namespace").or_insert(json!("default"));
+    }
+    let kind = WATCHED_KINDS.iter().find(|kind| kind.plural == plural);
+    (kind.unwrap().decode)(&object.to_string()).unwrap()
+}
+
+impl<C: WorkloadController> ControllerFixture<C> {
+    /// Starts with an empty cache, at 2030-01-01T00:00:00Z.
+    pub(crate) fn new(controller: C) -> Self {
+        Self {
+            controller,
+            cache: WorkloadCache::default(),
+            now: "2030-01-01T00:00:00Z".parse().unwrap(),
+            failure: None,
+            queued: BTreeSet::new(),
+            random: Cell::new(0),
+        }
+    }
+
+    /// Adds or replaces an object, with the defaults of [`decode`].
+    pub(crate) fn put(&mut self, plural: &str, object: Value) {
+        self.apply(plural, ListWatchUpdate::Item(decode(plural, object)));
+    }
+
+    pub(crate) fn remove(&mut self, plural: &str, name: &str) {
+        let object = decode(plural, json!({ "metadata": { "name": name }, "spec": {} }));
+        self.apply(plural, ListWatchUpdate::Deleted(object));
+    }
+
+    fn apply(&mut self, plural: &str, update: ListWatchUpdate<CachedObject>) {
+        let mut queue = Vec::new();
+        for change in self.cache.apply(plural, update) {
+            self.controller.observe(&change, &self.cache, &mut queue);
+        }
+        self.queued.extend(queue.into_iter().map(|key| key.name));
+    }
+
+    /// Reconciles a name in the namespace `default`. The plan is not applied to the cache.
+    pub(crate) fn reconcile(&mut self, name: &str) -> WritePlan {
+        let context = SyncContext {
+            cache: &self.cache,
+            now: self.now,
+            creates_max: BATCH_MAX,
+            failure: self.failure.as_ref(),
+            random: &self.random,
+        };
+        let key = NamespacedName::new("default", name);
+        self.controller.reconcile(&key, &context)
+    }
+}

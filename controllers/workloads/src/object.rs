@@ -1,0 +1,118 @@
+//! Names of objects, and short ways to read their metadata.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::Resource;
+use manifests::bundle::TransactionTarget;
+
+static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
+
+/// Identifies an object within its kind. The namespace of a cluster-scoped object is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NamespacedName {
+    pub namespace: String,
+    pub name: String,
+}
+
+impl NamespacedName {
+    pub(crate) fn new(namespace: &str, name: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+
+    /// Returns another name in the same namespace.
+    pub(crate) fn sibling(&self, name: &str) -> Self {
+        Self::new(&self.namespace, name)
+    }
+}
+
+/// An object of any kind.
+pub(crate) trait ApiObject: Resource<DynamicType = ()> + Debug + Sized {
+    fn name(&self) -> &str {
+        self.meta().name.as_deref().unwrap_or_default()
+    }
+
+    fn namespace(&self) -> &str {
+        self.meta().namespace.as_deref().unwrap_or_default()
+    }
+
+    fn key(&self) -> NamespacedName {
+        NamespacedName::new(self.namespace(), self.name())
+    }
+
+    fn uid(&self) -> &str {
+        self.meta().uid.as_deref().unwrap_or_default()
+    }
+
+    fn labels(&self) -> &BTreeMap<String, String> {
+        self.meta().labels.as_ref().unwrap_or(&NO_LABELS)
+    }
+
+    fn label(&self, key: &str) -> Option<&str> {
+        self.labels().get(key).map(String::as_str)
+    }
+
+    fn annotation(&self, key: &str) -> Option<&str> {
+        Some(self.meta().annotations.as_ref()?.get(key)?)
+    }
+
+    fn created(&self) -> Timestamp {
+        let created = self.meta().creation_timestamp.as_ref();
+        created.map_or(Timestamp::UNIX_EPOCH, |time| time.0)
+    }
+
+    /// Whether the object has a deletion timestamp.
+    fn is_terminating(&self) -> bool {
+        self.meta().deletion_timestamp.is_some()
+    }
+
+    /// Returns the owner that has `controller: true`.
+    fn controller(&self) -> Option<&OwnerReference> {
+        let mut owners = self.meta().owner_references.iter().flatten();
+        owners.find(|owner| owner.controller == Some(true))
+    }
+
+    /// Returns the name of the object's controller, if that is an `O`.
+    fn controller_key<O: ApiObject>(&self) -> Option<NamespacedName> {
+        let owner = self.controller().filter(|owner| owner.kind == O::kind(&()));
+        owner.map(|owner| NamespacedName::new(self.namespace(), &owner.name))
+    }
+
+    /// Returns the owner reference that this object's children get.
+    fn as_controller(&self) -> OwnerReference {
+        OwnerReference {
+            api_version: Self::api_version(&()).into_owned(),
+            kind: Self::kind(&()).into_owned(),
+            name: self.name().to_owned(),
+            uid: self.uid().to_owned(),
+            controller: Some(true),
+            block_owner_deletion: Some(true),
+        }
+    }
+
+    fn reference(&self) -> ObjectReference {
+        self.object_ref(&())
+    }
+
+    fn target(&self) -> TransactionTarget {
+        TransactionTarget {
+            api_version: Self::api_version(&()).into_owned(),
+            resource: Self::plural(&()).into_owned(),
+            namespace: self.meta().namespace.clone(),
+            name: self.name().to_owned(),
+        }
+    }
+}
+
+impl<K: Resource<DynamicType = ()> + Debug> ApiObject for K {}
+
+/// Returns a resourceVersion as the store's revision.
+pub(crate) fn parse_revision(version: Option<&str>) -> u64 {
+    version.and_then(|text| text.parse().ok()).unwrap_or(0)
+}

@@ -1,0 +1,72 @@
+//! Which objects belong to an owner: label selectors, adoption and release.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::core::{Expression, Selector, SelectorExt};
+use serde_json::json;
+
+use crate::controller::BATCH_MAX;
+use crate::kind_store::{KindStore, ObjectVersions};
+use crate::object::{ApiObject, NamespacedName};
+use crate::plan::WritePlan;
+
+/// Parses a selector. An invalid one, which the server does not store, selects nothing.
+pub(crate) fn parse_selector(selector: &LabelSelector) -> Selector {
+    let nothing = || Expression::Exists(String::new()).into();
+    Selector::try_from(selector.clone()).unwrap_or_else(|_| nothing())
+}
+
+/// Returns the objects that `owner` controls.
+///
+/// # Errors
+/// The plan that must be applied first, if there are orphans that match the selector, or children
+/// that no longer match it. An owner that is being deleted adopts and releases nothing.
+pub(crate) fn claim<'a, K: ApiObject>(
+    owner: &impl ApiObject,
+    selector: &Selector,
+    store: &'a KindStore<K>,
+) -> Result<Vec<&'a K>, WritePlan> {
+    let matches = |object: &&K| selector.matches(object.labels());
+    let children = store.controlled_by(owner.namespace(), owner.uid());
+    let (children, strays): (Vec<_>, Vec<_>) = children.partition(matches);
+    if owner.is_terminating() {
+        return Ok(children);
+    }
+    let orphans = store.orphans(owner.namespace()).filter(matches);
+    let adopted = orphans.filter(|orphan| !orphan.is_terminating());
+    let changes = adopted
+        .map(|orphan| (orphan, Some(owner.as_controller())))
+        .chain(strays.into_iter().map(|stray| (stray, None)));
+    let mut plan = WritePlan::default();
+    for (object, added) in changes.take(BATCH_MAX) {
+        let mut owners = object.meta().owner_references.clone().unwrap_or_default();
+        owners.retain(|other| other.uid != owner.uid());
+        owners.extend(added);
+        plan.patch(object, json!({ "metadata": { "ownerReferences": owners } }));
+    }
+    if plan.is_empty() {
+        return Ok(children);
+    }
+    // The garbage collector would delete what an owner adopts after its own deletion.
+    plan.require(owner);
+    Err(plan)
+}
+
+/// Queues the owners that the change of a child affects: its old and its new controller, and for an
+/// orphan those that may adopt it.
+pub(crate) fn queue_owners<O: ApiObject, K: ApiObject>(
+    change: &ObjectVersions<K>,
+    owners: &KindStore<O>,
+    selector: impl Fn(&O) -> Selector,
+    queue: &mut Vec<NamespacedName>,
+) {
+    queue.extend(change.both().filter_map(ApiObject::controller_key::<O>));
+    let orphan = change.new.as_deref();
+    let orphan = orphan.filter(|child| child.controller().is_none());
+    if let Some(orphan) = orphan
+        && change.differs(|child| (child.labels(), child.controller()))
+    {
+        let candidates = owners.in_namespace(orphan.namespace());
+        let matching = candidates.filter(|owner| selector(owner).matches(orphan.labels()));
+        queue.extend(matching.map(ApiObject::key));
+    }
+}

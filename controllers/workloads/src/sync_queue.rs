@@ -1,0 +1,259 @@
+//! `SyncQueue`: which key is reconciled next, and how a key recovers from a rejected plan.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use client::FailureStatus;
+use jiff::{SignedDuration, Timestamp};
+use manifests::bundle::{TransactionOperation, TransactionVerb};
+use serde_json::Value;
+
+use crate::cache::WorkloadCache;
+use crate::controller::{BATCH_MAX, WriteFailure};
+use crate::object::{NamespacedName, parse_revision};
+
+/// The first backoff after a conflict, which usually means that the cache is a moment behind.
+const CONFLICT_BACKOFF: SignedDuration = SignedDuration::from_millis(5);
+
+/// The first backoff after any other rejection.
+const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_millis(200);
+
+/// The longest backoff: how long a workload may wait after its quota was raised.
+const BACKOFF_MAX: SignedDuration = SignedDuration::from_secs(15);
+
+/// How long a key waits for the cache to show its writes. Only an object that the cache cannot decode
+/// takes that long.
+const CACHE_TIMEOUT: SignedDuration = SignedDuration::from_secs(300);
+
+/// The index of a controller, and one of its keys.
+pub(crate) type SyncKey = (usize, NamespacedName);
+
+/// One operation of a plan that was sent.
+#[derive(Debug)]
+pub(crate) struct SentWrite {
+    verb: TransactionVerb,
+    resource: String,
+    key: NamespacedName,
+    /// For a deletion, the object's uid.
+    uid: Option<String>,
+    /// The revision of the written object, once the plan is applied.
+    revision: u64,
+}
+
+impl SentWrite {
+    pub(crate) fn of(operation: &TransactionOperation) -> Self {
+        let target = &operation.target;
+        let namespace = target.namespace.as_deref().unwrap_or_default();
+        let uid = operation.body["preconditions"]["uid"].as_str();
+        Self {
+            verb: operation.verb,
+            resource: target.resource.clone(),
+            key: NamespacedName::new(namespace, &target.name),
+            uid: uid.map(str::to_owned),
+            revision: 0,
+        }
+    }
+
+    fn is_cached(&self, cache: &WorkloadCache, revisions: &BTreeMap<&str, u64>) -> bool {
+        if self.verb == TransactionVerb::Delete {
+            let cached = cache.metadata(&self.resource, &self.key);
+            return cached.is_none_or(|cached| {
+                cached.uid != self.uid || cached.deletion_timestamp.is_some()
+            });
+        }
+        let reached = revisions.get(self.resource.as_str());
+        reached.is_none_or(|reached| *reached >= self.revision)
+    }
+}
+
+/// The record of a key whose plans were rejected.
+#[derive(Debug)]
+struct RetryState {
+    attempts: u32,
+    creates_max: usize,
+    failure: Option<WriteFailure>,
+    /// The end of the backoff.
+    until: Timestamp,
+    /// Whether the last plan was made with `failure`.
+    is_reporting: bool,
+}
+
+/// The keys that need a reconciliation, first in, first out.
+#[derive(Debug, Default)]
+pub(crate) struct SyncQueue {
+    /// The keys that have changed since their last reconciliation.
+    dirty: BTreeSet<SyncKey>,
+    /// The dirty keys that are not busy.
+    ready: VecDeque<SyncKey>,
+    /// The keys whose plan is being written, or that are in `waiting`.
+    busy: BTreeSet<SyncKey>,
+    /// The keys that wait until the cache shows these writes, or until a time.
+    waiting: BTreeMap<SyncKey, (Option<Vec<SentWrite>>, Timestamp)>,
+    retries: BTreeMap<SyncKey, RetryState>,
+    timers: BTreeSet<(Timestamp, SyncKey)>,
+    timer_of: BTreeMap<SyncKey, Timestamp>,
+}
+
+impl SyncQueue {
+    pub(crate) fn mark(&mut self, key: SyncKey) {
+        if self.dirty.insert(key.clone()) && !self.busy.contains(&key) {
+            self.ready.push_back(key);
+        }
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<SyncKey> {
+        let key = self.ready.pop_front()?;
+        self.dirty.remove(&key);
+        Some(key)
+    }
+
+    pub(crate) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(crate) fn next_timer(&self) -> Option<Timestamp> {
+        let waits = self.waiting.values().map(|(_, until)| *until);
+        waits.chain(self.timers.first().map(|(at, _)| *at)).min()
+    }
+
+    /// Marks the keys whose timer has expired, and frees those whose wait is over.
+    pub(crate) fn release(
+        &mut self,
+        cache: &WorkloadCache,
+        revisions: &BTreeMap<&str, u64>,
+        now: Timestamp,
+    ) {
+        while let Some((_, key)) = self.timers.first().filter(|(at, _)| *at <= now).cloned() {
+            self.set_timer(&key, None);
+            self.mark(key);
+        }
+        self.waiting.retain(|key, (writes, until)| {
+            let is_cached = writes.as_mut().is_some_and(|writes| {
+                writes.retain(|write| !write.is_cached(cache, revisions));
+                writes.is_empty()
+            });
+            let is_over = is_cached || *until <= now;
+            if is_over {
+                self.busy.remove(key);
+                self.ready.extend(self.dirty.get(key).cloned());
+            }
+            !is_over
+        });
+    }
+
+    /// Returns how many objects the key's next plan may create, and the failure that it should report.
+    pub(crate) fn limits(&self, key: &SyncKey, now: Timestamp) -> (usize, Option<&WriteFailure>) {
+        self.retries.get(key).map_or((BATCH_MAX, None), |retry| {
+            let failure = retry.failure.as_ref().filter(|_| now < retry.until);
+            (retry.creates_max, failure)
+        })
+    }
+
+    /// Records that the key was reconciled, and whether its plan is being sent.
+    pub(crate) fn on_planned(
+        &mut self,
+        key: &SyncKey,
+        requeue_at: Option<Timestamp>,
+        is_sent: bool,
+        now: Timestamp,
+    ) {
+        let retry_at = self.retries.get_mut(key).and_then(|retry| {
+            retry.is_reporting = retry.failure.is_some() && now < retry.until;
+            retry.is_reporting.then_some(retry.until)
+        });
+        // A time that has passed must not become a busy loop.
+        let requeue_at = requeue_at.map(|at| at.max(now + CONFLICT_BACKOFF));
+        self.set_timer(key, requeue_at.into_iter().chain(retry_at).min());
+        if is_sent {
+            self.busy.insert(key.clone());
+        } else if retry_at.is_none() {
+            self.retries.remove(key);
+        }
+    }
+
+    pub(crate) fn on_applied(
+        &mut self,
+        key: &SyncKey,
+        mut writes: Vec<SentWrite>,
+        results: &[Value],
+        now: Timestamp,
+    ) {
+        for (write, result) in writes.iter_mut().zip(results) {
+            write.revision = parse_revision(result["metadata"]["resourceVersion"].as_str());
+        }
+        self.waiting
+            .insert(key.clone(), (Some(writes), now + CACHE_TIMEOUT));
+        if let Some(retry) = self.retries.get_mut(key).filter(|it| !it.is_reporting) {
+            (retry.attempts, retry.failure) = (0, None);
+            retry.creates_max *= 2;
+            if retry.creates_max >= BATCH_MAX {
+                self.retries.remove(key);
+            }
+        }
+    }
+
+    pub(crate) fn on_rejected(
+        &mut self,
+        key: &SyncKey,
+        writes: &[SentWrite],
+        status: FailureStatus,
+        now: Timestamp,
+    ) {
+        let retry = self.retries.entry(key.clone()).or_insert(RetryState {
+            attempts: 0,
+            creates_max: BATCH_MAX,
+            failure: None,
+            until: now,
+            is_reporting: false,
+        });
+        let index = status.operation_index().unwrap_or(0).min(writes.len() - 1);
+        let is_create = |write: &&SentWrite| write.verb == TransactionVerb::Create;
+        let accepted = writes[..index].iter().filter(is_create).count();
+        let failed = &writes[index];
+        let is_conflict = status.code == 409 || (status.code == 404 && !is_create(&failed));
+        let backoff = |first: SignedDuration, attempts: u32| {
+            now + (first * (1 << attempts.min(16))).min(BACKOFF_MAX)
+        };
+        let resume_at = if is_conflict {
+            retry.attempts += 1;
+            backoff(CONFLICT_BACKOFF, retry.attempts - 1)
+        } else if retry.is_reporting {
+            retry.until
+        } else if is_create(&failed) && (1..retry.creates_max).contains(&accepted) {
+            // A quota may admit the creations before the one that failed.
+            retry.creates_max = accepted;
+            now
+        } else {
+            tracing::debug!(?key, status.message, "a workload's write was rejected");
+            retry.until = backoff(FAILURE_BACKOFF, retry.attempts);
+            retry.attempts += 1;
+            retry.creates_max = 1;
+            retry.failure = Some(WriteFailure {
+                verb: failed.verb,
+                resource: failed.resource.clone(),
+                message: without_position(status.message),
+            });
+            now
+        };
+        self.waiting.insert(key.clone(), (None, resume_at));
+        self.mark(key.clone());
+    }
+
+    fn set_timer(&mut self, key: &SyncKey, at: Option<Timestamp>) {
+        if let Some(earlier) = self.timer_of.remove(key) {
+            self.timers.remove(&(earlier, key.clone()));
+        }
+        if let Some(at) = at {
+            self.timer_of.insert(key.clone(), at);
+            self.timers.insert((at, key.clone()));
+        }
+    }
+}
+
+/// Removes the position in the transaction, which means nothing to the reader of a condition.
+fn without_position(message: String) -> String {
+    let rest = message.strip_prefix("operations[");
+    match rest.and_then(|rest| rest.split_once("]: ")) {
+        Some((_, text)) => text.to_owned(),
+        None => message,
+    }
+}
