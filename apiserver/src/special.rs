@@ -44,6 +44,8 @@ pub(crate) mod time;
 
 pub(crate) mod token;
 
+pub(crate) mod workload;
+
 use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::{StatusCause, StatusError};
 use objects::user::User;

@@ -11,12 +11,19 @@ pub(crate) mod node;
 
 pub(crate) mod pod;
 
+pub(crate) mod workloads;
+
 use std::fmt::Display;
 use std::marker::PhantomData;
 
 use jiff::Timestamp;
 use k8s_openapi::Resource;
-use k8s_openapi::api::core::v1::{Node, Pod, PodTemplate};
+use k8s_openapi::api::apps::v1::{
+    ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
+};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Node, Pod, PodTemplate, ReplicationController};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use objects::metadata;
@@ -29,16 +36,25 @@ use serde_json::Value;
 use causes::FieldCauses;
 
 /// The typed kinds. Their descriptors have [`SpecialKind::Typed`].
-const STRATEGIES: [&dyn JsonStrategy; 5] = [
+const STRATEGIES: &[&dyn JsonStrategy] = &[
     &TypedKind::<Pod>(PhantomData),
     &TypedKind::<PodTemplate>(PhantomData),
+    &TypedKind::<ReplicationController>(PhantomData),
+    &TypedKind::<ReplicaSet>(PhantomData),
+    &TypedKind::<Deployment>(PhantomData),
+    &TypedKind::<StatefulSet>(PhantomData),
+    &TypedKind::<DaemonSet>(PhantomData),
+    &TypedKind::<ControllerRevision>(PhantomData),
+    &TypedKind::<Job>(PhantomData),
+    &TypedKind::<CronJob>(PhantomData),
+    &TypedKind::<HorizontalPodAutoscaler>(PhantomData),
     &TypedKind::<Node>(PhantomData),
     &TypedKind::<PriorityClass>(PhantomData),
     &TypedKind::<RuntimeClass>(PhantomData),
 ];
 
 /// Fields that are not pointers in Go, so that `false` and 0 mean the same as leaving them out.
-const OMITTED_IF_ZERO: [&str; 16] = [
+const OMITTED_IF_ZERO: [&str; 18] = [
     "failureThreshold",
     "globalDefault",
     "hostIPC",
@@ -46,6 +62,8 @@ const OMITTED_IF_ZERO: [&str; 16] = [
     "hostPID",
     "hostPort",
     "initialDelaySeconds",
+    "minReadySeconds",
+    "paused",
     "periodSeconds",
     "readOnly",
     "stdin",
@@ -71,8 +89,12 @@ const USER_MAPS: [&str; 7] = [
 /// Formats how long ago a time was, as kubectl does.
 pub(crate) type AgeFormatter<'a> = &'a dyn Fn(Timestamp) -> String;
 
-/// The rules of one kind, as in the `strategy.go` files of Kubernetes. They cannot change metadata.
+/// The rules of one kind, as in the `strategy.go` files of Kubernetes. Of the metadata, they can
+/// change only labels and annotations.
 trait KindStrategy: Resource + Serialize + DeserializeOwned {
+    /// JSON pointers to the fields that keep their empty and zero values.
+    const VERBATIM: &[&str] = &[];
+
     /// Fills in what a request leaves out.
     fn set_defaults(&mut self) {}
 
@@ -115,7 +137,7 @@ pub(crate) trait JsonStrategy {
 #[must_use]
 pub(crate) fn find(resource: &ResourceDescriptor) -> Option<&'static dyn JsonStrategy> {
     let is_typed = resource.special == SpecialKind::Typed;
-    let mut all = STRATEGIES.into_iter();
+    let mut all = STRATEGIES.iter().copied();
     all.find(|strategy| is_typed && strategy.kind() == resource.kind)
 }
 
@@ -142,20 +164,38 @@ fn undecodable<T: Resource>(problem: impl Display) -> StatusError {
     ))
 }
 
-/// Replaces everything in `object` but its metadata with the content of `typed`.
+/// Replaces `object` with `typed`, of whose metadata it takes only labels and annotations.
 pub(crate) fn encode_into(object: &mut Value, typed: &impl Serialize) {
     let metadata = object["metadata"].take();
     *object = serde_json::to_value(typed).expect("a typed object is plain data");
-    object["metadata"] = metadata;
+    let mut changed = std::mem::replace(&mut object["metadata"], metadata);
+    for field in ["labels", "annotations"] {
+        match changed.get_mut(field) {
+            Some(entries) => metadata::map_mut(object).insert(field.into(), entries.take()),
+            None => metadata::map_mut(object).remove(field),
+        };
+    }
 }
 
 struct TypedKind<T>(PhantomData<T>);
 
 impl<T: KindStrategy> TypedKind<T> {
     fn decode_with_defaults(object: &mut Value) -> Result<T, StatusError> {
+        let take = |pointer: &&'static str| {
+            Some((
+                pointer.rsplit_once('/')?,
+                object.pointer_mut(pointer)?.take(),
+            ))
+        };
+        let verbatim: Vec<_> = T::VERBATIM.iter().filter_map(take).collect();
         omit_zero_values(object);
         if let Some(problem) = quantity::find_malformed(object) {
             return Err(undecodable::<T>(problem.trim_start_matches('.')));
+        }
+        for ((parent, field), value) in verbatim {
+            if let Some(Value::Object(parent)) = object.pointer_mut(parent) {
+                parent.insert(field.to_owned(), value);
+            }
         }
         let mut typed: T = decode(object)?;
         typed.set_defaults();

@@ -49,7 +49,7 @@ use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::StatusError;
 use serde_json::Value;
 
-use crate::special::author;
+use crate::special::{author, workload};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -115,6 +115,7 @@ fn authorize_and_plan(
         false => write,
     };
     context.on_behalf_of = author::member_author(staged, write, context.user);
+    workload::act_for_author(staged, write, context)?;
     let result = match write.resource.special == SpecialKind::Rbac {
         true => escalation::run(staged, write, context)?,
         false => dispatch(staged, write, context)?,

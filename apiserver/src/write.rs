@@ -135,6 +135,9 @@ pub struct WriteContext<'a> {
     pub user: &'a User,
     /// The user for whom a controller makes the present write, if it does.
     pub on_behalf_of: Option<User>,
+    /// Permissions that do not lift the confinement of the Pod that a controller creates, because
+    /// an earlier author of its workload lacked them.
+    pub withheld: BTreeSet<String>,
     /// The authorizer.
     pub authorizer: Authorizer,
     /// The time at which the request arrived.

@@ -92,6 +92,12 @@ pub fn name_claims(group: &str) -> Bytes {
     Bytes::from(format!("/names/{group}"))
 }
 
+/// Returns the key that records the author of the workload with this uid.
+#[must_use]
+pub fn workload_author(uid: &str) -> Bytes {
+    format!("/workload-authors/{uid}").into()
+}
+
 /// Returns the key of a custom resource's definition.
 #[must_use]
 pub fn definition(group: &str, plural: &str) -> Bytes {

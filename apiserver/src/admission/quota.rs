@@ -6,19 +6,24 @@
 
 pub(crate) mod measure;
 
+pub(crate) mod scopes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use manifests::kinds::GROUP;
 use manifests::resources::Milli;
 use serde_json::{Map, Value, json};
-use store::StoreView;
+use store::{KvItem, StoreView};
 
 pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object};
+use scopes::QuotaScopes;
 
 use crate::staged_txn::StagedTxn;
+
+const SERVICES: &str = "services";
 
 /// A write: the resource, and the object before and after.
 #[derive(Clone, Copy, Debug)]
@@ -33,11 +38,23 @@ pub(crate) struct QuotaChange<'a> {
     pub old: Option<&'a Value>,
     /// The object as it will be stored.
     pub new: &'a Value,
+    /// For the task of a Pod, the Pod's priority class.
+    pub priority_class: Option<&'a str>,
 }
 
 impl QuotaChange<'_> {
     fn is_task(&self) -> bool {
         self.group == GROUP && self.plural == "tasks"
+    }
+
+    fn is_service(&self) -> bool {
+        self.group.is_empty() && self.plural == SERVICES
+    }
+
+    fn task_usage(&self, task: &Value) -> Option<TaskQuotaUsage> {
+        let mut usage = self.is_task().then(|| TaskQuotaUsage::from_task(task))?;
+        usage.priority_class = self.priority_class.map(str::to_owned);
+        Some(usage)
     }
 }
 
@@ -46,8 +63,9 @@ impl QuotaChange<'_> {
 /// # Errors
 /// Returns the text that follows `is forbidden: ` in the response.
 pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
-    // Objects are counted when they are created. Later changes matter only for a task's resources.
-    if change.old.is_some() && !change.is_task() {
+    // Objects are counted when they are created. Later changes matter only for a task's resources
+    // and a Service's ports.
+    if change.old.is_some() && !change.is_task() && !change.is_service() {
         return Ok(());
     }
     let prefix = keys::object("", QUOTAS, Some(change.namespace), "");
@@ -59,10 +77,8 @@ pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result
     if quotas.is_empty() {
         return Ok(());
     }
-    let usage = change
-        .is_task()
-        .then(|| TaskQuotaUsage::from_task(change.new));
-    let before = change.old.map(TaskQuotaUsage::from_task);
+    let usage = change.task_usage(change.new);
+    let before = change.old.and_then(|old| change.task_usage(old));
     for (key, seen) in quotas {
         // The transaction is guarded only by quotas that count this change.
         let wanted = charges_for(&seen, change, usage.as_ref(), before.as_ref())?;
@@ -87,6 +103,9 @@ fn charges_for(
     before: Option<&TaskQuotaUsage>,
 ) -> Result<QuotaCharges, String> {
     let (mut wanted, mut unspecified) = (QuotaCharges::new(), Vec::new());
+    if usage.is_some_and(|usage| !QuotaScopes::of(quota).cover(usage)) {
+        return Ok(wanted);
+    }
     for (name, _) in hard(quota) {
         let Some(measure) = QuotaMeasure::parse(name) else {
             continue;
@@ -94,11 +113,15 @@ fn charges_for(
         if usage.is_some_and(|usage| usage.live && measure.is_unspecified(usage)) {
             unspecified.push(name.as_str());
         }
-        let now = measure.usage_of(change.group, change.plural, usage);
-        let then = match change.old {
-            Some(_) => measure.usage_of(change.group, change.plural, before),
-            None => Milli::ZERO,
+        let amount = |object: &Value, usage| {
+            let own = measure.usage_of(change.group, change.plural, usage);
+            match change.is_service() {
+                true => own.max(measure.usage_of_service(object)),
+                false => own,
+            }
         };
+        let now = amount(change.new, usage);
+        let then = change.old.map_or(Milli::ZERO, |old| amount(old, before));
         let added = now.saturating_sub(then);
         if !added.is_zero() {
             wanted.insert(name.clone(), (measure, added));
@@ -197,27 +220,29 @@ pub(crate) fn status(
         .into_iter()
         .filter_map(|name| Some((name, QuotaMeasure::parse(name)?)))
         .collect();
-    let weighs = |measure: &QuotaMeasure| {
-        matches!(
-            measure,
-            QuotaMeasure::Tasks
-                | QuotaMeasure::Pods
-                | QuotaMeasure::Requests(_)
-                | QuotaMeasure::Limits(_)
-        )
-    };
-    if measures.iter().any(|(_, measure)| weighs(measure)) {
+    if measures.iter().any(|(_, measure)| measure.is_of_tasks()) {
         cache.refresh(view, namespace);
     }
-    let mut used = Map::new();
+    let (scopes, mut used) = (QuotaScopes::of(quota), Map::new());
     for (name, measure) in measures {
         let amount = match &measure {
             QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
+            QuotaMeasure::LoadBalancers | QuotaMeasure::NodePorts => {
+                let prefix = keys::object("", SERVICES, Some(namespace), "");
+                let services = view.prefix(&prefix).map(|item| object::decode(&item));
+                sum(services.map(|service| measure.usage_of_service(&service)))
+            }
             QuotaMeasure::Tasks
             | QuotaMeasure::Pods
             | QuotaMeasure::Requests(_)
             | QuotaMeasure::Limits(_)
-            | QuotaMeasure::Unsupported => cache.sum(&measure),
+            | QuotaMeasure::Unsupported => {
+                let tasks = cache
+                    .tasks
+                    .values()
+                    .filter(|(_, usage)| scopes.cover(usage));
+                sum(tasks.map(|(_, usage)| measure.usage_of(GROUP, "tasks", Some(usage))))
+            }
         };
         used.insert(name.clone(), measure.format(amount).into());
     }
@@ -225,13 +250,14 @@ pub(crate) fn status(
 }
 
 fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli {
-    let found = view
-        .prefix(&keys::object(group, plural, Some(namespace), ""))
-        .count();
-    i64::try_from(found)
-        .ok()
-        .and_then(Milli::from_units)
-        .unwrap_or(Milli::MAX)
+    let prefix = keys::object(group, plural, Some(namespace), "");
+    measure::units(view.prefix(&prefix).count())
+}
+
+fn sum(amounts: impl Iterator<Item = Milli>) -> Milli {
+    amounts.fold(Milli::ZERO, |sum, one| {
+        sum.checked_add(one).unwrap_or(Milli::MAX)
+    })
 }
 
 impl QuotaUsageCache {
@@ -241,25 +267,28 @@ impl QuotaUsageCache {
             let known = before
                 .remove(&item.key)
                 .filter(|known| known.0 == item.mod_revision);
-            let known = known.unwrap_or_else(|| {
-                (
-                    item.mod_revision,
-                    TaskQuotaUsage::from_task(&object::decode(&item)),
-                )
-            });
+            let known = known.unwrap_or_else(|| (item.mod_revision, stored_usage(view, &item)));
             self.tasks.insert(item.key, known);
         }
     }
+}
 
-    fn sum(&self, measure: &QuotaMeasure) -> Milli {
-        let each = self
-            .tasks
-            .values()
-            .map(|(_, usage)| measure.usage_of(GROUP, "tasks", Some(usage)));
-        each.fold(Milli::ZERO, |sum, one| {
-            sum.checked_add(one).unwrap_or(Milli::MAX)
-        })
+fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
+    let task = object::decode(item);
+    let mut usage = TaskQuotaUsage::from_task(&task);
+    let [namespace, name] = ["namespace", "name"].map(|field| metadata::text(&task, field));
+    if usage.is_pod
+        && let Some(pod) = view.get(&keys::object("", "pods", Some(namespace), name))
+    {
+        usage.priority_class = priority_class(&object::decode(&pod)).map(str::to_owned);
     }
+    usage
+}
+
+/// Returns the `priorityClassName` of a Pod.
+#[must_use]
+pub(crate) fn priority_class(pod: &Value) -> Option<&str> {
+    pod["spec"]["priorityClassName"].as_str()
 }
 
 /// Recounts the quotas of a namespace. Every charged creation modifies its quota, so if the quota

@@ -47,6 +47,10 @@ mod typing;
 
 mod webhooks;
 
+mod workloads;
+
+mod workload_authors;
+
 use objects::body::{BodyMediaType, RawBody};
 use serde_json::{Value, json};
 

@@ -5,6 +5,7 @@
 //! Single writes, transactions, deletecollection, dry runs and the cluster's own writes all use it.
 //! Any replica plans; the leader orders the commits.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
 use jiff::Timestamp;
@@ -141,6 +142,7 @@ impl ApiEngine {
         let mut context = WriteContext {
             user: request.user,
             on_behalf_of: None,
+            withheld: BTreeSet::new(),
             authorizer: self.authorizer_at(&view),
             now: request.now,
             ids: IdSequence::new(request.seed),

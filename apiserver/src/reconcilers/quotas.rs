@@ -32,8 +32,9 @@ impl StoreReconciler for QuotaReconciler {
     }
 
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
-        let counts =
-            change.is_new || change.is_removed || matches!(change.parts.plural, "tasks" | QUOTAS);
+        let counts = change.is_new
+            || change.is_removed
+            || matches!(change.parts.plural, "tasks" | "services" | QUOTAS);
         change.parts.namespace.filter(|_| counts).map(Cow::from)
     }
 

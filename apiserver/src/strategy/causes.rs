@@ -55,6 +55,35 @@ impl FieldCauses {
             .push(StatusCause::new(path, format!("Not found: {value:?}")));
     }
 
+    /// Runs checks whose paths are relative to `path`.
+    pub(super) fn below(&mut self, path: &str, check: impl FnOnce(&mut Self)) {
+        let known = self.len();
+        check(self);
+        for cause in &mut self.0[known..] {
+            cause.field = format!("{path}.{}", cause.field);
+        }
+    }
+
+    /// Checks that an update leaves a field as it is.
+    pub(super) fn immutable<T: PartialEq + Serialize>(
+        &mut self,
+        path: impl Into<String>,
+        new: &T,
+        old: &T,
+    ) {
+        if new != old {
+            self.invalid(path, new, "field is immutable");
+        }
+    }
+
+    /// Checks the length of a list.
+    pub(super) fn at_most(&mut self, path: impl Into<String>, count: usize, count_max: usize) {
+        if count > count_max {
+            let text = format!("Too many: {count}: must have at most {count_max} items");
+            self.0.push(StatusCause::new(path, text));
+        }
+    }
+
     /// Rejects a field that Kubernetes has and Stoa does not act on, if it is set.
     pub(super) fn unsupported(&mut self, path: impl Into<String>, is_set: bool, advice: &str) {
         if is_set {

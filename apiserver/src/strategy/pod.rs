@@ -19,6 +19,8 @@ pub(crate) mod resources;
 
 mod update;
 
+pub(crate) mod template;
+
 mod columns;
 
 pub(crate) mod task;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::ReplicationController;
 use manifests::kinds::GROUP;
 use objects::registry::SpecialKind;
 use objects::status::{self, GroupResource, StatusError};
@@ -10,8 +12,9 @@ use objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, hooks, paired, versions};
-use crate::special::{definition, namespace, pod};
+use crate::special::{definition, namespace, pod, workload};
 use crate::staged_txn::StagedTxn;
+use crate::strategy;
 use crate::write::{FOREGROUND, ORPHAN, ObjectWrite, Options, WriteContext};
 
 /// Deletes the named object.
@@ -113,6 +116,11 @@ fn mark_or_remove(
         finalizers.extend(options.finalizer().map(String::from));
     }
     let is_first = !metadata::is_deleting(old);
+    let is_decided =
+        options.has_policy() || finalizers.iter().any(|f| f == ORPHAN || f == FOREGROUND);
+    if is_first && !is_decided && orphans_by_default(write, context) {
+        finalizers.push(ORPHAN.to_owned());
+    }
     if is_first
         && write.resource.special == SpecialKind::Definition
         && !finalizers
@@ -165,6 +173,13 @@ fn mark_or_remove(
     })
 }
 
+/// Kubernetes keeps this default of its early releases for two kinds.
+fn orphans_by_default(write: &ObjectWrite, context: &WriteContext<'_>) -> bool {
+    let resource = &write.resource;
+    let is_old = strategy::is::<Job>(resource) || strategy::is::<ReplicationController>(resource);
+    is_old && !context.user.is_system()
+}
+
 fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext<'_>) {
     if write.resource.generation {
         metadata::increment_generation(object);
@@ -200,6 +215,7 @@ fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext
 
 /// Removes an object.
 pub(crate) fn remove(staged: &mut StagedTxn, key: &Bytes) {
+    workload::remove_author(staged, key);
     staged.remove(key);
     if let Some(parts) = keys::parse(key).filter(|p| (p.group, p.plural) == (GROUP, "agents")) {
         // The next agent with this name is a different host.

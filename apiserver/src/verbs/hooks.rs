@@ -21,7 +21,7 @@ use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
 use crate::admission::{limits, policy, quota, type_checking};
 use crate::special::author::{self, is_rewritten_member};
 use crate::special::task::security;
-use crate::special::{agent, dangling, naming, pod, pool_access};
+use crate::special::{agent, dangling, naming, pod, pool_access, workload};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -87,6 +87,7 @@ pub(crate) fn validate(
     if sets_processes(write, context, old) {
         warnings.extend(security::check(staged, write, context, object, old)?);
     }
+    warnings.extend(workload::admit(staged, write, context, object, old)?);
     let pod_tasks = match write.is_pod() {
         true => pod::admission::validate(staged, write, context, object, old, &mut warnings)?,
         false => None,
@@ -121,6 +122,7 @@ pub(crate) fn validate(
             namespace: namespace(write),
             old: old.as_ref(),
             new,
+            priority_class: quota::priority_class(object),
         };
         quota::charge(staged, &change).map_err(|text| forbidden(write, object, &text))?;
     }
@@ -329,14 +331,15 @@ fn charge(
         namespace: namespace(write),
         old,
         new: object,
+        priority_class: None,
     };
     quota::charge(staged, &change).map_err(|text| forbidden(write, object, &text))
 }
 
 /// Returns true if quotas and limits apply to this write.
 fn is_enforced(write: &ObjectWrite, context: &WriteContext<'_>, old: Option<&Value>) -> bool {
-    let made_by_controllers =
-        write.is_task() && (old.is_none() || is_rewritten_member(write, context.user));
+    let made_by_controllers = old.is_none() && (write.is_task() || context.on_behalf_of.is_some())
+        || is_rewritten_member(write, context.user);
     write.subresource.is_empty()
         && !context.user.is_in(AGENTS)
         && (!context.user.is_system() || made_by_controllers)

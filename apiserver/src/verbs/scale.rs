@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, apply as apply_verb, patch, update, versions};
 use crate::staged_txn::StagedTxn;
+use crate::strategy;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// The Scale of an object.
@@ -28,7 +29,10 @@ pub(crate) fn read(resource: &ResourceDescriptor, object: &Value) -> Result<Valu
     })?;
     let mut status = json!({"replicas": at(&paths.status).and_then(Value::as_i64).unwrap_or(0)});
     if let Some(selector) = paths.selector.as_deref().and_then(at) {
-        status["selector"] = selector.clone();
+        status["selector"] = match strategy::find(resource) {
+            Some(_) => strategy::workloads::format_stored_selector(selector).into(),
+            None => selector.clone(),
+        };
     }
     let mut head = serde_json::Map::new();
     for field in [

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use k8s_openapi::api::apps::v1::Deployment;
 use objects::body::BodyMediaType;
 use objects::metadata;
 use objects::registry::SpecialKind;
@@ -71,7 +72,7 @@ pub(crate) fn replace(
     warnings.extend(hooks::mutate(staged, write, context, &mut new, Some(old))?);
     if write.subresource.is_empty() {
         // Admission may have filled in what the request left out.
-        if resource.generation && !validation::differs_beyond_status(resource, old, &new) {
+        if resource.generation && !starts_generation(write, old, &new, context) {
             new["metadata"]["generation"] = old["metadata"]["generation"].clone();
         }
         special::task::apply_spec_change(staged, resource, &mut new, old, context.user)?;
@@ -184,10 +185,23 @@ fn merge_main_resource(
         }
         check_finalizers(write, old, new)?;
     }
-    if resource.generation && validation::differs_beyond_status(resource, old, new) {
+    if resource.generation && starts_generation(write, old, new, context) {
         metadata::increment_generation(new);
     }
     Ok(())
+}
+
+/// A user's annotations on a Deployment count too, because its controller copies them.
+fn starts_generation(
+    write: &ObjectWrite,
+    old: &Value,
+    new: &Value,
+    context: &WriteContext<'_>,
+) -> bool {
+    validation::differs_beyond_status(&write.resource, old, new)
+        || strategy::is::<Deployment>(&write.resource)
+            && !context.user.is_system()
+            && old["metadata"]["annotations"] != new["metadata"]["annotations"]
 }
 
 /// Checks that name, namespace and uid are unchanged, and that the version is the present one.
@@ -243,14 +257,17 @@ fn with_status(old: &Value, new: &Value) -> Value {
 }
 
 /// Copies labels and annotations from the body of a status write, if the kind allows that. The
-/// cluster's own components send only the status, so they never change them.
+/// cluster's own components send only the status, so they never change them, except that the
+/// controller of a Deployment writes its revision this way.
 fn with_labels_and_annotations(
     write: &ObjectWrite,
     mut object: Value,
     body: &Value,
     context: &WriteContext<'_>,
 ) -> Value {
-    if !write.resource.status_writes_metadata() || context.user.is_system() {
+    let has_revision =
+        strategy::is::<Deployment>(&write.resource) && body["metadata"]["annotations"].is_object();
+    if !write.resource.status_writes_metadata() || context.user.is_system() && !has_revision {
         return object;
     }
     let metadata = metadata::map_mut(&mut object);

@@ -18,6 +18,8 @@ const CONCURRENCY: usize = 50;
 /// The namespace finalizer that this module removes.
 const KUBERNETES_FINALIZER: &str = "kubernetes";
 
+const PODS: &str = "pods";
+
 /// Maximum number of attempts to remove the finalizer if the write keeps conflicting.
 const FINALIZE_ATTEMPTS: usize = 5;
 
@@ -34,6 +36,10 @@ pub(super) async fn purge(client: &Client, namespace: &str) -> NamespaceContents
     };
     // A failure for one kind must not block the deletion of the others.
     for resource in resources {
+        // As in Kubernetes, Pods keep their NetworkPolicies and configuration until they have stopped.
+        if left.by_resource.contains_key(PODS) {
+            break;
+        }
         let api = Api::namespaced_with(client.clone(), namespace, &resource);
         let name = match resource.group.as_str() {
             "" => resource.plural,
@@ -59,6 +65,7 @@ pub(super) async fn purge(client: &Client, namespace: &str) -> NamespaceContents
     left
 }
 
+/// Returns the kinds to purge, Pods first.
 async fn namespaced_resources(client: &Client) -> Result<Vec<ApiResource>, Error> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let resources = discovery
@@ -69,7 +76,9 @@ async fn namespaced_resources(client: &Client) -> Result<Vec<ApiResource>, Error
             && capabilities.supports_operation(verbs::LIST)
             && capabilities.supports_operation(verbs::DELETE)
     });
-    Ok(fit.map(|(resource, _)| resource).collect())
+    let mut resources: Vec<ApiResource> = fit.map(|(resource, _)| resource).collect();
+    resources.sort_by_key(|resource| !(resource.group.is_empty() && resource.plural == PODS));
+    Ok(resources)
 }
 
 /// Deletes all objects of one kind. Returns those that remain, and the error if the server rejected

@@ -10,6 +10,7 @@ mod api;
 mod mesos;
 mod tenant;
 mod transport;
+mod workloads;
 
 use harness::cluster::{ClusterConfig, TestCluster};
 use harness::{TestResult, error, host};
@@ -68,6 +69,8 @@ fn tenant_cannot_read_or_change_another_tenant() {
                 after.keys()
             )
         })?;
+        let client = transport::IsolationClient::new(&cluster, &leader, &b.token).await?;
+        workloads::check_templates(&admin, &client).await?;
         cluster.finish();
         Ok(())
     });

@@ -17,6 +17,10 @@ mod service;
 
 pub mod pod;
 
+mod workloads;
+
+mod autoscaler;
+
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::Resource;
@@ -51,6 +55,8 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
         ];
         let all = all.into_iter().chain(event::descriptors());
         let all = all.chain(pod::descriptors());
+        let all = all.chain(workloads::descriptors());
+        let all = all.chain(autoscaler::descriptors());
         let all = all.chain(rbac::descriptors());
         let all = all.chain(admission::descriptors());
         let all = all.chain(certificates::descriptors());

@@ -20,8 +20,22 @@ pub(crate) const EVENT_SOURCE_PATHS: [&str; 2] = ["source.component", "reporting
 pub struct ResourceView {
     /// The resource that stores the objects.
     pub stored: Arc<ResourceDescriptor>,
+    /// How its objects are converted.
+    pub conversion: ViewConversion,
+}
+
+/// How a view converts objects.
+#[derive(Clone, Copy, Debug)]
+pub enum ViewConversion {
     /// Field names in this view, and their stored names.
-    pub renames: &'static [(&'static str, &'static str)],
+    Renames(&'static [(&'static str, &'static str)]),
+    /// For a view whose fields have another structure.
+    Functions {
+        /// Converts an object of the view.
+        to_stored: fn(&mut Value),
+        /// Converts a stored object.
+        to_view: fn(&mut Value),
+    },
 }
 
 impl ResourceDescriptor {
@@ -40,7 +54,10 @@ impl ResourceDescriptor {
     /// Converts an object of this view to its stored form.
     pub fn to_stored(&self, object: &mut Value) {
         if let Some(view) = &self.view {
-            rename(object, view.renames.iter().copied());
+            match view.conversion {
+                ViewConversion::Renames(names) => rename(object, names.iter().copied()),
+                ViewConversion::Functions { to_stored, .. } => to_stored(object),
+            }
             object["apiVersion"] = view.stored.api_version().into();
         }
     }
@@ -48,10 +65,15 @@ impl ResourceDescriptor {
     /// Converts a stored object to this view. Other values stay unchanged.
     pub fn to_view(&self, object: &mut Value) {
         if let Some(view) = self.view.as_ref().filter(|_| object["kind"] == *self.kind) {
-            rename(
-                object,
-                view.renames.iter().map(|(shown, stored)| (*stored, *shown)),
-            );
+            match view.conversion {
+                ViewConversion::Renames(names) => {
+                    rename(
+                        object,
+                        names.iter().map(|(shown, stored)| (*stored, *shown)),
+                    );
+                }
+                ViewConversion::Functions { to_view, .. } => to_view(object),
+            }
             object["apiVersion"] = self.api_version().into();
         }
     }
@@ -62,11 +84,15 @@ impl ResourceDescriptor {
         if self.special == SpecialKind::Event && path == "source" {
             return Cow::Borrowed(EVENT_SOURCE);
         }
-        let Some(view) = &self.view else {
+        if self.special == SpecialKind::Typed && path == "status.successful" {
+            return Cow::Borrowed("status.succeeded");
+        }
+        let Some(ViewConversion::Renames(names)) = self.view.as_ref().map(|view| view.conversion)
+        else {
             return Cow::Borrowed(path);
         };
         let (first, rest) = path.split_at(path.find('.').unwrap_or(path.len()));
-        let renamed = view.renames.iter().find(|(shown, _)| *shown == first);
+        let renamed = names.iter().find(|(shown, _)| *shown == first);
         renamed.map_or(Cow::Borrowed(path), |(_, stored)| {
             format!("{stored}{rest}").into()
         })

@@ -109,9 +109,12 @@ fn parse_requirement(
             path, resource,
         )));
     }
-    // These fields of Pods and Nodes are absent when they are false.
-    let is_flag = matches!(path, "spec.hostNetwork" | "spec.unschedulable");
-    let is_absent = resource.special == SpecialKind::Typed && is_flag && raw == "false";
+    // These fields of Pods, Nodes and Jobs are absent when they have these values.
+    let is_zero = matches!(
+        (path, raw),
+        ("spec.hostNetwork" | "spec.unschedulable", "false") | ("status.successful", "0")
+    );
+    let is_absent = resource.special == SpecialKind::Typed && is_zero;
     Ok(FieldRequirement {
         path: resource.stored_path(path).into_owned(),
         equal: op != "!=",

@@ -23,6 +23,10 @@ pub(crate) enum QuotaMeasure {
     Requests(String),
     /// The sum of the limits of non-terminal tasks.
     Limits(String),
+    /// Services of type LoadBalancer.
+    LoadBalancers,
+    /// The node ports of Services.
+    NodePorts,
     /// A Kubernetes resource that Stoa does not have. Its usage is always zero.
     Unsupported,
 }
@@ -37,14 +41,8 @@ const CORE_RESOURCES: [&str; 6] = [
     "services",
 ];
 
-/// Kubernetes quota resources that Stoa does not have.
-const UNSUPPORTED: [&str; 5] = [
-    "ephemeral-storage",
-    "requests.ephemeral-storage",
-    "requests.storage",
-    "services.loadbalancers",
-    "services.nodeports",
-];
+/// Kubernetes' name for `disk`.
+const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
 /// Parts of the names of entries for one storage class or device class. Stoa has neither.
 const UNSUPPORTED_CLASSES: [&str; 2] = [
@@ -63,18 +61,26 @@ impl QuotaMeasure {
         if CORE_RESOURCES.contains(&name) {
             return Some(Self::Count(String::new(), name.to_owned()));
         }
-        if UNSUPPORTED.contains(&name)
+        if name == "requests.storage"
             || UNSUPPORTED_CLASSES.iter().any(|infix| name.contains(infix))
         {
             return Some(Self::Unsupported);
         }
-        if name == "pods" {
-            return Some(Self::Pods);
+        match name {
+            "pods" => return Some(Self::Pods),
+            "tasks" => return Some(Self::Tasks),
+            "services.loadbalancers" => return Some(Self::LoadBalancers),
+            "services.nodeports" => return Some(Self::NodePorts),
+            _ => {}
         }
-        if name == "tasks" {
-            return Some(Self::Tasks);
-        }
-        let wanted = |name: &str| (!name.is_empty()).then(|| canonical(name).to_owned());
+        let canonical = |name| {
+            if name == EPHEMERAL_STORAGE {
+                DISK
+            } else {
+                canonical(name)
+            }
+        };
+        let wanted = |name| Some(canonical(name).to_owned()).filter(|name| !name.is_empty());
         if let Some(resource) = name.strip_prefix("limits.") {
             return wanted(resource).map(Self::Limits);
         }
@@ -112,7 +118,12 @@ impl QuotaMeasure {
     pub(crate) fn format(&self, amount: Milli) -> String {
         match self {
             Self::Requests(name) | Self::Limits(name) => amount_text(name, amount),
-            Self::Count(..) | Self::Tasks | Self::Pods | Self::Unsupported => amount.to_string(),
+            Self::Count(..)
+            | Self::Tasks
+            | Self::Pods
+            | Self::LoadBalancers
+            | Self::NodePorts
+            | Self::Unsupported => amount.to_string(),
         }
     }
 
@@ -130,8 +141,38 @@ impl QuotaMeasure {
             Self::Pods if live.is_some_and(|usage| usage.is_pod) => ONE,
             Self::Requests(name) => live.map_or(Milli::ZERO, |usage| usage.request(name)),
             Self::Limits(name) => live.map_or(Milli::ZERO, |usage| usage.limit(name)),
-            Self::Count(..) | Self::Tasks | Self::Pods | Self::Unsupported => Milli::ZERO,
+            Self::Count(..)
+            | Self::Tasks
+            | Self::Pods
+            | Self::LoadBalancers
+            | Self::NodePorts
+            | Self::Unsupported => Milli::ZERO,
         }
+    }
+
+    /// Returns how much a Service counts towards this entry, besides being one object.
+    pub(super) fn usage_of_service(&self, service: &Value) -> Milli {
+        let spec = &service["spec"];
+        let is_balanced = spec["type"] == "LoadBalancer";
+        let count = if *self == Self::NodePorts && (is_balanced || spec["type"] == "NodePort") {
+            let ports = spec["ports"].as_array().into_iter().flatten();
+            let allocates = spec["allocateLoadBalancerNodePorts"] != false;
+            ports
+                .filter(|port| allocates || port["nodePort"].as_i64() > Some(0))
+                .count()
+        } else {
+            usize::from(*self == Self::LoadBalancers && is_balanced)
+        };
+        units(count)
+    }
+
+    /// Returns true if the entry is a sum over tasks, which a scope can restrict.
+    #[must_use]
+    pub(crate) fn is_of_tasks(&self) -> bool {
+        matches!(
+            self,
+            Self::Tasks | Self::Pods | Self::Requests(_) | Self::Limits(_)
+        )
     }
 
     /// Returns true if the task does not specify this resource and would therefore escape the
@@ -145,9 +186,19 @@ impl QuotaMeasure {
                 let by_request = !usage.is_pod && name == MEM && usage.requests.contains_key(MEM);
                 !(usage.limits.contains_key(name) || by_request)
             }
-            Self::Count(..) | Self::Tasks | Self::Pods | Self::Unsupported => false,
+            Self::Count(..)
+            | Self::Tasks
+            | Self::Pods
+            | Self::LoadBalancers
+            | Self::NodePorts
+            | Self::Unsupported => false,
         }
     }
+}
+
+pub(super) fn units(count: usize) -> Milli {
+    let units = i64::try_from(count).ok().and_then(Milli::from_units);
+    units.unwrap_or(Milli::MAX)
 }
 
 pub(super) const ONE: Milli = match Milli::from_units(1) {
@@ -159,7 +210,11 @@ pub(super) const ONE: Milli = match Milli::from_units(1) {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TaskQuotaUsage {
     pub(super) live: bool,
-    is_pod: bool,
+    pub(super) is_pod: bool,
+    pub(super) has_deadline: bool,
+    pub(super) has_cross_namespace_affinity: bool,
+    /// The `priorityClassName` of its Pod, which the task does not have.
+    pub(super) priority_class: Option<String>,
     requests: BTreeMap<String, Milli>,
     limits: BTreeMap<String, Milli>,
 }
@@ -178,10 +233,17 @@ impl TaskQuotaUsage {
         limits.extend(amounts(task.pointer("/spec/limits")));
         Self {
             is_pod,
+            has_deadline: task.pointer("/spec/pod/activeDeadline").is_some(),
+            has_cross_namespace_affinity: names_namespaces(&task["spec"]["affinity"]),
+            priority_class: None,
             live: !state.unwrap_or_default().is_terminal(),
             requests: amounts(task.pointer("/spec/resources")),
             limits,
         }
+    }
+
+    pub(super) fn is_best_effort(&self) -> bool {
+        self.request(CPUS).is_zero() && self.request(MEM).is_zero()
     }
 
     fn request(&self, name: &str) -> Milli {
@@ -199,4 +261,17 @@ impl TaskQuotaUsage {
             }
         })
     }
+}
+
+/// Returns true if any term of an affinity lists or selects namespaces.
+fn names_namespaces(affinity: &Value) -> bool {
+    if let Some(items) = affinity.as_array() {
+        return items.iter().any(names_namespaces);
+    }
+    let mut fields = affinity.as_object().into_iter().flatten();
+    fields.any(|(name, inner)| match name.as_str() {
+        "namespaces" | "namespaceSelector" => true,
+        "labelSelector" => false,
+        _ => names_namespaces(inner),
+    })
 }

@@ -35,7 +35,11 @@ fn names_of_entries() {
             "requests.example.com/fpga",
             Some(QuotaMeasure::Requests(text("example.com/fpga"))),
         ),
-        ("services.nodeports", Some(QuotaMeasure::Unsupported)),
+        ("services.nodeports", Some(QuotaMeasure::NodePorts)),
+        (
+            "ephemeral-storage",
+            Some(QuotaMeasure::Requests(text("disk"))),
+        ),
         ("count/", None),
         ("limits.", None),
         ("fridges", None),
@@ -82,6 +86,7 @@ fn outcome(quota: &Value, old: Option<&Value>, new: &Value) -> Result<Value, Str
         namespace: "default",
         old,
         new,
+        priority_class: None,
     };
     let usage = TaskQuotaUsage::from_task(new);
     let before = old.map(TaskQuotaUsage::from_task);

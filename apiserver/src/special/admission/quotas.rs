@@ -1,10 +1,12 @@
 //! ResourceQuota.
 
+use k8s_openapi::api::core::v1::ScopedResourceSelectorRequirement;
 use objects::status::StatusCause;
 use serde_json::Value;
 
 use super::amounts_as_text;
 use crate::admission::quota::QuotaMeasure;
+use crate::admission::quota::scopes::{BEST_EFFORT, PRIORITY_CLASS, QuotaScopes, SCOPE_NAMES};
 
 /// Converts quantities to strings.
 pub(super) fn complete(object: &mut Value) {
@@ -29,15 +31,53 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
             }
         }
     }
-    let spec = &object["spec"];
-    for field in ["scopes", "scopeSelector"] {
-        let empty = spec
-            .get(field)
-            .is_none_or(|value| value.is_null() || value.as_array().is_some_and(Vec::is_empty));
-        if !empty {
-            const TEXT: &str = "scopes are not supported; use one namespace for each quota";
-            causes.push(StatusCause::forbidden(format!("spec.{field}"), TEXT));
-        }
-    }
+    causes.extend(check_scopes(object));
     causes
+}
+
+fn check_scopes(quota: &Value) -> Vec<StatusCause> {
+    let QuotaScopes(scopes) = QuotaScopes::of(quota);
+    let named_count = quota["spec"]["scopes"].as_array().map_or(0, Vec::len);
+    let problems = scopes.iter().enumerate().filter_map(|(n, scope)| {
+        let path = if n < named_count {
+            "spec.scopes"
+        } else {
+            "spec.scopeSelector.matchExpressions"
+        };
+        let opposite = format!("Not{}", scope.scope_name);
+        let problem = match scopes.iter().any(|other| other.scope_name == opposite) {
+            true => "conflicting scopes",
+            false => scope_problem(quota, scope)?,
+        };
+        Some(StatusCause::invalid(
+            path,
+            &scope.scope_name.as_str().into(),
+            problem,
+        ))
+    });
+    problems.collect()
+}
+
+fn scope_problem(quota: &Value, scope: &ScopedResourceSelectorRequirement) -> Option<&'static str> {
+    let (name, has_values) = (
+        &*scope.scope_name,
+        scope.values.iter().any(|all| !all.is_empty()),
+    );
+    let entries = quota["spec"]["hard"].as_object().into_iter().flatten();
+    let mut measures = entries.filter_map(|(entry, _)| QuotaMeasure::parse(entry));
+    let applies = |measure: QuotaMeasure| match name {
+        BEST_EFFORT => matches!(measure, QuotaMeasure::Pods | QuotaMeasure::Tasks),
+        _ => measure.is_of_tasks(),
+    };
+    match (name, &*scope.operator, has_values) {
+        _ if !SCOPE_NAMES.contains(&name) => Some("unsupported scope"),
+        _ if !measures.all(applies) => Some("unsupported scope applied to resource"),
+        (_, "Exists", false)
+        | (PRIORITY_CLASS, "DoesNotExist", false)
+        | (PRIORITY_CLASS, "In" | "NotIn", true) => None,
+        (PRIORITY_CLASS, ..) => {
+            Some("needs the operator In or NotIn with values, or Exists or DoesNotExist without")
+        }
+        _ => Some("needs the operator Exists, without values"),
+    }
 }

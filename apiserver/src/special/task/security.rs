@@ -4,7 +4,7 @@
 //!
 //! Both skip unchanged processes, so that other users may stop a task or change its priority.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::SeccompProfile;
 use manifests::kinds::{GROUP, TaskSpec};
@@ -92,8 +92,7 @@ pub(crate) fn confine_pod(
     spec: &mut TaskSpec,
 ) {
     let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
-    let lacks =
-        |permission| is_enforced || !host_permissions::may_use(namespace, context, permission);
+    let lacks = |permission| is_enforced || is_withheld(namespace, context, permission);
     if !spec.has_host_command() {
         if lacks(PRIVILEGED) {
             let profile = SeccompProfile {
@@ -108,6 +107,49 @@ pub(crate) fn confine_pod(
     } else if lacks(AGENT_USERS) && namespace_user_conflict(spec).is_none() {
         spec.namespace_user = Some(true);
     }
+}
+
+/// Returns the permissions for whose lack [`confine_pod`] confines the requester's Pods.
+pub(crate) fn withheld_permissions(
+    namespace: &str,
+    context: &WriteContext<'_>,
+) -> BTreeSet<String> {
+    let all = [AGENT_USERS, PRIVILEGED].into_iter();
+    let withheld = all.filter(|permission| is_withheld(namespace, context, permission));
+    withheld.map(str::to_owned).collect()
+}
+
+fn is_withheld(namespace: &str, context: &WriteContext<'_>, permission: &str) -> bool {
+    context.withheld.contains(permission)
+        || !host_permissions::may_use(namespace, context, permission)
+}
+
+/// Checks the template of a workload, given with its path. Returns warnings. As in Kubernetes, the
+/// enforced level rejects only the Pods, because a webhook may still complete them.
+///
+/// # Errors
+/// 403, listing the missing permissions.
+pub(crate) fn check_template(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    name: &str,
+    spec: (String, TaskSpec),
+) -> Result<Vec<String>, StatusError> {
+    let (namespace, specs) = (write.namespace.as_deref().unwrap_or_default(), [spec]);
+    if let Some(text) = host_permissions::missing_permissions(namespace, context, &specs) {
+        return Err(StatusError::forbidden(
+            &write.resource.group_resource(),
+            name,
+            &text,
+        ));
+    }
+    let levels = levels(staged, namespace);
+    let found = violations(levels.enforce, &specs).or_else(|| violations(levels.warn, &specs));
+    Ok(found
+        .map(|text| format!("would violate {text}"))
+        .into_iter()
+        .collect())
 }
 
 /// Checks the processes that a write creates or changes. Returns warnings.

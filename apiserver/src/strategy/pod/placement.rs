@@ -232,7 +232,11 @@ fn pod_affinity(
     }
 }
 
-fn selector(causes: &mut FieldCauses, path: &str, selector: Option<&LabelSelector>) {
+pub(in crate::strategy) fn selector(
+    causes: &mut FieldCauses,
+    path: &str,
+    selector: Option<&LabelSelector>,
+) {
     let Some(selector) = selector else { return };
     causes.labels(
         &format!("{path}.matchLabels"),

@@ -16,7 +16,7 @@ use objects::status::{GroupResource, StatusError};
 
 use super::{RemovedObjects, new_metadata, put, remove};
 use crate::special::pod::{admission, is_pod_task, read_task, task_key, updated_task_spec};
-use crate::special::pool_access;
+use crate::special::{pool_access, workload};
 use crate::staged_txn::StagedTxn;
 use crate::strategy;
 use crate::strategy::pod::status;
@@ -168,6 +168,8 @@ fn new_task(
         let text = "a Task has this name, and a Pod runs as the Task of its own name; rename the Pod or delete the Task";
         return Err(StatusError::conflict(&pods, name, text));
     }
+    // A transaction may create the Pods of many authors.
+    workload::act_for_owner(staged, context, namespace, &pod.metadata)?;
     let mut spec = admission::new_task_spec(staged, context, pod);
     let pool = PodAnnotations::of(pod)
         .pool

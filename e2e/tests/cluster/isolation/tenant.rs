@@ -9,6 +9,7 @@ use kube::Client;
 use serde_json::{Value, json};
 
 use super::api::Resource;
+use super::workloads;
 
 /// The annotation that keeps changing.
 const ROUND_ANNOTATION: &str = "round";
@@ -39,6 +40,12 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
         }
         (_, "pods") => json!({"spec": pod}),
         (_, "podtemplates") => json!({"template": {"spec": pod}}),
+        (_, "controllerrevisions") => json!({"revision": 1, "data": {"marker": marker}}),
+        (_, "horizontalpodautoscalers") => {
+            let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "x"});
+            json!({"spec": {"scaleTargetRef": target, "maxReplicas": 2}})
+        }
+        (_, plural) if workloads::is_workload(plural) => workloads::idle_sample(plural, pod),
         (_, "frameworks") => json!({"spec": {"pool": namespace}}),
         (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
         (_, "volumes") => json!({"spec": {"agent": "a1", "pool": namespace, "size": "1Mi"}}),
@@ -139,7 +146,8 @@ impl IsolationTenant {
         }
     }
 
-    /// Returns the objects without their volatile fields. Offers and cluster events are omitted.
+    /// Returns the objects without their volatile fields. Offers, and the events and revisions that
+    /// the cluster writes, are omitted.
     pub(super) async fn snapshot(
         &self,
         admin: &Client,
@@ -151,10 +159,11 @@ impl IsolationTenant {
             let mut list = connect::get_json(admin, &collection).await?;
             for mut object in std::mem::take(list["items"].as_array_mut().unwrap()) {
                 let name = object["metadata"]["name"].as_str().unwrap().to_owned();
-                if resource.plural == "events" && name != "x" {
+                if matches!(&*resource.plural, "events" | "controllerrevisions") && name != "x" {
                     continue;
                 }
-                for field in ["resourceVersion", "managedFields"] {
+                // The annotations of a Deployment count towards its generation.
+                for field in ["resourceVersion", "managedFields", "generation"] {
                     object["metadata"][field].take();
                 }
                 object["metadata"]["annotations"][ROUND_ANNOTATION].take();

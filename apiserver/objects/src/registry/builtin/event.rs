@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::events::v1::Event as NewEvent;
 
 use super::{base_descriptor, column, parse_path, path_column, schema_of, wide};
-use crate::registry::view::ResourceView;
+use crate::registry::view::{ResourceView, ViewConversion};
 use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
 /// API group of the newer Event version.
@@ -40,7 +40,7 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 2] {
     let stored = core();
     let view = ResourceView {
         stored: Arc::new(stored.clone()),
-        renames: RENAMES,
+        conversion: ViewConversion::Renames(RENAMES),
     };
     let newer = ResourceDescriptor {
         selectable: selectable("regarding", &["reason", "reportingController", "type"]),

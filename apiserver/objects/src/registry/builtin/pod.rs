@@ -6,7 +6,7 @@ use k8s_openapi::api::scheduling::v1::PriorityClass;
 use serde_json::json;
 
 use super::{age_column, base_descriptor, column, computed, path_column, typed, wide};
-use crate::registry::{Column, ColumnSource, ResourceDescriptor, Subresources};
+use crate::registry::{ColumnSource, ResourceDescriptor, Subresources};
 
 /// The API group of the metrics that `kubectl top` reads.
 pub const METRICS_GROUP: &str = "metrics.k8s.io";

@@ -1,0 +1,64 @@
+//! The scopes of a quota, which restrict it to some Pods. A Task that runs no Pod counts as a Pod
+//! without a deadline and without a priority class.
+
+use k8s_openapi::api::core::v1::{ResourceQuotaSpec, ScopedResourceSelectorRequirement};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::TaskQuotaUsage;
+
+/// The only scope that has values.
+pub(crate) const PRIORITY_CLASS: &str = "PriorityClass";
+
+/// The scope of Pods that request neither CPU nor memory.
+pub(crate) const BEST_EFFORT: &str = "BestEffort";
+
+/// The names of all scopes.
+pub(crate) const SCOPE_NAMES: [&str; 6] = [
+    BEST_EFFORT,
+    "CrossNamespacePodAffinity",
+    "NotBestEffort",
+    "NotTerminating",
+    PRIORITY_CLASS,
+    "Terminating",
+];
+
+/// The requirements of `spec.scopes` and `spec.scopeSelector` together.
+#[derive(Debug)]
+pub(crate) struct QuotaScopes(pub(crate) Vec<ScopedResourceSelectorRequirement>);
+
+impl QuotaScopes {
+    /// Reads the scopes of a quota.
+    #[must_use]
+    pub(crate) fn of(quota: &Value) -> Self {
+        let spec = &quota["spec"];
+        let spec = json!({"scopes": spec["scopes"], "scopeSelector": spec["scopeSelector"]});
+        let spec = ResourceQuotaSpec::deserialize(spec).unwrap_or_default();
+        let exists = |scope_name| ScopedResourceSelectorRequirement {
+            scope_name,
+            operator: "Exists".to_owned(),
+            values: None,
+        };
+        let selected = spec.scope_selector.and_then(|own| own.match_expressions);
+        let named = spec.scopes.into_iter().flatten().map(exists);
+        Self(named.chain(selected.into_iter().flatten()).collect())
+    }
+
+    /// Returns true if the task meets every requirement.
+    pub(super) fn cover(&self, task: &TaskQuotaUsage) -> bool {
+        self.0.iter().all(|one| {
+            let class = task.priority_class.as_ref();
+            let is_listed = || one.values.iter().flatten().any(|own| Some(own) == class);
+            match (&*one.scope_name, &*one.operator) {
+                ("Terminating", _) => task.has_deadline,
+                ("NotTerminating", _) => !task.has_deadline,
+                (BEST_EFFORT, _) => task.is_best_effort(),
+                ("NotBestEffort", _) => !task.is_best_effort(),
+                (PRIORITY_CLASS, "In") => is_listed(),
+                (PRIORITY_CLASS, "NotIn") => !is_listed(),
+                (PRIORITY_CLASS, operator) => class.is_some() == (operator == "Exists"),
+                _ => task.has_cross_namespace_affinity,
+            }
+        })
+    }
+}

@@ -1,0 +1,240 @@
+//! The kinds whose controllers create Pods, one file each. This file has the rules that they share.
+
+mod replica_set;
+
+mod deployment;
+
+mod stateful_set;
+
+mod daemon_set;
+
+mod revision;
+
+mod job;
+
+mod job_policies;
+
+mod cron_job;
+
+mod autoscaler;
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
+    LabelSelector, LabelSelectorRequirement, ObjectMeta,
+};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::FieldCauses;
+use super::pod::{placement, template};
+
+type Labels = BTreeMap<String, String>;
+
+const NONE: &str = "<none>";
+
+const ROLLING_UPDATE: &str = "RollingUpdate";
+
+/// A controller compares the status that it computes with the stored one, so nothing may change it.
+const STATUS: &[&str] = &["/status"];
+
+/// Formats the stored selector of a workload as the parameter `labelSelector` takes it. That of a
+/// ReplicationController is a plain map.
+#[must_use]
+pub(crate) fn format_stored_selector(stored: &Value) -> String {
+    let selector = Labels::deserialize(stored).map(|labels| selector_of(Some(&labels)));
+    let selector = selector.or_else(|_| LabelSelector::deserialize(stored));
+    format_selector(&selector.unwrap_or_default())
+}
+
+fn selector_of(labels: Option<&Labels>) -> LabelSelector {
+    LabelSelector {
+        match_labels: labels.cloned(),
+        match_expressions: None,
+    }
+}
+
+fn format_selector(selector: &LabelSelector) -> String {
+    let labels = selector.match_labels.iter().flatten();
+    let labels = labels.map(|(key, value)| (key, format!("{key}={value}")));
+    let expressions = selector.match_expressions.iter().flatten();
+    let expressions = expressions.map(|one| (&one.key, format_requirement(one)));
+    let mut terms: Vec<_> = labels.chain(expressions).collect();
+    terms.sort_by_key(|(key, _)| *key);
+    let terms: Vec<String> = terms.into_iter().map(|(_, text)| text).collect();
+    terms.join(",")
+}
+
+fn format_requirement(requirement: &LabelSelectorRequirement) -> String {
+    let (key, mut values) = (
+        &requirement.key,
+        requirement.values.clone().unwrap_or_default(),
+    );
+    values.sort();
+    match requirement.operator.as_str() {
+        "Exists" => key.clone(),
+        "DoesNotExist" => format!("!{key}"),
+        other => format!("{key} {} ({})", other.to_lowercase(), values.join(",")),
+    }
+}
+
+fn selects(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
+    let get = |key: &String| labels?.get(key);
+    let is_met = |one: &LabelSelectorRequirement| {
+        let is_listed = one
+            .values
+            .iter()
+            .flatten()
+            .any(|own| Some(own) == get(&one.key));
+        match one.operator.as_str() {
+            "In" => is_listed,
+            "NotIn" => !is_listed,
+            "Exists" => get(&one.key).is_some(),
+            _ => get(&one.key).is_none(),
+        }
+    };
+    let mut equalities = selector.match_labels.iter().flatten();
+    equalities.all(|(key, value)| get(key) == Some(value))
+        && selector.match_expressions.iter().flatten().all(is_met)
+}
+
+fn labels_of(template: &PodTemplateSpec) -> Option<&Labels> {
+    template.metadata.as_ref()?.labels.as_ref()
+}
+
+/// Gives an object without labels those of its template.
+fn default_labels(metadata: &mut ObjectMeta, template: &PodTemplateSpec) {
+    if metadata.labels.as_ref().is_none_or(Labels::is_empty) {
+        metadata.labels = labels_of(template).cloned();
+    }
+}
+
+/// Checks `spec.selector`, and that it selects the Pods of the template.
+fn validate_selector(causes: &mut FieldCauses, selector: &LabelSelector, pods: &PodTemplateSpec) {
+    placement::selector(causes, "spec.selector", Some(selector));
+    if !selects(selector, labels_of(pods)) {
+        let text = "`selector` does not match template `labels`";
+        causes.invalid("spec.template.metadata.labels", labels_of(pods), text);
+    }
+}
+
+/// Checks the selector and the template of a kind whose Pods run until they are deleted.
+fn validate_replicated(
+    causes: &mut FieldCauses,
+    kind: &str,
+    selector: &LabelSelector,
+    pods: &PodTemplateSpec,
+) {
+    if *selector == LabelSelector::default() {
+        causes.required("spec.selector", "must select the labels of the template");
+    }
+    validate_selector(causes, selector, pods);
+    template::validate(causes, "spec.template", pods);
+    let Some(spec) = &pods.spec else { return };
+    let policy = spec.restart_policy.as_deref();
+    causes.one_of("spec.template.spec.restartPolicy", policy, &["Always"]);
+    if spec.active_deadline_seconds.is_some() {
+        let text = format!("activeDeadlineSeconds in {kind} is not Supported");
+        causes.forbidden("spec.template.spec.activeDeadlineSeconds", &text);
+    }
+}
+
+/// Checks that these fields of the object at `path` are not negative.
+fn validate_counts(causes: &mut FieldCauses, path: &str, counts: &[(&str, Option<i32>)]) {
+    for (field, count) in counts {
+        causes.within(format!("{path}.{field}"), *count, 0..=i64::MAX);
+    }
+}
+
+/// Checks the counts of a status. `subset` is one more that cannot exceed `replicas`.
+fn validate_replica_status(
+    causes: &mut FieldCauses,
+    [replicas, ready, available]: [Option<i32>; 3],
+    subset: (&str, Option<i32>),
+) {
+    let subsets = [
+        ("readyReplicas", ready),
+        ("availableReplicas", available),
+        subset,
+    ];
+    validate_counts(causes, "status", &[("replicas", replicas)]);
+    validate_counts(causes, "status", &subsets);
+    for (field, count) in subsets {
+        if count.unwrap_or(0) > replicas.unwrap_or(0) {
+            let text = "cannot be greater than status.replicas";
+            causes.invalid(format!("status.{field}"), count, text);
+        }
+    }
+    if available.unwrap_or(0) > ready.unwrap_or(0) {
+        let text = "cannot be greater than readyReplicas";
+        causes.invalid("status.availableReplicas", available, text);
+    }
+}
+
+/// Checks `maxUnavailable` and `maxSurge` at `path`. Returns their numbers, or `None` for one that
+/// is invalid.
+fn validate_rollout_limits(
+    causes: &mut FieldCauses,
+    path: &str,
+    [unavailable, surge]: [Option<&IntOrString>; 2],
+    is_surge_capped: bool,
+) -> [Option<u32>; 2] {
+    let limits = [
+        ("maxUnavailable", unavailable, true),
+        ("maxSurge", surge, is_surge_capped),
+    ];
+    limits.map(|(field, limit, is_capped)| {
+        parse_limit(limit?, is_capped)
+            .inspect_err(|text| causes.invalid(format!("{path}.{field}"), limit, text))
+            .ok()
+    })
+}
+
+fn parse_limit(limit: &IntOrString, is_capped: bool) -> Result<u32, &'static str> {
+    match limit {
+        IntOrString::Int(count) => u32::try_from(*count)
+            .ok()
+            .ok_or("must be greater than or equal to 0"),
+        IntOrString::String(text) => {
+            let digits = text.strip_suffix('%').filter(|own| !own.starts_with('+'));
+            match digits.and_then(|digits| digits.parse().ok()) {
+                None => Err("must be an integer or a percentage, e.g. '25%'"),
+                Some(101..) if is_capped => Err("must not be greater than 100%"),
+                Some(percent) => Ok(percent),
+            }
+        }
+    }
+}
+
+/// Returns `cells`, followed by those of the columns Containers, Images and Selector.
+fn with_wide_cells(
+    cells: impl Into<Vec<Value>>,
+    pods: Option<&PodTemplateSpec>,
+    selector: Option<&LabelSelector>,
+) -> Vec<Value> {
+    let specs = pods.and_then(|pods| pods.spec.as_ref()).into_iter();
+    let containers = specs.flat_map(|spec| &spec.containers);
+    let (names, images): (Vec<&str>, Vec<&str>) = containers
+        .map(|one| (&*one.name, one.image.as_deref().unwrap_or_default()))
+        .unzip();
+    let mut cells = cells.into();
+    cells.extend([names.join(",").into(), images.join(",").into()]);
+    cells.push(selector_cell(selector));
+    cells
+}
+
+fn selector_cell(selector: Option<&LabelSelector>) -> Value {
+    let text = selector.map(format_selector);
+    text.filter(|text| !text.is_empty())
+        .map_or(NONE.into(), Value::from)
+}
+
+fn count_cell(count: Option<i32>) -> Value {
+    count.unwrap_or(0).into()
+}
+
+fn ratio_cell(count: Option<i32>, total: Option<i32>) -> Value {
+    format!("{}/{}", count.unwrap_or(0), total.unwrap_or(0)).into()
+}
