@@ -21,8 +21,7 @@ pub(super) async fn run_controllers(
         let now = leadership.borrow_and_update().clone();
         if now.local {
             let stop = shutdown.child_token();
-            let mut controllers =
-                std::pin::pin!(run_epoch(&handle, &options, now.epoch, stop.clone()));
+            let mut controllers = std::pin::pin!(run_epoch(&handle, &options, now.epoch, &stop));
             tokio::select! {
                 () = &mut controllers => {}
                 () = wait_for_leadership_loss(&mut leadership, now.epoch) => {
@@ -41,25 +40,41 @@ pub(super) async fn run_controllers(
     }
 }
 
-/// Runs the controllers for one epoch until `stop`, restarting them if they fail.
+/// Runs the allocator's and the workloads' controllers for one epoch, until `stop`.
 async fn run_epoch(
     handle: &Handle,
     options: &controllers::Options,
     epoch: u64,
-    stop: CancellationToken,
+    stop: &CancellationToken,
 ) {
     tracing::info!(epoch, "became leader; starting controllers");
-    let mut throttle = LogThrottle::new();
-    while !stop.is_cancelled() {
+    let allocator = || {
         let options = controllers::Options {
             client: handle.client(),
             epoch,
             ..options.clone()
         };
+        controllers::Service::new(options).run(stop.clone())
+    };
+    let workloads = || workloads::run(handle.client(), epoch, stop.clone());
+    tokio::join!(
+        restart_on_failure(allocator, epoch, stop),
+        restart_on_failure(workloads, epoch, stop)
+    );
+    tracing::info!(epoch, "controllers stopped");
+}
+
+/// Runs one set of controllers until `stop`, restarting it if it fails.
+async fn restart_on_failure<F, E>(start: impl Fn() -> F, epoch: u64, stop: &CancellationToken)
+where
+    F: Future<Output = Result<(), E>> + Send + 'static,
+    E: std::error::Error + Send + 'static,
+{
+    let mut throttle = LogThrottle::new();
+    while !stop.is_cancelled() {
         // Use a separate task, so that a controller panic does not stop the server.
-        let run = tokio::spawn(controllers::Service::new(options).run(stop.clone()));
-        match run.await {
-            Ok(Ok(())) => tracing::info!(epoch, "controllers stopped"),
+        match tokio::spawn(start()).await {
+            Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 if throttle.observe((), Instant::now().into_std()).is_some() {
                     tracing::warn!(

@@ -11,6 +11,7 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Endpoints, Namespace, Node, Pod, ReplicationController, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use manifests::kinds::Agent;
@@ -120,6 +121,7 @@ watched_kinds! {
     jobs: Job = "jobs",
     cron_jobs: CronJob = "cronjobs",
     autoscalers: HorizontalPodAutoscaler = "horizontalpodautoscalers",
+    budgets: PodDisruptionBudget = "poddisruptionbudgets",
     services: Service = "services",
     endpoints: Endpoints = "endpoints",
     endpoint_slices: EndpointSlice = "endpointslices",

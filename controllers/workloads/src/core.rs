@@ -29,7 +29,16 @@ fn controllers() -> Vec<Box<dyn WorkloadController>> {
 
         // Workloads that run to completion, and autoscaling.
 
+        // Pods and their nodes.
+        Box::new(crate::node_pods::NodePodsController::default()),
+        Box::new(crate::finished_pods::FinishedPodCollector::default()),
+        Box::new(crate::budget_scale::BudgetScaleController),
         // Services.
+        Box::new(crate::endpoints::SliceController::default()),
+        Box::new(crate::endpoints::EndpointsController::default()),
+        Box::new(crate::endpoints::MirrorController),
+        Box::new(crate::endpoints::LoadBalancerController::default()),
+        Box::new(crate::endpoints::IngressStatusController::default()),
     ]
 }
 

@@ -3,10 +3,11 @@
 use k8s_openapi::api::core::v1::ContainerPort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
-use manifests::kinds::{API_VERSION, GROUP};
+use manifests::kinds::{API_VERSION, Eviction, GROUP};
 use manifests::lifecycle::TaskState;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
 /// A Task. Decoding skips all other fields, which makes it much cheaper than a whole one.
 #[derive(Debug, Deserialize)]
@@ -17,19 +18,49 @@ pub(crate) struct EndpointTask {
     pub status: EndpointTaskStatus,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointTaskSpec {
     pub agent: Option<String>,
     pub killed: bool,
     /// Set if the Task runs the Pod of the same name.
     pub pod: Option<IgnoredAny>,
+    pub ports: Vec<ContainerPort>,
+    mesos: Option<MesosOrigin>,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct MesosOrigin {
+    task: Option<MesosDiscovery>,
+}
+
+/// The part of a `TaskInfo` that names its ports. It is stored as the framework sent it.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct MesosDiscovery {
+    discovery: Value,
+}
+
+impl EndpointTask {
+    /// Returns the number of the port that a Mesos task's `DiscoveryInfo` gives this name.
+    pub(crate) fn discovery_port(&self, name: &str) -> Option<i32> {
+        let info = self.spec.mesos.as_ref()?.task.as_ref()?;
+        let mut ports = info.discovery["ports"]["ports"].as_array()?.iter();
+        let number = ports.find(|port| port["name"] == name)?["number"].as_u64()?;
+        u16::try_from(number)
+            .ok()
+            .filter(|port| *port > 0)
+            .map(i32::from)
+    }
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointTaskStatus {
     pub state: TaskState,
+    pub attempt: u32,
+    pub eviction: Option<Eviction>,
     pub ready: Option<bool>,
     pub healthy: Option<bool>,
     pub address: Option<String>,

@@ -69,6 +69,10 @@ impl<C: WorkloadController> ControllerFixture<C> {
 
     /// Reconciles a name in the namespace `default`. The plan is not applied to the cache.
     pub(crate) fn reconcile(&mut self, name: &str) -> WritePlan {
+        self.reconcile_key(&NamespacedName::new("default", name))
+    }
+
+    pub(crate) fn reconcile_key(&mut self, key: &NamespacedName) -> WritePlan {
         let context = SyncContext {
             cache: &self.cache,
             now: self.now,
@@ -76,7 +80,6 @@ impl<C: WorkloadController> ControllerFixture<C> {
             failure: self.failure.as_ref(),
             random: &self.random,
         };
-        let key = NamespacedName::new("default", name);
-        self.controller.reconcile(&key, &context)
+        self.controller.reconcile(key, &context)
     }
 }

@@ -34,7 +34,17 @@ mod pods;
 
 // Workloads that run to completion, and autoscaling.
 
+// Pods and their nodes.
+
+mod node_pods;
+
+mod finished_pods;
+
+mod budget_scale;
+
 // Services.
+
+mod endpoints;
 
 mod recorder;
 

@@ -257,3 +257,6 @@ fn without_position(message: String) -> String {
         None => message,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,174 @@
+//! Tests of the endpoint controllers.
+
+use manifests::bundle::TransactionVerb;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::controller::WorkloadController;
+use crate::fixture::ControllerFixture;
+
+fn with_service<C: WorkloadController>(controller: C, target: &Value) -> ControllerFixture<C> {
+    let mut fixture = ControllerFixture::new(controller);
+    let ports = json!([{ "port": 80, "targetPort": target, "protocol": "TCP" }]);
+    let spec = json!({ "selector": { "app": "web" }, "ports": ports, "type": "LoadBalancer" });
+    fixture.put(
+        "services",
+        json!({ "metadata": { "name": "web" }, "spec": spec }),
+    );
+    let status = json!({ "phase": "Ready", "address": "192.0.2.1:5051" });
+    fixture.put(
+        "agents",
+        json!({ "metadata": { "name": "n1" }, "spec": {}, "status": status }),
+    );
+    fixture
+}
+
+fn pod(number: usize, ready: &str) -> Value {
+    let ports = json!([{ "name": "http", "containerPort": 8080 }]);
+    json!({
+        "metadata": { "name": format!("p{number}"), "labels": { "app": "web" } },
+        "spec": { "nodeName": "n1", "containers": [{ "name": "c", "ports": ports }] },
+        "status": {
+            "phase": "Running",
+            "podIP": format!("10.0.0.{number}"),
+            "conditions": [{ "type": "Ready", "status": ready }],
+        },
+    })
+}
+
+/// Reconciles `web`, stores what the plan writes, and returns the written objects.
+fn sync<C: WorkloadController>(fixture: &mut ControllerFixture<C>) -> Vec<Value> {
+    let mut written = Vec::new();
+    for operation in fixture.reconcile("web").operations {
+        let target = operation.target;
+        match operation.verb == TransactionVerb::Delete {
+            true => fixture.remove(&target.resource, &target.name),
+            false => fixture.put(&target.resource, operation.body.clone()),
+        }
+        written.push(operation.body);
+    }
+    assert!(fixture.reconcile("web").is_empty());
+    written
+}
+
+#[test]
+fn a_change_of_one_pod_rewrites_one_slice() {
+    let mut fixture = with_service(SliceController::default(), &json!("http"));
+    assert_eq!(sync(&mut fixture)[0]["endpoints"], json!([]));
+    (0..250).for_each(|number| fixture.put("pods", pod(number, "True")));
+    let slices = sync(&mut fixture);
+    let sizes: Vec<_> = slices
+        .iter()
+        .map(|it| it["endpoints"].as_array().unwrap().len())
+        .collect();
+    assert_eq!(
+        (sizes, &slices[0]["ports"][0]["port"]),
+        (vec![100, 100, 50], &json!(8080))
+    );
+    let mut terminating = pod(0, "True");
+    terminating["metadata"]["deletionTimestamp"] = json!(fixture.now);
+    fixture.queued.clear();
+    fixture.put("pods", terminating);
+    assert!(fixture.queued.contains("web"));
+    let [slice] = &sync(&mut fixture)[..] else {
+        panic!("one slice changes")
+    };
+    let conditions = json!({ "ready": false, "serving": true, "terminating": true });
+    assert_eq!(slice["endpoints"][0]["conditions"], conditions);
+    (0..250).for_each(|number| fixture.remove("pods", &format!("p{number}")));
+    sync(&mut fixture);
+    assert_eq!(fixture.cache.endpoint_slices.all().count(), 1);
+}
+
+#[test]
+fn assigned_host_ports_replace_the_declared_ones() {
+    for target in [json!("http"), json!(8080)] {
+        let mut fixture = with_service(SliceController::default(), &target);
+        let mut process = pod(1, "True");
+        process["metadata"]["annotations"] = json!({ "stoa.dev/host-ports": "http" });
+        fixture.put("pods", process);
+        let task = |name: &str, pod: Value, port: u16| {
+            json!({
+                "metadata": { "name": name, "labels": { "app": "web" } },
+                "spec": { "agent": "n1", "pod": pod, "ports": [{ "name": "http", "containerPort": 8080 }] },
+                "status": { "state": "Running", "ports": [{ "name": "http", "containerPort": port }] },
+            })
+        };
+        fixture.put("tasks", task("p1", json!({}), 31000));
+        fixture.put("tasks", task("t", Value::Null, 31001));
+        let found: Vec<_> = sync(&mut fixture)
+            .iter()
+            .map(|it| json!([it["endpoints"][0]["addresses"][0], it["ports"][0]["port"]]))
+            .collect();
+        assert_eq!(
+            found,
+            [json!(["10.0.0.1", 31000]), json!(["192.0.2.1", 31001])]
+        );
+    }
+}
+
+#[test]
+fn a_mesos_task_names_its_ports_in_its_discovery_info() {
+    let mut fixture = with_service(SliceController::default(), &json!("http"));
+    let discovery = json!({ "ports": { "ports": [{ "name": "http", "number": 31005 }] } });
+    let task = json!({
+        "metadata": { "name": "t", "labels": { "app": "web" } },
+        "spec": { "agent": "n1", "mesos": { "task": { "discovery": discovery } } },
+        "status": { "state": "Running", "healthy": false },
+    });
+    fixture.put("tasks", task);
+    let slice = &sync(&mut fixture)[0];
+    assert_eq!(slice["ports"][0]["port"], 31005);
+    assert_eq!(slice["endpoints"][0]["conditions"]["ready"], false);
+}
+
+#[test]
+fn endpoints_separate_ready_addresses_and_go_with_their_service() {
+    let mut fixture = with_service(EndpointsController::default(), &json!(9));
+    fixture.put("pods", pod(1, "True"));
+    fixture.put("pods", pod(2, "False"));
+    let subset = &sync(&mut fixture)[0]["subsets"][0];
+    assert_eq!(subset["addresses"][0]["ip"], "10.0.0.1");
+    assert_eq!(subset["notReadyAddresses"][0]["ip"], "10.0.0.2");
+    assert_eq!(subset["ports"], json!([{ "port": 9, "protocol": "TCP" }]));
+    fixture.remove("services", "web");
+    sync(&mut fixture);
+    assert_eq!(fixture.cache.endpoints.all().count(), 0);
+}
+
+#[test]
+fn only_the_endpoints_of_a_service_without_a_selector_are_mirrored() {
+    let mut fixture = with_service(MirrorController, &json!(9));
+    let subset = json!({ "addresses": [{ "ip": "192.0.2.7" }], "ports": [{ "port": 5432 }] });
+    fixture.put(
+        "endpoints",
+        json!({ "metadata": { "name": "web" }, "subsets": [subset] }),
+    );
+    assert!(sync(&mut fixture).is_empty());
+    fixture.put(
+        "services",
+        json!({ "metadata": { "name": "web" }, "spec": {} }),
+    );
+    assert_eq!(
+        sync(&mut fixture)[0]["endpoints"][0]["addresses"],
+        json!(["192.0.2.7"])
+    );
+    fixture.remove("endpoints", "web");
+    sync(&mut fixture);
+    assert_eq!(fixture.cache.endpoint_slices.all().count(), 0);
+}
+
+#[test]
+fn a_load_balancer_has_the_addresses_of_the_ready_agents() {
+    let mut fixture = with_service(LoadBalancerController::default(), &json!(9));
+    let status = json!({ "phase": "Unreachable", "address": "192.0.2.2:5051" });
+    fixture.put(
+        "agents",
+        json!({ "metadata": { "name": "n2" }, "spec": {}, "status": status }),
+    );
+    let patch = &fixture.reconcile("web").operations[0].body;
+    assert_eq!(
+        patch["status"]["loadBalancer"]["ingress"],
+        json!([{ "ip": "192.0.2.1" }])
+    );
+}

@@ -1,0 +1,83 @@
+//! `FinishedPodCollector`: deletes the oldest finished Pods when the cluster has too many.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::cache::{ObjectChange, WorkloadCache};
+use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
+use crate::object::{ApiObject, NamespacedName};
+use crate::plan::WritePlan;
+use crate::pods;
+
+/// Most finished Pods that are kept, as in Kubernetes.
+const FINISHED_MAX: usize = 12_500;
+
+/// Has one key for the whole cluster.
+#[derive(Debug, Default)]
+pub(crate) struct FinishedPodCollector {
+    finished: BTreeSet<(Timestamp, NamespacedName)>,
+}
+
+impl WorkloadController for FinishedPodCollector {
+    fn name(&self) -> &'static str {
+        "pod-garbage-collector"
+    }
+
+    fn observe(
+        &mut self,
+        change: &ObjectChange,
+        _cache: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        let ObjectChange::Pod(pod) = change else {
+            return;
+        };
+        let entry = |pod: &Pod| {
+            (pods::is_finished(pod) && !pod.is_terminating()).then(|| (pod.created(), pod.key()))
+        };
+        if let Some(old) = pod.old.as_deref().and_then(entry) {
+            self.finished.remove(&old);
+        }
+        self.finished.extend(pod.new.as_deref().and_then(entry));
+        queue.extend((self.finished.len() > FINISHED_MAX).then(NamespacedName::default));
+    }
+
+    fn reconcile(&mut self, _key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+        let mut plan = WritePlan::default();
+        let excess = self.finished.len().saturating_sub(FINISHED_MAX);
+        let oldest = self.finished.iter().take(excess.min(BATCH_MAX));
+        oldest
+            .filter_map(|(_, key)| context.cache.pods.get(key))
+            .for_each(|pod| plan.delete(pod));
+        plan
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture::ControllerFixture;
+
+    #[test]
+    fn only_the_oldest_pods_beyond_the_limit_are_deleted() {
+        let mut fixture = ControllerFixture::new(FinishedPodCollector::default());
+        let pod = |name: &str, phase: &str, year: u32| {
+            let metadata =
+                json!({ "name": name, "creationTimestamp": format!("{year}-01-01T00:00:00Z") });
+            json!({ "metadata": metadata, "status": { "phase": phase } })
+        };
+        fixture.put("pods", pod("running", "Running", 2020));
+        fixture.put("pods", pod("z-oldest", "Failed", 2021));
+        for number in 0..FINISHED_MAX {
+            assert!(fixture.queued.is_empty());
+            fixture.put("pods", pod(&number.to_string(), "Succeeded", 2022));
+        }
+        let plan = fixture.reconcile("");
+        let deleted: Vec<_> = plan.operations.iter().map(|it| &it.target.name).collect();
+        assert_eq!(deleted, ["z-oldest"]);
+    }
+}

@@ -1,0 +1,321 @@
+//! `NodePodsController`: ends the Pods that their node cannot run, or no longer runs.
+//!
+//! | node | its Pods |
+//! |---|---|
+//! | deleted for 40 s | fail and are removed |
+//! | not ready, with a `NoExecute` taint | are deleted when their toleration ends, and stay Terminating |
+//! | not ready, with the taint `out-of-service` | are removed once they are Terminating |
+//! | has the host port that a Pod with `nodeName` needs in use | that Pod fails |
+//!
+//! On a node that is ready, the drain controller beside the allocator evicts for taints.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod, PodCondition, Taint};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+
+use crate::cache::{ObjectChange, WorkloadCache};
+use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
+use crate::object::{ApiObject, NamespacedName};
+use crate::plan::WritePlan;
+use crate::pods;
+
+/// How long a node must be missing. Its agent may be about to register.
+const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
+
+/// How often a node is checked again while evictions are suspended.
+const SUSPENDED_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+/// Reconciles the Pods of the node with the key's name.
+#[derive(Debug, Default)]
+pub(crate) struct NodePodsController {
+    pods_by_node: BTreeMap<String, BTreeSet<NamespacedName>>,
+    missing_since: BTreeMap<String, Timestamp>,
+    node_count: usize,
+    unready: BTreeSet<String>,
+}
+
+impl WorkloadController for NodePodsController {
+    fn name(&self) -> &'static str {
+        "taint-eviction-controller"
+    }
+
+    fn observe(
+        &mut self,
+        change: &ObjectChange,
+        cache: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        if let ObjectChange::Node(node) = change {
+            self.node_count += usize::from(node.new.is_some());
+            self.node_count -= usize::from(node.old.is_some());
+            let name = node.latest().name();
+            self.unready.remove(name);
+            let unready = node.new.as_deref().filter(|node| !is_ready(node));
+            self.unready.extend(unready.map(|_| name.to_owned()));
+            queue.push(node.latest().key());
+        } else if let ObjectChange::Pod(pod) = change
+            && let Some(name) = pods::node_name(pod.latest())
+        {
+            let on_node = self.pods_by_node.entry(name.to_owned()).or_default();
+            if pod.new.is_some() {
+                on_node.insert(pod.latest().key());
+            } else if on_node.remove(&pod.latest().key()) && on_node.is_empty() {
+                self.pods_by_node.remove(name);
+            }
+            let key = NamespacedName::new("", name);
+            if !cache.nodes.get(&key).is_some_and(is_ready) || awaits_ports(pod.latest()) {
+                queue.push(key);
+            }
+        }
+    }
+
+    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+        let (cache, now, mut plan) = (context.cache, context.now, WritePlan::default());
+        let keys = self.pods_by_node.get(&key.name).into_iter().flatten();
+        let on_node: Vec<&Pod> = keys.filter_map(|key| cache.pods.get(key)).collect();
+        let missing_since = self.missing_since.remove(&key.name).unwrap_or(now);
+        match cache.nodes.get(key) {
+            None if on_node.is_empty() => {}
+            None => {
+                self.missing_since.insert(key.name.clone(), missing_since);
+                if now < missing_since + QUARANTINE {
+                    plan.requeue(missing_since + QUARANTINE);
+                } else {
+                    remove(&mut plan, &on_node, "node no longer exists", now);
+                }
+            }
+            Some(node) if is_ready(node) => reject_port_conflicts(&mut plan, &on_node),
+            Some(node) if taints(node).any(|taint| taint.key == OUT_OF_SERVICE) => {
+                evict(&mut plan, node, &on_node, now);
+                let terminating: Vec<_> = on_node
+                    .into_iter()
+                    .filter(|it| it.is_terminating())
+                    .collect();
+                remove(&mut plan, &terminating, "node is out of service", now);
+            }
+            Some(_) if self.is_partitioned() => plan.requeue(now + SUSPENDED_INTERVAL),
+            Some(node) => evict(&mut plan, node, &on_node, now),
+        }
+        plan
+    }
+}
+
+impl NodePodsController {
+    /// Whether so many nodes are silent that the fault is probably the network's, as in Kubernetes.
+    fn is_partitioned(&self) -> bool {
+        let unready = self.unready.len();
+        unready == self.node_count || (unready >= 3 && unready * 100 >= self.node_count * 55)
+    }
+}
+
+fn is_ready(node: &Node) -> bool {
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
+    node.spec
+        .iter()
+        .flat_map(|spec| spec.taints.iter().flatten())
+}
+
+/// Returns when a Pod stops tolerating a `NoExecute` taint, or `None` if it never does.
+fn tolerated_until(pod: &Pod, taint: &Taint, now: Timestamp) -> Option<Timestamp> {
+    let all = pod.spec.as_ref()?.tolerations.iter().flatten();
+    let mut matching = all.filter(|it| pods::tolerates(it, taint)).peekable();
+    if matching.peek().is_none() {
+        return Some(now);
+    }
+    let seconds = matching.filter_map(|it| it.toleration_seconds).min()?;
+    let since = taint.time_added.as_ref().map_or(now, |time| time.0);
+    since
+        .checked_add(SignedDuration::from_secs(seconds.max(0)))
+        .ok()
+}
+
+fn evict(plan: &mut WritePlan, node: &Node, on_node: &[&Pod], now: Timestamp) {
+    for pod in on_node.iter().filter(|pod| pods::is_active(pod)) {
+        let evicting = taints(node).filter(|taint| taint.effect == "NoExecute");
+        match evicting
+            .filter_map(|taint| tolerated_until(pod, taint, now))
+            .min()
+        {
+            Some(until) if until > now => plan.requeue(until),
+            Some(_) if plan.operations.len() < BATCH_MAX => {
+                let message = "Taint manager: deleting due to NoExecute taint";
+                let conditions = disrupted(pod, "DeletionByTaintManager", message, now);
+                plan.patch_status(*pod, &json!({ "conditions": conditions }));
+                plan.delete(*pod);
+                let text = format!(
+                    "Marking for deletion Pod {}/{}",
+                    pod.namespace(),
+                    pod.name()
+                );
+                plan.event(*pod, "TaintManagerEviction", text);
+            }
+            Some(_) | None => {}
+        }
+    }
+}
+
+/// Removes Pods without waiting for their agent.
+fn remove(plan: &mut WritePlan, doomed: &[&Pod], why: &str, now: Timestamp) {
+    // A Pod with a grace period of 0 waits only for its finalizers.
+    let doomed = doomed
+        .iter()
+        .filter(|pod| pod.metadata.deletion_grace_period_seconds != Some(0));
+    for pod in doomed.take(BATCH_MAX) {
+        if !pods::is_finished(pod) {
+            let conditions = disrupted(pod, "DeletionByPodGC", &format!("PodGC: {why}"), now);
+            plan.patch_status(
+                *pod,
+                &json!({ "phase": "Failed", "conditions": conditions }),
+            );
+        }
+        plan.delete_with(*pod, json!({ "gracePeriodSeconds": 0 }));
+    }
+}
+
+/// Returns the Pod's conditions with `DisruptionTarget`.
+fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Vec<PodCondition> {
+    let stored = pod
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    let others = stored.filter(|condition| condition.type_ != "DisruptionTarget");
+    let added = PodCondition {
+        type_: "DisruptionTarget".to_owned(),
+        status: "True".to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_transition_time: Some(Time(now)),
+        ..PodCondition::default()
+    };
+    others.cloned().chain([added]).collect()
+}
+
+fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let ports = containers.flat_map(|container| container.ports.iter().flatten());
+    ports.filter(|port| port.host_port.is_some_and(|number| number > 0))
+}
+
+fn is_placed(pod: &Pod) -> bool {
+    pods::condition(pod, "PodScheduled").is_some_and(|it| it.status == "True")
+}
+
+/// Whether a Pod names its node and host ports, and has not been placed.
+fn awaits_ports(pod: &Pod) -> bool {
+    pods::is_active(pod) && !is_placed(pod) && host_ports(pod).next().is_some()
+}
+
+/// Fails a Pod whose host port another Pod has, as a kubelet does, so that its owner replaces it.
+fn reject_port_conflicts(plan: &mut WritePlan, on_node: &[&Pod]) {
+    let running = on_node
+        .iter()
+        .filter(|pod| pods::is_active(pod) && is_placed(pod));
+    let identity =
+        |port: &ContainerPort| (port.host_port, port.protocol.clone(), port.host_ip.clone());
+    let taken: BTreeSet<_> = running
+        .flat_map(|pod| host_ports(pod))
+        .map(identity)
+        .collect();
+    // A ReplicaSet replaces a failed Pod at once, which would never end.
+    let is_replaced = |pod: &Pod| {
+        pod.controller()
+            .is_some_and(|it| it.kind.starts_with("Replica"))
+    };
+    let waiting = on_node
+        .iter()
+        .filter(|pod| awaits_ports(pod) && !is_replaced(pod));
+    for pod in waiting.take(BATCH_MAX) {
+        if host_ports(pod).any(|port| taken.contains(&identity(port))) {
+            let message =
+                "Pod was rejected: another Pod on its node uses a host port that it needs";
+            let status = json!({ "phase": "Failed", "reason": "NodePorts", "message": message });
+            plan.patch_status(*pod, &status);
+            plan.warn(*pod, "NodePorts", message.to_owned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::fixture::ControllerFixture;
+
+    type Fixture = ControllerFixture<NodePodsController>;
+
+    fn put_node(fixture: &mut Fixture, name: &str, ready: &str, taint: &str) {
+        let taint = json!({ "key": taint, "effect": "NoExecute", "timeAdded": fixture.now });
+        let status = json!({ "conditions": [{ "type": "Ready", "status": ready }] });
+        let node = json!({ "metadata": { "name": name }, "spec": { "taints": [taint] }, "status": status });
+        fixture.put("nodes", node);
+    }
+
+    fn pod(name: &str, scheduled: &str) -> Value {
+        json!({
+            "metadata": { "name": name },
+            "spec": {
+                "nodeName": "n1",
+                "containers": [{ "name": "c", "ports": [{ "containerPort": 80, "hostPort": 80 }] }],
+                "tolerations": [{ "key": "down", "operator": "Exists", "tolerationSeconds": 300 }],
+            },
+            "status": { "conditions": [{ "type": "PodScheduled", "status": scheduled }] },
+        })
+    }
+
+    fn after(fixture: &mut Fixture, seconds: i64) -> Vec<Value> {
+        fixture.now += SignedDuration::from_secs(seconds);
+        let plan = fixture.reconcile_key(&NamespacedName::new("", "n1"));
+        plan.operations.into_iter().map(|it| it.body).collect()
+    }
+
+    #[test]
+    fn a_pod_is_deleted_when_its_toleration_ends_unless_all_nodes_are_silent() {
+        let mut fixture = Fixture::new(NodePodsController::default());
+        put_node(&mut fixture, "n1", "Unknown", "down");
+        put_node(&mut fixture, "n2", "True", "other");
+        fixture.put("pods", pod("a", "True"));
+        assert!(after(&mut fixture, 299).is_empty());
+        let writes = after(&mut fixture, 1);
+        assert_eq!(
+            writes[0]["status"]["conditions"][1]["reason"],
+            "DeletionByTaintManager"
+        );
+        assert_eq!(writes[1]["gracePeriodSeconds"], Value::Null);
+        put_node(&mut fixture, "n2", "Unknown", "down");
+        assert!(after(&mut fixture, 1).is_empty());
+    }
+
+    #[test]
+    fn pods_of_a_missing_node_are_removed_after_the_quarantine() {
+        let mut fixture = Fixture::new(NodePodsController::default());
+        fixture.put("pods", pod("a", "True"));
+        assert!(fixture.queued.contains("n1"));
+        assert!(after(&mut fixture, 0).is_empty() && after(&mut fixture, 39).is_empty());
+        let writes = after(&mut fixture, 1);
+        assert_eq!(writes[0]["status"]["phase"], "Failed");
+        assert_eq!(writes[1]["gracePeriodSeconds"], 0);
+    }
+
+    #[test]
+    fn a_pod_that_names_its_node_fails_if_its_host_port_is_taken() {
+        let mut fixture = Fixture::new(NodePodsController::default());
+        put_node(&mut fixture, "n1", "True", "other");
+        fixture.put("pods", pod("b", "False"));
+        assert!(after(&mut fixture, 0).is_empty());
+        fixture.put("pods", pod("a", "True"));
+        assert_eq!(after(&mut fixture, 0)[0]["status"]["reason"], "NodePorts");
+    }
+}

@@ -1,0 +1,85 @@
+//! Tests of `SyncQueue`.
+
+use serde_json::json;
+
+use super::*;
+
+fn creations(count: usize) -> Vec<SentWrite> {
+    let write = |_| SentWrite {
+        verb: TransactionVerb::Create,
+        resource: "pods".to_owned(),
+        key: NamespacedName::default(),
+        uid: None,
+        revision: 0,
+    };
+    (0..count).map(write).collect()
+}
+
+fn rejection(code: u16, index: usize) -> FailureStatus {
+    FailureStatus {
+        code,
+        message: format!("operations[{index}]: exceeded quota"),
+        fields: vec![format!("operations[{index}]")],
+        ..FailureStatus::default()
+    }
+}
+
+fn next(queue: &mut SyncQueue, revision: u64, now: Timestamp) -> Option<SyncKey> {
+    queue.release(&WorkloadCache::default(), &[("pods", revision)].into(), now);
+    queue.pop()
+}
+
+#[test]
+fn a_key_waits_until_the_cache_shows_its_writes() {
+    let (mut queue, key, now) = (
+        SyncQueue::default(),
+        SyncKey::default(),
+        Timestamp::UNIX_EPOCH,
+    );
+    queue.on_planned(&key, None, true, now);
+    queue.mark(key.clone());
+    assert_eq!(next(&mut queue, 9, now), None);
+    let result = json!({ "metadata": { "resourceVersion": "7" } });
+    queue.on_applied(&key, creations(1), &[result], now);
+    assert_eq!(next(&mut queue, 6, now), None);
+    assert_eq!(next(&mut queue, 7, now), Some(key));
+    assert_eq!((next(&mut queue, 7, now), queue.next_timer()), (None, None));
+}
+
+#[test]
+fn a_quota_shrinks_the_batch_and_then_starts_a_backoff() {
+    let (mut queue, key, now) = (
+        SyncQueue::default(),
+        SyncKey::default(),
+        Timestamp::UNIX_EPOCH,
+    );
+    queue.on_planned(&key, None, true, now);
+    queue.on_rejected(&key, &creations(100), rejection(403, 2), now);
+    assert!(next(&mut queue, 0, now).is_some());
+    assert!(matches!(queue.limits(&key, now), (2, None)));
+    queue.on_planned(&key, None, true, now);
+    queue.on_rejected(&key, &creations(2), rejection(403, 0), now);
+    assert!(next(&mut queue, 0, now).is_some());
+    assert_eq!(queue.limits(&key, now).1.unwrap().message, "exceeded quota");
+    // A plan that is rejected although it knew of the failure waits for the end of the backoff.
+    queue.on_planned(&key, None, true, now);
+    queue.on_rejected(&key, &creations(1), rejection(403, 0), now);
+    assert_eq!(next(&mut queue, 0, now), None);
+    let later = now + FAILURE_BACKOFF;
+    assert!(next(&mut queue, 0, later).is_some());
+    assert!(matches!(queue.limits(&key, later), (1, None)));
+}
+
+#[test]
+fn a_conflict_is_retried_soon_and_is_no_failure() {
+    let (mut queue, key, now) = (
+        SyncQueue::default(),
+        SyncKey::default(),
+        Timestamp::UNIX_EPOCH,
+    );
+    queue.on_planned(&key, None, true, now);
+    queue.on_rejected(&key, &creations(1), rejection(409, 0), now);
+    assert_eq!(next(&mut queue, 0, now), None);
+    assert!(next(&mut queue, 0, now + CONFLICT_BACKOFF).is_some());
+    assert!(matches!(queue.limits(&key, now), (BATCH_MAX, None)));
+}
