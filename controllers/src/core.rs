@@ -242,6 +242,7 @@ impl ControllerCore {
                 ledger: &mut self.allocator.ledger,
                 shares: &self.allocator.shares,
                 filters: &self.allocator.filters,
+                pending_bindings: &self.allocator.pending_bindings,
                 queue: &self.queue,
             };
             let result = reconciler.reconcile(cluster, now_ms);

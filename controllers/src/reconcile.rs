@@ -56,7 +56,7 @@ use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{Cacheable, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
-use crate::offers::DeclineFilters;
+use crate::offers::{DeclineFilters, PendingBindings};
 use crate::ops;
 use crate::queue::SchedulingQueue;
 
@@ -111,6 +111,8 @@ pub(crate) struct ReconcileContext<'a> {
     pub shares: &'a Shares,
     /// Active decline filters.
     pub filters: &'a DeclineFilters,
+    /// Bindings that the cache does not show yet.
+    pub pending_bindings: &'a PendingBindings,
     /// Pending tasks.
     pub queue: &'a SchedulingQueue,
 }

@@ -76,6 +76,12 @@ impl PendingBindings {
         self.entries.get(task)
     }
 
+    /// Returns the pending bindings to an agent.
+    pub(crate) fn on_agent(&self, agent: &str) -> impl Iterator<Item = &PendingBinding> {
+        let all = self.entries.values();
+        all.filter(move |binding| *binding.target.agent == *agent)
+    }
+
     /// Returns the number of pending bindings.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -44,6 +44,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
     /// Runs the reconciler once.
     pub(super) fn reconcile(&mut self) -> ReconcileResult {
         let cluster = ReconcileContext {
+            pending_bindings: &Default::default(),
             cache: &self.cache,
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),

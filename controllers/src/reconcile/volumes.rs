@@ -1,7 +1,7 @@
 //! Allocates disk space to Volumes, or reports why one waits. The agent creates or enlarges a volume
 //! only after its space is charged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use manifests::resources::{DISK, Resources};
@@ -9,7 +9,8 @@ use serde_json::json;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
 use crate::effect::WriteOutcome;
-use crate::model::{CachedVolume, ObjectKey, ObjectRef};
+use crate::ledger::VolumeCharge;
+use crate::model::{CachedVolume, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
 
 /// How often a Volume that waits for space is checked again.
@@ -19,9 +20,23 @@ const RETRY_MS: u64 = 500;
 #[derive(Debug, Default)]
 pub(super) struct VolumeReconciler {
     waiting: BTreeSet<ObjectKey>,
-    /// The version of each Volume whose write the cache does not show yet.
-    in_flight: BTreeMap<ObjectKey, u64>,
+    in_flight: Option<PendingVolumeWrite>,
     next_ms: u64,
+}
+
+/// A write that the cache does not show yet. The growth that it allocates is charged meanwhile, so
+/// that no task gets the same space.
+#[derive(Debug)]
+struct PendingVolumeWrite {
+    key: ObjectKey,
+    agent: ObjectName,
+    /// The version that the write replaces. `None` once it has failed.
+    version: Option<u64>,
+}
+
+/// Returns the key under which a pending growth is charged. No object can have it.
+fn growth_key() -> ObjectKey {
+    ObjectKey::new("", "growth")
 }
 
 fn is_waiting(volume: &CachedVolume) -> bool {
@@ -44,23 +59,30 @@ impl Reconciler for VolumeReconciler {
 
     fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
         let (volumes, mut result) = (&cluster.cache.volumes, ReconcileResult::default());
+        let is_over = |write: &mut PendingVolumeWrite| {
+            let cached = volumes.get(&write.key).map(|own| own.meta.version);
+            write.version.is_none() || cached != write.version
+        };
+        if let Some(write) = self.in_flight.take_if(is_over) {
+            cluster.ledger.set_volume(&write.agent, &growth_key(), None);
+        }
         if now_ms >= self.next_ms && !self.waiting.is_empty() {
             self.next_ms = now_ms + RETRY_MS;
-            self.in_flight.retain(|key, version| {
-                volumes
-                    .get(key)
-                    .is_some_and(|own| own.meta.version == *version)
-            });
             self.waiting
                 .retain(|key| volumes.get(key).is_some_and(|own| is_waiting(own)));
-            // The ledger learns of an allocation from the watch, so there is one at a time.
-            let waiting = self.waiting.iter().filter(|_| self.in_flight.is_empty());
+            // Pools learn of an allocation from the watch, so there is one at a time.
+            let waiting = self.waiting.iter().filter(|_| self.in_flight.is_none());
             let next = waiting
                 .filter_map(|key| volumes.get(key))
                 .find_map(|volume| Some((volume, status_write(&cluster, volume)?)));
-            if let Some((volume, write)) = next {
-                self.in_flight
-                    .insert(volume.key.clone(), volume.meta.version);
+            if let Some((volume, (write, growth))) = next {
+                let agent = volume.object.spec.agent.as_str().into();
+                cluster.ledger.set_volume(&agent, &growth_key(), growth);
+                self.in_flight = Some(PendingVolumeWrite {
+                    key: volume.key.clone(),
+                    agent,
+                    version: Some(volume.meta.version),
+                });
                 result.writes.push(write);
             }
         }
@@ -69,35 +91,46 @@ impl Reconciler for VolumeReconciler {
     }
 
     fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, _now_ms: u64) {
-        if !outcome.is_ok() {
-            self.in_flight.remove(&about.key);
+        let own = self.in_flight.as_mut().filter(|it| it.key == about.key);
+        if let Some(write) = own.filter(|_| !outcome.is_ok()) {
+            write.version = None;
         }
     }
 }
 
-fn status_write(cluster: &ReconcileContext<'_>, volume: &CachedVolume) -> Option<ReconcileWrite> {
+/// Returns the write that the Volume needs, and the growth that it allocates.
+fn status_write(
+    cluster: &ReconcileContext<'_>,
+    volume: &CachedVolume,
+) -> Option<(ReconcileWrite, Option<VolumeCharge>)> {
     let known = volume
         .object
         .status
         .as_ref()
         .and_then(|status| status.waiting.as_ref());
-    let status = match check_space(cluster, volume) {
-        Ok(()) => json!({"allocated": volume.object.spec.size, "waiting": null}),
+    let (status, growth) = match check_space(cluster, volume) {
+        Ok(growth) => (
+            json!({"allocated": volume.object.spec.size, "waiting": null}),
+            growth,
+        ),
         Err(reason) if known == Some(&reason) => return None,
-        Err(reason) => json!({"waiting": reason}),
+        Err(reason) => (json!({"waiting": reason}), None),
     };
-    Some(ReconcileWrite::status_if_unchanged(volume, &status))
+    Some((ReconcileWrite::status_if_unchanged(volume, &status), growth))
 }
 
 /// Checks that the agent and the pool have space for the Volume's growth. Offered space counts as
 /// free, because the allocator rescinds offers that no longer fit.
-fn check_space(cluster: &ReconcileContext<'_>, volume: &CachedVolume) -> Result<(), String> {
+fn check_space(
+    cluster: &ReconcileContext<'_>,
+    volume: &CachedVolume,
+) -> Result<Option<VolumeCharge>, String> {
     let (cache, spec) = (cluster.cache, &volume.object.spec);
     let (agent, pool) = (spec.agent.as_str(), spec.pool.as_str());
     let allocated = volume.object.allocated_size().unwrap_or_default();
     let growth = volume.object.requested_size().saturating_sub(allocated);
     if growth.is_zero() {
-        return Ok(());
+        return Ok(None);
     }
     if cache.pool_denied(&volume.key.namespace, pool).is_some() {
         return Err(format!("its namespace may not use pool {pool}"));
@@ -124,7 +157,12 @@ fn check_space(cluster: &ReconcileContext<'_>, volume: &CachedVolume) -> Result<
     }
     let settled = account.with_only(cache.tasks_on(agent).map(Arc::as_ref));
     let need = growth.bytes_text();
-    if settled.free(&source).get(DISK) < growth || account.excluding_reservation(pool).is_some() {
+    let assumed = cluster.pending_bindings.on_agent(agent);
+    let assumed = assumed.filter(|binding| binding.target.source == source);
+    let free = assumed.fold(settled.free(&source).into_owned(), |free, it| {
+        free.saturating_sub(&it.amount)
+    });
+    if free.get(DISK) < growth || account.excluding_reservation(pool).is_some() {
         return Err(format!(
             "agent {agent} does not have {need} of free disk for pool {pool}"
         ));
@@ -139,5 +177,9 @@ fn check_space(cluster: &ReconcileContext<'_>, volume: &CachedVolume) -> Result<
             "{need} more would exceed the disk limit of pool {pool}"
         ));
     }
-    Ok(())
+    Ok(Some(VolumeCharge {
+        source,
+        amount: more,
+        is_usable: false,
+    }))
 }

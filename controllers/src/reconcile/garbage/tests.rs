@@ -81,6 +81,7 @@ impl GarbageFixture {
     /// Returns the name and verb of each write. All writes succeed.
     fn writes(&mut self) -> Vec<String> {
         let cluster = ReconcileContext {
+            pending_bindings: &Default::default(),
             cache: &ObjectCache::default(),
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),
