@@ -239,6 +239,7 @@ impl AcceptPlanner<'_> {
 fn accepted_task(name: String, spec: TaskSpec) -> AcceptedTask {
     let metadata = ObjectMeta {
         name: Some(name),
+        labels: Some(selectable_labels(&spec)).filter(|all| !all.is_empty()),
         ..ObjectMeta::default()
     };
     AcceptedTask {
@@ -246,6 +247,23 @@ fn accepted_task(name: String, spec: TaskSpec) -> AcceptedTask {
         spec: Some(spec),
         ..AcceptedTask::default()
     }
+}
+
+/// Returns the labels of a `TaskInfo` that are valid in Kubernetes, so that Services can select the
+/// task. Keys in Stoa's own domain are left out.
+fn selectable_labels(spec: &TaskSpec) -> BTreeMap<String, String> {
+    let info = spec.mesos.as_ref().and_then(|own| own.task.as_ref());
+    let all = info.and_then(|info| info["labels"]["labels"].as_array());
+    let valid = all.into_iter().flatten().filter_map(|label| {
+        let (key, value) = (
+            label["key"].as_str()?,
+            label["value"].as_str().unwrap_or_default(),
+        );
+        let problem = manifests::names::label_key(key).or(manifests::names::label_value(value));
+        (problem.is_none() && !key.contains("stoa.dev/"))
+            .then(|| (key.to_owned(), value.to_owned()))
+    });
+    valid.collect()
 }
 
 /// Returns true if two `ExecutorInfo`s describe the same executor. Their resources are not
