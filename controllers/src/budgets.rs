@@ -12,6 +12,9 @@ use crate::model::{CachedTask, ObjectKey, ObjectName, RawObject};
 use crate::object_cache::{AssumedEvictions, ObjectCache};
 use rule::BudgetRule;
 
+/// The annotation in which the workload controllers record how many Pods the owners want.
+const DESIRED_REPLICAS: &str = "stoa.dev/desired-replicas";
+
 /// A snapshot of all disruption budgets. Build a new one for each pass. Building it scans the tasks
 /// of each namespace that has budgets, so it costs nothing if there are no budgets.
 #[derive(Debug, Default)]
@@ -29,6 +32,8 @@ pub(crate) struct DisruptionBudget {
     pub expected: i32,
     /// Number of tasks that are running, ready and not being stopped.
     pub healthy: i32,
+    /// The lowest value of `expected`. It covers Pods that their owner has not replaced yet.
+    owners_want: i32,
 }
 
 impl DisruptionBudget {
@@ -38,6 +43,9 @@ impl DisruptionBudget {
             rule: BudgetRule::from_spec(budget.object.spec.as_ref()),
             expected: 0,
             healthy: 0,
+            owners_want: (budget.object.metadata.annotations.as_ref())
+                .and_then(|all| all.get(DESIRED_REPLICAS)?.parse().ok())
+                .unwrap_or(0),
         }
     }
 
@@ -87,6 +95,9 @@ impl DisruptionBudgets {
                     budget.expected += i32::from(counts);
                     budget.healthy += i32::from(healthy);
                 }
+            }
+            for budget in budgets {
+                budget.expected = budget.expected.max(budget.owners_want);
             }
         }
         Self {

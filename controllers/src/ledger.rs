@@ -175,6 +175,13 @@ impl Ledger {
         }
     }
 
+    /// Records whether a closed agent takes the tasks that tolerate its cordon.
+    pub(crate) fn set_only_cordoned(&mut self, agent: &ObjectName, is_only_cordoned: bool) {
+        if self.account(agent).is_only_cordoned != is_only_cordoned {
+            self.update_account(agent, true, |it| it.is_only_cordoned = is_only_cordoned);
+        }
+    }
+
     /// Modifies an account and updates all aggregates. Set `may_free` if the change may free
     /// capacity.
     fn update_account(
@@ -211,7 +218,7 @@ impl Ledger {
             self.load_index
                 .insert(agent, account.load, tier, &free_bound, &pools);
         }
-        if may_free && account.is_open() {
+        if may_free && (account.is_open() || account.is_only_cordoned) {
             account.journal_stamp = self.journal.record(agent, account.journal_stamp);
         }
         let is_blank = account.is_empty();

@@ -23,7 +23,9 @@ use crate::ledger::{
 };
 use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
-use crate::select::{matches_agent, required_node_terms, tolerates};
+use crate::select::{
+    matches_agent, required_node_terms, stays_during_drain, tolerates, tolerates_cordon,
+};
 
 /// A request for resources on one agent.
 #[derive(Clone, Debug)]
@@ -231,7 +233,13 @@ pub(crate) fn check_fit(
     if agent.phase != AgentPhase::Ready {
         return Err(PlacementObstacle::NotReady);
     }
-    if !account.is_open() {
+    // A drain would evict any task but a DaemonSet's again.
+    let ignores_cordon = |shape: &&TaskShape| match agent.drain {
+        Some(_) => stays_during_drain(shape),
+        None => tolerates_cordon(shape),
+    };
+    let is_exempt = account.is_only_cordoned && request.shapes.iter().all(ignores_cordon);
+    if !account.is_open() && !is_exempt {
         let pressed = agent.has_disk_pressure();
         return Err(if pressed {
             PlacementObstacle::DiskPressure

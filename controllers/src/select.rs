@@ -132,6 +132,22 @@ pub(crate) fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     })
 }
 
+/// Whether a toleration of the task names the taint that stands for a cordon. One for all taints
+/// does not count, because a Task's never has.
+#[must_use]
+pub(crate) fn tolerates_cordon(shape: &TaskShape) -> bool {
+    let mut all = shape.rules.iter().flat_map(|rules| &rules.tolerations);
+    all.any(|one| one.key.as_deref() == Some("node.kubernetes.io/unschedulable"))
+}
+
+/// Whether the task tolerates a cordon and selects its agent by name, as a DaemonSet's Pod does.
+#[must_use]
+pub(crate) fn stays_during_drain(shape: &TaskShape) -> bool {
+    let terms = shape.rules.as_deref().and_then(required_node_terms);
+    tolerates_cordon(shape)
+        && terms.is_some_and(|all| all.iter().all(|it| it.match_fields.is_some()))
+}
+
 /// Selects the agents that a spread constraint counts: its `nodeAffinityPolicy` and
 /// `nodeTaintsPolicy`.
 #[derive(Clone, Copy, Debug)]

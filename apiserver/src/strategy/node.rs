@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::{
-    Node, NodeAddress, NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo,
+    Node, NodeAddress, NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo, Taint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::kinds::{Agent, AgentPhase, AgentStatus};
@@ -26,6 +26,12 @@ const KUBELET_VERSION: &str = "v1.35.0+stoa";
 const PODS_MAX: &str = "2045";
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
+
+/// The taint that shows a cordon.
+pub(super) const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
+
+/// The taint of a node whose agent sends no heartbeats.
+const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 
 impl KindStrategy for Node {
     fn set_defaults(&mut self) {
@@ -137,7 +143,7 @@ pub(crate) fn view(node: &mut Node, agent: &Agent) {
         .clone_from(&agent.metadata.deletion_timestamp);
     node.spec = Some(NodeSpec {
         unschedulable: agent.spec.unschedulable.then_some(true),
-        taints: Some(agent.spec.taints.clone()).filter(|all| !all.is_empty()),
+        taints: Some(taints(agent)).filter(|all| !all.is_empty()),
         ..NodeSpec::default()
     });
     let name = agent.metadata.name.clone().unwrap_or_default();
@@ -149,7 +155,9 @@ pub(crate) fn view(node: &mut Node, agent: &Agent) {
 pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusCause> {
     let spec = node.spec.clone().unwrap_or_default();
     agent.spec.unschedulable = spec.unschedulable == Some(true);
-    agent.spec.taints = spec.taints.unwrap_or_default();
+    let stored = std::mem::replace(&mut agent.spec.taints, spec.taints.unwrap_or_default());
+    let is_derived = |key: &str| [UNSCHEDULABLE_TAINT, UNREACHABLE_TAINT].contains(&key);
+    (agent.spec.taints).retain(|taint| !is_derived(&taint.key) || stored.contains(taint));
     agent
         .metadata
         .annotations
@@ -177,6 +185,31 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
 pub(super) fn host_ip(status: &AgentStatus) -> Option<String> {
     let address: SocketAddr = status.address.as_ref()?.parse().ok()?;
     Some(address.ip().to_string())
+}
+
+/// Returns the Agent's taints, and those that Kubernetes derives from a node's state.
+fn taints(agent: &Agent) -> Vec<Taint> {
+    let status = agent.status.as_ref();
+    let silent = status.filter(|status| status.phase == AgentPhase::Unreachable);
+    let derived = [
+        (UNSCHEDULABLE_TAINT, "NoSchedule", agent.spec.unschedulable),
+        (UNREACHABLE_TAINT, "NoSchedule", silent.is_some()),
+        (UNREACHABLE_TAINT, "NoExecute", silent.is_some()),
+    ];
+    let mut all = agent.spec.taints.clone();
+    for (key, effect, applies) in derived {
+        if applies && !all.iter().any(|own| own.key == key && own.effect == effect) {
+            all.push(Taint {
+                key: key.to_owned(),
+                effect: effect.to_owned(),
+                time_added: silent
+                    .filter(|_| effect == "NoExecute")
+                    .and_then(|it| it.since.clone()),
+                value: None,
+            });
+        }
+    }
+    all
 }
 
 fn labels(agent: &Agent) -> BTreeMap<String, String> {

@@ -185,11 +185,16 @@ impl<'a> AccountingAuditor<'a> {
         if entry.is_some_and(|entry| entry.must_rescind) {
             return;
         }
+        let task = self.core.cache.tasks.get(&offer.key);
+        let rules = task.and_then(|task| task.shape.rules.as_deref());
+        let mut tolerations = rules.into_iter().flat_map(|rules| &rules.tolerations);
+        let tolerates_cordon =
+            tolerations.any(|one| one.key.as_deref() == Some("node.kubernetes.io/unschedulable"));
         let violation = match self.core.cache.agents.get(&offer.agent) {
             None => Some("of an unknown agent".to_owned()),
             Some(agent)
                 if agent.phase != AgentPhase::Ready
-                    || agent.unschedulable
+                    || (agent.unschedulable && !tolerates_cordon)
                     || agent.has_disk_pressure() =>
             {
                 Some(format!("of {}, which takes no tasks", agent.name))

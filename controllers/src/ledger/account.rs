@@ -59,6 +59,8 @@ pub(crate) fn split_by_source(
 pub struct AgentAccount {
     total: Resources,
     open: bool,
+    /// Whether a cordon is all that keeps the agent closed.
+    pub(crate) is_only_cordoned: bool,
     /// Scalars charged from unreserved resources.
     unreserved: Resources,
     /// Scalars charged from each reservation.
@@ -94,6 +96,7 @@ impl AgentAccount {
         Self {
             total: Resources::default(),
             open: false,
+            is_only_cordoned: false,
             unreserved: Resources::default(),
             charged_by_reservation: BTreeMap::new(),
             ports: Vec::new(),

@@ -184,15 +184,17 @@ impl Allocator {
 
     /// Opens or closes an agent for new offers.
     pub(super) fn update_agent_open(&mut self, cache: &ObjectCache, agent: &ObjectName) {
-        let fit = cache.agents.get(agent).is_some_and(|agent| {
-            let ready = agent.phase == AgentPhase::Ready && !agent.has_disk_pressure();
-            ready && !agent.unschedulable && !agent.meta.deleting
+        let fit = cache.agents.get(agent).filter(|agent| {
+            agent.phase == AgentPhase::Ready && !agent.has_disk_pressure() && !agent.meta.deleting
         });
         let inherited = self
             .offers
             .on_agent(agent)
             .any(|entry| !entry.is_current_term && entry.may_be_accepted());
-        self.ledger.set_open(agent, fit && !inherited);
+        let is_cordoned = fit.filter(|_| !inherited).map(|agent| agent.unschedulable);
+        self.ledger.set_open(agent, is_cordoned == Some(false));
+        self.ledger
+            .set_only_cordoned(agent, is_cordoned == Some(true));
     }
 
     /// Handles a change of a reservation.

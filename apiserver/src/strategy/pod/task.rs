@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::{DEFAULT_SCHEDULER, as_container, containers, convert, runs_processes};
 use crate::strategy::causes::FieldCauses;
+use crate::strategy::node::UNSCHEDULABLE_TAINT;
 
 /// The domain of the names of Pods that have a subdomain.
 const CLUSTER_DOMAIN: &str = "cluster.local";
@@ -315,17 +316,22 @@ fn constraints(spec: &PodSpec) -> Vec<Constraint> {
     all.map(constraint).collect()
 }
 
-/// A Pod that names its node is not subject to the node's `NoSchedule` taints.
+/// A Pod that names its node is not subject to the node's `NoSchedule` taints. The allocator lets a
+/// task onto a cordoned agent only if a toleration names that taint.
 fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
-    let named = spec.node_name.as_ref().map(|_| Toleration {
+    let tolerate = |key: Option<&str>| Toleration {
+        key: key.map(str::to_owned),
         operator: Some("Exists".to_owned()),
         effect: Some("NoSchedule".to_owned()),
         ..Toleration::default()
-    });
-    spec.tolerations
-        .iter()
-        .flatten()
-        .cloned()
-        .chain(named)
-        .collect()
+    };
+    let mut all = spec.tolerations.clone().unwrap_or_default();
+    all.extend(spec.node_name.as_ref().map(|_| tolerate(None)));
+    let is_for_all = |one: &Toleration| {
+        one.key.is_none() && matches!(one.effect.as_deref(), None | Some("NoSchedule"))
+    };
+    if all.iter().any(is_for_all) {
+        all.push(tolerate(Some(UNSCHEDULABLE_TAINT)));
+    }
+    all
 }

@@ -152,3 +152,25 @@ fn a_budget_blocks_a_drain_until_the_deadline() {
          a Staging n2",
     );
 }
+
+#[test]
+fn only_a_task_that_tolerates_the_cordon_is_placed_on_a_cordoned_agent() {
+    check(
+        "pool p
+         agent n1 cpus=1 cordoned
+         framework f pool=p
+         task a framework=f cpus=1
+         task b framework=f cpus=1 tolerates=node.kubernetes.io/unschedulable
+         task c framework=f cpus=1 tolerates=node.kubernetes.io/unschedulable
+         show tasks
+         finish b
+         pass 1000
+         show tasks",
+        "a Pending -
+         b Staging n1
+         c Pending -
+         a Pending -
+         b Finished n1
+         c Staging n1",
+    );
+}

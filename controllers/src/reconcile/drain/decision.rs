@@ -6,6 +6,7 @@ use manifests::kinds::AgentPhase;
 use super::{taints, transitions};
 use crate::model::{CachedAgent, CachedTask, ObjectKey};
 use crate::reconcile::pending_evictions::restarts_elsewhere;
+use crate::select::stays_during_drain;
 
 /// A task that still runs this long after its eviction is reported as slow.
 const SLOW_EVICTION_MS: u64 = 30_000;
@@ -77,7 +78,7 @@ pub(super) fn decide(
     now_ms: u64,
 ) -> DrainDecision {
     let (drain, taint) = (
-        transitions::active_drain(agent),
+        transitions::active_drain(agent).filter(|_| !stays_during_drain(&task.shape)),
         taints::first_eviction(task, &agent.taints, now_ms),
     );
     let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);

@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
 use crate::model::CachedTask;
+use crate::select::tolerates;
 
 /// The taint effect that evicts running tasks.
 const NO_EXECUTE: &str = "NoExecute";
@@ -37,7 +38,9 @@ pub(super) fn first_eviction<'a>(
 
 /// Returns how long the taint is tolerated. `None` means forever.
 fn toleration_ms(tolerations: &[Toleration], taint: &Taint) -> Option<u64> {
-    let mut fitting = tolerations.iter().filter(|one| tolerates(one, taint));
+    let mut fitting = tolerations
+        .iter()
+        .filter(|one| tolerates(std::slice::from_ref(one), taint));
     let Some(first) = fitting.next() else {
         return Some(0);
     };
@@ -45,18 +48,6 @@ fn toleration_ms(tolerations: &[Toleration], taint: &Taint) -> Option<u64> {
     let seconds = limits.filter_map(|one| one.toleration_seconds).min()?;
     // A negative value means immediate eviction.
     Some(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000))
-}
-
-/// Whether the toleration matches the taint.
-fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let own = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let exists = toleration.operator.as_deref() == Some("Exists");
-    let effect = own(&toleration.effect).is_none_or(|effect| effect == taint.effect);
-    let key = match own(&toleration.key) {
-        Some(key) => key == taint.key,
-        None => exists,
-    };
-    effect && key && (exists || own(&toleration.value) == own(&taint.value))
 }
 
 #[cfg(test)]
