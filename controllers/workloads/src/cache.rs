@@ -58,7 +58,7 @@ macro_rules! watched_kinds {
             decode: |json| {
                 let mut object: $kind = serde_json::from_str(json)?;
                 object.meta_mut().managed_fields = None;
-                Ok(CachedObject::new(TypedObject::$kind(Arc::new(object))))
+                Ok(CachedObject::new(TypedObject::$kind(Arc::new(object)), json))
             },
         },)*];
 
@@ -134,9 +134,13 @@ watched_kinds! {
 pub struct CachedObject(TypedObject);
 
 impl CachedObject {
-    fn new(mut object: TypedObject) -> Self {
+    fn new(mut object: TypedObject, json: &str) -> Self {
         if let TypedObject::Pod(pod) = &mut object {
             trim_pod(Arc::make_mut(pod));
+        } else if let TypedObject::EndpointTask(task) = &mut object
+            && let Some(task) = Arc::get_mut(task)
+        {
+            task.check_outdated(json);
         }
         Self(object)
     }

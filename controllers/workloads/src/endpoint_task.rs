@@ -3,8 +3,8 @@
 use k8s_openapi::api::core::v1::ContainerPort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
-use manifests::kinds::{API_VERSION, Eviction, GROUP};
-use manifests::lifecycle::TaskState;
+use manifests::kinds::{API_VERSION, GROUP, Task};
+use manifests::lifecycle::{self, TaskState};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -43,6 +43,22 @@ struct MesosDiscovery {
 }
 
 impl EndpointTask {
+    /// Sets `status.is_outdated`. That takes the whole Task, so it is done only for one that may be
+    /// an endpoint.
+    pub(crate) fn check_outdated(&mut self, json: &str) {
+        let is_candidate = self.metadata.labels.is_some() && self.spec.pod.is_none();
+        if is_candidate
+            && self.status.state == TaskState::Running
+            && let Ok(Task {
+                spec,
+                status: Some(status),
+                ..
+            }) = serde_json::from_str(json)
+        {
+            self.status.is_outdated = lifecycle::is_outdated(&spec, &status);
+        }
+    }
+
     /// Returns the number of the port that a Mesos task's `DiscoveryInfo` gives this name.
     pub(crate) fn discovery_port(&self, name: &str) -> Option<i32> {
         let info = self.spec.mesos.as_ref()?.task.as_ref()?;
@@ -59,8 +75,9 @@ impl EndpointTask {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointTaskStatus {
     pub state: TaskState,
-    pub attempt: u32,
-    pub eviction: Option<Eviction>,
+    /// Whether the agent is about to stop the run, because it is evicted or its spec has changed.
+    #[serde(skip)]
+    pub is_outdated: bool,
     pub ready: Option<bool>,
     pub healthy: Option<bool>,
     pub address: Option<String>,

@@ -1,8 +1,9 @@
 //! Writes the agents' addresses into the status of LoadBalancer Services and of Ingresses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use manifests::kinds::Agent;
 use manifests::wire::is_builtin_ingress;
@@ -64,6 +65,35 @@ fn publish<'a>(
 #[derive(Debug, Default)]
 pub(crate) struct LoadBalancerController {
     agents: AgentAddresses,
+    /// The Services that want each port of the agents' addresses. The oldest gets it.
+    claims: BTreeMap<BalancerPort, BTreeSet<(Timestamp, NamespacedName)>>,
+}
+
+/// A port's number and protocol.
+type BalancerPort = (i32, String);
+
+fn balancer_ports(service: &Service) -> impl Iterator<Item = BalancerPort> {
+    let spec = service.spec.iter().filter(|_| is_builtin_balancer(service));
+    let ports = spec.flat_map(|spec| spec.ports.iter().flatten());
+    ports.map(|port| (port.port, port.protocol.clone().unwrap_or_default()))
+}
+
+impl LoadBalancerController {
+    /// Adds or removes a Service's claims, and queues the Services that gain or lose a port.
+    fn set_claims(&mut self, service: &Service, is_added: bool, queue: &mut Vec<NamespacedName>) {
+        for port in balancer_ports(service) {
+            let claim = (service.created(), service.key());
+            let rivals = self.claims.entry(port.clone()).or_default();
+            match is_added {
+                true => rivals.insert(claim),
+                false => rivals.remove(&claim),
+            };
+            queue.extend(rivals.iter().take(2).map(|(_, key)| key.clone()));
+            if rivals.is_empty() {
+                self.claims.remove(&port);
+            }
+        }
+    }
 }
 
 fn is_builtin_balancer(service: &Service) -> bool {
@@ -90,6 +120,14 @@ impl WorkloadController for LoadBalancerController {
             // A status that another controller has written stays, so that the two do not fight.
             && service.differs(|service| &service.spec)
         {
+            service
+                .old
+                .iter()
+                .for_each(|old| self.set_claims(old, false, queue));
+            service
+                .new
+                .iter()
+                .for_each(|new| self.set_claims(new, true, queue));
             queue.push(service.latest().key());
         }
     }
@@ -99,18 +137,27 @@ impl WorkloadController for LoadBalancerController {
         let Some(service) = service.filter(|it| is_builtin_balancer(it)) else {
             return WritePlan::default();
         };
-        let requested = service
-            .spec
+        let taken = balancer_ports(service).find(|port| {
+            let oldest = self.claims.get(port).and_then(BTreeSet::first);
+            oldest.is_some_and(|(_, oldest)| oldest != key)
+        });
+        let wanted = taken
             .as_ref()
-            .and_then(|spec| spec.load_balancer_ip.clone());
-        let wanted = requested.map_or_else(|| self.agents.listed(), |ip| vec![ip]);
+            .map_or_else(|| self.agents.listed(), |_| Vec::new());
         let status = service.status.as_ref();
         let stored = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        publish(
+        let mut plan = publish(
             service,
             stored.into_iter().flatten().map(|it| it.ip.as_ref()),
             &wanted,
-        )
+        );
+        if let Some((number, protocol)) = taken {
+            let text = format!(
+                "an older LoadBalancer Service has port {number}/{protocol} on the agents' addresses; choose another port, or use an Ingress"
+            );
+            plan.warn(service, "PortTaken", text);
+        }
+        plan
     }
 }
 

@@ -141,8 +141,6 @@ fn task_target<'a>(task: &'a EndpointTask, cache: &WorkloadCache) -> Option<Sele
         Some(address) => address.parse().ok()?,
         None => agent_address(agent(cache, node)?)?,
     };
-    let is_evicted = status.eviction.as_ref();
-    let is_evicted = is_evicted.is_some_and(|eviction| eviction.attempt == status.attempt);
     Some(SelectedTarget {
         reference: task.reference(),
         address,
@@ -151,7 +149,7 @@ fn task_target<'a>(task: &'a EndpointTask, cache: &WorkloadCache) -> Option<Sele
         is_serving: status.ready != Some(false) && status.healthy != Some(false),
         is_terminating: task.is_terminating()
             || task.spec.killed
-            || is_evicted
+            || status.is_outdated
             || status.state == TaskState::Killing,
     })
 }

@@ -171,4 +171,12 @@ fn a_load_balancer_has_the_addresses_of_the_ready_agents() {
         patch["status"]["loadBalancer"]["ingress"],
         json!([{ "ip": "192.0.2.1" }])
     );
+    let spec = json!({ "type": "LoadBalancer", "ports": [{ "port": 80, "protocol": "TCP" }] });
+    let metadata = json!({ "name": "late", "creationTimestamp": fixture.now });
+    fixture.put("services", json!({ "metadata": metadata, "spec": spec }));
+    let plan = fixture.reconcile("late");
+    assert!(plan.is_empty() && plan.events[0].reason == "PortTaken");
+    fixture.queued.clear();
+    fixture.remove("services", "web");
+    assert!(fixture.queued.contains("late") && !fixture.reconcile("late").is_empty());
 }
