@@ -26,7 +26,11 @@ const SYNCS_PER_STEP_MAX: usize = 256;
 fn controllers() -> Vec<Box<dyn WorkloadController>> {
     vec![
         // Workloads that keep Pods running.
-
+        Box::new(crate::replica_set::ReplicaSetController),
+        Box::new(crate::replica_set::ReplicationManager),
+        Box::new(crate::deployment::DeploymentController),
+        Box::<crate::stateful_set::StatefulSetController>::default(),
+        Box::<crate::daemon_set::DaemonSetController>::default(),
         // Workloads that run to completion, and autoscaling.
 
         // Pods and their nodes.

@@ -31,6 +31,17 @@ mod ownership;
 mod pods;
 
 // Workloads that keep Pods running.
+mod replicas;
+
+mod history;
+
+mod replica_set;
+
+mod deployment;
+
+mod stateful_set;
+
+mod daemon_set;
 
 // Workloads that run to completion, and autoscaling.
 

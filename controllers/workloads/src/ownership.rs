@@ -25,7 +25,16 @@ pub(crate) fn claim<'a, K: ApiObject>(
     selector: &Selector,
     store: &'a KindStore<K>,
 ) -> Result<Vec<&'a K>, WritePlan> {
-    let matches = |object: &&K| selector.matches(object.labels());
+    claim_if(owner, store, |object| selector.matches(object.labels()))
+}
+
+/// Like [`claim`], for an owner that chooses its children by more than their labels.
+pub(crate) fn claim_if<'a, K: ApiObject>(
+    owner: &impl ApiObject,
+    store: &'a KindStore<K>,
+    is_child: impl Fn(&K) -> bool,
+) -> Result<Vec<&'a K>, WritePlan> {
+    let matches = |object: &&K| is_child(object);
     let children = store.controlled_by(owner.namespace(), owner.uid());
     let (children, strays): (Vec<_>, Vec<_>) = children.partition(matches);
     if owner.is_terminating() {

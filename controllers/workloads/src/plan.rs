@@ -77,6 +77,18 @@ impl WritePlan {
         self.push(object, Some("status"), TransactionVerb::Patch, patch);
     }
 
+    /// Applies a merge patch to any version of an object, or of its status. Two controllers that
+    /// write different fields of a busy object then do not conflict.
+    pub(crate) fn patch_latest(
+        &mut self,
+        object: &impl ApiObject,
+        subresource: Option<&str>,
+        mut patch: Value,
+    ) {
+        patch["metadata"]["uid"] = object.uid().into();
+        self.push(object, subresource, TransactionVerb::Patch, patch);
+    }
+
     /// Deletes any version of an object, and its dependents in the background.
     pub(crate) fn delete(&mut self, object: &impl ApiObject) {
         self.delete_with(object, json!({ "propagationPolicy": "Background" }));

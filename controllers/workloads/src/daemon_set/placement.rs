@@ -1,0 +1,175 @@
+//! Which nodes a daemon belongs on, and how its Pod is tied to one. Free capacity does not count: a
+//! Pod that does not fit waits for its node.
+
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
+    Taint, Toleration,
+};
+
+use crate::object::ApiObject;
+use crate::pods;
+
+const NAME_FIELD: &str = "metadata.name";
+
+/// The conditions of a node that do not keep a daemon away, and the effects of their taints.
+const TOLERATED: [(&str, &str); 6] = [
+    ("not-ready", "NoExecute"),
+    ("unreachable", "NoExecute"),
+    ("disk-pressure", "NoSchedule"),
+    ("memory-pressure", "NoSchedule"),
+    ("pid-pressure", "NoSchedule"),
+    ("unschedulable", "NoSchedule"),
+];
+
+/// What a node means for a daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DaemonFit {
+    Runs,
+    /// It keeps a Pod that it has, but gets no new one.
+    Stays,
+    Leaves,
+}
+
+pub(super) fn taints(node: &Node) -> &[Taint] {
+    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
+    taints.unwrap_or_default()
+}
+
+pub(super) fn fit(template: &PodTemplateSpec, node: &Node) -> DaemonFit {
+    let Some(spec) = template.spec.as_ref().filter(|spec| selects(spec, node)) else {
+        return DaemonFit::Leaves;
+    };
+    let is_repelled = |effect: &str| {
+        let mut with_effect = taints(node).iter().filter(|taint| taint.effect == effect);
+        with_effect.any(|taint| {
+            !spec
+                .tolerations
+                .iter()
+                .flatten()
+                .any(|it| tolerates(it, taint))
+        })
+    };
+    match (is_repelled("NoExecute"), is_repelled("NoSchedule")) {
+        (true, _) => DaemonFit::Leaves,
+        (false, true) => DaemonFit::Stays,
+        (false, false) => DaemonFit::Runs,
+    }
+}
+
+/// Adds the tolerations that every daemon has, and lifts a time limit from those that it had.
+pub(super) fn add_tolerations(spec: &mut PodSpec) {
+    let network =
+        (spec.host_network == Some(true)).then_some(("network-unavailable", "NoSchedule"));
+    let all = spec.tolerations.get_or_insert_default();
+    for (condition, effect) in TOLERATED.into_iter().chain(network) {
+        let added = Toleration {
+            key: Some(format!("node.kubernetes.io/{condition}")),
+            operator: Some("Exists".to_owned()),
+            effect: Some(effect.to_owned()),
+            ..Toleration::default()
+        };
+        all.retain(|own| (&own.key, &own.effect) != (&added.key, &added.effect));
+        all.push(added);
+    }
+}
+
+/// Ties a Pod to a node by affinity, so that the allocator still checks capacity and may preempt.
+pub(super) fn pinned(mut pod: Pod, node: &str) -> Pod {
+    let name = NodeSelectorRequirement {
+        key: NAME_FIELD.to_owned(),
+        operator: "In".to_owned(),
+        values: Some(vec![node.to_owned()]),
+    };
+    let term = NodeSelectorTerm {
+        match_expressions: None,
+        match_fields: Some(vec![name]),
+    };
+    let affinity = pod
+        .spec
+        .get_or_insert_default()
+        .affinity
+        .get_or_insert_default();
+    affinity
+        .node_affinity
+        .get_or_insert_default()
+        .required_during_scheduling_ignored_during_execution = Some(NodeSelector {
+        node_selector_terms: vec![term],
+    });
+    pod
+}
+
+/// Returns the node that a Pod is bound or pinned to.
+pub(super) fn target_node(pod: &Pod) -> Option<&str> {
+    pods::node_name(pod).or_else(|| {
+        let terms = required_terms(pod.spec.as_ref()?)?;
+        let mut fields = terms.iter().flat_map(|term| &term.match_fields).flatten();
+        let name = fields.find(|field| field.key == NAME_FIELD && field.operator == "In")?;
+        Some(name.values.as_ref()?.first()?)
+    })
+}
+
+fn required_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
+    let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
+    let required = affinity
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?;
+    Some(&required.node_selector_terms)
+}
+
+fn selects(spec: &PodSpec, node: &Node) -> bool {
+    let matches = |term: &NodeSelectorTerm| {
+        let labels = term
+            .match_expressions
+            .iter()
+            .flatten()
+            .map(|it| is_met(it, node.label(&it.key)));
+        let fields = term
+            .match_fields
+            .iter()
+            .flatten()
+            .map(|it| is_met(it, Some(node.name())));
+        // An empty term matches no node.
+        labels.chain(fields).reduce(|a, b| a && b) == Some(true)
+    };
+    spec.node_name
+        .as_ref()
+        .is_none_or(|name| name == node.name())
+        && spec
+            .node_selector
+            .iter()
+            .flatten()
+            .all(|(key, value)| node.label(key) == Some(value))
+        && required_terms(spec).is_none_or(|terms| terms.iter().any(matches))
+}
+
+fn is_met(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
+    let values = requirement.values.as_deref().unwrap_or_default();
+    let is_listed = values.iter().any(|one| Some(one.as_str()) == value);
+    let numbers = || {
+        Some((
+            value?.parse::<i64>().ok()?,
+            values.first()?.parse::<i64>().ok()?,
+        ))
+    };
+    match requirement.operator.as_str() {
+        "In" => is_listed,
+        "NotIn" => !is_listed,
+        "Exists" => value.is_some(),
+        "DoesNotExist" => value.is_none(),
+        "Gt" => numbers().is_some_and(|(own, bound)| own > bound),
+        "Lt" => numbers().is_some_and(|(own, bound)| own < bound),
+        _ => false,
+    }
+}
+
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let covers = |own: &Option<String>, value: &str| {
+        own.as_ref()
+            .is_none_or(|own| own.is_empty() || own == value)
+    };
+    let [own, value] =
+        [&toleration.value, &taint.value].map(|it| it.as_deref().unwrap_or_default());
+    covers(&toleration.key, &taint.key)
+        && covers(&toleration.effect, &taint.effect)
+        && (toleration.operator.as_deref() == Some("Exists") || own == value)
+}

@@ -1,0 +1,228 @@
+//! The controllers of ReplicaSets and ReplicationControllers: they keep a number of Pods active.
+//!
+//! A status is written with the creations and deletions that it counts. Once it has observed a spec,
+//! the owner has at most as many active Pods as the larger of the two shows. Deployments rely on that.
+
+mod deletion_order;
+#[cfg(test)]
+mod tests;
+
+use jiff::SignedDuration;
+use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::core::{Selector, SelectorExt};
+use serde_json::json;
+
+use crate::cache::{ObjectChange, WorkloadCache};
+use crate::controller::{SyncContext, WorkloadController};
+use crate::object::{ApiObject, NamespacedName};
+use crate::ownership::{parse_selector, queue_owners};
+use crate::plan::WritePlan;
+use crate::pods;
+use crate::replicas::{self, PodAvailability, PodBatch, nonzero};
+
+/// The type of the condition that reports rejected creations and deletions.
+pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
+
+/// Creation pauses while more Pods of this age have already ended than the owner has replicas, plus
+/// a few. Pods that their node rejects would otherwise fill the store at the speed of the server.
+const EARLY_END: SignedDuration = SignedDuration::from_secs(10);
+const EARLY_ENDS_EXTRA: usize = 10;
+
+/// The controller of ReplicaSets.
+#[derive(Debug)]
+pub(crate) struct ReplicaSetController;
+
+/// The controller of ReplicationControllers.
+#[derive(Debug)]
+pub(crate) struct ReplicationManager;
+
+/// What both kinds have.
+struct ReplicatedPods<'a> {
+    replicas: Option<i32>,
+    min_ready_s: Option<i32>,
+    selector: Selector,
+    template: &'a PodTemplateSpec,
+    status: ReplicaSetStatus,
+    /// The status of a ReplicationController lacks this field.
+    counts_terminating: bool,
+}
+
+impl WorkloadController for ReplicaSetController {
+    fn name(&self) -> &'static str {
+        "replicaset-controller"
+    }
+
+    fn observe(
+        &mut self,
+        change: &ObjectChange,
+        cache: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        if let ObjectChange::ReplicaSet(set) = change {
+            queue.push(set.latest().key());
+        } else if let ObjectChange::Pod(pod) = change
+            && replicas::affects_owner(pod)
+        {
+            queue_owners(pod, &cache.replica_sets, set_selector, queue);
+        }
+    }
+
+    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+        let plan = context.cache.replica_sets.get(key).and_then(|set| {
+            let spec = set.spec.as_ref()?;
+            let wanted = ReplicatedPods {
+                replicas: spec.replicas,
+                min_ready_s: spec.min_ready_seconds,
+                selector: set_selector(set),
+                template: spec.template.as_ref()?,
+                status: set.status.clone().unwrap_or_default(),
+                counts_terminating: true,
+            };
+            Some(wanted.reconcile(set, context))
+        });
+        plan.unwrap_or_default()
+    }
+}
+
+impl WorkloadController for ReplicationManager {
+    fn name(&self) -> &'static str {
+        "replication-controller"
+    }
+
+    fn observe(
+        &mut self,
+        change: &ObjectChange,
+        cache: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        if let ObjectChange::ReplicationController(owner) = change {
+            queue.push(owner.latest().key());
+        } else if let ObjectChange::Pod(pod) = change
+            && replicas::affects_owner(pod)
+        {
+            queue_owners(pod, &cache.replication_controllers, map_selector, queue);
+        }
+    }
+
+    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+        let plan = context
+            .cache
+            .replication_controllers
+            .get(key)
+            .and_then(|owner| {
+                let spec = owner.spec.as_ref()?;
+                let wanted = ReplicatedPods {
+                    replicas: spec.replicas,
+                    min_ready_s: spec.min_ready_seconds,
+                    selector: map_selector(owner),
+                    template: spec.template.as_ref()?,
+                    // The two statuses have the same JSON.
+                    status: serde_json::from_value(json!(owner.status)).unwrap_or_default(),
+                    counts_terminating: false,
+                };
+                Some(wanted.reconcile(owner, context))
+            });
+        plan.unwrap_or_default()
+    }
+}
+
+fn set_selector(set: &ReplicaSet) -> Selector {
+    let selector = set.spec.as_ref().map(|spec| parse_selector(&spec.selector));
+    selector.unwrap_or_default()
+}
+
+fn map_selector(owner: &ReplicationController) -> Selector {
+    let labels = owner.spec.as_ref().and_then(|spec| spec.selector.clone());
+    labels.into_iter().flatten().collect()
+}
+
+impl ReplicatedPods<'_> {
+    fn reconcile(&self, owner: &impl ApiObject, context: &SyncContext<'_>) -> WritePlan {
+        let matches = |pod: &Pod| self.selector.matches(pod.labels());
+        let owned = match replicas::claim(owner, &context.cache.pods, context, matches) {
+            Ok(owned) => owned,
+            Err(plan) => return plan,
+        };
+        let (mut active, inactive): (Vec<_>, Vec<_>) =
+            owned.into_iter().partition(|pod| pods::is_active(pod));
+        let (ended, mut terminating): (Vec<_>, Vec<_>) =
+            inactive.into_iter().partition(|pod| pods::is_finished(pod));
+        let wanted = usize::try_from(self.replicas.unwrap_or(1)).unwrap_or(0);
+        let availability = PodAvailability::new(self.min_ready_s, context.now);
+        let mut batch = PodBatch::new(WritePlan::default(), owner, context);
+
+        let mut created = 0;
+        let early_ends = ended
+            .iter()
+            .filter(|pod| context.now.duration_since(pod.created()) < EARLY_END);
+        if active.len() > wanted {
+            deletion_order::sort(&mut active, availability);
+            while active.len() > wanted
+                && let Some(pod) = active.pop_if(|pod| batch.delete(pod))
+            {
+                terminating.push(pod);
+            }
+        } else if early_ends.count() > wanted + EARLY_ENDS_EXTRA {
+            batch.plan.requeue(context.now + EARLY_END / 2);
+        } else {
+            let name = batch.name_generator();
+            let pod = || pods::from_template(owner, self.template, name());
+            created = (active.len()..wanted)
+                .take_while(|_| batch.create(pod))
+                .count();
+        }
+
+        let count = |test: &dyn Fn(&Pod) -> bool| active.iter().filter(|pod| test(pod)).count();
+        let status = ReplicaSetStatus {
+            observed_generation: owner.meta().generation,
+            replicas: nonzero(active.len() + created).unwrap_or(0),
+            fully_labeled_replicas: nonzero(count(&|pod| self.is_fully_labeled(pod)) + created),
+            ready_replicas: nonzero(count(&replicas::is_ready)),
+            available_replicas: nonzero(count(&|pod| availability.is_available(pod))),
+            terminating_replicas: self
+                .counts_terminating
+                .then(|| nonzero(terminating.len()).unwrap_or(0)),
+            conditions: self.conditions(batch.rejection, context),
+        };
+        let mut plan = batch.plan;
+        availability.requeue(&mut plan, &active);
+        replicas::write_status(&mut plan, owner, &self.status, &status);
+        plan
+    }
+
+    fn is_fully_labeled(&self, pod: &Pod) -> bool {
+        let mut labels = self
+            .template
+            .metadata
+            .iter()
+            .flat_map(|it| &it.labels)
+            .flatten();
+        labels.all(|(key, value)| pod.label(key) == Some(value))
+    }
+
+    fn conditions(
+        &self,
+        rejection: Option<(&str, &str)>,
+        context: &SyncContext<'_>,
+    ) -> Option<Vec<ReplicaSetCondition>> {
+        let mut all = self.status.conditions.clone().unwrap_or_default();
+        // The first message stays, because each retry names another Pod.
+        let reason = rejection.map(|(reason, _)| reason);
+        all.retain(|one| {
+            one.type_ != REPLICA_FAILURE || reason.is_some() && one.reason.as_deref() == reason
+        });
+        let is_reported = all.iter().any(|one| one.type_ == REPLICA_FAILURE);
+        all.extend(rejection.filter(|_| !is_reported).map(|(reason, message)| {
+            ReplicaSetCondition {
+                type_: REPLICA_FAILURE.to_owned(),
+                status: "True".to_owned(),
+                reason: Some(reason.to_owned()),
+                message: Some(message.to_owned()),
+                last_transition_time: Some(Time(context.now)),
+            }
+        }));
+        (!all.is_empty()).then_some(all)
+    }
+}

@@ -1,0 +1,229 @@
+//! What the controllers that keep Pods running share: claiming, creating and deleting Pods, their
+//! availability, and writing a status.
+
+mod backoff;
+#[cfg(test)]
+pub(crate) mod testing;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::bundle::TransactionVerb;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use crate::controller::{BATCH_MAX, SyncContext};
+use crate::kind_store::{KindStore, ObjectVersions};
+use crate::object::{ApiObject, NamespacedName};
+use crate::plan::WritePlan;
+use crate::{ownership, pods};
+
+pub(crate) use backoff::ReplacementBackoff;
+
+/// Decides whether Pods are available: ready for at least `minReadySeconds`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PodAvailability {
+    min_ready: SignedDuration,
+    now: Timestamp,
+}
+
+/// A plan that creates and deletes the Pods of one owner, as many as one transaction may.
+pub(crate) struct PodBatch<'a, O> {
+    pub plan: WritePlan,
+    /// The reason and message, if the server rejects writes that the owner still needs.
+    pub rejection: Option<(&'static str, &'a str)>,
+    owner: &'a O,
+    context: &'a SyncContext<'a>,
+    creates_left: usize,
+    deletes_left: usize,
+}
+
+/// How a percentage becomes a number of Pods.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PercentRounding {
+    Up,
+    Down,
+}
+
+impl PodAvailability {
+    pub(crate) fn new(min_ready_s: Option<i32>, now: Timestamp) -> Self {
+        let min_ready = SignedDuration::from_secs(min_ready_s.unwrap_or(0).into());
+        Self { min_ready, now }
+    }
+
+    pub(crate) fn is_available(self, pod: &Pod) -> bool {
+        is_ready(pod) && self.pending_until(pod).is_none()
+    }
+
+    /// Requeues the plan's key for when the next Pod becomes available, which no write announces.
+    pub(crate) fn requeue(self, plan: &mut WritePlan, pods: &[&Pod]) {
+        if let Some(at) = pods.iter().filter_map(|pod| self.pending_until(pod)).min() {
+            plan.requeue(at);
+        }
+    }
+
+    fn pending_until(self, pod: &Pod) -> Option<Timestamp> {
+        if self.min_ready.is_zero() {
+            return None;
+        }
+        let at = pods::ready_since(pod)?.checked_add(self.min_ready);
+        at.ok().filter(|at| *at > self.now)
+    }
+}
+
+impl<'a, O: ApiObject> PodBatch<'a, O> {
+    /// Continues `plan`. An owner that is being deleted gets no writes.
+    pub(crate) fn new(plan: WritePlan, owner: &'a O, context: &'a SyncContext<'a>) -> Self {
+        let namespace = NamespacedName::new("", owner.namespace());
+        let namespace = context.cache.namespaces.get(&namespace);
+        let is_ending = owner.is_terminating() || namespace.is_some_and(ApiObject::is_terminating);
+        Self {
+            plan,
+            rejection: None,
+            owner,
+            context,
+            creates_left: if is_ending { 0 } else { context.creates_max },
+            deletes_left: if is_ending { 0 } else { BATCH_MAX },
+        }
+    }
+
+    /// Creates a Pod. Returns false if it must wait for a later plan.
+    pub(crate) fn create(&mut self, pod: impl FnOnce() -> Pod) -> bool {
+        if self.creates_left == 0 || self.is_rejected(TransactionVerb::Create, "FailedCreate") {
+            self.creates_left = 0;
+            return false;
+        }
+        self.creates_left -= 1;
+        let pod = pod();
+        self.plan.create(&pod);
+        let message = format!("Created pod: {}", pod.name());
+        self.plan.event(self.owner, "SuccessfulCreate", message);
+        true
+    }
+
+    /// Deletes a Pod. Returns false if it must wait for a later plan.
+    pub(crate) fn delete(&mut self, pod: &Pod) -> bool {
+        if self.deletes_left == 0 || self.is_rejected(TransactionVerb::Delete, "FailedDelete") {
+            self.deletes_left = 0;
+            return false;
+        }
+        self.deletes_left -= 1;
+        self.plan.delete(pod);
+        let message = format!("Deleted pod: {}", pod.name());
+        self.plan.event(self.owner, "SuccessfulDelete", message);
+        true
+    }
+
+    /// Returns a new name for a Pod.
+    pub(crate) fn name_generator(&self) -> impl Fn() -> String + use<'a, O> {
+        let (context, prefix) = (self.context, format!("{}-", self.owner.name()));
+        move || context.generate_name(&prefix)
+    }
+
+    /// A rejected adoption stops both verbs, because the owner's Pods are then not known.
+    fn is_rejected(&mut self, verb: TransactionVerb, reason: &'static str) -> bool {
+        let failure = self.context.failure;
+        let Some(failure) = failure.filter(|it| [verb, TransactionVerb::Patch].contains(&it.verb))
+        else {
+            return false;
+        };
+        self.rejection = Some((reason, &failure.message));
+        let action = if verb == TransactionVerb::Create {
+            "creating"
+        } else {
+            "deleting"
+        };
+        let message = format!("Error {action}: {}", failure.message);
+        self.plan.warn(self.owner, reason, message);
+        true
+    }
+}
+
+/// Whether the Pod is active and ready.
+pub(crate) fn is_ready(pod: &Pod) -> bool {
+    pods::is_active(pod) && pods::ready_since(pod).is_some()
+}
+
+/// Whether an owner must look at this change. Most changes of a starting Pod do not matter to it.
+pub(crate) fn affects_owner(change: &ObjectVersions<Pod>) -> bool {
+    change.differs(|pod| {
+        let state = (
+            pod.is_terminating(),
+            pods::is_finished(pod),
+            pods::ready_since(pod),
+        );
+        (state, pod.labels(), pod.controller())
+    })
+}
+
+/// Returns the children of `owner`, or the plan that adopts and releases some first. While the
+/// server rejects that plan, the owner goes on with the children that it has.
+pub(crate) fn claim<'a, K: ApiObject>(
+    owner: &impl ApiObject,
+    store: &'a KindStore<K>,
+    context: &SyncContext<'_>,
+    is_child: impl Fn(&K) -> bool,
+) -> Result<Vec<&'a K>, WritePlan> {
+    if context
+        .failure
+        .is_some_and(|failure| failure.verb == TransactionVerb::Patch)
+    {
+        let children = store.controlled_by(owner.namespace(), owner.uid());
+        return Ok(children.filter(|child| is_child(child)).collect());
+    }
+    ownership::claim_if(owner, store, is_child)
+}
+
+/// Writes the fields in which a status differs from the cached one.
+pub(crate) fn write_status<S: Serialize + PartialEq>(
+    plan: &mut WritePlan,
+    owner: &impl ApiObject,
+    old: &S,
+    new: &S,
+) {
+    if old == new {
+        return;
+    }
+    let fields = |status: &S| json!(status).as_object().cloned().unwrap_or_default();
+    let (old, new) = (fields(old), fields(new));
+    let changed = old
+        .keys()
+        .chain(new.keys())
+        .filter(|name| old.get(*name) != new.get(*name));
+    let value = |name: &String| (name.clone(), new.get(name).cloned().unwrap_or_default());
+    let patch: Map<String, Value> = changed.map(value).collect();
+    // Clients may add conditions of their own, and a patch replaces the whole list.
+    if patch.contains_key("conditions") {
+        plan.require(owner);
+    }
+    if !patch.is_empty() {
+        plan.patch_latest(owner, Some("status"), json!({ "status": patch }));
+    }
+}
+
+/// Makes a plan that writes depend on the cached version of its owner.
+pub(crate) fn guarded(mut plan: WritePlan, owner: &impl ApiObject) -> WritePlan {
+    if !plan.is_empty() && plan.guards.is_empty() {
+        plan.require(owner);
+    }
+    plan
+}
+
+/// Returns a count for a status field, which is absent if it is zero.
+pub(crate) fn nonzero(count: impl TryInto<i32>) -> Option<i32> {
+    Some(count.try_into().unwrap_or(i32::MAX)).filter(|count| *count != 0)
+}
+
+/// Resolves a number of Pods, or a percentage of `total`.
+pub(crate) fn resolve(value: Option<&IntOrString>, total: i64, rounding: PercentRounding) -> i64 {
+    let percent: i32 = match value {
+        None => return 0,
+        Some(IntOrString::Int(count)) => return (*count).into(),
+        Some(IntOrString::String(text)) => text.trim_end_matches('%').parse().unwrap_or(0),
+    };
+    let hundredths = i64::from(percent) * total;
+    match rounding {
+        PercentRounding::Up => (hundredths + 99) / 100,
+        PercentRounding::Down => hundredths / 100,
+    }
+}

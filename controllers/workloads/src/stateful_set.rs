@@ -1,0 +1,367 @@
+//! The controller of StatefulSets: it keeps one Pod for each ordinal, and replaces them in order.
+//!
+//! An ordinal is the name of its Pod, so its next Pod cannot be created before the last one is gone.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use jiff::SignedDuration;
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetStatus};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use kube::core::{Selector, SelectorExt};
+use serde_json::json;
+
+use crate::cache::{ObjectChange, WorkloadCache};
+use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
+use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
+use crate::object::{ApiObject, NamespacedName};
+use crate::ownership::{parse_selector, queue_owners};
+use crate::plan::WritePlan;
+use crate::pods;
+use crate::replicas::{self, PodAvailability, PodBatch, ReplacementBackoff, nonzero};
+
+const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+
+const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
+
+/// Short, because the higher ordinals may be waiting for this one.
+const REPLACEMENT_DELAY_MAX: SignedDuration = SignedDuration::from_secs(10);
+
+/// The controller of StatefulSets.
+#[derive(Debug, Default)]
+pub(crate) struct StatefulSetController {
+    backoffs: BTreeMap<NamespacedName, ReplacementBackoff>,
+}
+
+/// One reconciliation.
+struct StatefulSetSync<'a> {
+    set: &'a StatefulSet,
+    spec: &'a StatefulSetSpec,
+    context: &'a SyncContext<'a>,
+    pods: BTreeMap<i64, &'a Pod>,
+    ordinals: Range<i64>,
+    availability: PodAvailability,
+    history: RevisionHistory<'a>,
+    /// The name and template of the revision before the update, if one is under way.
+    previous: Option<(&'a str, PodTemplateSpec)>,
+}
+
+impl WorkloadController for StatefulSetController {
+    fn name(&self) -> &'static str {
+        "statefulset-controller"
+    }
+
+    fn observe(
+        &mut self,
+        change: &ObjectChange,
+        cache: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        if let ObjectChange::StatefulSet(set) = change {
+            queue.push(set.latest().key());
+        } else if let ObjectChange::ControllerRevision(revision) = change {
+            queue_owners(revision, &cache.stateful_sets, selector, queue);
+        } else if let ObjectChange::Pod(pod) = change
+            && replicas::affects_owner(pod)
+        {
+            // By name, because the Pod of another owner can also block an ordinal.
+            let pod = pod.latest();
+            let key = split_name(pod).map(|(set, _)| NamespacedName::new(pod.namespace(), set));
+            queue.extend(key.filter(|key| cache.stateful_sets.get(key).is_some()));
+        }
+    }
+
+    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+        let Some(
+            set @ StatefulSet {
+                spec: Some(spec), ..
+            },
+        ) = context.cache.stateful_sets.get(key)
+        else {
+            self.backoffs.remove(key);
+            return WritePlan::default();
+        };
+        let backoff = self.backoffs.entry(key.clone()).or_default();
+        backoff.expire(REPLACEMENT_DELAY_MAX, context.now);
+        match StatefulSetSync::new(set, spec, context) {
+            Ok((sync, plan)) => replicas::guarded(sync.plan(plan, backoff), set),
+            Err(plan) => plan,
+        }
+    }
+}
+
+fn selector(set: &StatefulSet) -> Selector {
+    let selector = set.spec.as_ref().map(|spec| parse_selector(&spec.selector));
+    selector.unwrap_or_default()
+}
+
+/// Splits `web-3` into the name of a StatefulSet and an ordinal. `web-03` is no such name.
+fn split_name(pod: &Pod) -> Option<(&str, i64)> {
+    let (set, digits) = pod.name().rsplit_once('-')?;
+    let ordinal: u32 = digits.parse().ok()?;
+    (digits == "0" || !digits.starts_with('0')).then_some((set, ordinal.into()))
+}
+
+impl<'a> StatefulSetSync<'a> {
+    fn new(
+        set: &'a StatefulSet,
+        spec: &'a StatefulSetSpec,
+        context: &'a SyncContext<'a>,
+    ) -> Result<(Self, WritePlan), WritePlan> {
+        let selector = &selector(set);
+        let is_member = |pod: &Pod| {
+            split_name(pod).is_some_and(|(name, _)| name == set.name())
+                && selector.matches(pod.labels())
+        };
+        let owned = replicas::claim(set, &context.cache.pods, context, is_member)?;
+        let status = set.status.as_ref();
+        let source = HistoryOwnerSpec {
+            selector,
+            template: &spec.template,
+            collision_count: status.and_then(|status| status.collision_count),
+            hash_label: "controller.kubernetes.io/hash",
+        };
+        let (history, plan) = RevisionHistory::sync(set, &source, context)?;
+        let previous = status.and_then(|status| status.current_revision.as_deref());
+        let previous = history
+            .old
+            .iter()
+            .copied()
+            .find(|one| Some(one.name()) == previous);
+        let start = i64::from(spec.ordinals.as_ref().and_then(|it| it.start).unwrap_or(0));
+        let sync = Self {
+            set,
+            spec,
+            context,
+            pods: owned
+                .into_iter()
+                .filter_map(|pod| Some((split_name(pod)?.1, pod)))
+                .collect(),
+            ordinals: start..start + i64::from(spec.replicas.unwrap_or(1)),
+            availability: PodAvailability::new(spec.min_ready_seconds, context.now),
+            previous: previous.and_then(|one| Some((one.name(), history::template_of(one)?))),
+            history,
+        };
+        Ok((sync, plan))
+    }
+
+    fn plan(&self, plan: WritePlan, backoff: &mut ReplacementBackoff) -> WritePlan {
+        let mut batch = PodBatch::new(plan, self.set, self.context);
+        let is_ordered = self.spec.pod_management_policy.as_deref() != Some("Parallel");
+        if is_ordered {
+            let blocker = self
+                .ordinals
+                .clone()
+                .find(|ordinal| !self.is_available(*ordinal));
+            if let Some(ordinal) = blocker {
+                self.ensure_pod(&mut batch, ordinal, backoff);
+            } else if self.condemned().next().is_some() {
+                self.delete_highest(&mut batch);
+            } else {
+                self.update_next(&mut batch);
+            }
+        } else {
+            // Stops at the first creation that does not fit, so that a million ordinals cost little.
+            let mut ordinals = self.ordinals.clone();
+            ordinals.all(|ordinal| self.ensure_pod(&mut batch, ordinal, backoff));
+            let mut condemned = self.condemned().rev().filter(|pod| !pod.is_terminating());
+            condemned.all(|pod| batch.delete(pod));
+            self.update_next(&mut batch);
+        }
+        let mut plan = batch.plan;
+        let (old, status) = (self.set.status.clone().unwrap_or_default(), self.status());
+        // Only a plan without other writes does this, so that a rejection of it stops nothing else.
+        if plan.is_empty() && old == status && self.context.failure.is_none() {
+            self.restore_labels(&mut plan);
+            self.prune(&mut plan);
+        }
+        self.availability
+            .requeue(&mut plan, &self.pods.values().copied().collect::<Vec<_>>());
+        replicas::write_status(&mut plan, self.set, &old, &status);
+        plan
+    }
+
+    fn is_available(&self, ordinal: i64) -> bool {
+        self.pods
+            .get(&ordinal)
+            .is_some_and(|pod| self.availability.is_available(pod))
+    }
+
+    /// Returns the Pods outside the range of ordinals, lowest first.
+    fn condemned(&self) -> impl DoubleEndedIterator<Item = &'a Pod> {
+        let outside = self
+            .pods
+            .iter()
+            .filter(|(ordinal, _)| !self.ordinals.contains(ordinal));
+        outside.map(|(_, pod)| *pod)
+    }
+
+    /// Creates a missing Pod, or deletes one that has ended. Returns false if no more Pods can be
+    /// created in this plan.
+    fn ensure_pod(
+        &self,
+        batch: &mut PodBatch<'_, StatefulSet>,
+        ordinal: i64,
+        backoff: &mut ReplacementBackoff,
+    ) -> bool {
+        let now = self.context.now;
+        if let Some(pod) = self.pods.get(&ordinal) {
+            if pods::is_finished(pod) && !pod.is_terminating() {
+                match backoff.delete_at(pod.name(), pod, REPLACEMENT_DELAY_MAX, now) {
+                    at if at > now => batch.plan.requeue(at),
+                    _ => _ = batch.delete(pod),
+                }
+            }
+            return true;
+        }
+        let name = format!("{}-{ordinal}", self.set.name());
+        if self
+            .context
+            .cache
+            .pods
+            .get(&self.set.key().sibling(&name))
+            .is_some()
+        {
+            let message = format!(
+                "Error creating: pod {name} exists and is not part of this StatefulSet; delete it"
+            );
+            batch.plan.warn(self.set, "FailedCreate", message);
+            return true;
+        }
+        batch.create(|| self.new_pod(name, ordinal))
+    }
+
+    /// Deletes the highest condemned Pod, if it is available or the only unavailable one.
+    fn delete_highest(&self, batch: &mut PodBatch<'_, StatefulSet>) {
+        let mut condemned = self.condemned();
+        let is_available = |pod| self.availability.is_available(pod);
+        if let Some(highest) = condemned.next_back().filter(|pod| !pod.is_terminating())
+            && (is_available(highest) || condemned.all(is_available))
+        {
+            batch.delete(highest);
+        }
+    }
+
+    /// Deletes the highest outdated Pod, once all above it are available.
+    fn update_next(&self, batch: &mut PodBatch<'_, StatefulSet>) {
+        let is_outdated = |pod: &&&Pod| pod.label(REVISION_LABEL) != Some(&self.history.name);
+        let ordinals = self.partition()..self.ordinals.end;
+        for ordinal in ordinals.rev().take_while(|_| self.is_rolling()) {
+            let pod = self.pods.get(&ordinal).filter(|pod| pods::is_active(pod));
+            if let Some(outdated) = pod.filter(is_outdated) {
+                batch.delete(outdated);
+                return;
+            }
+            if !self.is_available(ordinal) {
+                return;
+            }
+        }
+    }
+
+    fn is_rolling(&self) -> bool {
+        let strategy = self.spec.update_strategy.as_ref();
+        strategy.and_then(|it| it.type_.as_deref()) != Some("OnDelete")
+    }
+
+    /// Returns the lowest ordinal that gets the current template.
+    fn partition(&self) -> i64 {
+        let rolling = self
+            .spec
+            .update_strategy
+            .as_ref()
+            .and_then(|it| it.rolling_update.as_ref());
+        self.ordinals.start + i64::from(rolling.and_then(|it| it.partition).unwrap_or(0))
+    }
+
+    fn new_pod(&self, name: String, ordinal: i64) -> Pod {
+        let (revision, template) = match &self.previous {
+            Some((revision, template)) if ordinal < self.partition() => (*revision, template),
+            _ => (self.history.name.as_str(), &self.spec.template),
+        };
+        let mut pod = pods::from_template(self.set, template, name.clone());
+        let labels = [
+            (NAME_LABEL, name.clone()),
+            (INDEX_LABEL, ordinal.to_string()),
+            (REVISION_LABEL, revision.to_owned()),
+        ];
+        pod.metadata
+            .labels
+            .get_or_insert_default()
+            .extend(labels.map(|(key, value)| (key.to_owned(), value)));
+        let spec = pod.spec.get_or_insert_default();
+        spec.hostname = Some(name);
+        spec.subdomain = self
+            .spec
+            .service_name
+            .clone()
+            .filter(|name| !name.is_empty());
+        pod
+    }
+
+    /// Gives adopted Pods the labels by which Services select single members.
+    fn restore_labels(&self, plan: &mut WritePlan) {
+        let lacks_name = |(_, pod): &(&i64, &&Pod)| pod.label(NAME_LABEL) != Some(pod.name());
+        for (ordinal, pod) in self.pods.iter().filter(lacks_name).take(BATCH_MAX) {
+            let labels = json!({ NAME_LABEL: pod.name(), INDEX_LABEL: ordinal.to_string() });
+            plan.patch(*pod, json!({ "metadata": { "labels": labels } }));
+        }
+    }
+
+    fn prune(&self, plan: &mut WritePlan) {
+        let mut in_use: BTreeSet<_> = self
+            .pods
+            .values()
+            .filter_map(|pod| pod.label(REVISION_LABEL))
+            .collect();
+        in_use.extend(self.previous.as_ref().map(|(name, _)| *name));
+        let unused = self
+            .history
+            .old
+            .iter()
+            .copied()
+            .filter(|one| !in_use.contains(one.name()));
+        let surplus = history::surplus(unused.clone().count(), self.spec.revision_history_limit);
+        history::prune(plan, unused, surplus);
+    }
+
+    fn status(&self) -> StatefulSetStatus {
+        let count = |test: &dyn Fn(&Pod) -> bool| {
+            nonzero(self.pods.values().filter(|pod| test(pod)).count())
+        };
+        let count_of = |revision| {
+            count(&|pod| !pod.is_terminating() && pod.label(REVISION_LABEL) == Some(revision))
+        };
+        let update = self.history.name.as_str();
+        let (all, ready, updated) = (
+            nonzero(self.pods.len()),
+            count(&replicas::is_ready),
+            count_of(update),
+        );
+        let is_done = self.is_rolling()
+            && [all, ready, updated] == [nonzero(self.ordinals.end - self.ordinals.start); 3];
+        let current = self
+            .previous
+            .as_ref()
+            .filter(|_| !is_done)
+            .map_or(update, |(name, _)| name);
+        StatefulSetStatus {
+            observed_generation: self.set.metadata.generation,
+            replicas: all.unwrap_or(0),
+            ready_replicas: ready,
+            available_replicas: count(&|pod| self.availability.is_available(pod)).or(Some(0)),
+            current_replicas: count_of(current),
+            updated_replicas: updated,
+            current_revision: Some(current.to_owned()),
+            update_revision: Some(update.to_owned()),
+            collision_count: Some(self.history.collision_count),
+            conditions: self
+                .set
+                .status
+                .as_ref()
+                .and_then(|status| status.conditions.clone()),
+        }
+    }
+}
