@@ -8,6 +8,7 @@ pub(crate) mod bench_api;
 pub(crate) mod bench_mesos;
 pub(crate) mod bench_pods;
 pub(crate) mod bench_store;
+pub(crate) mod bench_workloads;
 pub(crate) mod campaign;
 pub(crate) mod compare;
 pub(crate) mod containers;

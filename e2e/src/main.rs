@@ -49,7 +49,10 @@ enum E2eCommand {
     BenchMesos(cli::bench_mesos::Args),
     /// Benchmark starting and deleting Pods on one node against Kubernetes. Needs root.
     BenchPods(cli::bench_pods::Args),
-    /// Compare the defaults and validation of Pods with those of kube-apiserver.
+    /// Benchmark a Deployment's rollouts against Kubernetes, and how soon an endpoint's change is in
+    /// an agent's rules.
+    BenchWorkloads(cli::bench_workloads::Args),
+    /// Compare the defaults and validation of Pods, and the workload controllers, with Kubernetes.
     Compare(cli::compare::Args),
     /// Run unmodified Apache Mesos frameworks while servers, executors and agents are killed.
     #[command(subcommand)]
@@ -95,6 +98,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::BenchApi(args) => cli::bench_api::run(&args),
         E2eCommand::BenchMesos(args) => run_exclusive(cli::bench_mesos::run(&args)),
         E2eCommand::BenchPods(args) => run_exclusive(cli::bench_pods::run(&args)),
+        E2eCommand::BenchWorkloads(args) => cli::bench_workloads::run(&args),
         E2eCommand::Compare(args) => run_with(host::HostLock::shared()?, cli::compare::run(&args)),
         E2eCommand::Mesos(command) => run_exclusive(cli::mesos::run(&command)),
         E2eCommand::Campaign(args) => run_exclusive(cli::campaign::run(&args)),

@@ -19,6 +19,7 @@ pub mod mesos_api;
 pub mod pods;
 pub mod store;
 mod usage;
+pub mod workloads;
 
 use harness::{ClusterConfig, Measurement, TestCluster, TestResult, objects};
 

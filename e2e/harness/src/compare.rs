@@ -1,5 +1,10 @@
 //! Compares how two API servers default and validate Pods. Each creates the manifests in `compare/`
 //! as a dry run. `kube_apiserver.jsonl` records the responses of kube-apiserver 1.34.
+//! [`workloads`] compares their workload controllers.
+
+mod history;
+mod snapshot;
+pub mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,14 +116,7 @@ impl PodCreation {
             let line = |side, one: &Self| format!("{side}: {} {}", one.code, one.message);
             return vec![line("Stoa", self), line("peer", peer)];
         }
-        let (ours, theirs) = (self.values(), peer.values());
-        let paths: BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
-        let line = |path: &String| {
-            let [stoa, peer] =
-                [&ours, &theirs].map(|all| all.get(path).map_or("absent", String::as_str));
-            (stoa != peer).then(|| format!("{path}: Stoa {stoa}, peer {peer}"))
-        };
-        paths.into_iter().filter_map(line).collect()
+        differing_values(&self.values(), &peer.values())
     }
 
     /// Returns all compared values by path.
@@ -131,6 +129,19 @@ impl PodCreation {
         flatten("spec".to_owned(), &self.spec, &mut values);
         values
     }
+}
+
+/// Describes each path at which Stoa's value differs from the peer's.
+fn differing_values(
+    stoa: &BTreeMap<String, String>,
+    peer: &BTreeMap<String, String>,
+) -> Vec<String> {
+    let paths: BTreeSet<&String> = stoa.keys().chain(peer.keys()).collect();
+    let line = |path: &String| {
+        let [stoa, peer] = [stoa, peer].map(|all| all.get(path).map_or("absent", String::as_str));
+        (stoa != peer).then(|| format!("{path}: Stoa {stoa}, peer {peer}"))
+    };
+    paths.into_iter().filter_map(line).collect()
 }
 
 fn flatten(path: String, value: &Value, values: &mut BTreeMap<String, String>) {

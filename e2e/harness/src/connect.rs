@@ -85,6 +85,14 @@ impl RawResponse {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
+    /// Returns the body of a 2xx response as JSON, and an error that names `request` for any other.
+    pub(crate) fn into_json(self, request: &str) -> TestResult<Value> {
+        crate::error::ensure(self.status.is_success(), || {
+            format!("{request}: {} {}", self.status, self.text())
+        })?;
+        Ok(self.json())
+    }
+
     /// The body as text.
     #[must_use]
     pub fn text(&self) -> String {
@@ -161,4 +169,32 @@ pub async fn get_text(client: &Client, path: &str) -> TestResult<String> {
 /// Fails unless the response is 2xx and valid JSON.
 pub async fn get_json(client: &Client, path: &str) -> TestResult<Value> {
     Ok(serde_json::from_str(&get_text(client, path).await?)?)
+}
+
+/// Sends a JSON body, which for a PATCH is a merge patch, and returns the response's body.
+///
+/// # Errors
+/// Fails unless the response is 2xx.
+pub async fn write_json(
+    client: &Client,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> TestResult<Value> {
+    let response = send_json(client, method, path, body).await?;
+    response.into_json(&format!("{method} {path}"))
+}
+
+/// Like [`write_json`], and returns the response whatever its status.
+pub(crate) async fn send_json(
+    client: &Client,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> TestResult<RawResponse> {
+    let content_type = match method {
+        "PATCH" => "application/merge-patch+json",
+        _ => "application/json",
+    };
+    send_body(client, method, path, content_type, body.to_string()).await
 }

@@ -1,21 +1,33 @@
-//! `stoa-e2e compare`: compares the defaults and validation of Pods with kube-apiserver's.
+//! `stoa-e2e compare`: compares the defaults and validation of Pods, and the workload
+//! controllers, with those of Kubernetes.
 #![expect(clippy::print_stdout, reason = "this command prints its results")]
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use harness::simulated_nodes::{ClusterSystem, SimulatedNodes};
 use harness::{ClusterConfig, TestCluster, TestResult, compare, connect};
 
 /// Flags of `stoa-e2e compare`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The kubeconfig of a Kubernetes cluster. It gets only dry runs, in the namespace `default`
-    /// [default: recorded responses]
+    /// The kubeconfig of a Kubernetes cluster. It gets dry runs in the namespace `default`, and a
+    /// namespace and simulated nodes for each history [default: recorded responses; histories run
+    /// on Stoa alone]
     #[arg(long, value_name = "KUBECONFIG")]
     peer: Option<PathBuf>,
     /// Write the peer's responses to this file.
     #[arg(long, value_name = "FILE", requires = "peer")]
     record: Option<PathBuf>,
+    /// Number of random histories of Deployments, StatefulSets, DaemonSets and Jobs.
+    #[arg(long, default_value_t = 20)]
+    histories: u32,
+    /// Steps of each history.
+    #[arg(long, default_value_t = 12)]
+    steps: usize,
+    /// Seed of the first history.
+    #[arg(long, default_value_t = 0)]
+    seed: u32,
 }
 
 /// Prints each difference. The exit code is 1 if there is any.
@@ -23,8 +35,12 @@ pub(crate) struct Args {
 /// # Errors
 /// Fails if a server cannot be started or reached.
 pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
-    let peer = match &args.peer {
-        Some(path) => compare::create_all(&connect::from_kubeconfig(path).await?).await?,
+    let peer_client = match &args.peer {
+        Some(path) => Some(connect::from_kubeconfig(path).await?),
+        None => None,
+    };
+    let peer = match &peer_client {
+        Some(client) => compare::create_all(client).await?,
         None => compare::recorded()?,
     };
     if let Some(path) = &args.record {
@@ -32,11 +48,27 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
     }
     let cluster = TestCluster::start(ClusterConfig::new(1, 0)).await?;
     let stoa = compare::create_all(&cluster.client("s1").await?).await?;
-    cluster.finish();
     let differences = compare::differences(&stoa, &peer);
     for difference in &differences {
         println!("{difference}");
     }
     println!("{} of {} Pods differ", differences.len(), stoa.len());
-    Ok(ExitCode::from(u8::from(!differences.is_empty())))
+
+    let stoa = SimulatedNodes::start(cluster.client("s1").await?, ClusterSystem::Stoa);
+    let peer = peer_client.map(|client| SimulatedNodes::start(client, ClusterSystem::Kubernetes));
+    let seeds = u64::from(args.seed)..u64::from(args.seed) + u64::from(args.histories);
+    let failures = compare::workloads::failures(&stoa, peer.as_ref(), seeds, args.steps).await;
+    drop(stoa);
+    cluster.finish();
+    for failure in &failures {
+        println!("{failure}\n");
+    }
+    println!(
+        "{} of {} histories differ or do not settle",
+        failures.len(),
+        args.histories
+    );
+    Ok(ExitCode::from(u8::from(
+        !differences.is_empty() || !failures.is_empty(),
+    )))
 }

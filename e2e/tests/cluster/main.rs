@@ -25,3 +25,4 @@ mod retry;
 mod shares;
 mod tunnels;
 mod volumes;
+mod workload_histories;

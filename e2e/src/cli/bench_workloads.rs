@@ -1,0 +1,76 @@
+//! `stoa-e2e bench-workloads`: benchmarks rollouts against Kubernetes, and the rules of Services.
+#![expect(clippy::print_stdout, reason = "this command prints its results")]
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use benchmarks::workloads::{self, Options, service_rules};
+use harness::multi_host::namespaces;
+use harness::{Measurement, TestResult, host};
+
+/// Flags of `stoa-e2e bench-workloads`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The kubeconfig of a Kubernetes control plane on this host. It gets a namespace and simulated
+    /// nodes [default: measure only Stoa]
+    #[arg(long, value_name = "KUBECONFIG")]
+    peer: Option<PathBuf>,
+    /// Replicas of the Deployment; 0 skips the rollouts.
+    #[arg(long, default_value_t = 5_000)]
+    pods: u32,
+    /// Number of Services; 0 skips this part, which needs root.
+    #[arg(long, default_value_t = 5_000)]
+    services: u16,
+    /// Exit with code 1 if a target is missed.
+    #[arg(long)]
+    check: bool,
+}
+
+/// Measures the rollouts, then runs this program again in new namespaces for the Services, where the
+/// agent's rules cannot affect the host.
+///
+/// # Errors
+/// Fails if a measured operation fails.
+pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
+    if namespaces::is_inside() {
+        return crate::run_exclusive(async {
+            println!("{} Services; one server and one agent", args.services);
+            Ok(report(
+                &Box::pin(service_rules::run(args.services.into())).await?,
+                args,
+            ))
+        });
+    }
+    println!("{}", host::stoa_binary()?.display());
+    let mut code = ExitCode::SUCCESS;
+    if args.pods > 0 {
+        let options = Options {
+            peer: args.peer.clone(),
+            pods: args.pods,
+        };
+        code = crate::run_exclusive(async {
+            println!(
+                "a Deployment of {} Pods on simulated nodes; Stoa has one server",
+                args.pods
+            );
+            Ok(report(&Box::pin(workloads::run(&options)).await?, args))
+        })?;
+    }
+    if args.services == 0 {
+        return Ok(code);
+    }
+    if let Some(reason) = namespaces::unavailable_reason() {
+        println!("Services SKIPPED: {reason}");
+    } else if namespaces::enter(&std::env::args_os().skip(1).collect::<Vec<_>>())? != Some(0) {
+        code = ExitCode::FAILURE;
+    }
+    Ok(code)
+}
+
+fn report(measurements: &[Measurement], args: &Args) -> ExitCode {
+    for measurement in measurements {
+        println!("{measurement}");
+    }
+    let missed = !measurements.iter().all(Measurement::meets_target);
+    ExitCode::from(u8::from(args.check && missed))
+}
