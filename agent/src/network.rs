@@ -4,8 +4,9 @@
 //! `edge/network.rs` talks to the kernel, writes the files and runs the plugins.
 //!
 //! Each agent has its own bridge and address block (`subnet.rs`). Links and addresses are
-//! configured over netlink (`message.rs`, `link.rs`), as is the one nftables table that publishes
-//! ports (`nftables.rs`), so nothing needs to be installed on the host.
+//! configured over netlink (`message.rs`, `link.rs`), as are the nftables tables that publish
+//! ports (`nftables.rs`), admit other agents (`peers.rs`) and enforce policies (`policy.rs`), so
+//! nothing needs to be installed on the host.
 
 pub(crate) mod subnet;
 
@@ -16,6 +17,10 @@ pub(crate) mod message;
 pub(crate) mod conntrack;
 pub(crate) mod link;
 pub(crate) mod nftables;
+pub(crate) mod route;
+
+pub(crate) mod peers;
+pub(crate) mod policy;
 
 pub(crate) mod cni;
 pub(crate) mod dns;
@@ -24,6 +29,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use manifests::kinds::pod_network::PodRouting;
 use serde::{Deserialize, Serialize};
 
 pub use subnet::Subnet;
@@ -31,9 +37,13 @@ pub use subnet::Subnet;
 /// The operator's network settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkOptions {
-    /// The address range for runs with their own network namespace. Each agent on a host takes its
-    /// own block from it.
+    /// The address range for bridged runs outside the cluster network. Each agent on a host takes
+    /// its own block from it.
     pub subnet: Subnet,
+    /// True if new runs use `subnet` instead of the cluster's Pod range.
+    pub is_host_local: bool,
+    /// How packets travel between this agent's runs and other hosts.
+    pub routing: PodRouting,
     /// The directory of CNI configurations.
     pub cni_configs: PathBuf,
     /// The directories searched for CNI plugins, in order.
@@ -47,6 +57,8 @@ impl Default for NetworkOptions {
     fn default() -> Self {
         Self {
             subnet: Subnet::default(),
+            is_host_local: false,
+            routing: PodRouting::Auto,
             cni_configs: PathBuf::from("/etc/cni/net.d"),
             cni_plugins: vec![PathBuf::from("/opt/cni/bin"), PathBuf::from("/usr/lib/cni")],
             executor_port: None,

@@ -337,6 +337,9 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         (GROUP, "agents", "heartbeat" | "inventory" | "config" | "mesosaccess") => {
             request.name == agent && verb == "create"
         }
+        (GROUP, "podnetworks" | "podblocks" | "peersets", "") => {
+            matches!(verb, "get" | "list" | "watch")
+        }
         (GROUP, "agents", "line") => request.name == agent && verb == "get",
         // `special/agent.rs` limits the patch to the removal of the finalizer.
         (GROUP, "volumes", "") if verb == "patch" => true,

@@ -87,5 +87,5 @@ pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use service::{
     ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerLeadership, ServerRunError,
-    ServerStartError, Service,
+    ServerStartError, Service, default_pod_network,
 };

@@ -4,12 +4,14 @@ mod access;
 mod boot;
 mod expiry_events;
 mod leadership;
+mod pod_network;
 mod promotion;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::token::JoinRole;
 use objects::user::User;
 use tokio::sync::watch;
@@ -30,6 +32,7 @@ use crate::pki::{CaSet, PkiError};
 use crate::reconcilers::StoreReconcilers;
 use crate::{ambient, authorize};
 pub use leadership::ServerLeadership;
+pub use pod_network::default_pod_network;
 
 /// How an empty replica finds its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,6 +76,8 @@ pub struct Options {
     pub token_auth_file: Option<PathBuf>,
     /// The issuer URL of service account tokens; must be the same on all replicas.
     pub service_account_issuer: String,
+    /// The Pod range of a new cluster.
+    pub pod_network: PodNetworkSpec,
     /// The audit log; `None` disables it.
     pub audit: Option<AuditOptions>,
     /// Plurals of the core kinds that are encrypted at rest.
@@ -100,6 +105,7 @@ impl Default for Options {
             service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
             encrypted_kinds: vec!["secrets".to_owned()],
             audit: None,
+            pod_network: default_pod_network(),
             limits: ApiLimits::default(),
             store_limits: store::StoreLimits::default(),
         }
@@ -226,6 +232,8 @@ impl Service {
     /// # Errors
     /// Anything that prevents the server from serving; the message says what to do.
     pub async fn start(options: Options) -> Result<(Service, Handle), ServerStartError> {
+        crate::verbs::paired::pod_block::parse_pod_range(&options.pod_network)
+            .map_err(|problem| ServerStartError::Invalid(format!("--pod-cidr: {problem}")))?;
         let mut bound = boot::bind(&options).await?;
         let identity = boot::identity(&options, &bound).await?;
         let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
@@ -248,7 +256,7 @@ impl Service {
         let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
         let api = ApiHandler::new(Arc::clone(&context));
         let (leadership_publisher, leadership) =
-            leadership::LeadershipPublisher::new(engine, options.name.clone());
+            leadership::LeadershipPublisher::new(engine, &options);
         let address = bound.api.local_addr();
         let address = address.map_err(|source| ServerStartError::Listen {
             address: options.listen,

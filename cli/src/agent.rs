@@ -6,6 +6,7 @@ use ::agent::task::LogRotation;
 use ::agent::{NetworkOptions, Subnet};
 use manifests::duration::Span;
 use manifests::kinds::Reserved;
+use manifests::kinds::pod_network::PodRouting;
 use manifests::resources::{GPUS, Milli, ResourceList, Resources};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -122,9 +123,20 @@ pub(crate) struct Args {
         value_name = "DIR"
     )]
     registry_certs: PathBuf,
-    /// Subnet for tasks with their own network; each agent on a host takes one block of it
-    #[arg(long, env = "STOA_TASK_SUBNET", default_value_t, value_name = "CIDR")]
-    task_subnet: Subnet,
+    /// Stay outside the cluster network: tasks with their own network get addresses of this subnet,
+    /// which other hosts cannot reach
+    #[arg(long, env = "STOA_TASK_SUBNET", value_name = "CIDR")]
+    task_subnet: Option<Subnet>,
+    /// How Pods reach other hosts: auto (direct on the same link, else VXLAN), direct or vxlan
+    #[arg(
+        long,
+        env = "STOA_POD_ROUTING",
+        default_value = "auto",
+        value_name = "MODE",
+        value_parser = parse_routing,
+        conflicts_with = "task_subnet"
+    )]
+    pod_routing: PodRouting,
     /// Kill tasks when the agent stops; by default they keep running and the agent recovers them on
     /// restart
     #[arg(long, env = "STOA_KILL_TASKS_ON_EXIT")]
@@ -137,6 +149,15 @@ pub(crate) struct Args {
     exit_with_parent: bool,
     #[command(flatten)]
     logging: Logging,
+}
+
+fn parse_routing(text: &str) -> Result<PodRouting, &'static str> {
+    match text {
+        "auto" => Ok(PodRouting::Auto),
+        "direct" => Ok(PodRouting::Direct),
+        "vxlan" => Ok(PodRouting::Vxlan),
+        _ => Err("use auto, direct or vxlan"),
+    }
 }
 
 /// The parsed value of `--resources`.
@@ -280,7 +301,9 @@ fn options(args: Args) -> CliResult<::agent::Options> {
             certs_dir: args.registry_certs,
         },
         networks: NetworkOptions {
-            subnet: args.task_subnet,
+            subnet: args.task_subnet.unwrap_or_default(),
+            is_host_local: args.task_subnet.is_some(),
+            routing: args.pod_routing,
             ..NetworkOptions::default()
         },
         kill_tasks_on_exit: args.kill_tasks_on_exit,

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use apiserver::ServerBootstrap;
 use apiserver::rate::RateLimit;
 use manifests::duration::Span;
+use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::resources::canonical;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -134,6 +135,22 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     agent_timeout: Span,
+    /// Address range of the Pods of a new cluster; each agent claims one block of it
+    #[arg(
+        long,
+        env = "STOA_POD_CIDR",
+        default_value_t = apiserver::default_pod_network().cidr,
+        value_name = "CIDR"
+    )]
+    pod_cidr: String,
+    /// Prefix length of each agent's block of --pod-cidr
+    #[arg(
+        long,
+        env = "STOA_POD_BLOCK_PREFIX",
+        default_value_t = apiserver::default_pod_network().block_prefix,
+        value_name = "BITS"
+    )]
+    pod_block_prefix: u8,
     /// How long an offer to an external framework stays outstanding, unless the framework overrides
     /// it
     #[arg(
@@ -293,6 +310,10 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         advertise: args.advertise.clone(),
         bootstrap: bootstrap(args)?,
         learner: args.learner,
+        pod_network: PodNetworkSpec {
+            cidr: args.pod_cidr.clone(),
+            block_prefix: args.pod_block_prefix,
+        },
         extra_sans: args.sans.clone(),
         token_auth_file: args.token_auth_file.clone(),
         encrypted_kinds: args.sealed.clone(),

@@ -1,25 +1,30 @@
-//! Container networking: network namespaces, the agent's bridge with published ports, and CNI
-//! plugins.
+//! Container networking: network namespaces, the agent's bridges with published ports, the cluster
+//! network, NetworkPolicies, and CNI plugins.
 //!
 //! A run's network is recorded on disk before any part of it is created, so that
 //! [`NetworkManager::release`] can clean up after an agent crash. Namespaces, veth pairs and
 //! published ports outlive the agent.
 
 mod bridge;
+mod bridges;
+mod cluster;
 mod etc_files;
 mod flows;
 mod mac;
+mod mirror;
 mod namespace;
 mod network_dir;
+mod peer_routes;
 mod plugins;
+mod policies;
 mod ports;
+mod problem;
 mod socket;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ContainerPort;
@@ -32,13 +37,11 @@ use super::keyed_mutex::KeyedMutex;
 use crate::network::cni;
 use crate::network::dns::Dns;
 use crate::network::port::{PublishedPort, published_ports};
-use crate::network::subnet::{Subnet, local_blocks};
 use crate::network::{NetworkOptions, NetworkRecord};
 use crate::task::RunId;
 use crate::task::container_spec::{NetworkMode, RunContainers, RunNetwork};
-use bridge::{BridgeEndpoint, BridgeManager};
+use bridges::AgentBridges;
 use etc_files::EtcFiles;
-use mac::bridge_mac;
 use network_dir::NetworkDir;
 use plugins::CniAttachment;
 
@@ -55,7 +58,7 @@ pub struct NetworkManager {
 struct Inner {
     data_dir: Arc<AgentDataDir>,
     options: NetworkOptions,
-    bridge: Mutex<BridgeManager>,
+    bridges: AgentBridges,
     /// Serializes network setup and teardown per run ID.
     locks: KeyedMutex<()>,
 }
@@ -66,23 +69,25 @@ impl NetworkManager {
     /// # Errors
     /// The directory is unusable or locked by an agent.
     pub fn standalone(root: &Path, options: NetworkOptions) -> io::Result<Self> {
-        Self::open(Arc::new(AgentDataDir::open(root)?), options)
+        Self::recover(Arc::new(AgentDataDir::open(root)?), options, false)
     }
 
     /// Recovers the networks created before the agent restarted.
     pub(crate) fn open(data_dir: Arc<AgentDataDir>, options: NetworkOptions) -> io::Result<Self> {
-        let owner = bridge_mac(&data_dir.networks())?;
+        Self::recover(data_dir, options, rustix::process::geteuid().is_root())
+    }
+
+    fn recover(
+        data_dir: Arc<AgentDataDir>,
+        options: NetworkOptions,
+        joins_cluster: bool,
+    ) -> io::Result<Self> {
         let inner = Inner {
+            bridges: AgentBridges::recover(&data_dir.networks(), &options, joins_cluster)?,
             data_dir,
-            bridge: Mutex::new(BridgeManager::new(options.clone(), owner)),
             options,
             locks: KeyedMutex::default(),
         };
-        // A failed recovery is not fatal: existing runs keep working, and the next run that needs
-        // the bridge will report the error.
-        if let Err(error) = inner.recover() {
-            warn!(%error, "cannot recover the networks of running tasks");
-        }
         Ok(Self {
             inner: Arc::new(inner),
         })
@@ -170,11 +175,17 @@ impl NetworkManager {
                 warn!(run = %id, %error, "cannot tear down the run's network");
             }
         }
+        if let Err(error) = self.blocking(|inner| inner.bridges.cluster.remove()).await {
+            warn!(%error, "cannot remove the bridge");
+        }
     }
 
     async fn remove(&self, id: &RunId) -> io::Result<()> {
         let run = id.clone();
         let record = self.blocking(move |inner| inner.disconnect(&run)).await?;
+        if matches!(record, Some(NetworkRecord::Bridged { .. })) {
+            self.inner.bridges.cluster.remove_if_idle().await;
+        }
         let dir = self.inner.network_dir(id);
         if let Some(NetworkRecord::Cni {
             chain,
@@ -262,35 +273,6 @@ impl NetworkManager {
             .map_err(|e| setup_error("create a network namespace", &e))
     }
 
-    async fn attach_bridge(
-        &self,
-        id: &RunId,
-        pod: &RunContainers,
-        ports: Vec<PublishedPort>,
-    ) -> Result<RunNetwork, String> {
-        let held = ports::reserve(&ports).await?;
-        let (id, files) = (id.clone(), EtcFiles::new(id, pod));
-        let created = self.blocking(move |inner| {
-            let dir = inner.network_dir(&id);
-            let lease = inner.bridge().allocate(&id, ports.clone(), held)?;
-            dir.write(&NetworkRecord::Bridged {
-                bridge: lease.bridge.clone(),
-                subnet: lease.subnet,
-                address: lease.address,
-                ports,
-            })?;
-            namespace::create(&dir.namespace(), |handles| bridge::connect(handles, &lease))?;
-            inner.bridge().publish(&id)?;
-            Ok(RunNetwork {
-                gateway: Some(lease.subnet.gateway().into()),
-                ..files.write(&dir, Some(lease.address.into()), &Dns::default())?
-            })
-        });
-        created
-            .await
-            .map_err(|e| setup_error("connect the task to a bridge", &e))
-    }
-
     async fn attach_cni(
         &self,
         id: &RunId,
@@ -354,15 +336,9 @@ impl Inner {
         NetworkDir(self.data_dir.networks().join(id.to_string()))
     }
 
-    fn bridge(&self) -> MutexGuard<'_, BridgeManager> {
-        self.bridge.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lists the runs that have a network.
     fn list_runs(&self) -> io::Result<Vec<RunId>> {
-        let entries = fs::read_dir(self.data_dir.networks())?.flatten();
-        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        Ok(names.filter_map(|name| name.parse().ok()).collect())
+        network_dir::list_runs(&self.data_dir.networks())
     }
 
     fn is_finished(&self, id: &RunId) -> io::Result<bool> {
@@ -370,44 +346,10 @@ impl Inner {
         Ok(!run.path().exists() || run.exit()?.is_some())
     }
 
-    fn recover(&self) -> io::Result<()> {
-        let mut endpoints = BTreeMap::new();
-        let mut bridges: Vec<(String, Subnet)> = Vec::new();
-        for id in self.list_runs()? {
-            let Some(NetworkRecord::Bridged {
-                bridge,
-                subnet,
-                address,
-                ports,
-            }) = self.network_dir(&id).read()?
-            else {
-                continue;
-            };
-            if bridges.last().is_none_or(|(name, _)| *name != bridge) {
-                bridges.push((bridge, subnet));
-            }
-            let held = ports.iter().filter_map(|port| ports::bind(port).ok());
-            let endpoint = BridgeEndpoint {
-                address,
-                reserved_ports: held.collect(),
-                ports,
-            };
-            endpoints.insert(id, endpoint);
-        }
-        bridges.extend(local_blocks(self.options.subnet));
-        self.bridge().recover(&bridges, endpoints)
-    }
-
     /// Disconnects a run from the bridge, if it is connected. Returns its network record.
     fn disconnect(&self, id: &RunId) -> io::Result<Option<NetworkRecord>> {
         let record = self.network_dir(id).read()?;
-        // The network record may predate a reboot, so take the veth name from the bridge's
-        // in-memory state.
-        let veth = self.bridge().veth_name(id);
-        if let Some(veth) = veth {
-            bridge::disconnect(&veth)?;
-        }
-        self.bridge().release(id)?;
+        self.bridges.disconnect(id)?;
         Ok(record)
     }
 }

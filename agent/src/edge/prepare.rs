@@ -65,7 +65,7 @@ pub(crate) struct RunPreparer {
     pub(crate) fetcher: Fetcher,
     images: Arc<ImageManager>,
     pub(crate) volumes: Arc<VolumeManager>,
-    networks: NetworkManager,
+    pub(crate) networks: NetworkManager,
     gpus: Arc<GpuAllocator>,
     /// The host part of the agent's address.
     address: String,

@@ -33,6 +33,7 @@ use super::http::metrics::{self, AgentMetricsState};
 use super::kernel::{clock, host};
 use super::mesos_api::MesosAgentApi;
 use super::pod;
+use super::prepare::RunPreparer;
 use super::process::cgroup::Cgroups;
 use super::process::recover;
 use super::streaming;
@@ -42,7 +43,7 @@ use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
 use super::sync::{heartbeat, report, shutdown_notice, watch};
-use super::volume::{self, LazyClient, PersistentVolumes};
+use super::volume::{self, LazyClient};
 use crate::detect;
 use crate::disk_space::DiskThreshold;
 use crate::options::{Options, advertised_address};
@@ -249,7 +250,7 @@ impl Service {
             run_queries,
             outbox,
             streams,
-            (client.clone(), preparer.volumes.persistent.clone()),
+            (client.clone(), preparer.clone()),
         ));
         let main_loop = run_main_loop(core, inbox, query_receiver, batches, runner, shutdown, kill);
         let outcome = tokio::select! {
@@ -346,7 +347,7 @@ impl Service {
         run_queries: mpsc::Sender<RunListQuery>,
         outbox: mpsc::Receiver<Vec<StatusReport>>,
         streams: Arc<ExecutorStreams>,
-        (connected, volumes): (LazyClient, Arc<PersistentVolumes>),
+        (connected, preparer): (LazyClient, Arc<RunPreparer>),
     ) -> Result<(), AgentRunError> {
         let mut tasks = JoinSet::new();
         let servers = SharedServerList::new(&self.options.name, &self.options.servers);
@@ -405,8 +406,10 @@ impl Service {
         let subscribers = TaskSubscribers {
             runs: events.clone(),
             executors: executor_events.clone(),
+            networks: preparer.networks.clone(),
         };
-        let name = self.options.name;
+        let (name, volumes) = (self.options.name, preparer.volumes.persistent.clone());
+        tasks.spawn(preparer.networks.clone().join(client.clone(), name.clone()));
         tasks.spawn(volumes.run(client.clone(), name.clone(), inventory.subscribe_synced()));
         tasks.spawn(watch::run(client.clone(), name, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);

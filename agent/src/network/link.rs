@@ -20,7 +20,7 @@ pub(crate) const LOOPBACK: InterfaceIndex = 1;
 /// The name of a run's interface inside its namespace.
 pub(crate) const CONTAINER_INTERFACE: &str = "eth0";
 
-const NEW_LINK: u16 = 16;
+pub(super) const NEW_LINK: u16 = 16;
 const DELETE_LINK: u16 = 17;
 const GET_LINK: u16 = 18;
 const SET_LINK: u16 = 19;
@@ -32,16 +32,17 @@ const IPV4: u8 = 2;
 const BRIDGE: u8 = 7;
 
 /// Link attributes (`IFLA_*`).
-const ADDRESS: u16 = 1;
-const NAME: u16 = 3;
+pub(super) const ADDRESS: u16 = 1;
+pub(super) const NAME: u16 = 3;
+pub(super) const MTU: u16 = 4;
 const MASTER: u16 = 10;
 const PROTINFO: u16 = 12;
-const LINK_INFO: u16 = 18;
+pub(super) const LINK_INFO: u16 = 18;
 const ALIAS: u16 = 20;
 const NAMESPACE: u16 = 28;
 
 /// Builds an `ifinfomsg` header. With `up`, it sets `IFF_UP`.
-fn ifinfomsg(family: u8, index: InterfaceIndex, up: bool) -> Vec<u8> {
+pub(super) fn ifinfomsg(family: u8, index: InterfaceIndex, up: bool) -> Vec<u8> {
     let up = u32::from(up).to_ne_bytes();
     let index = index.to_ne_bytes();
     [[family, 0, 0, 0].as_slice(), &index, &up, &up].concat()
@@ -62,17 +63,28 @@ pub(crate) fn create_veth_pair(
     bridge: InterfaceIndex,
     namespace: u32,
     inner: Mac,
+    mtu: Option<u32>,
 ) -> Vec<u8> {
+    let mtu = mtu.map(|mtu| u32_ne(MTU, mtu)).unwrap_or_default();
     let ends = [
         ifinfomsg(0, 0, false),
         string(NAME, CONTAINER_INTERFACE),
         attribute(ADDRESS, &inner),
         u32_ne(NAMESPACE, namespace),
+        mtu.clone(),
     ];
     let kind = nest(LINK_INFO, &[string(1, "veth"), nest(2, &[nest(1, &ends)])]);
-    let attributes = [string(NAME, name), u32_ne(MASTER, bridge), kind];
+    let attributes = [string(NAME, name), u32_ne(MASTER, bridge), mtu, kind];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
     message(NEW_LINK, flags, &ifinfomsg(0, 0, true), &attributes)
+}
+
+/// Passes a bridge's IPv4 traffic through netfilter, whatever `bridge-nf-call-iptables` is.
+pub(crate) fn filter_bridged_traffic(index: InterfaceIndex) -> Vec<u8> {
+    const NF_CALL_IPTABLES: u16 = 36;
+    let data = nest(2, &[attribute(NF_CALL_IPTABLES, &[1])]);
+    let info = nest(LINK_INFO, &[string(1, "bridge"), data]);
+    message(NEW_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[info])
 }
 
 /// Enables hairpin mode on a bridge port. A run needs it to reach its own published port on hosts
@@ -108,6 +120,11 @@ pub(crate) fn get_by_name(name: &str) -> Vec<u8> {
     )
 }
 
+/// Requests an interface by index.
+pub(crate) fn get_by_index(index: InterfaceIndex) -> Vec<u8> {
+    message(GET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[])
+}
+
 /// Deletes an interface, and with it its veth peer.
 pub(crate) fn delete(index: InterfaceIndex) -> Vec<u8> {
     message(DELETE_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, false), &[])
@@ -115,7 +132,16 @@ pub(crate) fn delete(index: InterfaceIndex) -> Vec<u8> {
 
 /// Assigns an address in a subnet to an interface.
 pub(crate) fn add_address(index: InterfaceIndex, address: Ipv4Addr, subnet: Subnet) -> Vec<u8> {
-    let fixed = [[IPV4, subnet.prefix(), 0, 0], index.to_ne_bytes()].concat();
+    add_address_with_prefix(index, address, subnet.prefix())
+}
+
+/// Assigns an address to an interface.
+pub(crate) fn add_address_with_prefix(
+    index: InterfaceIndex,
+    address: Ipv4Addr,
+    prefix: u8,
+) -> Vec<u8> {
+    let fixed = [[IPV4, prefix, 0, 0], index.to_ne_bytes()].concat();
     let octets = address.octets();
     let attributes = [attribute(2, &octets), attribute(1, &octets)];
     let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
@@ -151,14 +177,39 @@ pub(crate) fn read_link(body: &[u8]) -> Option<LinkInfo> {
     Some(LinkInfo { index, mac })
 }
 
-/// Parses one response to [`dump_addresses`] into an address and a prefix length.
-pub(crate) fn read_address(body: &[u8]) -> Option<(Ipv4Addr, u8)> {
+/// Returns the MTU in the response to [`get_by_index`].
+pub(crate) fn read_mtu(body: &[u8]) -> Option<u32> {
+    u32::try_from(read_i32(find_attribute(body.get(16..)?, MTU)?, 0)?).ok()
+}
+
+/// An IPv4 address of the host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HostAddress {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) prefix: u8,
+    pub(crate) index: InterfaceIndex,
+}
+
+impl HostAddress {
+    /// Returns true if the other address is in this one's network.
+    pub(crate) fn shares_link_with(&self, other: Ipv4Addr) -> bool {
+        let shared_bits = (self.address.to_bits() ^ other.to_bits()).leading_zeros();
+        self.index != LOOPBACK && shared_bits >= u32::from(self.prefix)
+    }
+}
+
+/// Parses one response to [`dump_addresses`].
+pub(crate) fn read_address(body: &[u8]) -> Option<HostAddress> {
     let attributes = body.get(8..)?;
     let octets: [u8; 4] = find_attribute(attributes, 2)
         .or_else(|| find_attribute(attributes, 1))?
         .try_into()
         .ok()?;
-    Some((octets.into(), *body.get(1)?))
+    Some(HostAddress {
+        address: octets.into(),
+        prefix: *body.get(1)?,
+        index: u32::try_from(read_i32(body, 4)?).ok()?,
+    })
 }
 
 /// Derives a run's MAC address from its IP address, so that ARP caches stay valid when the address
@@ -195,7 +246,7 @@ mod tests {
                  0001000201020304050000100012800b0001006272696467650000",
             ),
             (
-                create_veth_pair("stoa0-0002", 3, 9, mac_for(address)),
+                create_veth_pair("stoa0-0002", 3, 9, mac_for(address), None),
                 "80000000100005060000000000000000000000000000000001000000010000000f00030073746f61302d303030\
                  32000008000a0003000000480012800900010076657468000000003800028034000180000000000000000000000000\
                  000000000900030065746830000000000a00010002000ad10002000008001c0009000000",
@@ -229,7 +280,8 @@ mod tests {
         assert_eq!(read_link(&link[..10]), None);
         let fixed = [IPV4, 8, 0, 0, 1, 0, 0, 0].to_vec();
         let address = [fixed, attribute(1, &[127, 0, 0, 1])].concat();
-        assert_eq!(read_address(&address), Some((Ipv4Addr::LOCALHOST, 8)));
+        let found = read_address(&address).map(|at| (at.address, at.prefix, at.index));
+        assert_eq!(found, Some((Ipv4Addr::LOCALHOST, 8, LOOPBACK)));
         assert_eq!(read_address(&address[..9]), None);
     }
 }

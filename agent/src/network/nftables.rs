@@ -27,16 +27,22 @@
 //! route. `forward` blocks other hosts from unpublished ports. The first rule of `prerouting`
 //! blocks them from ports published only on 127.0.0.1: local packets to that address pass through
 //! `output`, and the kernel drops external ones unless a DNAT rule rewrites them first.
+//!
+//! For a block of the cluster's Pod range, the table of `peers.rs` replaces `forward` and the first
+//! rule of `postrouting`. Where the kernel filters bridged traffic, the last rule applies only to a
+//! run that connects to itself.
 
 pub(crate) mod batch;
 pub(crate) mod expressions;
 pub(crate) mod sets;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::port::{PortProtocol, PublishedPort};
 use super::subnet::Subnet;
 use batch::{BaseChain, NetfilterHook, NftBatch};
+use expressions::PacketField::{Destination, Source};
 use sets::NftType::{Address, Port, Protocol};
 use sets::{NftElement, NftKey, NftSet};
 
@@ -44,6 +50,20 @@ use sets::{NftElement, NftKey, NftSet};
 const PORTS: &str = "ports";
 /// The map of ports published on a single address.
 const ADDRESSES: &str = "addresses";
+
+/// The set that pairs the address of each run that has published ports with itself.
+const HAIRPINS: &str = "hairpins";
+
+/// The settings of a bridge that determine its rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BridgeRules<'a> {
+    pub(crate) bridge: &'a str,
+    pub(crate) subnet: Subnet,
+    /// True if other hosts do not know the subnet.
+    pub(crate) is_host_local: bool,
+    /// True if traffic between two runs passes through netfilter.
+    pub(crate) is_filtered: bool,
+}
 
 /// A port forwarding entry: a host port and its DNAT target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,32 +114,29 @@ impl DnatEntry {
 }
 
 /// Builds a batch that atomically creates or replaces the table of a bridge.
-pub(crate) fn replace_table(bridge: &str, subnet: Subnet, forwards: &[DnatEntry]) -> Vec<u8> {
+pub(crate) fn replace_table(settings: BridgeRules<'_>, forwards: &[DnatEntry]) -> Vec<u8> {
     use BaseChain::{Filter, Nat};
     use NetfilterHook::{Forward, Output, Postrouting, Prerouting};
-    let mut batch = NftBatch::replace(bridge);
+    let mut batch = NftBatch::replace(settings.bridge);
     batch.add_set(PORTS, &NftSet::Map(&[Protocol, Port], &[Address, Port]));
     batch.add_set(
         ADDRESSES,
         &NftSet::Map(&[Address, Protocol, Port], &[Address, Port]),
     );
+    batch.add_set(HAIRPINS, &NftSet::Keys(&[Address, Address]));
     let chains = [
         (
             "guard",
             Filter(Prerouting, -300),
-            guard_rules(bridge, subnet),
+            guard_rules(settings.bridge),
         ),
-        ("forward", Filter(Forward, 0), forward_rules(bridge, subnet)),
-        (
-            "prerouting",
-            Nat(Prerouting, -100),
-            prerouting_rules(bridge, subnet),
-        ),
-        ("output", Nat(Output, -100), dnat_rules(bridge, subnet)),
+        ("forward", Filter(Forward, 0), forward_rules(settings)),
+        ("prerouting", Nat(Prerouting, -100), prerouting_rules()),
+        ("output", Nat(Output, -100), dnat_rules()),
         (
             "postrouting",
             Nat(Postrouting, 100),
-            postrouting_rules(bridge, subnet),
+            postrouting_rules(settings),
         ),
     ];
     for (name, base, rules) in chains {
@@ -128,13 +145,13 @@ pub(crate) fn replace_table(bridge: &str, subnet: Subnet, forwards: &[DnatEntry]
             batch.add_rule(name, &[rule]);
         }
     }
-    change_ports(batch, NftBatch::add_elements, forwards)
+    add_ports(batch, forwards)
 }
 
 /// Builds a batch that publishes ports. It fails as a whole if a port is already forwarded
 /// elsewhere or the table is missing.
 pub(crate) fn publish_ports(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
-    change_ports(NftBatch::update(bridge), NftBatch::add_elements, forwards)
+    add_ports(NftBatch::update(bridge), forwards)
 }
 
 /// Builds a batch that unpublishes ports. It fails as a whole if a port is not published.
@@ -149,6 +166,15 @@ pub(crate) fn unpublish_ports(bridge: &str, forwards: &[DnatEntry]) -> Vec<u8> {
 /// Builds a batch that deletes the table if it exists.
 pub(crate) fn delete_table(bridge: &str) -> Vec<u8> {
     NftBatch::delete_table(bridge)
+}
+
+/// Hairpins are never deleted. There is at most one for each address of the subnet.
+fn add_ports(mut batch: NftBatch, forwards: &[DnatEntry]) -> Vec<u8> {
+    let runs: BTreeSet<_> = forwards.iter().map(|forward| forward.to.0).collect();
+    let hairpin = |run| NftElement::new(NftKey::default().address(run).address(run));
+    let hairpins: Vec<_> = runs.into_iter().map(hairpin).collect();
+    batch.add_elements(HAIRPINS, &hairpins);
+    change_ports(batch, NftBatch::add_elements, forwards)
 }
 
 fn change_ports(
@@ -167,7 +193,7 @@ fn change_ports(
 /// The expressions of one rule.
 type NftRule = Vec<Vec<u8>>;
 
-fn guard_rules(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
+fn guard_rules(bridge: &str) -> Vec<NftRule> {
     let parts = [
         expressions::iifname(bridge, true),
         expressions::daddr_loopback(),
@@ -176,7 +202,11 @@ fn guard_rules(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
     vec![parts.concat()]
 }
 
-fn forward_rules(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
+fn forward_rules(settings: BridgeRules<'_>) -> Vec<NftRule> {
+    if !settings.is_host_local {
+        return Vec::new();
+    }
+    let bridge = settings.bridge;
     let parts = [
         expressions::oifname(bridge, true),
         expressions::iifname(bridge, false),
@@ -187,18 +217,19 @@ fn forward_rules(bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
     vec![parts.concat()]
 }
 
-fn prerouting_rules(bridge: &str, subnet: Subnet) -> Vec<NftRule> {
+fn prerouting_rules() -> Vec<NftRule> {
     let to_loopback = [expressions::daddr_loopback(), expressions::accept()].concat();
-    [vec![to_loopback], dnat_rules(bridge, subnet)].concat()
+    [vec![to_loopback], dnat_rules()].concat()
 }
 
-fn dnat_rules(_bridge: &str, _subnet: Subnet) -> Vec<NftRule> {
+fn dnat_rules() -> Vec<NftRule> {
     let by_address = expressions::dnat_by_address(ADDRESSES);
     let by_port = [expressions::daddr_local(), expressions::dnat_by_port(PORTS)].concat();
     vec![by_address, by_port]
 }
 
-fn postrouting_rules(bridge: &str, subnet: Subnet) -> Vec<NftRule> {
+fn postrouting_rules(settings: BridgeRules<'_>) -> Vec<NftRule> {
+    let BridgeRules { bridge, subnet, .. } = settings;
     let to_others = [
         expressions::saddr_in(subnet),
         expressions::oifname(bridge, false),
@@ -209,19 +240,21 @@ fn postrouting_rules(bridge: &str, subnet: Subnet) -> Vec<NftRule> {
         expressions::saddr_loopback(),
         expressions::masquerade(),
     ];
-    // Masquerade run-to-run traffic through a published port. Otherwise the reply would bypass NAT,
-    // and the client would not recognise it.
+    // The reply to a redirected connection between two runs must pass through netfilter, or the
+    // client does not recognise it. A run would not even send the reply to its own address.
     let from_runs = [
         expressions::oifname(bridge, true),
         expressions::ct_dnat(),
-        expressions::saddr_in(subnet),
+        if settings.is_filtered {
+            expressions::in_set(&[Source, Destination], HAIRPINS, true)
+        } else {
+            expressions::saddr_in(subnet)
+        },
         expressions::masquerade(),
     ];
-    vec![
-        to_others.concat(),
-        from_loopback.concat(),
-        from_runs.concat(),
-    ]
+    let to_others = settings.is_host_local.then(|| to_others.concat());
+    let rest = [from_loopback.concat(), from_runs.concat()];
+    to_others.into_iter().chain(rest).collect()
 }
 
 #[cfg(test)]
@@ -253,8 +286,13 @@ mod tests {
     /// update the digest.
     #[test]
     fn the_table_matches_the_golden_digest() {
-        let block = "10.209.0.0/21".parse().unwrap();
-        let digest = Sha256::digest(replace_table("stoa0", block, &forwards()));
+        let settings = BridgeRules {
+            bridge: "stoa0",
+            subnet: "10.209.0.0/21".parse().unwrap(),
+            is_host_local: true,
+            is_filtered: false,
+        };
+        let digest = Sha256::digest(replace_table(settings, &forwards()));
         let start: Vec<u8> = digest.iter().copied().take(8).collect();
         assert_eq!(start, GOLDEN);
     }

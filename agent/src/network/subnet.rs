@@ -20,6 +20,22 @@ pub(crate) fn local_blocks(subnet: Subnet) -> impl Iterator<Item = (String, Subn
         .map_while(move |index| Some((format!("stoa{index}"), subnet.block(prefix, index)?)))
 }
 
+/// Returns 24 bits that distinguish a block from the others of its range.
+pub(crate) fn block_id(block: Subnet) -> u32 {
+    (block.network().to_bits() >> (32 - block.prefix())) & 0x00ff_ffff
+}
+
+/// Returns the name of the bridge for a block of the cluster's Pod range. Creating that bridge
+/// reserves the block on the host.
+pub(crate) fn bridge_name(block: Subnet) -> String {
+    format!("stoa{:06x}", block_id(block))
+}
+
+/// Returns the subnet with this network address and prefix length, if it is valid.
+pub(crate) fn subnet_at(network: Ipv4Addr, prefix: u8) -> Option<Subnet> {
+    format!("{network}/{prefix}").parse().ok()
+}
+
 /// The IP address allocator of one address block. It allocates round-robin, so that a released
 /// address is not reused at once.
 #[derive(Debug)]

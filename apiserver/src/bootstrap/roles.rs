@@ -265,7 +265,8 @@ fn editable_resources() -> Vec<String> {
 fn namespaced_kinds() -> impl Iterator<Item = (&'static StoaKindInfo, String)> {
     KINDS.iter().filter_map(|row| {
         let spec = (row.definition)().spec;
-        (spec.scope == "Namespaced").then_some((row, spec.names.plural))
+        // A PeerSet shows which Pods of other namespaces have some labels.
+        (spec.scope == "Namespaced" && row.kind != "PeerSet").then_some((row, spec.names.plural))
     })
 }
 
@@ -420,6 +421,7 @@ mod tests {
         for kind in ["offers", "agents", "resourcepools", "revocations"] {
             assert!(!edited.contains(kind), "{edited}");
         }
+        assert!(!viewed.contains("peersets"), "{viewed}");
         assert!(!viewed.contains("revocations"), "{viewed}");
     }
 

@@ -27,6 +27,8 @@ mod naming;
 
 mod offers;
 
+mod pod_blocks;
+
 mod pods;
 
 mod policies;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log_throttle::LogThrottle;
+use manifests::kinds::pod_network::PodNetworkSpec;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -49,19 +50,21 @@ pub(super) async fn reconcile(
 pub(super) struct LeadershipPublisher {
     engine: ApiEngine,
     name: String,
+    pod_network: PodNetworkSpec,
     published: watch::Sender<ServerLeadership>,
 }
 
 impl LeadershipPublisher {
     pub(super) fn new(
         engine: ApiEngine,
-        name: String,
+        options: &super::Options,
     ) -> (Self, watch::Receiver<ServerLeadership>) {
         let (published, receiver) = watch::channel(ServerLeadership::default());
         (
             Self {
                 engine,
-                name,
+                name: options.name.clone(),
+                pod_network: options.pod_network.clone(),
                 published,
             },
             receiver,
@@ -107,6 +110,10 @@ impl LeadershipPublisher {
         let mut failure_log = LogThrottle::new();
         loop {
             let done = ensure_system_objects(&self.engine, ambient::now(), ambient::seed()).await;
+            let done = match done {
+                Ok(()) => super::pod_network::ensure(&self.engine, &self.pod_network).await,
+                Err(failure) => Err(failure),
+            };
             match done {
                 Ok(()) => break,
                 Err(failure) => {

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::kinds::{Agent, AgentPhase, AgentStatus};
 use manifests::names;
 use manifests::resources::ResourceList;
+use manifests::subnet::Subnet;
 use objects::status::StatusCause;
 use serde_json::Value;
 
@@ -23,7 +24,7 @@ use super::{AgeFormatter, KindStrategy};
 const KUBELET_VERSION: &str = "v1.35.0+stoa";
 
 /// The number of addresses on an agent's bridge by default. Pods on the host's network need none.
-const PODS_MAX: &str = "2045";
+const PODS_MAX: u32 = 1_021;
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 
@@ -65,6 +66,8 @@ impl KindStrategy for Node {
         let rest = NodeSpec {
             taints: None,
             unschedulable: None,
+            pod_cidr: None,
+            pod_cidrs: None,
             ..spec
         };
         causes.unsupported(
@@ -144,6 +147,8 @@ pub(crate) fn view(node: &mut Node, agent: &Agent) {
     node.spec = Some(NodeSpec {
         unschedulable: agent.spec.unschedulable.then_some(true),
         taints: Some(taints(agent)).filter(|all| !all.is_empty()),
+        pod_cidr: pod_cidr(agent).cloned(),
+        pod_cidrs: pod_cidr(agent).map(|block| vec![block.clone()]),
         ..NodeSpec::default()
     });
     let name = agent.metadata.name.clone().unwrap_or_default();
@@ -168,6 +173,10 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
         node.metadata.labels.clone().unwrap_or_default(),
     );
     let mut causes = FieldCauses::default();
+    let mut blocks = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
+    if blocks.any(|block| Some(block) != pod_cidr(agent)) {
+        causes.forbidden("spec.podCIDR", "the agent claims its block itself");
+    }
     for (key, value) in reported {
         if own.remove(&key).map_or(!is_new, |given| given != value) {
             let text = format!(
@@ -182,9 +191,15 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
 
 /// Returns the IP address in an agent's status.
 #[must_use]
-pub(super) fn host_ip(status: &AgentStatus) -> Option<String> {
-    let address: SocketAddr = status.address.as_ref()?.parse().ok()?;
-    Some(address.ip().to_string())
+pub(crate) fn host_ip(status: &AgentStatus) -> Option<String> {
+    match status.address.as_ref()?.parse::<SocketAddr>() {
+        Ok(address) => Some(address.ip().to_string()),
+        Err(_) => status.ip.clone(),
+    }
+}
+
+fn pod_cidr(agent: &Agent) -> Option<&String> {
+    agent.status.as_ref()?.pod_cidr.as_ref()
 }
 
 /// Returns the Agent's taints, and those that Kubernetes derives from a node's state.
@@ -240,8 +255,8 @@ fn status(name: String, status: &AgentStatus) -> NodeStatus {
     });
     NodeStatus {
         addresses: Some(addresses.collect()),
-        capacity: Some(resources(&status.capacity)),
-        allocatable: Some(resources(&status.allocatable)),
+        capacity: Some(resources(&status.capacity, status)),
+        allocatable: Some(resources(&status.allocatable, status)),
         conditions: Some(conditions(status)),
         node_info: Some(NodeSystemInfo {
             architecture: host.architecture,
@@ -260,9 +275,13 @@ fn status(name: String, status: &AgentStatus) -> NodeStatus {
     }
 }
 
-fn resources(list: &ResourceList) -> Quantities {
+fn resources(list: &ResourceList, status: &AgentStatus) -> Quantities {
+    let block = status.pod_cidr.as_ref();
+    let block = block.and_then(|text| text.parse::<Subnet>().ok());
+    // Pods get neither the first address, nor the gateway's, nor the last.
+    let pods = block.map_or(PODS_MAX, |block| !block.mask().to_bits() - 2);
     let mut all = quantity::from_list(list);
-    all.insert("pods".to_owned(), Quantity(PODS_MAX.to_owned()));
+    all.insert("pods".to_owned(), Quantity(pods.to_string()));
     all
 }
 

@@ -4,6 +4,8 @@
 
 pub(crate) mod pod;
 
+pub(crate) mod pod_block;
+
 pub(crate) mod node;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +40,7 @@ pub(crate) fn complete(
     context: &mut WriteContext<'_>,
     mut results: Vec<PlannedResult>,
 ) -> Result<Vec<PlannedResult>, StatusError> {
+    pod_block::check_writes(staged)?;
     // In the order of the writes, which is the order in which new Pods are queued.
     let (mut pairs, mut seen) = (Vec::new(), BTreeSet::new());
     for (key, object) in staged.writes() {

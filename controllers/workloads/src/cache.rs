@@ -15,6 +15,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use manifests::kinds::Agent;
+use manifests::kinds::peer_set::PeerSet;
 
 use crate::endpoint_task::EndpointTask;
 use crate::kind_store::{KindStore, ObjectVersions};
@@ -127,6 +128,7 @@ watched_kinds! {
     endpoint_slices: EndpointSlice = "endpointslices",
     ingresses: Ingress = "ingresses",
     network_policies: NetworkPolicy = "networkpolicies",
+    peer_sets: PeerSet = "peersets",
 }
 
 /// An object of one of [`WATCHED_KINDS`].

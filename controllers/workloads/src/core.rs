@@ -25,6 +25,7 @@ const SYNCS_PER_STEP_MAX: usize = 256;
 /// Returns every controller.
 fn controllers() -> Vec<Box<dyn WorkloadController>> {
     vec![
+        Box::new(crate::peer_sets::PeerSetController::default()),
         // Workloads that keep Pods running.
         Box::new(crate::replica_set::ReplicaSetController),
         Box::new(crate::replica_set::ReplicationManager),

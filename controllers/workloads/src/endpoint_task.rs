@@ -22,6 +22,7 @@ pub(crate) struct EndpointTask {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointTaskSpec {
     pub agent: Option<String>,
+    pub network: Option<manifests::kinds::Network>,
     pub killed: bool,
     /// Set if the Task runs the Pod of the same name.
     pub pod: Option<IgnoredAny>,

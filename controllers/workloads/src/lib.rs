@@ -28,6 +28,8 @@ mod controller;
 
 mod ownership;
 
+mod peer_sets;
+
 mod pods;
 
 // Workloads that keep Pods running.

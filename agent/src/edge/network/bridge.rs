@@ -1,13 +1,16 @@
-//! The agent's Linux bridge. It is created for the first run that needs it and removed after the
-//! last such run has finished.
+//! A Linux bridge of the agent. A host-local bridge is created for the first run that needs it and
+//! removed after the last such run has finished. `cluster.rs` creates and removes the other kind.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+use std::process::{Command, Stdio};
 
 use rustix::io::Errno;
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::flows;
@@ -16,7 +19,8 @@ use super::ports;
 use super::socket::{NetlinkSocket, is_errno};
 use crate::network::NetworkOptions;
 use crate::network::link::{self, InterfaceIndex, Mac};
-use crate::network::nftables::{self, DnatEntry};
+use crate::network::nftables::{self, BridgeRules, DnatEntry};
+use crate::network::peers::is_free;
 use crate::network::port::PublishedPort;
 use crate::network::subnet::{IpLeases, Subnet, local_blocks};
 use crate::task::RunId;
@@ -27,6 +31,8 @@ pub(super) struct BridgeManager {
     options: NetworkOptions,
     /// The MAC address by which the agent distinguishes its bridge from those of other agents.
     mac: Mac,
+    /// The subnet of each of the agent's bridges, by name.
+    bridges: watch::Sender<BTreeMap<String, Subnet>>,
     device: Option<BridgeDevice>,
     endpoints: BTreeMap<RunId, BridgeEndpoint>,
 }
@@ -57,20 +63,56 @@ pub(super) struct IpLease {
     pub(super) subnet: Subnet,
     pub(super) index: InterfaceIndex,
     pub(super) address: Ipv4Addr,
+    /// `None` keeps the kernel's default.
+    pub(super) mtu: Option<u32>,
 }
 
 impl BridgeManager {
-    pub(super) fn new(options: NetworkOptions, mac: Mac) -> Self {
+    pub(super) fn new(
+        options: NetworkOptions,
+        mac: Mac,
+        bridges: watch::Sender<BTreeMap<String, Subnet>>,
+    ) -> Self {
         Self {
             options,
             mac,
+            bridges,
             device: None,
             endpoints: BTreeMap::new(),
         }
     }
 
-    /// Recovers the bridge and its endpoints after an agent restart. Removes a bridge that has no
-    /// runs.
+    pub(super) const fn owner(&self) -> Mac {
+        self.mac
+    }
+
+    /// Returns the subnet of the bridge, if there is a bridge.
+    pub(super) fn subnet(&self) -> Option<Subnet> {
+        self.device.as_ref().map(|device| device.subnet)
+    }
+
+    /// Returns the address of each connected run.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = (RunId, Ipv4Addr)> {
+        let endpoints = self.endpoints.iter();
+        endpoints.map(|(id, endpoint)| (id.clone(), endpoint.address))
+    }
+
+    /// Returns true if no run is connected.
+    pub(super) fn is_idle(&self) -> bool {
+        self.endpoints.is_empty()
+    }
+
+    /// Returns true if the bridge exists. Another program may have deleted it.
+    pub(super) fn is_present(&self) -> io::Result<bool> {
+        let Some(device) = &self.device else {
+            return Ok(false);
+        };
+        let link = NetlinkSocket::route()?.find_link(&device.name)?;
+        Ok(link.is_some_and(|link| link.index == device.index))
+    }
+
+    /// Recovers the bridge and its endpoints after an agent restart. Removes a host-local bridge
+    /// that has no runs.
     pub(super) fn recover(
         &mut self,
         names: &[(String, Subnet)],
@@ -88,16 +130,17 @@ impl BridgeManager {
             };
             let addresses = endpoints.values().map(|endpoint| endpoint.address);
             let leases = IpLeases::new(*subnet, addresses);
-            if self.device.is_some() || leases.is_idle() {
+            if self.device.is_some() || (leases.is_idle() && self.options.is_host_local) {
                 remove(name)?;
                 continue;
             }
-            self.device = Some(BridgeDevice {
+            outer.request(&link::filter_bridged_traffic(link.index))?;
+            self.set_device(Some(BridgeDevice {
                 name: name.clone(),
                 subnet: *subnet,
                 index: link.index,
                 leases,
-            });
+            }));
         }
         // After a reboot the bridge is gone, and the runs' records are stale.
         if self.device.is_some() {
@@ -106,24 +149,15 @@ impl BridgeManager {
         self.write_rules()
     }
 
-    /// Allocates an IP address for a run, creating the bridge if needed.
+    /// Allocates an IP address for a run, creating a host-local bridge if needed.
     pub(super) fn allocate(
         &mut self,
         id: &RunId,
         ports: Vec<PublishedPort>,
         reserved_ports: Vec<OwnedFd>,
     ) -> io::Result<IpLease> {
-        let outer = NetlinkSocket::route()?;
-        // The bridge may have been deleted externally.
-        let is_there = match &self.device {
-            Some(device) => outer
-                .find_link(&device.name)?
-                .is_some_and(|link| link.index == device.index),
-            None => false,
-        };
-        if !is_there {
-            self.device = None;
-            self.create_device(&outer)?;
+        if self.options.is_host_local && !self.is_present()? {
+            self.create_local_device()?;
         }
         let device = self.device.as_mut().ok_or(io::ErrorKind::NotFound)?;
         let address = device.leases.allocate().ok_or_else(|| {
@@ -134,6 +168,7 @@ impl BridgeManager {
             subnet: device.subnet,
             index: device.index,
             address,
+            mtu: None,
         };
         let endpoint = BridgeEndpoint {
             address,
@@ -145,36 +180,11 @@ impl BridgeManager {
     }
 
     /// Creates the bridge with the first address block that is unused on this host.
-    fn create_device(&mut self, outer: &NetlinkSocket) -> io::Result<()> {
-        let responses = outer.request(&link::dump_addresses())?;
-        let used: Vec<_> = responses
-            .iter()
-            .filter_map(|response| link::read_address(response))
-            .collect();
+    fn create_local_device(&mut self) -> io::Result<()> {
         for (name, subnet) in local_blocks(self.options.subnet) {
-            let is_used = |&(address, prefix): &(Ipv4Addr, u8)| subnet.overlaps(address, prefix);
-            if used.iter().any(is_used) {
-                continue;
+            if self.create_device(&name, subnet)? {
+                return Ok(());
             }
-            match outer.request(&link::create_bridge(&name, self.mac)) {
-                // Another agent created this bridge first.
-                Err(error) if is_errno(&error, Errno::EXIST) => continue,
-                created => created?,
-            };
-            self.device = Some(BridgeDevice {
-                index: outer.link_index(&name)?,
-                leases: IpLeases::new(
-                    subnet,
-                    self.endpoints.values().map(|endpoint| endpoint.address),
-                ),
-                name,
-                subnet,
-            });
-            let configured = self.configure(outer);
-            if configured.is_err() {
-                self.remove_device().ok();
-            }
-            return configured;
         }
         let reason = format!(
             "all of {} is already in use on this host (see `ip address`); configure another \
@@ -182,6 +192,41 @@ impl BridgeManager {
             self.options.subnet
         );
         Err(io::Error::other(reason))
+    }
+
+    /// Creates the bridge. Returns false if its name or addresses are in use on this host.
+    pub(super) fn create_device(&mut self, name: &str, subnet: Subnet) -> io::Result<bool> {
+        let outer = NetlinkSocket::route()?;
+        if !is_free(subnet, &outer.host_addresses()?) {
+            return Ok(false);
+        }
+        match outer.request(&link::create_bridge(name, self.mac)) {
+            // Another agent created this bridge first.
+            Err(error) if is_errno(&error, Errno::EXIST) => return Ok(false),
+            created => created?,
+        };
+        let addresses = self.endpoints.values().map(|endpoint| endpoint.address);
+        self.set_device(Some(BridgeDevice {
+            index: outer.link_index(name)?,
+            leases: IpLeases::new(subnet, addresses),
+            name: name.to_owned(),
+            subnet,
+        }));
+        let configured = self.configure(&outer);
+        if configured.is_err() {
+            self.remove_device().ok();
+        }
+        configured.map(|()| true)
+    }
+
+    fn set_device(&mut self, device: Option<BridgeDevice>) -> Option<BridgeDevice> {
+        self.bridges.send_modify(|bridges| {
+            if let Some(old) = &self.device {
+                bridges.remove(&old.name);
+            }
+            bridges.extend(device.iter().map(|new| (new.name.clone(), new.subnet)));
+        });
+        std::mem::replace(&mut self.device, device)
     }
 
     fn configure(&self, outer: &NetlinkSocket) -> io::Result<()> {
@@ -194,6 +239,8 @@ impl BridgeManager {
             device.subnet.gateway(),
             device.subnet,
         ))?;
+        load_bridge_netfilter();
+        outer.request(&link::filter_bridged_traffic(device.index))?;
         enable_sysctl("ip_forward")?;
         // Ports are also published on 127.0.0.1.
         enable_sysctl(&format!("conf/{}/route_localnet", device.name))?;
@@ -230,15 +277,15 @@ impl BridgeManager {
         Ok(())
     }
 
-    /// Unpublishes a finished run's ports and frees its address. Removes the bridge if no other run
-    /// is connected to it.
+    /// Unpublishes a finished run's ports and frees its address. Removes a host-local bridge if no
+    /// other run is connected to it.
     pub(super) fn release(&mut self, id: &RunId) -> io::Result<()> {
         let (Some(endpoint), Some(device)) = (self.endpoints.remove(id), self.device.as_mut())
         else {
             return Ok(());
         };
         device.leases.release(endpoint.address);
-        if self.endpoints.is_empty() {
+        if self.endpoints.is_empty() && self.options.is_host_local {
             return self.remove_device();
         }
         let forwards: Vec<_> = forwards(&endpoint).collect();
@@ -255,8 +302,8 @@ impl BridgeManager {
         }
     }
 
-    fn remove_device(&mut self) -> io::Result<()> {
-        let device = self.device.take();
+    pub(super) fn remove_device(&mut self) -> io::Result<()> {
+        let device = self.set_device(None);
         device.map_or(Ok(()), |device| remove(&device.name))
     }
 
@@ -273,11 +320,13 @@ impl BridgeManager {
         };
         let all = self.endpoints.values().flat_map(forwards);
         let all: Vec<_> = all.chain(self.executor_forward(device)).collect();
-        let written = NetlinkSocket::netfilter()?.request(&nftables::replace_table(
-            &device.name,
-            device.subnet,
-            &all,
-        ));
+        let settings = BridgeRules {
+            bridge: &device.name,
+            subnet: device.subnet,
+            is_host_local: self.options.is_host_local,
+            is_filtered: is_bridged_traffic_filtered(),
+        };
+        let written = NetlinkSocket::netfilter()?.request(&nftables::replace_table(settings, &all));
         written.map(|_nothing| ()).map_err(|error| {
             io::Error::new(
                 error.kind(),
@@ -299,6 +348,19 @@ fn forwards(endpoint: &BridgeEndpoint) -> impl Iterator<Item = DnatEntry> {
         .ports
         .iter()
         .map(move |port| DnatEntry::to_run(port, address))
+}
+
+/// Returns true if the kernel can pass traffic between the ports of a bridge through netfilter.
+pub(super) fn is_bridged_traffic_filtered() -> bool {
+    Path::new("/proc/sys/net/bridge").exists()
+}
+
+/// The kernel does not load this module on demand. If it stays missing, `policies.rs` reports that.
+fn load_bridge_netfilter() {
+    if !is_bridged_traffic_filtered() {
+        let mut modprobe = Command::new("modprobe");
+        let _reported_later = modprobe.arg("br_netfilter").stderr(Stdio::null()).status();
+    }
 }
 
 /// Enables an IPv4 sysctl unless it is already on. Inside a container, the sysctl is often
@@ -323,9 +385,11 @@ pub(super) fn connect(handles: &NamespaceHandles, lease: &IpLease) -> io::Result
     handles.outer.remove_link(&name)?;
     let namespace = u32::try_from(handles.namespace.as_raw_fd()).map_err(io::Error::other)?;
     let mac = link::mac_for(lease.address);
-    handles
-        .outer
-        .request(&link::create_veth_pair(&name, lease.index, namespace, mac))?;
+    let pair = link::create_veth_pair(&name, lease.index, namespace, mac, lease.mtu);
+    handles.outer.request(&pair)?;
+    // Runs could otherwise bypass NetworkPolicies with link-local addresses. This thread is in the
+    // run's namespace, and a kernel without IPv6 has no such file.
+    let _missing = fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "1");
     handles
         .outer
         .request(&link::enable_hairpin(handles.outer.link_index(&name)?))?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
@@ -13,6 +13,14 @@ use super::namespace;
 use crate::edge::files::data_dir::remove_tree;
 use crate::edge::files::write_atomic;
 use crate::network::NetworkRecord;
+use crate::task::RunId;
+
+/// Lists the runs that have a directory in `networks`.
+pub(super) fn list_runs(networks: &Path) -> io::Result<Vec<RunId>> {
+    let entries = fs::read_dir(networks)?.flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    Ok(names.filter_map(|name| name.parse().ok()).collect())
+}
 
 /// The network directory of one run.
 #[derive(Clone, Debug)]

@@ -86,6 +86,20 @@ impl NetlinkSocket {
         }
     }
 
+    /// Returns the host's IPv4 addresses.
+    pub(super) fn host_addresses(&self) -> io::Result<Vec<link::HostAddress>> {
+        let responses = self.request(&link::dump_addresses())?;
+        let addresses = responses.iter().filter_map(|body| link::read_address(body));
+        Ok(addresses.collect())
+    }
+
+    /// Returns the MTU of an interface.
+    pub(super) fn link_mtu(&self, index: link::InterfaceIndex) -> io::Result<u32> {
+        let found = self.request(&link::get_by_index(index))?;
+        let mtu = found.first().and_then(|body| link::read_mtu(body));
+        mtu.ok_or_else(|| ErrorKind::InvalidData.into())
+    }
+
     /// Returns the index of a newly created interface.
     pub(super) fn link_index(&self, name: &str) -> io::Result<link::InterfaceIndex> {
         let found = self.find_link(name)?.map(|found| found.index);

@@ -79,6 +79,7 @@ impl Service {
             reserved: self.options.reserved.clone(),
             resources: self.resources.clone(),
             address: self.address.clone(),
+            server: self.options.servers.first().cloned().unwrap_or_default(),
             boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
             not_enforced,
         })

@@ -156,7 +156,7 @@ async fn report_conditions(
 
 /// Sets a condition on the Agent object. The patch is conditional on the resourceVersion, because a
 /// merge patch replaces the whole list of conditions and the servers also write to that list.
-pub(super) async fn write_condition(
+pub(crate) async fn write_condition(
     client: &kube::Client,
     name: &str,
     build: impl FnOnce(&Agent) -> Condition,

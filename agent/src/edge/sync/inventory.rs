@@ -231,6 +231,7 @@ mod tests {
                 reserved: Vec::new(),
                 resources: Resources::default(),
                 address: String::new(),
+                server: String::new(),
                 boot_id: String::new(),
                 not_enforced: Vec::new(),
             };

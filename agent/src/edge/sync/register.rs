@@ -1,7 +1,7 @@
 //! Registration: creates the Agent object on the first start and updates it on every restart.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -23,6 +23,8 @@ pub(crate) struct AgentRegistration {
     pub(crate) reserved: Vec<Reserved>,
     pub(crate) resources: Resources,
     pub(crate) address: String,
+    /// The URL of a server.
+    pub(crate) server: String,
     pub(crate) boot_id: String,
     pub(crate) not_enforced: Vec<String>,
 }
@@ -68,7 +70,7 @@ pub(crate) async fn ensure_registered(
         agents.patch(&registration.name, &params, &patch).await?;
     }
     let mut status = json!({"status": status_patch(&present, registration)});
-    status["status"]["ip"] = json!(resolve(&registration.address).await);
+    status["status"]["ip"] = json!(host_ip(registration).await);
     agents
         .patch_status(&registration.name, &params, &Patch::Merge(status))
         .await?;
@@ -79,11 +81,28 @@ pub(crate) async fn ensure_registered(
     Ok(synced_cluster.unwrap_or_default())
 }
 
-/// Returns the IP address for an address with a host name, preferably of IPv4 as in Mesos.
-async fn resolve(address: &str) -> Option<IpAddr> {
-    if address.parse::<SocketAddr>().is_ok() {
+/// Returns the host's IP address, if the agent advertises a name. Many distributions resolve their
+/// own name to loopback. Other hosts then need the address from which the agent reaches a server.
+async fn host_ip(registration: &AgentRegistration) -> Option<IpAddr> {
+    if registration.address.parse::<SocketAddr>().is_ok() {
         return None;
     }
+    let resolved = resolve(&registration.address).await;
+    if resolved.is_some_and(|ip| !ip.is_loopback()) {
+        return resolved;
+    }
+    let server = resolve(&client::server_host_port(&registration.server)).await;
+    let source = server.filter(|ip| !ip.is_loopback()).and_then(|server| {
+        // Connecting a UDP socket chooses a route, and sends nothing.
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+        socket.connect((server, 1)).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    });
+    source.or(resolved)
+}
+
+/// Returns the IP address for `host:port`, preferably of IPv4 as in Mesos.
+async fn resolve(address: &str) -> Option<IpAddr> {
     let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await;
     found
         .ok()?

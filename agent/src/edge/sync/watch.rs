@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
 use super::inventory::InventoryUploader;
+use crate::edge::network::NetworkManager;
 use crate::executor::{self, MesosTaskVersion};
 use crate::task::{Event, ObservedTask};
 
@@ -22,6 +23,8 @@ const BACKOFF_MAX_MS: u64 = 2_000;
 pub(crate) struct TaskSubscribers {
     pub(crate) runs: mpsc::Sender<Event>,
     pub(crate) executors: mpsc::Sender<executor::Event>,
+    /// NetworkPolicies select tasks by their labels.
+    pub(crate) networks: NetworkManager,
 }
 
 /// One version of a Task object, converted to the form that each interested subscriber needs.
@@ -117,6 +120,9 @@ pub(crate) async fn run(
             (watcher, listed) = (new_watcher(), Some(Vec::new()));
             continue;
         };
+        if let Ok(update) = &next {
+            subscribers.networks.observe(update);
+        }
         let is_delivered = match next {
             Ok(ListWatchUpdate::Reset) => {
                 listed = Some(Vec::new());

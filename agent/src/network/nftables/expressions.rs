@@ -318,3 +318,15 @@ pub(crate) fn verdict(verdict: NftVerdict<'_>) -> Expressions {
 pub(crate) fn masquerade() -> Expressions {
     vec![expression("masq", &[])]
 }
+
+/// `ip saddr & MASK != @set`, or the same for `ip daddr`.
+pub(crate) fn network_not_in_set(field: PacketField, netmask: Ipv4Addr, set: &str) -> Expressions {
+    let masked = vec![mask(netmask.octets())];
+    [load(&[field]), masked, in_set(&[], set, false)].concat()
+}
+
+/// `@th,96,24 VNI`: matches the network identifier of a VXLAN packet.
+pub(crate) fn vni_is(vni: u32) -> Expressions {
+    let [_, id @ ..] = vni.to_be_bytes();
+    vec![payload(TRANSPORT, 12, 3, REG_1), compare(true, &id)]
+}

@@ -6,7 +6,7 @@ use manifests::kinds::{Agent, AgentSpec, GROUP};
 use objects::keys;
 use objects::status::StatusError;
 
-use super::{RemovedObjects, new_metadata, put, remove};
+use super::{RemovedObjects, new_metadata, pod_block, put, remove};
 use crate::staged_txn::StagedTxn;
 use crate::strategy::{self, node};
 use crate::write::WriteContext;
@@ -52,6 +52,7 @@ pub(crate) fn sync(
         }
         put(staged, &agent_key, agent);
     }
+    pod_block::sync(staged, context, name, agent.as_ref())?;
     let Some(agent) = agent else {
         remove(staged, &node_key, removed);
         return Ok(());

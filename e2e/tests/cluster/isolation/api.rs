@@ -48,7 +48,9 @@ impl Resource {
 
     /// True if each tenant has an object `x` of it. Only the allocator makes offers: A's Mesos framework gets them.
     pub(super) fn has_sample(&self) -> bool {
-        self.namespaced && self.has_verb("watch") && self.plural != "offers"
+        self.namespaced
+            && self.has_verb("watch")
+            && !["offers", "peersets"].contains(&self.plural.as_str())
     }
 
     /// The name of that object. A Pod cannot share its name with a Task.

@@ -1,0 +1,248 @@
+//! Compiles NetworkPolicies into the connections that each isolated run of this agent may open or
+//! accept. `policy/table.rs` encodes the result for nftables.
+//!
+//! The agent reads a policy itself, and only the addresses of its peers come from the PeerSet. A new
+//! policy therefore isolates at once, and allows more when its PeerSet arrives.
+
+pub(crate) mod table;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use k8s_openapi::api::core::v1::ContainerPort;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPort, NetworkPolicySpec};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::core::{Selector, SelectorExt};
+use manifests::kinds::Task;
+use manifests::kinds::peer_set::{PeerQuery, PeerSet};
+use manifests::subnet::Ipv4Range;
+use sha2::{Digest, Sha256};
+
+/// Objects by namespace and name.
+pub(crate) type ObjectsByName<T> = BTreeMap<(String, String), T>;
+
+/// What policies need to know about a task on the bridge.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct PolicyTarget {
+    pub(crate) namespace: String,
+    labels: BTreeMap<String, String>,
+    ports: Vec<ContainerPort>,
+}
+
+impl PolicyTarget {
+    /// Returns `None` unless the task uses the bridge.
+    pub(crate) fn from_task(task: &Task) -> Option<Self> {
+        let ports = task.status.as_ref().map(|status| &status.ports);
+        (task.spec.network.as_ref()?.mode == "Bridge").then(|| Self {
+            namespace: task.metadata.namespace.clone().unwrap_or_default(),
+            labels: task.metadata.labels.clone().unwrap_or_default(),
+            ports: ports.cloned().unwrap_or_default(),
+        })
+    }
+
+    fn ports_named<'a>(
+        &'a self,
+        protocol: &'a str,
+        name: &'a str,
+    ) -> impl Iterator<Item = PortMatch> + 'a {
+        let named = self.ports.iter().filter(move |port| {
+            port.name.as_deref() == Some(name)
+                && port.protocol.as_deref().unwrap_or("TCP") == protocol
+        });
+        named.filter_map(|port| PortMatch::new(protocol, port.container_port, port.container_port))
+    }
+}
+
+/// The direction of a connection, seen from the isolated run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum TrafficDirection {
+    Ingress,
+    Egress,
+}
+
+/// An IP protocol and an inclusive range of destination ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PortMatch {
+    protocol: u8,
+    first: u16,
+    last: u16,
+}
+
+impl PortMatch {
+    fn new(protocol: &str, first: i32, last: i32) -> Option<Self> {
+        let protocols = [("TCP", 6), ("UDP", 17), ("SCTP", 132)];
+        let (_, protocol) = protocols.into_iter().find(|row| row.0 == protocol)?;
+        Some(Self {
+            protocol,
+            first: first.try_into().ok()?,
+            last: last.try_into().ok()?,
+        })
+    }
+}
+
+/// Connections that are allowed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct AllowRule {
+    /// The name of the set of peers. `None` matches every address.
+    peers: Option<String>,
+    /// `None` matches every protocol.
+    ports: Option<PortMatch>,
+}
+
+/// One rule of a policy, with its peers resolved.
+#[derive(Debug)]
+struct ResolvedRule<'a> {
+    peers: Option<String>,
+    ports: &'a [NetworkPolicyPort],
+    /// What the port names of an egress rule allow.
+    named: Vec<AllowRule>,
+}
+
+/// The content of the agent's policy table.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PolicyTable {
+    /// Sets of addresses. A name is a digest of the content, so a set never changes.
+    sets: BTreeMap<String, Vec<Ipv4Range>>,
+    /// The rules of each isolated address. Connections that match none are dropped.
+    chains: BTreeMap<(TrafficDirection, Ipv4Addr), Vec<AllowRule>>,
+}
+
+impl PolicyTable {
+    /// Compiles the policies that select one of these runs.
+    pub(crate) fn compile(
+        runs: &[(Ipv4Addr, &PolicyTarget)],
+        policies: &ObjectsByName<NetworkPolicy>,
+        peer_sets: &ObjectsByName<PeerSet>,
+    ) -> Self {
+        let mut namespaces: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for run in runs {
+            namespaces.entry(&run.1.namespace).or_default().push(*run);
+        }
+        let mut table = Self::default();
+        for (namespace, runs) in namespaces {
+            let own = policies.range((namespace.to_owned(), String::new())..);
+            for (key, policy) in own.take_while(|(key, _)| key.0 == namespace) {
+                if let Some(spec) = &policy.spec {
+                    table.add_policy(spec, peer_sets.get(key), &runs);
+                }
+            }
+        }
+        table
+    }
+
+    /// Returns true if no run is isolated.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.chains.is_empty()
+    }
+
+    fn add_policy(
+        &mut self,
+        spec: &NetworkPolicySpec,
+        peer_set: Option<&PeerSet>,
+        runs: &[(Ipv4Addr, &PolicyTarget)],
+    ) {
+        let Ok(selector) = Selector::try_from(spec.pod_selector.clone().unwrap_or_default()) else {
+            return;
+        };
+        let selected = runs.iter().filter(|run| selector.matches(&run.1.labels));
+        let selected: Vec<_> = selected.collect();
+        if selected.is_empty() {
+            return;
+        }
+        for kind in spec.policy_types.iter().flatten() {
+            let (direction, rules): (_, Vec<_>) = if kind == "Egress" {
+                let rules = spec.egress.iter().flatten();
+                let rules = rules.map(|rule| (PeerQuery::egress(rule), rule.ports.as_deref()));
+                (TrafficDirection::Egress, rules.collect())
+            } else {
+                let rules = spec.ingress.iter().flatten();
+                let rules = rules.map(|rule| (PeerQuery::ingress(rule), rule.ports.as_deref()));
+                (TrafficDirection::Ingress, rules.collect())
+            };
+            let rules = rules.into_iter();
+            let rules = rules.map(|(query, ports)| self.resolve(&query, ports, peer_set));
+            let rules: Vec<_> = rules.collect();
+            for (address, target) in &selected {
+                let chain = self.chains.entry((direction, *address)).or_default();
+                let own = Some(*target).filter(|_| direction == TrafficDirection::Ingress);
+                chain.extend(rules.iter().flat_map(|rule| rule.allowed(own)));
+            }
+        }
+    }
+
+    fn resolve<'a>(
+        &mut self,
+        query: &PeerQuery<'_>,
+        ports: Option<&'a [NetworkPolicyPort]>,
+        peer_set: Option<&PeerSet>,
+    ) -> ResolvedRule<'a> {
+        let key = query.key();
+        let mut groups = peer_set.into_iter().flat_map(|set| &set.spec.groups);
+        let group = groups.find(|group| group.query == key);
+        let blocks = query.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
+        let pods = group.into_iter().flat_map(|group| ranges(&group.addresses));
+        let peers = blocks.flat_map(Ipv4Range::of_ip_block).chain(pods);
+        let peers = (!query.peers.is_empty()).then(|| self.add_set(peers));
+        let named = group.into_iter().flat_map(|group| &group.ports);
+        let named = named.filter_map(|one| {
+            Some(AllowRule {
+                ports: Some(PortMatch::new(&one.protocol, one.port, one.port)?),
+                peers: Some(self.add_set(ranges(&one.addresses))),
+            })
+        });
+        ResolvedRule {
+            peers,
+            ports: ports.unwrap_or_default(),
+            named: named.collect(),
+        }
+    }
+
+    fn add_set(&mut self, ranges: impl Iterator<Item = Ipv4Range>) -> String {
+        let ranges = Ipv4Range::merge(ranges);
+        let mut digest = Sha256::new();
+        for range in &ranges {
+            digest.update(range.first.octets());
+            digest.update(range.last.octets());
+        }
+        let mut name = format!("peers-{:x}", digest.finalize());
+        // Older kernels allow 31 characters.
+        name.truncate(31);
+        self.sets.insert(name.clone(), ranges);
+        name
+    }
+}
+
+impl ResolvedRule<'_> {
+    /// Returns what the rule allows. `server` is the run whose ports an ingress rule names.
+    fn allowed(&self, server: Option<&PolicyTarget>) -> Vec<AllowRule> {
+        let mut matches = Vec::new();
+        for one in self.ports {
+            let protocol = one.protocol.as_deref().unwrap_or("TCP");
+            match &one.port {
+                None => matches.extend(PortMatch::new(protocol, 0, u16::MAX.into())),
+                Some(IntOrString::Int(port)) => {
+                    let last = one.end_port.unwrap_or(*port);
+                    matches.extend(PortMatch::new(protocol, *port, last));
+                }
+                Some(IntOrString::String(name)) => {
+                    let named = server.map(|run| run.ports_named(protocol, name));
+                    matches.extend(named.into_iter().flatten());
+                }
+            }
+        }
+        let every_port = self.ports.is_empty().then_some(None);
+        let matches = matches.into_iter().map(Some).chain(every_port);
+        let rules = matches.map(|ports| AllowRule {
+            peers: self.peers.clone(),
+            ports,
+        });
+        rules.chain(self.named.iter().cloned()).collect()
+    }
+}
+
+fn ranges(texts: &[String]) -> impl Iterator<Item = Ipv4Range> {
+    texts.iter().filter_map(|text| Ipv4Range::parse(text))
+}
+
+#[cfg(test)]
+mod tests;

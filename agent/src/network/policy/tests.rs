@@ -1,0 +1,90 @@
+//! Compiles policies for one run, and checks what they allow.
+
+use manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerSetSpec};
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Returns the chains of a run with the label `app=web` and the port `http`, as text.
+fn compile(namespace: &str, spec: &Value, groups: Vec<PeerGroup>) -> Vec<String> {
+    let target = PolicyTarget {
+        namespace: "a".to_owned(),
+        labels: [("app".to_owned(), "web".to_owned())].into(),
+        ports: serde_json::from_value(json!([{"name": "http", "containerPort": 8080}])).unwrap(),
+    };
+    let key = (namespace.to_owned(), "p".to_owned());
+    let policy = serde_json::from_value(json!({"spec": spec})).unwrap();
+    let unprotected = 0;
+    let peers = PeerSet::new(
+        "p",
+        PeerSetSpec {
+            groups,
+            unprotected,
+        },
+    );
+    let runs = [(Ipv4Addr::new(10, 192, 0, 2), &target)];
+    let table = PolicyTable::compile(
+        &runs,
+        &[(key.clone(), policy)].into(),
+        &[(key, peers)].into(),
+    );
+    let rule = |rule: &AllowRule| {
+        let peers = rule.peers.as_ref().map(|name| {
+            let ranges: Vec<_> = table.sets[name].iter().map(ToString::to_string).collect();
+            ranges.join(",")
+        });
+        let ports = rule.ports.map_or_else(String::new, |ports| {
+            format!(" {}:{}-{}", ports.protocol, ports.first, ports.last)
+        });
+        format!(" [{}{ports}]", peers.as_deref().unwrap_or("any"))
+    };
+    let chains = table.chains.iter().map(|((direction, _), rules)| {
+        let rules: String = rules.iter().map(rule).collect();
+        format!("{direction:?}{rules}")
+    });
+    chains.collect()
+}
+
+#[test]
+fn only_selected_runs_are_isolated_in_the_listed_directions() {
+    let deny =
+        |app| json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": ["Egress"]});
+    assert_eq!(compile("a", &deny("web"), vec![]), ["Egress"]);
+    assert_eq!(compile("a", &deny("db"), vec![]), [""; 0]);
+    assert_eq!(compile("ab", &deny("web"), vec![]), [""; 0]);
+    let open = json!({"policyTypes": ["Ingress", "Egress"], "ingress": [{}]});
+    assert_eq!(compile("a", &open, vec![]), ["Ingress [any]", "Egress"]);
+}
+
+#[test]
+fn ports_are_numbers_ranges_names_or_protocols() {
+    let ports = json!([
+        {"port": 80, "endPort": 90}, {"protocol": "SCTP"}, {"port": "http"},
+        {"port": "http", "protocol": "UDP"}, {"port": "other"},
+    ]);
+    let spec = json!({"policyTypes": ["Ingress"], "ingress": [{"ports": ports}]});
+    let wanted = "Ingress [any 6:80-90] [any 132:0-65535] [any 6:8080-8080]";
+    assert_eq!(compile("a", &spec, vec![]), [wanted]);
+}
+
+#[test]
+fn selected_peers_are_denied_until_their_addresses_are_known() {
+    let block = json!({"ipBlock": {"cidr": "10.0.0.0/24", "except": ["10.0.0.0/25"]}});
+    let rule =
+        json!({"to": [{"podSelector": {}}, block], "ports": [{"port": 53}, {"port": "http"}]});
+    let spec = json!({"policyTypes": ["Egress"], "egress": [rule]});
+    let before = "Egress [10.0.0.128-10.0.0.255 6:53-53]";
+    assert_eq!(compile("a", &spec, vec![]), [before]);
+    let addresses = vec!["10.192.4.2".to_owned()];
+    let group = PeerGroup {
+        query: PeerQuery::egress(&serde_json::from_value(rule).unwrap()).key(),
+        addresses: addresses.clone(),
+        ports: vec![PeerPort {
+            protocol: "TCP".to_owned(),
+            port: 81,
+            addresses,
+        }],
+    };
+    let after = "Egress [10.0.0.128-10.0.0.255,10.192.4.2 6:53-53] [10.192.4.2 6:81-81]";
+    assert_eq!(compile("a", &spec, vec![group]), [after]);
+}

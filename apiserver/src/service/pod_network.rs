@@ -1,0 +1,42 @@
+//! Stores the Pod range of the first leader. From then on it is cluster state, and the flags of a
+//! replica cannot change it.
+
+use manifests::kinds::GROUP;
+use manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork, PodNetworkSpec};
+use objects::status::StatusError;
+use objects::{keys, object};
+use serde_json::json;
+
+use crate::call::RequestVerb;
+use crate::engine::ApiEngine;
+use crate::read::ReadRevision;
+use crate::reconcilers::put;
+
+/// 1,024 blocks of 1,021 Pods, in a range that Docker, Podman and flannel do not use.
+#[must_use]
+pub fn default_pod_network() -> PodNetworkSpec {
+    PodNetworkSpec {
+        cidr: "10.192.0.0/12".to_owned(),
+        block_prefix: 22,
+    }
+}
+
+/// Creates the PodNetwork if it is missing.
+pub(super) async fn ensure(engine: &ApiEngine, wanted: &PodNetworkSpec) -> Result<(), StatusError> {
+    let view = engine.view(ReadRevision::Latest).await?;
+    let Some(item) = view.get(&keys::object(GROUP, "podnetworks", None, POD_NETWORK_NAME)) else {
+        let network = json!(PodNetwork::new(POD_NETWORK_NAME, wanted.clone()));
+        let resource = (GROUP, "podnetworks", None);
+        return put(engine, RequestVerb::Create, resource, None, &network).await;
+    };
+    let stored = object::decode_as::<PodNetwork>(&item.value).map(|network| network.spec);
+    if let Some(stored) = stored.filter(|own| own != wanted && *wanted != default_pod_network()) {
+        tracing::warn!(
+            "--pod-cidr and --pod-block-prefix are ignored: the cluster has /{} blocks of {}; change \
+             that with `stoa edit podnetwork {POD_NETWORK_NAME}`",
+            stored.block_prefix,
+            stored.cidr
+        );
+    }
+    Ok(())
+}

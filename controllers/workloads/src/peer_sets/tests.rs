@@ -1,0 +1,95 @@
+//! Resolves policies against Tasks in two namespaces.
+
+use serde_json::{Value, json};
+
+use super::PeerSetController;
+use crate::fixture::ControllerFixture;
+
+type PolicyFixture = ControllerFixture<PeerSetController>;
+
+/// A Task with the address 10.0.0.N, and the port `http` at 80 + N.
+fn task(namespace: &str, app: &str, number: u8, state: &str) -> Value {
+    let ports = json!([{"name": "http", "containerPort": 80 + number}]);
+    json!({
+        "metadata": {"name": format!("t{number}"), "namespace": namespace, "labels": {"app": app}},
+        "spec": {"agent": "a1", "network": {"mode": "Bridge"}},
+        "status": {"state": state, "address": format!("10.0.0.{number}"), "ports": ports},
+    })
+}
+
+fn with_policy(spec: &Value) -> PolicyFixture {
+    let mut fixture = ControllerFixture::new(PeerSetController::default());
+    for name in ["default", "other"] {
+        let metadata = json!({"name": name, "labels": {"team": name}});
+        fixture.put("namespaces", json!({"metadata": metadata}));
+    }
+    fixture.put("tasks", task("default", "web", 1, "Running"));
+    fixture.put("tasks", task("default", "db", 2, "Running"));
+    fixture.put("tasks", task("other", "web", 3, "Running"));
+    fixture.put("tasks", task("default", "web", 5, "Finished"));
+    let policy = json!({"metadata": {"name": "p"}, "spec": spec});
+    fixture.put("networkpolicies", policy);
+    fixture.queued.clear();
+    fixture
+}
+
+fn first_group(spec: &Value) -> Value {
+    let plan = with_policy(spec).reconcile("p");
+    plan.operations[0].body["spec"]["groups"][0].clone()
+}
+
+#[test]
+fn selectors_match_running_tasks_of_the_right_namespaces() {
+    let web = json!({"matchLabels": {"app": "web"}});
+    let other = json!({"matchLabels": {"team": "other"}});
+    let table = [
+        (json!({"podSelector": {}}), json!(["10.0.0.1-10.0.0.2"])),
+        (json!({"podSelector": web}), json!(["10.0.0.1"])),
+        (json!({"namespaceSelector": other}), json!(["10.0.0.3"])),
+        (
+            json!({"namespaceSelector": {}, "podSelector": web}),
+            json!(["10.0.0.1", "10.0.0.3"]),
+        ),
+        (json!({"ipBlock": {"cidr": "10.0.0.0/8"}}), Value::Null),
+    ];
+    for (peer, wanted) in table {
+        let group = first_group(&json!({"ingress": [{"from": [peer]}]}));
+        assert_eq!(group["addresses"], wanted, "{peer}");
+    }
+}
+
+#[test]
+fn a_port_name_of_an_egress_rule_has_each_peers_number() {
+    let block = json!({"ipBlock": {"cidr": "10.0.0.2/31"}});
+    let rule = json!({"to": [block], "ports": [{"port": "http"}]});
+    let wanted = json!([
+        {"protocol": "TCP", "port": 82, "addresses": ["10.0.0.2"]},
+        {"protocol": "TCP", "port": 83, "addresses": ["10.0.0.3"]},
+    ]);
+    assert_eq!(first_group(&json!({"egress": [rule]}))["ports"], wanted);
+}
+
+#[test]
+fn only_changes_that_can_matter_queue_a_policy() {
+    let peer = json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": "web"}}});
+    let mut fixture = with_policy(&json!({"ingress": [{"from": [peer]}]}));
+    fixture.put("tasks", task("other", "db", 6, "Running"));
+    fixture.put("tasks", task("default", "web", 1, "Running"));
+    assert!(fixture.queued.is_empty());
+    fixture.put("tasks", task("other", "web", 3, "Failed"));
+    assert!(fixture.queued.contains("p"));
+}
+
+#[test]
+fn a_selected_task_on_the_hosts_network_is_reported_once() {
+    let mut fixture = with_policy(&json!({"podSelector": {}}));
+    let status = json!({"state": "Running"});
+    let on_host = json!({"metadata": {"name": "h"}, "spec": {"agent": "a1"}, "status": status});
+    fixture.put("tasks", on_host);
+    let plan = fixture.reconcile("p");
+    assert_eq!(plan.events[0].reason, "NotEnforced");
+    assert!(plan.events[0].message.contains("1 of the Pods and Tasks"));
+    fixture.put("peersets", plan.operations[0].body.clone());
+    let plan = fixture.reconcile("p");
+    assert!(plan.is_empty() && plan.events.is_empty(), "{plan:?}");
+}
