@@ -12,6 +12,8 @@ pub(crate) mod keyed_mutex;
 
 pub(crate) mod unverified_tls;
 
+pub(crate) mod agent_condition;
+
 pub(crate) mod files;
 
 pub(crate) mod fetch;

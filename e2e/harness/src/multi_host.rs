@@ -16,6 +16,7 @@ pub mod namespaces;
 mod partition;
 mod restore;
 mod rolling;
+mod services;
 mod verify;
 
 use std::path::PathBuf;
@@ -52,6 +53,9 @@ pub enum MultiHostScenario {
     LostAgent,
     /// Lose all servers and restore a snapshot while the agents keep running
     Restore,
+    /// Check the Pod network and NetworkPolicies; then update a Deployment, drain an agent and kill
+    /// the servers under HTTP load; needs a static busybox
+    Services,
 }
 
 /// Options of the multi-host scenarios.
@@ -63,6 +67,8 @@ pub struct Options {
     pub old: Option<PathBuf>,
     /// Whether to keep the hosts' files.
     pub keep: bool,
+    /// The number of rolling updates in the scenario `services`.
+    pub rollouts: u32,
 }
 
 impl MultiHostScenario {
@@ -71,7 +77,9 @@ impl MultiHostScenario {
     pub fn skip_reason(self, options: &Options) -> Option<&'static str> {
         match self {
             Self::Upgrade if options.old.is_none() => Some("needs an older binary: pass --old"),
+            Self::Services if !services::has_web_server() => Some("needs a static busybox"),
             Self::BringUp
+            | Self::Services
             | Self::Rolling
             | Self::Upgrade
             | Self::LostServer
@@ -98,6 +106,7 @@ impl MultiHostScenario {
             Self::Cut => Box::pin(partition::run(options)).await,
             Self::LostAgent => Box::pin(lost_agent::run(options)).await,
             Self::Restore => Box::pin(restore::run(options)).await,
+            Self::Services => Box::pin(services::run(options)).await,
         }
     }
 }

@@ -28,7 +28,7 @@ pub fn unavailable_reason() -> Option<String> {
 }
 
 /// Runs a system tool and returns its stdout.
-fn run_tool(line: &str) -> TestResult<String> {
+pub(crate) fn run_tool(line: &str) -> TestResult<String> {
     let mut words = line.split(' ');
     let output = Command::new(words.next().unwrap_or_default())
         .args(words)

@@ -24,6 +24,9 @@ pub(crate) struct Args {
     /// An older `stoa` binary to upgrade from.
     #[arg(long, value_name = "PATH")]
     old: Option<PathBuf>,
+    /// Number of rolling updates in the scenario `services`.
+    #[arg(long, default_value_t = 20, value_name = "N")]
+    rollouts: u32,
     /// Keep the files of the simulated hosts.
     #[arg(long)]
     keep: bool,
@@ -74,6 +77,7 @@ impl Args {
                 .map(scenarios::resolve_binary)
                 .transpose()?,
             keep: self.keep,
+            rollouts: self.rollouts,
         })
     }
 }

@@ -165,7 +165,7 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src/edge",
         &[
-            &["kernel", "keyed_mutex", "unverified_tls"],
+            &["kernel", "keyed_mutex", "unverified_tls", "agent_condition"],
             &["files"],
             &[
                 "fetch", "process", "sync", "image", "probe", "network", "volume", "gpu",

@@ -11,7 +11,7 @@ use manifests::kinds::Agent;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use crate::edge::sync::disk_space::write_condition;
+use crate::edge::agent_condition::write_condition;
 
 /// Interval at which failed steps are repeated, and at which routes and rules that another program
 /// has removed are restored.

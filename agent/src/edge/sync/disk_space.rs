@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use client::{Backoff, error_chain};
 use jiff::Timestamp;
-use kube::api::{Api, Patch, PatchParams};
-use manifests::condition::{self, Condition};
-use manifests::kinds::Agent;
-use serde_json::json;
+use manifests::condition::Condition;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
@@ -17,6 +14,7 @@ use tracing::{debug, info, warn};
 use crate::disk_space::{
     DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
 };
+use crate::edge::agent_condition::write_condition;
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::disk_space::{measure, reclaim};
 use crate::edge::pressure::PressureMonitor;
@@ -152,29 +150,4 @@ async fn report_conditions(
             backoff.sleep().await;
         }
     }
-}
-
-/// Sets a condition on the Agent object. The patch is conditional on the resourceVersion, because a
-/// merge patch replaces the whole list of conditions and the servers also write to that list.
-pub(crate) async fn write_condition(
-    client: &kube::Client,
-    name: &str,
-    build: impl FnOnce(&Agent) -> Condition,
-) -> kube::Result<()> {
-    let agents: Api<Agent> = Api::all(client.clone());
-    let agent = agents.get(name).await?;
-    let build = build(&agent);
-    let mut conditions = agent.status.unwrap_or_default().conditions;
-    if !condition::set(&mut conditions, build) {
-        return Ok(());
-    }
-    let patch = Patch::Merge(json!({
-        "metadata": {"resourceVersion": agent.metadata.resource_version},
-        "status": {"conditions": conditions},
-    }));
-    let params = PatchParams::default();
-    agents
-        .patch_status(name, &params, &patch)
-        .await
-        .map(|_agent| ())
 }

@@ -11,7 +11,7 @@ use manifests::kinds::{Agent, AgentPhase};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use super::disk_space::write_condition;
+use crate::edge::agent_condition::write_condition;
 
 /// Timeout for the notice. It is short, because the servers may be shutting down too.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -60,6 +60,18 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if one of them is not ready in time.
     pub(super) async fn start(options: &Options, stoa: &Path) -> TestResult<Self> {
+        Self::start_with(options, stoa, &[]).await
+    }
+
+    /// Like [`Self::start`], with more flags for the agents.
+    ///
+    /// # Errors
+    /// Fails if a server or agent is not ready in time.
+    pub(super) async fn start_with(
+        options: &Options,
+        stoa: &Path,
+        agent_flags: &[&str],
+    ) -> TestResult<Self> {
         let started = Instant::now();
         let mut cluster = Self::create_hosts(options, stoa)?;
         cluster.create_ca().await?;
@@ -71,7 +83,8 @@ impl MultiHostCluster {
             cluster.wait_server_ready(server).await?;
         }
         for agent in AGENTS {
-            let args = cluster.agent_args(agent)?;
+            let mut args = cluster.agent_args(agent)?;
+            args.extend(agent_flags.iter().map(|flag| (*flag).to_owned()));
             cluster.launch(agent, args)?;
         }
         cluster.wait_agents_ready().await?;
@@ -192,6 +205,27 @@ impl MultiHostCluster {
     pub(super) fn restart(&mut self, name: &str) -> TestResult<()> {
         let args = self.node_mut(name)?.args.clone();
         self.launch(name, args)
+    }
+
+    /// Restarts a node with one more flag.
+    ///
+    /// # Errors
+    /// Fails if it is still running.
+    pub(super) fn restart_with(&mut self, name: &str, flag: &str) -> TestResult<()> {
+        self.node_mut(name)?.args.push(flag.to_owned());
+        self.restart(name)
+    }
+
+    /// Returns the network namespace and the address of a node's host.
+    ///
+    /// # Errors
+    /// Fails if there is no such host.
+    pub(super) fn host_network(&self, name: &str) -> TestResult<(PathBuf, String)> {
+        let host = host_of(name);
+        Ok((
+            TestNetwork::namespace_path(&host),
+            self.net.ip_address(&host)?,
+        ))
     }
 
     /// Starts a wiped server so that it joins the cluster of `other`.
