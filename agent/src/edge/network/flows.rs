@@ -22,7 +22,7 @@ pub(super) fn flush_conntrack(ports: &[PublishedPort]) -> io::Result<()> {
     }
     let responses = NetlinkSocket::route()?.request(&link::dump_addresses())?;
     let addresses = responses.iter().filter_map(|body| link::read_address(body));
-    let addresses: Vec<Ipv4Addr> = addresses.map(|(address, _prefix)| address).collect();
+    let addresses: Vec<Ipv4Addr> = addresses.map(|own| own.address).collect();
     let filter = NetlinkSocket::netfilter()?;
     for port in ports {
         let is_own = |to: Ipv4Addr| match port.address {

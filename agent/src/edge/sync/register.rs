@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use client::edge::join::server_host_port;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
 use manifests::resources::{ResourceList, Resources};
@@ -91,7 +92,7 @@ async fn host_ip(registration: &AgentRegistration) -> Option<IpAddr> {
     if resolved.is_some_and(|ip| !ip.is_loopback()) {
         return resolved;
     }
-    let server = resolve(&client::server_host_port(&registration.server)).await;
+    let server = resolve(&server_host_port(&registration.server)).await;
     let source = server.filter(|ip| !ip.is_loopback()).and_then(|server| {
         // Connecting a UDP socket chooses a route, and sends nothing.
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
