@@ -178,6 +178,20 @@ impl SourceRange {
 }
 
 impl ServicePortRoute {
+    pub(crate) fn endpoint(&self, address: SocketAddrV4) -> Option<&RouteEndpoint> {
+        let found = (self.endpoints).binary_search_by_key(&address, |endpoint| endpoint.address);
+        self.endpoints.get(found.ok()?)
+    }
+
+    /// Returns true if this Pod or Task, at this address, still receives new connections.
+    pub(crate) fn selects(&self, scope: EndpointScope, endpoint: &RouteEndpoint) -> bool {
+        self.endpoint(endpoint.address).is_some_and(|current| {
+            let is_in_scope = scope == EndpointScope::Cluster || current.is_local;
+            current.host.target_uid == endpoint.host.target_uid
+                && (current.host.is_ready && is_in_scope || self.selected(scope).contains(&current))
+        })
+    }
+
     /// Returns the endpoints that receive new connections: the ready ones in `scope`, or if there
     /// are none, those that still serve while they terminate.
     #[must_use]

@@ -51,6 +51,10 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-controllers", &["stoa-manifests", "stoa-client"]),
     ("stoa-simulator", &["stoa-manifests", "stoa-controllers"]),
     (
+        "stoa-services",
+        &["stoa-log-throttle", "stoa-manifests", "stoa-client"],
+    ),
+    (
         "stoa-agent",
         &[
             "stoa-log-throttle",

@@ -1,0 +1,20 @@
+//! Everything with I/O: the watches, the listeners and the connections to endpoints.
+
+pub(crate) mod ambient;
+
+mod net;
+
+pub(crate) mod handle;
+
+pub(crate) mod watch;
+
+mod events;
+
+pub(crate) mod dns;
+
+pub(crate) mod proxy;
+
+pub(crate) mod ingress;
+
+#[cfg(test)]
+mod test_support;

@@ -1,0 +1,208 @@
+//! Serves DNS on a UDP and a TCP socket, and forwards other names to the host's resolvers.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::random_u64;
+use domain::base::iana::{OptRcode, Rcode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use super::handle::ServicesHandle;
+use super::net::{self, AcceptedStream, DATAGRAM_BYTES_MAX, ERROR_PAUSE, TaskScope};
+use crate::dns::message::{DnsPlan, DnsQuery, DnsReply, DnsTransport, response_code};
+use crate::route::SourceRange;
+
+/// How long one resolver may take. Two attempts fit into a client's usual timeout of five seconds.
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of queries that wait for a resolver. Each holds a socket.
+const FORWARDS_MAX: usize = 512;
+
+/// Maximum number of TCP clients.
+const CONNECTIONS_MAX: usize = 256;
+
+/// How long a TCP client may take to send a query or to read a response.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The sockets and neighbours of a DNS server.
+#[derive(Debug)]
+pub struct DnsOptions {
+    /// It must be bound to one address, from which the responses then come.
+    pub udp: UdpSocket,
+    /// The listener on the same address.
+    pub tcp: TcpListener,
+    /// The resolvers for names outside the cluster, in order of preference.
+    pub upstreams: Vec<SocketAddr>,
+    /// Who may query, besides loopback addresses and the server's own.
+    pub clients: Vec<SourceRange>,
+}
+
+#[derive(Debug)]
+struct DnsServer {
+    handle: ServicesHandle,
+    udp: UdpSocket,
+    own_ip: Option<IpAddr>,
+    upstreams: Vec<SocketAddr>,
+    clients: Vec<SourceRange>,
+    forwards: Semaphore,
+}
+
+/// Serves DNS until the future is dropped.
+pub async fn serve_dns(handle: ServicesHandle, mut options: DnsOptions) {
+    let (scope, _guard) = TaskScope::new();
+    let own = options.udp.local_addr().ok();
+    // A host that uses this server as its resolver would make it forward to itself.
+    options.upstreams.retain(|upstream| Some(*upstream) != own);
+    let server = Arc::new(DnsServer {
+        handle,
+        udp: options.udp,
+        own_ip: own.map(|address| address.ip()),
+        upstreams: options.upstreams,
+        clients: options.clients,
+        forwards: Semaphore::new(FORWARDS_MAX),
+    });
+    let tcp = async {
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        loop {
+            let accepted = net::accept(&options.tcp, &permits).await;
+            if server.allows(accepted.client) {
+                scope.spawn(Arc::clone(&server).serve_connection(accepted));
+            }
+        }
+    };
+    tokio::select! {
+        () = server.serve_udp(&scope) => {}
+        () = tcp => {}
+    }
+}
+
+impl DnsServer {
+    fn allows(&self, client: IpAddr) -> bool {
+        let is_listed = |ip| self.clients.iter().any(|range| range.contains(ip));
+        client.is_loopback()
+            || Some(client) == self.own_ip
+            || matches!(client, IpAddr::V4(ip) if is_listed(ip))
+    }
+
+    async fn serve_udp(self: &Arc<Self>, scope: &TaskScope) {
+        let mut buffer = Vec::with_capacity(DATAGRAM_BYTES_MAX);
+        loop {
+            buffer.clear();
+            let Ok((_, client)) = self.udp.recv_buf_from(&mut buffer).await else {
+                sleep(ERROR_PAUSE).await;
+                continue;
+            };
+            let Some(query) = DnsQuery::parse(&buffer, DnsTransport::Udp) else {
+                continue;
+            };
+            match self.plan(&query, client.ip().to_canonical()) {
+                DnsPlan::Reply(reply) => {
+                    let _lost = self.udp.send_to(&query.respond(&reply), client).await;
+                }
+                plan @ (DnsPlan::Forward | DnsPlan::Follow(..)) => {
+                    let server = Arc::clone(self);
+                    scope.spawn(async move {
+                        let response = server.complete(&query, plan).await;
+                        let _lost = server.udp.send_to(&response, client).await;
+                    });
+                }
+            }
+        }
+    }
+
+    async fn serve_connection(self: Arc<Self>, accepted: AcceptedStream) -> io::Result<()> {
+        let (mut stream, _permit) = (accepted.stream, accepted.permit);
+        loop {
+            let bytes = timeout(CLIENT_TIMEOUT, read_framed(&mut stream)).await??;
+            let Some(query) = DnsQuery::parse(&bytes, DnsTransport::Tcp) else {
+                return Ok(());
+            };
+            let plan = self.plan(&query, accepted.client);
+            let response = self.complete(&query, plan).await;
+            timeout(CLIENT_TIMEOUT, write_framed(&mut stream, &response)).await??;
+        }
+    }
+
+    fn plan(&self, query: &DnsQuery, client: IpAddr) -> DnsPlan {
+        if !self.allows(client) {
+            return DnsPlan::Reply(DnsReply::empty(OptRcode::REFUSED));
+        }
+        query.plan(&self.handle.table(), random_u64() as usize)
+    }
+
+    async fn complete(&self, query: &DnsQuery, plan: DnsPlan) -> Vec<u8> {
+        match plan {
+            DnsPlan::Reply(reply) => query.respond(&reply),
+            DnsPlan::Forward => {
+                let response = self.forward(query.as_bytes(), query.transport).await;
+                response.unwrap_or_else(|| query.respond(&DnsReply::empty(OptRcode::SERVFAIL)))
+            }
+            DnsPlan::Follow(mut reply, target_query) => {
+                if let Some(response) = self.forward(&target_query, query.transport).await {
+                    reply.add_addresses(&response);
+                }
+                query.respond(&reply)
+            }
+        }
+    }
+
+    /// Returns the first useful response of a resolver.
+    async fn forward(&self, query: &[u8], transport: DnsTransport) -> Option<Vec<u8>> {
+        let _permit = self.forwards.try_acquire().ok()?;
+        for upstream in &self.upstreams {
+            // A client with predictable ids must not make forged responses easier.
+            let mut sent = query.to_vec();
+            sent[..2].copy_from_slice(&random_u64().to_be_bytes()[..2]);
+            let attempt = timeout(UPSTREAM_TIMEOUT, exchange(*upstream, &sent, transport));
+            let Ok(Ok(mut response)) = attempt.await else {
+                continue;
+            };
+            let code = response_code(&sent, &response);
+            if code.is_some_and(|code| code != Rcode::SERVFAIL && code != Rcode::REFUSED) {
+                response[..2].copy_from_slice(&query[..2]);
+                return Some(response);
+            }
+        }
+        None
+    }
+}
+
+async fn exchange(
+    upstream: SocketAddr,
+    query: &[u8],
+    transport: DnsTransport,
+) -> io::Result<Vec<u8>> {
+    if transport == DnsTransport::Tcp {
+        let mut stream = TcpStream::connect(upstream).await?;
+        write_framed(&mut stream, query).await?;
+        return read_framed(&mut stream).await;
+    }
+    let socket = net::connect_udp(upstream).await?;
+    socket.send(query).await?;
+    let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
+    while response_code(query, &response).is_none() {
+        response.clear();
+        socket.recv_buf(&mut response).await?;
+    }
+    Ok(response)
+}
+
+async fn read_framed(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut message = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+async fn write_framed(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    let framed = [&length.to_be_bytes()[..], message].concat();
+    stream.write_all(&framed).await
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,115 @@
+//! Tests of the DNS server over sockets.
+
+use domain::base::iana::Rtype;
+use domain::base::{Message, MessageBuilder};
+use domain::rdata::A;
+
+use super::*;
+use crate::dns::tests::{cluster, query, summary};
+use crate::edge::test_support::{handle, soon};
+
+/// Binds both protocols on one port.
+async fn sockets() -> (UdpSocket, TcpListener, SocketAddr) {
+    loop {
+        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = tcp.local_addr().unwrap();
+        if let Ok(udp) = UdpSocket::bind(address).await {
+            return (udp, tcp, address);
+        }
+    }
+}
+
+/// Starts a resolver that responds to every query with this code and one address.
+async fn resolver(code: Rcode) -> SocketAddr {
+    let (udp, tcp, address) = sockets().await;
+    let respond = move |query: &[u8]| {
+        let query = Message::from_octets(query).unwrap();
+        let question = query.sole_question().unwrap();
+        assert_eq!(question.qtype(), Rtype::A);
+        let mut writer = MessageBuilder::new_vec().start_error(&query, code);
+        (writer.push((question.qname(), 60, A::from_octets(192, 0, 2, 1)))).unwrap();
+        writer.finish()
+    };
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
+            let response = respond(&buffer[..length]);
+            let mut stray = response.clone();
+            stray[0] ^= 1;
+            *stray.last_mut().unwrap() = 66;
+            for datagram in [stray, response] {
+                udp.send_to(&datagram, client).await.unwrap();
+            }
+        }
+    });
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = tcp.accept().await {
+            let query = read_framed(&mut stream).await.unwrap();
+            write_framed(&mut stream, &respond(&query)).await.unwrap();
+        }
+    });
+    address
+}
+
+async fn start(mut upstreams: Vec<SocketAddr>) -> SocketAddr {
+    let (udp, tcp, address) = sockets().await;
+    upstreams.insert(0, address);
+    let options = DnsOptions {
+        udp,
+        tcp,
+        upstreams,
+        clients: Vec::new(),
+    };
+    tokio::spawn(serve_dns(handle(cluster()), options));
+    address
+}
+
+#[tokio::test]
+async fn names_resolve_over_both_transports() {
+    let failing = resolver(Rcode::SERVFAIL).await;
+    let connected = start(vec![failing, resolver(Rcode::NOERROR).await]).await;
+    let isolated = start(vec![failing]).await;
+    let alias = "outside.ns.svc.cluster.local A";
+    for (server, question, expected) in [
+        (
+            connected,
+            "web.ns.svc.cluster.local A",
+            "NOERROR, 10.96.0.5",
+        ),
+        (connected, "example.com A", "NOERROR, 192.0.2.1"),
+        (connected, alias, "NOERROR, db.example.com., 192.0.2.1"),
+        (isolated, "example.com A", "SERVFAIL"),
+        (isolated, alias, "NOERROR, db.example.com."),
+    ] {
+        for transport in [DnsTransport::Udp, DnsTransport::Tcp] {
+            let response = soon(exchange(server, &query(question, None), transport)).await;
+            assert_eq!(
+                summary(&response.unwrap()),
+                expected,
+                "{question} {transport:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_the_host_and_its_pods_may_query() {
+    let server = DnsServer {
+        handle: handle(cluster()),
+        udp: sockets().await.0,
+        own_ip: "10.96.0.10".parse().ok(),
+        upstreams: Vec::new(),
+        clients: Vec::from_iter(SourceRange::parse("10.192.0.0/12")),
+        forwards: Semaphore::new(1),
+    };
+    let query = DnsQuery::parse(&query("example.com A", None), DnsTransport::Udp).unwrap();
+    for (client, expected) in [
+        ("10.96.0.10", "SERVFAIL"),
+        ("10.207.255.1", "SERVFAIL"),
+        ("10.208.0.1", "REFUSED"),
+        ("2001:db8::1", "REFUSED"),
+    ] {
+        let plan = server.plan(&query, client.parse().unwrap());
+        assert_eq!(summary(&server.complete(&query, plan).await), expected);
+    }
+}

@@ -1,0 +1,154 @@
+//! What all listeners share: tasks that stop with their owner, a bound on connections, and
+//! timeouts.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// The largest UDP datagram.
+pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
+
+/// How long an endpoint may take to accept. It allows for one lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause after a socket error, such as a lack of file descriptors.
+pub(super) const ERROR_PAUSE: Duration = Duration::from_millis(50);
+
+/// Spawns tasks that stop when the scope's guard is dropped.
+#[derive(Clone, Debug)]
+pub(super) struct TaskScope(CancellationToken);
+
+/// An accepted connection. It counts against its listener's bound until the permit is dropped.
+#[derive(Debug)]
+pub(super) struct AcceptedStream {
+    pub(super) stream: TcpStream,
+    pub(super) client: IpAddr,
+    pub(super) permit: OwnedSemaphorePermit,
+}
+
+/// A connection that fails once no byte has moved in either direction for a time.
+#[derive(Debug)]
+pub(super) struct IdleLimitedStream {
+    stream: TcpStream,
+    timeout: Duration,
+    last_active: Instant,
+    timer: Pin<Box<Sleep>>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl TaskScope {
+    pub(super) fn new() -> (Self, DropGuard) {
+        let token = CancellationToken::new();
+        (Self(token.clone()), token.drop_guard())
+    }
+
+    pub(super) fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
+        tokio::spawn(self.0.child_token().run_until_cancelled_owned(task));
+    }
+}
+
+/// Returns the next connection for which there is a permit. Others are closed at once.
+pub(super) async fn accept(listener: &TcpListener, permits: &Arc<Semaphore>) -> AcceptedStream {
+    loop {
+        let Ok((stream, client)) = listener.accept().await else {
+            sleep(ERROR_PAUSE).await;
+            continue;
+        };
+        if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
+            let _only_slower = stream.set_nodelay(true);
+            return AcceptedStream {
+                stream,
+                client: client.ip().to_canonical(),
+                permit,
+            };
+        }
+    }
+}
+
+pub(super) async fn connect(address: SocketAddrV4) -> io::Result<TcpStream> {
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Returns a socket on a fresh port that exchanges datagrams with `peer` only.
+pub(super) async fn connect_udp(peer: SocketAddr) -> io::Result<UdpSocket> {
+    let any: IpAddr = match peer {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(peer).await?;
+    Ok(socket)
+}
+
+impl IdleLimitedStream {
+    pub(super) fn new(
+        stream: TcpStream,
+        timeout: Duration,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Self {
+        Self {
+            stream,
+            timeout,
+            last_active: Instant::now(),
+            timer: Box::pin(sleep(timeout)),
+            _permit: permit,
+        }
+    }
+
+    /// The timer is moved only when it fires, so that busy connections do not pay for it.
+    fn limit<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if poll.is_ready() {
+            self.last_active = Instant::now();
+            return poll;
+        }
+        loop {
+            ready!(self.timer.as_mut().poll(cx));
+            let deadline = self.last_active + self.timeout;
+            if deadline <= Instant::now() {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            self.timer.as_mut().reset(deadline);
+        }
+    }
+}
+
+impl AsyncRead for IdleLimitedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let poll = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        self.limit(cx, poll)
+    }
+}
+
+impl AsyncWrite for IdleLimitedStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let poll = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.limit(cx, poll)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

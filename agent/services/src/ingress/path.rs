@@ -1,0 +1,60 @@
+//! Request paths. The backend gets the same normal form that chose it, so no spelling of a path
+//! reaches what another rule covers.
+
+/// Decodes unreserved characters and removes dot segments (RFC 3986, 6.2.2).
+///
+/// Returns `None` for a relative path, and for a `..` that only some backends would see: beside an
+/// encoded slash, a backslash or a path parameter.
+pub(crate) fn normalize(path: &str) -> Option<String> {
+    let decoded = decode_unreserved(path.strip_prefix('/')?);
+    let mut kept: Vec<&str> = Vec::new();
+    let mut segments = decoded.split('/').peekable();
+    while let Some(segment) = segments.next() {
+        match segment {
+            "." | ".." => {
+                if segment == ".." {
+                    kept.pop();
+                }
+                if segments.peek().is_none() {
+                    kept.push("");
+                }
+            }
+            _ if hides_parent(segment) => return None,
+            _ => kept.push(segment),
+        }
+    }
+    Some(format!("/{}", kept.join("/")))
+}
+
+/// Returns the elements by which `Prefix` compares paths.
+pub(crate) fn elements(path: &str) -> impl Iterator<Item = &str> {
+    path.split('/').filter(|element| !element.is_empty())
+}
+
+fn decode_unreserved(path: &str) -> String {
+    let mut parts = path.split('%');
+    let mut decoded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let hex = part.get(..2);
+        let hex = hex.filter(|hex| hex.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
+            Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => {
+                decoded.push(byte.into());
+                decoded += &part[2..];
+            }
+            Some(_) => decoded.extend(["%", part]),
+            // A stray percent sign must not form an escape with the characters decoded after it.
+            None => decoded.extend(["%25", part]),
+        }
+    }
+    decoded
+}
+
+fn hides_parent(segment: &str) -> bool {
+    if !segment.contains("..") {
+        return false;
+    }
+    let lower = segment.to_ascii_lowercase();
+    let separated = lower.replace("%2f", "/").replace("%5c", "/");
+    separated.split(['/', '\\', ';']).any(|part| part == "..")
+}

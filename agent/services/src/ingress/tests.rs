@@ -1,0 +1,192 @@
+//! Tests of the Ingress's decisions.
+
+use client::ListWatchUpdate::{Deleted, Item};
+use http::{Request, StatusCode};
+use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::json;
+
+use super::hosts::IngressTable;
+use super::path::normalize;
+use super::request::{ClientOrigin, rewrite};
+use super::rules::IngressTarget;
+use super::warnings::warnings;
+use crate::fixtures::{backend, ingress, list, service, table};
+
+fn ingresses(all: impl IntoIterator<Item = Ingress>) -> IngressTable {
+    let mut table = IngressTable::default();
+    list(all).for_each(|update| drop(table.apply(update)));
+    table
+}
+
+fn served_by(table: &IngressTable, url: &str) -> String {
+    let (host, path) = url.split_at(url.find('/').unwrap());
+    match table.backend(host, path) {
+        Some((ns, IngressTarget::NumberedPort { service, .. })) => format!("{ns}/{service}"),
+        Some(other) => panic!("{other:?}"),
+        None => String::new(),
+    }
+}
+
+#[test]
+fn the_most_specific_rule_wins() {
+    let rules = [
+        "a.test/ root:1",
+        "a.test/api/ api:1",
+        "a.test/api/v2 v2:1",
+        "=a.test/api exact:1",
+        "*.test/w wild:1",
+        "/any any:1",
+    ];
+    let table = ingresses([
+        ingress("main", 1, &rules, json!({"ingressClassName": "stoa"})),
+        ingress(
+            "default",
+            2,
+            &[],
+            json!({"defaultBackend": backend("default:1")}),
+        ),
+        ingress(
+            "foreign",
+            0,
+            &["b.test/ x:1"],
+            json!({"ingressClassName": "nginx"}),
+        ),
+    ]);
+    for (url, expected) in [
+        ("a.test/apix", "root"),
+        ("a.test/api", "exact"),
+        ("a.test/api/", "api"),
+        ("a.test//api//v2/x", "v2"),
+        ("a.test/API", "root"),
+        ("b.test/w/x", "wild"),
+        ("c.b.test/w", "default"),
+        ("test/w", "default"),
+        ("b.test/any", "any"),
+        ("b.test/", "default"),
+    ] {
+        assert_eq!(served_by(&table, url), format!("ns/{expected}"), "{url}");
+    }
+}
+
+#[test]
+fn the_namespace_of_the_oldest_ingress_owns_a_host() {
+    let tls = |name: &str| json!({"tls": [{"secretName": name}]});
+    let oldest = ingress("z/old", 1, &["a.test/x web:1"], tls("own"));
+    let late = ingress("b/late", 2, &["a.test/x/y web:1", "/ all:1"], tls("late"));
+    let mut table = ingresses([late, oldest.clone()]);
+    assert_eq!(served_by(&table, "a.test/x/y"), "z/web");
+    assert_eq!(served_by(&table, "a.test/other"), "");
+    assert_eq!(served_by(&table, "b.test/other"), "b/all");
+    let secrets = Vec::from_iter(table.secrets_of("a.test"));
+    assert_eq!(secrets, [("z".into(), "own".into())]);
+
+    table.apply(Item(ingress(
+        "z/new",
+        3,
+        &["a.test/other more:1"],
+        json!({}),
+    )));
+    assert_eq!(served_by(&table, "a.test/other"), "z/more");
+    assert_eq!(Vec::from_iter(table.apply(Deleted(oldest))), ["b", "z"]);
+    assert_eq!(served_by(&table, "a.test/x/y"), "b/web");
+    assert_eq!(table.secrets().len(), 1);
+}
+
+#[test]
+fn every_part_that_is_not_served_has_a_warning() {
+    let ports = json!([{"name": "http", "port": 80}, {"port": 53, "protocol": "UDP"}]);
+    let web = service("web", json!({"clusterIP": "10.96.0.5", "ports": ports}));
+    let alias = service(
+        "alias",
+        json!({"type": "ExternalName", "externalName": "x"}),
+    );
+    let rules = [
+        "a/ web:http",
+        "b/ web:80",
+        "b/ web:53",
+        "c/ alias:80",
+        "d/ gone:80",
+    ];
+    let tls = json!({"tls": [{"hosts": ["b", "c"], "secretName": "cert"}]});
+    let all = ingresses([
+        ingress("other/first", 1, &["a/ web:80"], json!({})),
+        ingress("mine", 2, &rules, tls),
+    ]);
+    let found = warnings(&all, &table([web, alias], []), "ns", |_| Some("bad".into()));
+    let expected = [
+        "BackendUnavailable backend alias:80: a Service of type ExternalName",
+        "BackendUnavailable backend gone:80: the Service does not exist",
+        "BackendUnavailable backend web:53: the Service has no such TCP port",
+        "CertificateUnavailable Secret \"cert\": bad",
+        "HostConflict an older Ingress in another namespace has the host a,",
+        "PathConflict an earlier rule already serves b/;",
+    ];
+    assert_eq!(found.len(), expected.len(), "{found:#?}");
+    for (warning, expected) in found.iter().zip(expected) {
+        let text = format!("{} {}", warning.reason, warning.message);
+        assert!(text.starts_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn paths_have_one_normal_form() {
+    for (path, expected) in [
+        ("/", Some("/")),
+        ("/a//b/", Some("/a//b/")),
+        ("/a/./b/../c", Some("/a/c")),
+        ("/a/b/..", Some("/a/")),
+        ("/../../a", Some("/a")),
+        ("/public/%2e%2E/%61dmin", Some("/admin")),
+        ("/a%2Fb%20..c", Some("/a%2Fb%20..c")),
+        ("/%%32e%+1%é", Some("/%252e%25+1%25é")),
+        ("/public/..%2Fadmin", None),
+        ("/public/%2e%2e%5cadmin", None),
+        ("/public/..;/admin", None),
+        ("*", None),
+    ] {
+        assert_eq!(normalize(path).as_deref(), expected, "{path}");
+    }
+}
+
+fn rewritten(request: http::request::Builder) -> Result<String, StatusCode> {
+    let (mut head, ()) = request.body(()).unwrap().into_parts();
+    let origin = ClientOrigin {
+        ip: [192, 0, 2, 1].into(),
+        port: 443,
+        is_tls: true,
+    };
+    let host = rewrite(&mut head, origin, true).map_err(|refusal| refusal.0)?;
+    let mut lines: Vec<String> = (head.headers.iter())
+        .map(|(name, value)| format!("{name}={}", value.to_str().unwrap()))
+        .collect();
+    lines.sort();
+    Ok(format!("{host} {} {}", head.uri, lines.join(" ")))
+}
+
+#[test]
+fn a_client_cannot_set_or_remove_the_forwarding_headers() {
+    let request = Request::get("https://A.test.:8443/x/../y?z=/../")
+        .header("connection", "upgrade, X-Forwarded-For, private")
+        .header("upgrade", "h2c")
+        .header("private", "1")
+        .header("cookie", "a=1")
+        .header("cookie", "b=2")
+        .header("forwarded", "for=10.0.0.1")
+        .header("x-forwarded-for", "10.0.0.1")
+        .header("x_forwarded_host", "other");
+    let expected = "a.test /y?z=/../ cookie=a=1; b=2 host=A.test.:8443 x-forwarded-for=192.0.2.1 \
+        x-forwarded-host=A.test.:8443 x-forwarded-port=443 x-forwarded-proto=https \
+        x-real-ip=192.0.2.1";
+    assert_eq!(rewritten(request).unwrap(), expected);
+    for (request, status) in [
+        (Request::get("/"), 400),
+        (
+            Request::get("/").header("host", "a").header("host", "b"),
+            400,
+        ),
+        (Request::get("/").header("host", "user@a"), 400),
+        (Request::connect("a.test:22"), 405),
+    ] {
+        assert_eq!(rewritten(request).unwrap_err(), status);
+    }
+}
