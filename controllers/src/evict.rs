@@ -91,9 +91,9 @@ pub(crate) fn evicted_together<'a>(
     task: &'a Arc<CachedTask>,
 ) -> Vec<&'a Arc<CachedTask>> {
     let members = cache
-        .group_of(task)
+        .gang_of(task)
         .into_iter()
-        .flat_map(|group| cache.members_of(&group.key));
+        .flat_map(|group| cache.members_of(group));
     let others = members
         .filter(|member| member.key != task.key && member.is_active() && !member.is_stopping());
     std::iter::once(task).chain(others).collect()

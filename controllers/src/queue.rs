@@ -45,7 +45,8 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 pub enum TaskClass {
     /// Independent tasks with the same request.
     Shape(TaskClassId),
-    /// All tasks of a group that has not started yet, or that was evicted.
+    /// All tasks of a group that has not started yet, or that was evicted. Also the waiting Pods of
+    /// a gang.
     Gang(ObjectKey),
     /// Members of a running group that must stay on one agent.
     Pinned(ObjectKey, TaskClassId),
@@ -347,6 +348,9 @@ fn classify(cache: &ObjectCache, task: &CachedTask, order: QueueOrder) -> TaskCl
         request_id(task),
         if order.preempts() { task.priority } else { 0 },
     );
+    if let Some((gang, _)) = task.group.as_ref().zip(task.gang_size()) {
+        return TaskClass::Gang(gang.clone());
+    }
     match cache.group_of(task) {
         Some(group) if !group.has_started() || is_evicted_group(cache, &group.key) => {
             TaskClass::Gang(group.key.clone())

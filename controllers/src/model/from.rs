@@ -196,7 +196,15 @@ fn pod_settings(pod: &kinds::PodSettings) -> Box<CachedPodSettings> {
         gated: pod.gated,
         never_preempts: pod.never_preempts,
         restarts: pod.restart_policy != RestartPolicy::Never,
+        gang_size: pod.gang.as_ref().map(|gang| gang.size.max(1) as usize),
     })
+}
+
+/// A gang of Pods is indexed like a group, under a name that no TaskGroup can have.
+fn group_name(spec: &kinds::TaskSpec) -> Option<String> {
+    let gang = spec.pod.as_ref().and_then(|pod| pod.gang.as_ref());
+    let gang = gang.map(|gang| format!("gang/{}", gang.name));
+    gang.or_else(|| spec.group.clone())
 }
 
 impl Cacheable for CachedTask {
@@ -217,6 +225,7 @@ impl Cacheable for CachedTask {
             AbilitySet::required_by(&spec),
             placement_rules(&key, &mut spec),
         );
+        let group = group_name(&spec).map(|group| key.sibling(&group));
         let mesos = spec.mesos.as_ref().map(|_| mesos_ack_state(&status));
         let started = status.started_at.as_ref().or(status.bound_at.as_ref());
         let reserved = reserved_parts(status.process.iter().flat_map(|run| &run.reserved));
@@ -254,7 +263,7 @@ impl Cacheable for CachedTask {
             has_process_status: status.process.is_some(),
             ready: status.ready != Some(false),
             eviction: status.eviction,
-            group: spec.group.map(|group| key.sibling(&group)),
+            group,
             agent: spec.agent.map(Into::into),
             reservation: reservation.and_then(ObjectKey::parse),
             reserved,

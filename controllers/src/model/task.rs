@@ -109,6 +109,8 @@ pub struct CachedPodSettings {
     pub never_preempts: bool,
     /// Whether its containers restart, so that it may never end by itself.
     pub restarts: bool,
+    /// The number of Pods that start together, if the Pod belongs to a gang.
+    pub gang_size: Option<usize>,
 }
 
 /// The eviction after which a task is pending again.
@@ -184,6 +186,12 @@ impl CachedTask {
     pub(crate) fn is_evicting(&self) -> bool {
         let eviction = self.eviction.as_ref();
         eviction.is_some_and(|eviction| eviction.attempt == self.attempt)
+    }
+
+    /// Returns the size of the gang of the task's Pod, if it has one.
+    #[must_use]
+    pub(crate) fn gang_size(&self) -> Option<usize> {
+        self.pod.as_ref()?.gang_size
     }
 
     /// Whether the task is pending and eligible for placement.

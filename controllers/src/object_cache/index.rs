@@ -37,10 +37,17 @@ impl ObjectCache {
         task.pool.as_ref().or_else(default)
     }
 
-    /// Returns the tasks that the group owns.
+    /// Returns the tasks that the group owns, or the Pods of a gang.
     pub(crate) fn members_of(&self, group: &ObjectKey) -> impl Iterator<Item = &Arc<CachedTask>> {
         let named = self.lookup_tasks(self.index.members.get(group));
-        named.filter(|task| self.group_of(task).is_some())
+        named.filter(|task| self.gang_of(task).is_some())
+    }
+
+    /// Returns the key of the group that owns the task, or of its Pod's gang.
+    #[must_use]
+    pub(crate) fn gang_of<'a>(&self, task: &'a CachedTask) -> Option<&'a ObjectKey> {
+        let is_member = task.gang_size().is_some() || self.group_of(task).is_some();
+        task.group.as_ref().filter(|_| is_member)
     }
 
     /// Returns the group that owns the task. A task that merely names a group is not a member.

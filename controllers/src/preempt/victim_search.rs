@@ -314,8 +314,8 @@ impl<'a> VictimSearch<'a> {
         let groups = tasks.filter_map(|task| {
             if self
                 .cache
-                .group_of(task)
-                .is_some_and(|group| !seen.insert(&group.key))
+                .gang_of(task)
+                .is_some_and(|group| !seen.insert(group))
             {
                 return None;
             }

@@ -376,6 +376,10 @@ impl FrameworkQueue {
                 }
             }
             TaskClass::Gang(group) => {
+                if let Some(size) = cache.tasks.get(self.tasks(class).next()?)?.gang_size() {
+                    let pods: Vec<_> = self.tasks(class).take(size).filter_map(found).collect();
+                    return unit(pods, false, None).filter(|unit| unit.tasks.len() == size);
+                }
                 let group = cache.groups.get(group)?;
                 // An evicted gang waits for the members that are still stopping.
                 let returns = |member: &&Arc<CachedTask>| {

@@ -86,6 +86,24 @@ impl QueueFixture {
     }
 }
 
+#[test]
+fn pods_of_a_gang_are_dequeued_together() {
+    let mut fixture = QueueFixture::new(&json!({}));
+    let pod = |gang: &str, size: u32| json!({ "pod": { "uid": "u", "gang": { "name": gang, "size": size } } });
+    fixture.task("a0", &pod("a", 3));
+    fixture.task("b0", &pod("b", 2));
+    fixture.task("a1", &pod("a", 3));
+    assert_eq!(fixture.drain(), "");
+    fixture.task("a2", &pod("a", 3));
+    assert_eq!(fixture.next_unit().unwrap().tasks.len(), 3);
+    assert_eq!(fixture.drain(), "a0 a1 a2");
+    // The replacement of a member starts alone.
+    fixture.task("a3", &pod("a", 1));
+    assert_eq!(fixture.drain(), "a3");
+    let members = fixture.cache.members_of(&ObjectKey::new("n", "gang/a"));
+    assert_eq!(members.count(), 4);
+}
+
 /// One task per minute, each with a different shape, so that classes are compared too.
 #[test]
 fn each_policy_has_its_order() {

@@ -66,6 +66,14 @@ impl PodAnnotations {
                 causes.invalid(Self::path(key), text, &problem);
             }
         }
+        let missing = match &found.gang {
+            Some(gang) if gang.name.is_empty() => Some(PodGang::NAME_ANNOTATION),
+            Some(gang) if gang.size == 0 => Some(PodGang::SIZE_ANNOTATION),
+            Some(_) | None => None,
+        };
+        if let Some(key) = missing {
+            causes.required(Self::path(key), "a gang needs a name and a size");
+        }
         found
     }
 
