@@ -6,7 +6,6 @@ use client::ListWatchUpdate;
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
 };
-use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Endpoints, Namespace, Node, Pod, ReplicationController, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -121,7 +120,6 @@ watched_kinds! {
     revisions: ControllerRevision = "controllerrevisions",
     jobs: Job = "jobs",
     cron_jobs: CronJob = "cronjobs",
-    autoscalers: HorizontalPodAutoscaler = "horizontalpodautoscalers",
     budgets: PodDisruptionBudget = "poddisruptionbudgets",
     services: Service = "services",
     endpoints: Endpoints = "endpoints",

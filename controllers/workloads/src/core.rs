@@ -33,7 +33,9 @@ fn controllers() -> Vec<Box<dyn WorkloadController>> {
         Box::<crate::stateful_set::StatefulSetController>::default(),
         Box::<crate::daemon_set::DaemonSetController>::default(),
         // Workloads that run to completion, and autoscaling.
-
+        Box::new(crate::job::JobController),
+        Box::new(crate::job::UntrackedPodController),
+        Box::new(crate::cron_job::CronJobController),
         // Pods and their nodes.
         Box::new(crate::node_pods::NodePodsController::default()),
         Box::new(crate::finished_pods::FinishedPodCollector::default()),

@@ -1,5 +1,6 @@
 //! The loop that runs `WorkloadCore` against an API server.
 
+mod autoscaler;
 mod source;
 
 use std::collections::BTreeSet;
@@ -49,6 +50,7 @@ pub async fn run(
     let mut core = WorkloadCore::new(epoch, client::random_u64());
     let (inbox, mut inputs) = mpsc::channel(INBOX_CAPACITY);
     let (mut tasks, mut watched, mut batch) = (JoinSet::new(), BTreeSet::new(), Vec::new());
+    tasks.spawn(autoscaler::run(client.clone(), epoch));
     loop {
         for kind in WATCHED_KINDS {
             if core.needs(kind.plural) && watched.insert(kind.plural) {

@@ -46,6 +46,11 @@ mod stateful_set;
 mod daemon_set;
 
 // Workloads that run to completion, and autoscaling.
+mod job;
+
+mod cron_job;
+
+mod autoscaler;
 
 // Pods and their nodes.
 

@@ -1,0 +1,278 @@
+//! The CronJob controller: creates a Job at each scheduled time, and deletes old Jobs.
+//!
+//! One transaction creates a Job and sets `status.lastScheduleTime`, so no time runs twice.
+
+#[cfg(test)]
+mod tests;
+
+use cron::{ClockChange, Schedule, ScheduleError};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use manifests::bundle::TransactionVerb;
+
+use crate::cache::{ObjectChange, WorkloadCache};
+use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
+use crate::job::{final_condition, is_finished};
+use crate::object::{ApiObject, NamespacedName};
+use crate::plan::WritePlan;
+
+/// The annotation of a Job that holds its scheduled time. A Job that a user started lacks it.
+const SCHEDULED_KEY: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
+/// More missed runs than this get Kubernetes' reason `TooManyMissedTimes`.
+const MISSED_MAX: usize = 100;
+
+#[derive(Debug)]
+pub(crate) struct CronJobController;
+
+impl WorkloadController for CronJobController {
+    fn name(&self) -> &'static str {
+        "cronjob-controller"
+    }
+
+    fn observe(
+        &mut self,
+        change: &ObjectChange,
+        _: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        if let ObjectChange::CronJob(cron_job) = change {
+            queue.push(cron_job.latest().key());
+        } else if let ObjectChange::Job(job) = change
+            && job.differs(|job| (is_finished(job), job.controller()))
+        {
+            queue.extend(job.both().filter_map(ApiObject::controller_key::<CronJob>));
+        }
+    }
+
+    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+        let Some(cron_job) = context.cache.cron_jobs.get(key) else {
+            return WritePlan::default();
+        };
+        let jobs = &context.cache.jobs;
+        let sync = CronJobSync {
+            cron_job,
+            jobs: jobs.controlled_by(&key.namespace, cron_job.uid()).collect(),
+            context,
+            plan: WritePlan::default(),
+            status: cron_job.status.clone().unwrap_or_default(),
+        };
+        sync.run()
+    }
+}
+
+struct CronJobSync<'a> {
+    cron_job: &'a CronJob,
+    jobs: Vec<&'a Job>,
+    context: &'a SyncContext<'a>,
+    plan: WritePlan,
+    status: CronJobStatus,
+}
+
+impl<'a> CronJobSync<'a> {
+    fn run(mut self) -> WritePlan {
+        let cron_job = self.cron_job;
+        self.record_jobs();
+        if let Some(failure) = self.context.failure {
+            let (reason, action) = match failure.verb {
+                TransactionVerb::Create => ("FailedCreate", "creating job"),
+                TransactionVerb::Delete => ("FailedDelete", "deleting job"),
+                TransactionVerb::Update | TransactionVerb::Patch | TransactionVerb::Apply => {
+                    ("FailedUpdate", "updating status")
+                }
+            };
+            self.warn(reason, format!("Error {action}: {}", failure.message));
+        }
+        if !cron_job.is_terminating() {
+            self.delete_history("Complete", cron_job.spec.successful_jobs_history_limit);
+            self.delete_history("Failed", cron_job.spec.failed_jobs_history_limit);
+            match parse(cron_job) {
+                _ if cron_job.spec.suspend == Some(true) => {}
+                Ok((schedule, zone)) => self.schedule(&schedule, &zone),
+                Err(error @ ScheduleError::TimeZone(_)) => {
+                    self.warn("UnknownTimeZone", error.to_string());
+                }
+                Err(error) => self.warn("UnparseableSchedule", error.to_string()),
+            }
+        }
+        if self.status != cron_job.status.clone().unwrap_or_default() {
+            let mut updated = cron_job.clone();
+            updated.status = Some(self.status);
+            self.plan.update_status(&updated);
+        }
+        self.plan
+    }
+
+    fn warn(&mut self, reason: &'static str, message: String) {
+        self.plan.warn(self.cron_job, reason, message);
+    }
+
+    /// Returns the scheduled Jobs that have not finished.
+    fn active(&self) -> Vec<&'a Job> {
+        let is_active = |job: &&Job| !is_finished(job) && job.annotation(SCHEDULED_KEY).is_some();
+        self.jobs.iter().copied().filter(is_active).collect()
+    }
+
+    fn record_jobs(&mut self) {
+        for known in self.status.active.take().unwrap_or_default() {
+            let job = self.jobs.iter().find(|job| job.metadata.uid == known.uid);
+            let name = known.name.unwrap_or_default();
+            let (reason, message) = match job.map(|job| final_condition(job)) {
+                Some(None) => continue,
+                Some(Some(end)) => (
+                    "SawCompletedJob",
+                    format!("Saw completed job: {name}, condition: {}", end.type_),
+                ),
+                None => ("MissingJob", format!("Active job went missing: {name}")),
+            };
+            self.plan.event(self.cron_job, reason, message);
+        }
+        let active: Vec<_> = self.active().into_iter().map(Job::reference).collect();
+        self.status.active = Some(active).filter(|active| !active.is_empty());
+        let statuses = self.jobs.iter().filter_map(|job| job.status.as_ref());
+        let completed = statuses.filter_map(|status| status.completion_time.clone());
+        let before = self.status.last_successful_time.take();
+        self.status.last_successful_time = completed.chain(before).max();
+    }
+
+    /// Deletes the oldest Jobs that have ended with this condition.
+    fn delete_history(&mut self, type_: &str, limit: Option<i32>) {
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+        let Some(limit) = limit.filter(|_| self.context.failure.is_none()) else {
+            return;
+        };
+        let mut ended = self.jobs.clone();
+        ended.retain(|job| {
+            !job.is_terminating() && final_condition(job).is_some_and(|end| end.type_ == type_)
+        });
+        ended.sort_by_key(|job| job.status.as_ref().and_then(|it| it.start_time.clone()));
+        ended.truncate(ended.len().saturating_sub(limit).min(BATCH_MAX));
+        ended.into_iter().for_each(|job| self.delete(job));
+    }
+
+    fn delete(&mut self, job: &Job) {
+        self.plan.delete(job);
+        let message = format!("Deleted job {}", job.name());
+        self.plan.event(self.cron_job, "SuccessfulDelete", message);
+    }
+
+    /// Starts the latest run that is due. Earlier ones are not made up for.
+    fn schedule(&mut self, schedule: &Schedule, zone: &TimeZone) {
+        let (spec, now) = (&self.cron_job.spec, self.context.now);
+        let last = self.status.last_schedule_time.as_ref();
+        let last = last.map_or(self.cron_job.created(), |time| time.0);
+        let due = schedule.last_between(last, now, zone);
+        match schedule.next_after(due.unwrap_or(last), zone) {
+            Some(next) => self.plan.requeue(next),
+            None if schedule.period_s().is_some() => {}
+            None => self.warn("InvalidSchedule", "No date matches the schedule".into()),
+        }
+        let Some(due) = due else { return };
+        let late_s = now.as_second() - due.as_second();
+        if late_s > spec.starting_deadline_seconds.unwrap_or(i64::MAX) {
+            let message = format!("Missed scheduled time to start a job: {due}");
+            self.warn("MissSchedule", message);
+        } else if spec.concurrency_policy.as_deref() == Some("Forbid")
+            && self.status.active.is_some()
+        {
+            let message = "Not starting job because prior execution is running and concurrency \
+                           policy is Forbid";
+            self.plan
+                .event(self.cron_job, "JobAlreadyActive", message.into());
+        } else if self
+            .context
+            .failure
+            .is_none_or(|it| it.verb == TransactionVerb::Delete)
+        {
+            self.report_irregular_runs(schedule, zone, (last, due));
+            self.start(&new_job(self.cron_job, schedule, zone, due));
+            self.status.last_schedule_time = Some(Time(due));
+        }
+    }
+
+    fn start(&mut self, job: &Job) {
+        let name = job.name();
+        if self.context.cache.jobs.get(&job.key()).is_some() {
+            let message = format!("Not starting job {name}, because a job has that name");
+            return self.warn("JobAlreadyExists", message);
+        }
+        if self.cron_job.spec.concurrency_policy.as_deref() == Some("Replace") {
+            self.active().into_iter().for_each(|job| self.delete(job));
+            self.status.active = None;
+        }
+        // The Job enters `status.active` in the next plan, when its uid is known.
+        self.plan.create(job);
+        let message = format!("Created job {name}");
+        self.plan.event(self.cron_job, "SuccessfulCreate", message);
+    }
+
+    /// Records the runs between `last` and `due`, and what a change of the clocks does to `due`.
+    fn report_irregular_runs(
+        &mut self,
+        schedule: &Schedule,
+        zone: &TimeZone,
+        (last, due): (Timestamp, Timestamp),
+    ) {
+        let runs = std::iter::successors(Some(last), |run| schedule.next_after(*run, zone));
+        let missed = runs.skip(1).take_while(|run| *run < due);
+        let missed: Vec<_> = missed.take(MISSED_MAX + 1).collect();
+        if let Some(first) = missed.first() {
+            let reason = match missed.len() > MISSED_MAX {
+                true => "TooManyMissedTimes",
+                false => "MissSchedule",
+            };
+            let message = format!("Missed the runs from {first} on; starting only that of {due}");
+            self.warn(reason, message);
+        }
+        let message = match schedule.clock_change(due, zone) {
+            Some(ClockChange::Skipped(local)) => {
+                format!("The clocks skipped {local}; one run starts at {due} instead")
+            }
+            Some(ClockChange::Repeated(local)) => {
+                format!("The clocks repeat {local}; it runs only once, at {due}")
+            }
+            None => return,
+        };
+        self.plan.event(self.cron_job, "ClockChange", message);
+    }
+}
+
+fn parse(cron_job: &CronJob) -> Result<(Schedule, TimeZone), ScheduleError> {
+    let zone = cron_job.spec.time_zone.as_deref();
+    let zone = zone.map_or(Ok(TimeZone::UTC), cron::time_zone)?;
+    let annotations = cron_job.metadata.annotations.as_ref();
+    let schedule = Schedule::parse(&cron_job.spec.schedule)?;
+    let schedule = schedule.with_annotations(annotations, cron_job.created())?;
+    Ok((schedule, zone))
+}
+
+/// Returns the Job of one run. It is named after the minute, as in Kubernetes, or after the second
+/// if a minute can have several runs.
+fn new_job(cron_job: &CronJob, schedule: &Schedule, zone: &TimeZone, due: Timestamp) -> Job {
+    let number = match schedule.period_s() {
+        Some(..60) => due.as_second(),
+        Some(_) | None => due.as_second() / 60,
+    };
+    let template = cron_job.spec.job_template.clone();
+    let metadata = template.metadata.unwrap_or_default();
+    let scheduled = match zone.to_offset(due) {
+        offset if offset.is_zero() => due.to_string(),
+        offset => due.display_with_offset(offset).to_string(),
+    };
+    let mut annotations = metadata.annotations.unwrap_or_default();
+    annotations.insert(SCHEDULED_KEY.to_owned(), scheduled);
+    Job {
+        metadata: ObjectMeta {
+            name: Some(format!("{}-{number}", cron_job.name())),
+            namespace: cron_job.metadata.namespace.clone(),
+            labels: metadata.labels,
+            annotations: Some(annotations),
+            owner_references: Some(vec![cron_job.as_controller()]),
+            ..ObjectMeta::default()
+        },
+        spec: template.spec,
+        status: None,
+    }
+}

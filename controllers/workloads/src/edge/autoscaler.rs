@@ -1,0 +1,279 @@
+//! The loop of the autoscalers. It reads scales, Pods and metrics on demand, beside the main loop,
+//! because a measurement takes half a second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use client::transaction::PATH;
+use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome};
+use futures::StreamExt;
+use k8s_openapi::api::autoscaling::v1::Scale;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{DynamicObject, ListParams};
+use kube::core::GroupVersionKind;
+use kube::{Api, Client};
+use manifests::bundle::{
+    Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
+};
+use manifests::names;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use super::now;
+use crate::autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget, ScalingProblem};
+use crate::object::{ApiObject, NamespacedName};
+use crate::plan::PlannedEvent;
+use crate::recorder::WorkloadRecorder;
+
+/// How often each autoscaler is evaluated, as in Kubernetes.
+const PERIOD: Duration = Duration::from_secs(15);
+
+/// How long the metrics of a namespace may take, so that a silent agent delays other namespaces
+/// little.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Most namespaces that are evaluated at once.
+const CONCURRENCY: usize = 32;
+
+/// Attempts of one write. The next evaluation repeats what has failed.
+const RESPONSES_MAX: u32 = 3;
+
+/// The histories of one namespace's autoscalers, by uid.
+type ScaleHistories = BTreeMap<String, ScaleHistory>;
+
+#[derive(Deserialize)]
+struct PodMetricsList {
+    items: Vec<PodMetrics>,
+}
+
+struct AutoscalerClient {
+    client: Client,
+    epoch: u64,
+}
+
+/// Evaluates the autoscalers until the task is dropped. `epoch` fences every write.
+pub(super) async fn run(client: Client, epoch: u64) {
+    // The channel holds one wake-up, and the set says which namespaces are due.
+    let (wake, mut woken) = mpsc::channel(1);
+    let known = std::sync::Mutex::new(KnownAutoscalers::default());
+    let lock = || {
+        known
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
+    };
+    let source = ObjectSource::all(Api::all(client.clone()));
+    let watch = async {
+        let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
+        loop {
+            // The watcher has logged a failure, and the next call retries.
+            if let Ok(update) = watcher.next().await {
+                lock().observe(update);
+                wake.try_send(()).ok();
+            }
+        }
+    };
+    let evaluate = async {
+        let api = AutoscalerClient { client, epoch };
+        let (mut histories, mut recorder) = (BTreeMap::new(), WorkloadRecorder::default());
+        let mut period = interval(PERIOD);
+        period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let is_periodic = tokio::select! {
+                _ = period.tick() => true,
+                _ = woken.recv() => false,
+            };
+            let due = lock().take_due(is_periodic);
+            if is_periodic {
+                histories.retain(|namespace, _| due.contains(namespace));
+            }
+            api.evaluate_all(due, &mut histories, &mut recorder).await;
+        }
+    };
+    tokio::select! {
+        () = watch => {}
+        () = evaluate => {}
+    }
+}
+
+/// The specs of the autoscalers that exist, and the namespaces in which one is new or has changed.
+#[derive(Default)]
+struct KnownAutoscalers {
+    all: BTreeMap<NamespacedName, HorizontalPodAutoscaler>,
+    changed: BTreeSet<String>,
+}
+
+impl KnownAutoscalers {
+    fn observe(&mut self, update: ListWatchUpdate<HorizontalPodAutoscaler>) {
+        match update {
+            ListWatchUpdate::Reset => self.all.clear(),
+            ListWatchUpdate::Item(new) => {
+                let key = new.key();
+                if self.all.get(&key).is_none_or(|old| old.spec != new.spec) {
+                    self.changed.insert(key.namespace.clone());
+                }
+                self.all.insert(key, new);
+            }
+            ListWatchUpdate::Deleted(old) => _ = self.all.remove(&old.key()),
+            ListWatchUpdate::Synced(_) => {}
+        }
+    }
+
+    fn take_due(&mut self, is_periodic: bool) -> BTreeSet<String> {
+        let changed = std::mem::take(&mut self.changed);
+        match is_periodic {
+            true => self.all.keys().map(|key| key.namespace.clone()).collect(),
+            false => changed,
+        }
+    }
+}
+
+impl AutoscalerClient {
+    async fn evaluate_all(
+        &self,
+        namespaces: BTreeSet<String>,
+        histories: &mut BTreeMap<String, ScaleHistories>,
+        recorder: &mut WorkloadRecorder,
+    ) {
+        let mut evaluations = Vec::new();
+        for namespace in namespaces {
+            let mut own = histories.remove(&namespace).unwrap_or_default();
+            evaluations.push(async move {
+                let events = self.evaluate_namespace(&namespace, &mut own).await;
+                (namespace, own, events)
+            });
+        }
+        let results = futures::stream::iter(evaluations).buffer_unordered(CONCURRENCY);
+        for (namespace, own, events) in results.collect::<Vec<_>>().await {
+            histories.insert(namespace, own);
+            recorder.record("horizontal-pod-autoscaler", events, now());
+        }
+        for operations in recorder.take() {
+            self.submit(operations).await.ok();
+        }
+    }
+
+    /// Evaluates the autoscalers of a namespace from one measurement. Returns their Events.
+    async fn evaluate_namespace(
+        &self,
+        namespace: &str,
+        histories: &mut ScaleHistories,
+    ) -> Vec<PlannedEvent> {
+        let metrics = self.read_metrics(namespace).await;
+        let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), namespace);
+        let Ok(autoscalers) = api.list(&ListParams::default()).await else {
+            return Vec::new();
+        };
+        let autoscalers = autoscalers.items;
+        let uids: BTreeSet<&str> = autoscalers.iter().map(ApiObject::uid).collect();
+        histories.retain(|uid, _| uids.contains(uid.as_str()));
+        let (mut addresses, mut targets) = (Vec::new(), Vec::new());
+        for autoscaler in &autoscalers {
+            let found = Box::pin(self.read_target(autoscaler)).await;
+            addresses.push(found.as_ref().ok().map(|(address, _)| address.clone()));
+            targets.push(found.map(|(_, target)| target));
+        }
+        crate::autoscaler::reject_shared_pods(&autoscalers, &mut targets);
+        let mut events = Vec::new();
+        for ((autoscaler, target), address) in autoscalers.iter().zip(targets).zip(addresses) {
+            let history = histories.entry(autoscaler.uid().to_owned()).or_default();
+            let mut decision = ScaleDecision::new(autoscaler, &target, &metrics, history, now());
+            if let Some((replicas, target)) = decision.new_replicas().zip(address) {
+                let scale = TransactionOperation {
+                    target,
+                    subresource: Some("scale".to_owned()),
+                    verb: TransactionVerb::Patch,
+                    body: json!({ "spec": { "replicas": replicas } }),
+                };
+                decision.on_scaled(self.submit(vec![scale]).await, history);
+            }
+            let plan = decision.into_plan();
+            if !plan.is_empty()
+                && let Err(error) = self.submit(plan.operations).await
+            {
+                tracing::debug!(namespace, error, "cannot write the status of an autoscaler");
+            }
+            events.extend(plan.events);
+        }
+        events
+    }
+
+    async fn read_metrics(&self, namespace: &str) -> Result<Vec<PodMetrics>, String> {
+        let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods");
+        let request = http::Request::get(path).body(Vec::new());
+        let request = request.map_err(|error| error.to_string())?;
+        let response = self.client.request::<PodMetricsList>(request);
+        let response = timeout(METRICS_TIMEOUT, response).await;
+        let list = response.map_err(|error| error.to_string())?;
+        Ok(list.map_err(describe)?.items)
+    }
+
+    async fn read_target(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+    ) -> Result<(TransactionTarget, ScaleTarget), String> {
+        let (reference, namespace) = (&autoscaler.spec.scale_target_ref, autoscaler.namespace());
+        let api_version = reference.api_version.as_deref().unwrap_or("v1");
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        // These become parts of a URL.
+        let group_part = Some(group).filter(|group| !group.is_empty());
+        for part in [version, &reference.name].into_iter().chain(group_part) {
+            if let Some(problem) = names::dns_subdomain(part) {
+                return Err(format!("{part:?} in scaleTargetRef: {problem}"));
+            }
+        }
+        let kind = GroupVersionKind::gvk(group, version, &reference.kind);
+        let discovered = kube::discovery::pinned_kind(&self.client, &kind).await;
+        let (resource, _) = discovered.map_err(describe)?;
+        let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &resource);
+        let scale: Scale = api.get_scale(&reference.name).await.map_err(describe)?;
+        let address = TransactionTarget {
+            api_version: api_version.to_owned(),
+            resource: resource.plural,
+            namespace: Some(namespace.to_owned()),
+            name: reference.name.clone(),
+        };
+        let selector = scale.status.and_then(|status| status.selector);
+        let target = ScaleTarget {
+            replicas: scale.spec.and_then(|spec| spec.replicas).unwrap_or(0),
+            pods: self.read_pods(namespace, selector.as_deref()).await,
+        };
+        Ok((address, target))
+    }
+
+    async fn read_pods(
+        &self,
+        namespace: &str,
+        selector: Option<&str>,
+    ) -> Result<Vec<Pod>, ScalingProblem> {
+        let missing = "the scale of the target has no status.selector";
+        let selector = selector.filter(|selector| !selector.is_empty());
+        let selector = selector.ok_or(("InvalidSelector", missing.to_owned()))?;
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let pods = api.list(&ListParams::default().labels(selector)).await;
+        Ok(pods.map_err(|it| ("InvalidSelector", describe(it)))?.items)
+    }
+
+    async fn submit(&self, operations: Vec<TransactionOperation>) -> Result<(), String> {
+        let transaction = Transaction::new(vec![TransactionGuard::Epoch(self.epoch)], operations);
+        let backoff = Backoff::exponential(20, 1_000);
+        let outcome = client::submit(&self.client, PATH, transaction, backoff, |unresolved| {
+            unresolved.responses < RESPONSES_MAX
+        });
+        match outcome.await {
+            TransactionOutcome::Applied(_) => Ok(()),
+            TransactionOutcome::Rejected(status) => Err(status.message),
+            TransactionOutcome::Unknown(unresolved) => Err(unresolved.last_error.to_string()),
+        }
+    }
+}
+
+/// Returns the server's own message, if there is one.
+fn describe(error: kube::Error) -> String {
+    if let kube::Error::Api(status) = error {
+        return status.message;
+    }
+    client::error_chain(&error)
+}

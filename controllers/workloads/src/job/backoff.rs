@@ -1,0 +1,58 @@
+//! The delay before a failed Pod is replaced. It is computed from the Pods that exist, so it
+//! survives a change of leader.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use super::after_seconds;
+use super::indexes::annotated_number;
+use crate::object::ApiObject;
+use crate::pods;
+
+/// The annotations that hold the counted and the ignored failures of a Pod's index before the Pod.
+pub(super) const FAILURES_KEY: &str = "batch.kubernetes.io/job-index-failure-count";
+pub(super) const IGNORED_KEY: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+
+/// The delay after the first failure, and the longest delay, as in Kubernetes.
+const FIRST_S: i64 = 10;
+const MAX_S: i64 = 600;
+
+/// Returns when the Job may create Pods again. A Pod that was deleted causes no delay.
+pub(super) fn job_backoff_end(all: &[&Pod]) -> Option<Timestamp> {
+    let ends = |phase: &'static str| {
+        let kept = all.iter().filter(|pod| !pod.is_terminating());
+        kept.filter(move |pod| pods::phase(pod) == phase)
+            .map(|pod| finished_at(pod))
+    };
+    let last_success = ends("Succeeded").max();
+    let failures = || ends("Failed").filter(|at| Some(*at) > last_success);
+    Some(backoff_end(failures().max()?, failures().count() as i64))
+}
+
+/// Returns when the index of a failed Pod may run again.
+pub(super) fn index_backoff_end(failed: &Pod) -> Timestamp {
+    backoff_end(finished_at(failed), earlier_failures(failed) + 1)
+}
+
+/// Returns how often the Pod's index had failed before, including ignored failures.
+pub(super) fn earlier_failures(pod: &Pod) -> i64 {
+    let counts = [FAILURES_KEY, IGNORED_KEY].map(|key| annotated_number(pod, key));
+    counts.into_iter().flatten().map(i64::from).sum()
+}
+
+fn backoff_end(failed_at: Timestamp, failures: i64) -> Timestamp {
+    after_seconds(failed_at, MAX_S.min(FIRST_S << (failures - 1).clamp(0, 8)))
+}
+
+/// Returns when the last container ended, or else when the Pod stopped being ready.
+fn finished_at(pod: &Pod) -> Timestamp {
+    let statuses = pod.status.iter().flat_map(|status| {
+        let all = [&status.container_statuses, &status.init_container_statuses];
+        all.into_iter().flatten().flatten()
+    });
+    let ended = statuses.filter_map(|one| one.state.as_ref()?.terminated.as_ref());
+    let last = ended.filter_map(|end| end.finished_at.as_ref()).max();
+    let unready = pods::condition(pod, "Ready").filter(|ready| ready.status == "False");
+    let time = last.or_else(|| unready?.last_transition_time.as_ref());
+    time.map_or(pod.created(), |time| time.0)
+}

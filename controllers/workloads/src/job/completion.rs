@@ -1,0 +1,142 @@
+//! Decides whether a Job has met its success criteria or has failed, and why.
+
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+
+use super::failure_policy::FailureAction;
+use super::indexes::IndexSet;
+use super::progress::JobProgress;
+use super::true_condition;
+use crate::pods;
+
+/// How a Job ends, once its Pods have stopped.
+#[derive(Debug)]
+pub(super) struct JobOutcome {
+    pub is_success: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// The reasons of the conditions, which are also those of Events.
+const REASONS: [&str; 7] = [
+    "CompletionsReached",
+    "SuccessPolicy",
+    "PodFailurePolicy",
+    "BackoffLimitExceeded",
+    "DeadlineExceeded",
+    "MaxFailedIndexesExceeded",
+    "FailedIndexes",
+];
+
+impl JobOutcome {
+    fn new(is_success: bool, reason: &'static str, message: &str) -> Self {
+        Self {
+            is_success,
+            reason,
+            message: message.to_owned(),
+        }
+    }
+
+    /// Returns the types of the interim and of the final condition.
+    pub(super) fn condition_types(&self) -> (&'static str, &'static str) {
+        match self.is_success {
+            true => ("SuccessCriteriaMet", "Complete"),
+            false => ("FailureTarget", "Failed"),
+        }
+    }
+}
+
+/// Returns the outcome, if it is decided. An outcome in the status never changes.
+pub(super) fn outcome(
+    job: &Job,
+    progress: &JobProgress<'_>,
+    deadline: Option<Timestamp>,
+    now: Timestamp,
+) -> Option<JobOutcome> {
+    let is_late = deadline.is_some_and(|deadline| deadline <= now);
+    recorded(job, "SuccessCriteriaMet", true)
+        .or_else(|| recorded(job, "FailureTarget", false))
+        .or_else(|| failure(progress, is_late))
+        .or_else(|| match_success_policy(progress))
+        .or_else(|| reached_completions(progress))
+}
+
+fn recorded(job: &Job, type_: &str, is_success: bool) -> Option<JobOutcome> {
+    let condition = true_condition(job, type_)?;
+    let mut known = REASONS.into_iter();
+    let reason = known.find(|reason| condition.reason.as_deref() == Some(*reason));
+    let message = condition.message.as_deref().unwrap_or_default();
+    Some(JobOutcome::new(
+        is_success,
+        reason.unwrap_or("SetByClient"),
+        message,
+    ))
+}
+
+fn failure(progress: &JobProgress<'_>, is_late: bool) -> Option<JobOutcome> {
+    let (spec, failed_indexes) = (progress.spec, progress.failed_indexes.count());
+    let by_policy = progress
+        .failures
+        .iter()
+        .find_map(|(_, action)| match action {
+            FailureAction::FailJob(message) => Some(message.as_str()),
+            FailureAction::Count | FailureAction::Ignore | FailureAction::FailIndex => None,
+        });
+    let limit = spec.backoff_limit.unwrap_or(i32::MAX);
+    let (reason, message) = if let Some(message) = by_policy {
+        ("PodFailurePolicy", message)
+    } else if progress.failed > limit || restarts(progress) >= i64::from(limit.max(1)) {
+        let message = "Job has reached the specified backoff limit";
+        ("BackoffLimitExceeded", message)
+    } else if is_late {
+        let message = "Job was active longer than specified deadline";
+        ("DeadlineExceeded", message)
+    } else if failed_indexes > spec.max_failed_indexes.unwrap_or(i32::MAX) {
+        let message = "Job has exceeded the specified maximal number of failed indexes";
+        ("MaxFailedIndexesExceeded", message)
+    } else if failed_indexes > 0 && progress.succeeded >= spec.completions? - failed_indexes {
+        ("FailedIndexes", "Job has failed indexes")
+    } else {
+        return None;
+    };
+    Some(JobOutcome::new(false, reason, message))
+}
+
+/// Returns the restarts in Pods that have not finished. They count only under `OnFailure`.
+fn restarts(progress: &JobProgress<'_>) -> i64 {
+    let template = progress.spec.template.spec.as_ref();
+    if template.and_then(|spec| spec.restart_policy.as_deref()) != Some("OnFailure") {
+        return 0;
+    }
+    let live = progress.all.iter().filter(|pod| !pods::is_finished(pod));
+    let statuses = live.filter_map(|pod| pod.status.as_ref());
+    let lists = statuses.flat_map(|it| [&it.container_statuses, &it.init_container_statuses]);
+    let containers = lists.flatten().flatten();
+    containers.map(|one| i64::from(one.restart_count)).sum()
+}
+
+fn match_success_policy(progress: &JobProgress<'_>) -> Option<JobOutcome> {
+    let (succeeded, completions) = (&progress.succeeded_indexes, progress.spec.completions?);
+    let mut rules = progress.spec.success_policy.as_ref()?.rules.iter();
+    let index = rules.position(|rule| {
+        let (count, needed) = match rule.succeeded_indexes.as_deref() {
+            Some(text) => {
+                let named = IndexSet::parse(Some(text), completions);
+                (named.count_shared(succeeded), named.count())
+            }
+            None => (succeeded.count(), i32::MAX),
+        };
+        count > 0 && count >= needed.min(rule.succeeded_count.unwrap_or(i32::MAX))
+    })?;
+    let message = format!("Matched rules at index {index}");
+    Some(JobOutcome::new(true, "SuccessPolicy", &message))
+}
+
+fn reached_completions(progress: &JobProgress<'_>) -> Option<JobOutcome> {
+    let is_reached = match progress.spec.completions {
+        Some(completions) => progress.succeeded >= completions,
+        None => progress.succeeded > 0 && progress.active.is_empty(),
+    };
+    let message = "Reached expected number of succeeded pods";
+    is_reached.then(|| JobOutcome::new(true, "CompletionsReached", message))
+}

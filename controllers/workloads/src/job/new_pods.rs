@@ -1,0 +1,107 @@
+//! Builds the Pods of a Job: their finalizer, their index and their gang.
+
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
+use manifests::kinds::PodGang;
+
+use super::backoff::{FAILURES_KEY, IGNORED_KEY};
+use super::failure_policy::{FailureAction, failure_action};
+use super::indexes::{INDEX_KEY, annotated_number};
+use super::progress::{JobProgress, is_placed};
+use super::tracking::{FINALIZER, is_tracked};
+use crate::controller::SyncContext;
+use crate::object::ApiObject;
+use crate::pods;
+
+const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
+
+/// The longest prefix of a generated name.
+const PREFIX_MAX: usize = 58;
+
+/// Returns how many Pods must start together, if the Job is a gang: all of them, unless one is
+/// already running.
+pub(super) fn gang_size(job: &Job, progress: &JobProgress<'_>) -> Option<usize> {
+    let is_gang = progress.is_indexed() && job.annotation(PodGang::JOB_ANNOTATION) == Some("true");
+    is_gang.then(|| match progress.active.iter().any(|pod| is_placed(pod)) {
+        true => 1,
+        false => progress.wanted(),
+    })
+}
+
+/// Returns a new Pod of the Job.
+pub(super) fn new_pod(
+    job: &Job,
+    progress: &JobProgress<'_>,
+    (index, gang_size): (Option<i32>, Option<usize>),
+    context: &SyncContext<'_>,
+) -> Pod {
+    let suffix = index.map_or("-".to_owned(), |index| format!("-{index}-"));
+    let start = job.name().get(..PREFIX_MAX - suffix.len());
+    let prefix = format!("{}{suffix}", start.unwrap_or(job.name()));
+    let name = context.generate_name(&prefix);
+    let mut pod = pods::from_template(job, &progress.spec.template, name);
+    pod.metadata.generate_name = Some(prefix);
+    if !is_tracked(&pod) {
+        let finalizers = pod.metadata.finalizers.get_or_insert_default();
+        finalizers.push(FINALIZER.to_owned());
+    }
+    if let Some(index) = index {
+        set_index(&mut pod, job, index);
+        set_failure_counts(&mut pod, progress, index);
+    }
+    if let Some(size) = gang_size {
+        annotate(&mut pod, PodGang::NAME_ANNOTATION, job.uid().to_owned());
+        annotate(&mut pod, PodGang::SIZE_ANNOTATION, size.to_string());
+    }
+    pod
+}
+
+fn annotate(pod: &mut Pod, key: &str, value: String) {
+    let annotations = pod.metadata.annotations.get_or_insert_default();
+    annotations.insert(key.to_owned(), value);
+}
+
+fn set_index(pod: &mut Pod, job: &Job, index: i32) {
+    annotate(pod, INDEX_KEY, index.to_string());
+    let labels = pod.metadata.labels.get_or_insert_default();
+    labels.insert(INDEX_KEY.to_owned(), index.to_string());
+    let spec = pod.spec.get_or_insert_default();
+    spec.hostname = Some(format!("{}-{index}", job.name()));
+    let variable = EnvVar {
+        name: INDEX_VARIABLE.to_owned(),
+        value: None,
+        value_from: Some(EnvVarSource {
+            field_ref: Some(ObjectFieldSelector {
+                api_version: None,
+                field_path: format!("metadata.labels['{INDEX_KEY}']"),
+            }),
+            ..EnvVarSource::default()
+        }),
+    };
+    let init = spec.init_containers.iter_mut().flatten();
+    for container in spec.containers.iter_mut().chain(init) {
+        let env = container.env.get_or_insert_default();
+        if env.iter().all(|own| own.name != INDEX_VARIABLE) {
+            env.push(variable.clone());
+        }
+    }
+}
+
+/// Passes the failures of an index on from its last Pod.
+fn set_failure_counts(pod: &mut Pod, progress: &JobProgress<'_>, index: i32) {
+    if progress.spec.backoff_limit_per_index.is_none() {
+        return;
+    }
+    let last = progress.retried.get(&index);
+    let count = |key: &str, of_ignored: bool| {
+        last.map_or(0, |last| {
+            let is_ignored = failure_action(progress.spec, last) == FailureAction::Ignore;
+            let before = annotated_number(last, key).unwrap_or(0);
+            before.saturating_add((is_ignored == of_ignored).into())
+        })
+    };
+    annotate(pod, FAILURES_KEY, count(FAILURES_KEY, false).to_string());
+    if let ignored @ 1.. = count(IGNORED_KEY, true) {
+        annotate(pod, IGNORED_KEY, ignored.to_string());
+    }
+}

@@ -1,0 +1,324 @@
+//! One reconciliation of an unfinished Job: counts its Pods, creates or deletes Pods, and writes its
+//! status.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::bundle::TransactionVerb;
+use manifests::kinds::PodGang;
+
+use super::backoff::{index_backoff_end, job_backoff_end};
+use super::completion::{JobOutcome, outcome};
+use super::failure_policy::{FailureAction, failure_action};
+use super::new_pods::{gang_size, new_pod};
+use super::progress::{JobProgress, is_placed};
+use super::tracking::{is_tracked, set_tracked};
+use super::{after_seconds, true_condition};
+use crate::controller::{BATCH_MAX, SyncContext};
+use crate::object::ApiObject;
+use crate::plan::WritePlan;
+use crate::pods;
+
+struct JobSync<'a> {
+    job: &'a Job,
+    progress: &'a JobProgress<'a>,
+    context: &'a SyncContext<'a>,
+    plan: WritePlan,
+    status: JobStatus,
+    /// The active Pods that the plan deletes.
+    deleted: Vec<&'a Pod>,
+    created: usize,
+}
+
+pub(super) fn reconcile(
+    job: &Job,
+    spec: &JobSpec,
+    pods: &[&Pod],
+    context: &SyncContext<'_>,
+) -> WritePlan {
+    let mut plan = WritePlan::default();
+    if let Some(failure) = context.failure {
+        let (reason, verb) = match failure.verb {
+            TransactionVerb::Create => ("FailedCreate", "creating"),
+            TransactionVerb::Delete => ("FailedDelete", "deleting"),
+            TransactionVerb::Update | TransactionVerb::Patch | TransactionVerb::Apply => {
+                ("FailedUpdate", "updating")
+            }
+        };
+        plan.warn(job, reason, format!("Error {verb}: {}", failure.message));
+        if failure.verb != TransactionVerb::Create {
+            return plan;
+        }
+    }
+    let status = job.status.clone().unwrap_or_default();
+    let progress = JobProgress::new(spec, &status, pods);
+    let sync = JobSync {
+        job,
+        progress: &progress,
+        context,
+        plan,
+        status,
+        deleted: Vec::new(),
+        created: 0,
+    };
+    sync.run()
+}
+
+fn nonzero(count: i32) -> Option<i32> {
+    Some(count).filter(|count| *count != 0)
+}
+
+fn as_count(count: usize) -> i32 {
+    i32::try_from(count).unwrap_or(i32::MAX)
+}
+
+impl<'a> JobSync<'a> {
+    fn run(mut self) -> WritePlan {
+        let deadline = self.start();
+        let outcome = outcome(self.job, self.progress, deadline, self.context.now);
+        if outcome.is_some() {
+            let active = self.progress.active.iter().copied();
+            self.deleted = active.take(BATCH_MAX).collect();
+        } else if !self.job.is_terminating() {
+            self.plan.requeue_at = deadline;
+            self.scale();
+            self.record_suspension();
+        }
+        let uncounted = self.count_and_delete(outcome.as_ref());
+        self.record_pods();
+        if let Some(outcome) = outcome {
+            self.finish(&outcome, uncounted);
+        }
+        if self.job.status.as_ref() != Some(&self.status) {
+            let mut job = self.job.clone();
+            job.status = Some(self.status);
+            self.plan.update_status(&job);
+        }
+        self.plan
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.progress.spec.suspend == Some(true)
+    }
+
+    /// Sets the start time, and returns when `activeDeadlineSeconds` ends.
+    fn start(&mut self) -> Option<Timestamp> {
+        if self.is_suspended() {
+            return None;
+        }
+        if true_condition(self.job, "Suspended").is_some() {
+            self.status.start_time = None;
+        }
+        let started = self.status.start_time.get_or_insert(Time(self.context.now));
+        let seconds = self.progress.spec.active_deadline_seconds?;
+        Some(after_seconds(started.0, seconds))
+    }
+
+    fn scale(&mut self) {
+        let progress = self.progress;
+        let gang_size = gang_size(self.job, progress);
+        self.deleted = self.surplus(gang_size);
+        let mut present = progress.active.clone();
+        if progress.awaits_termination() {
+            present.extend(&progress.terminating);
+        }
+        // A gang is evicted as a whole, so its new Pods wait until they can start together.
+        let awaits_gang = gang_size.is_some() && !progress.terminating.is_empty();
+        let missing = progress.wanted().saturating_sub(present.len());
+        if missing == 0 || !self.deleted.is_empty() || awaits_gang || self.context.failure.is_some()
+        {
+            return;
+        }
+        for index in self.due_indexes(&present, missing.min(self.context.creates_max)) {
+            let pod = new_pod(self.job, progress, (index, gang_size), self.context);
+            self.plan.create(&pod);
+            let message = format!("Created pod: {}", pod.name());
+            self.plan.event(self.job, "SuccessfulCreate", message);
+            self.created += 1;
+        }
+    }
+
+    /// Returns the active Pods that are not wanted. Those that have come furthest are kept.
+    fn surplus(&self, gang_size: Option<usize>) -> Vec<&'a Pod> {
+        let progress = self.progress;
+        let mut pods = progress.active.clone();
+        pods.sort_by_key(|pod| {
+            let (is_running, ready) = (pods::phase(pod) == "Running", pods::ready_since(pod));
+            let stage = (is_placed(pod), is_running, ready.is_some());
+            (Reverse(stage), pod.created())
+        });
+        // A gang would wait forever for a size that it no longer has.
+        let is_waiting = !pods.iter().any(|pod| is_placed(pod));
+        let size = gang_size.map(|size| size.to_string());
+        let is_outdated = |pod: &Pod| {
+            let is_member = pod.annotation(PodGang::NAME_ANNOTATION) == Some(self.job.uid());
+            let own = pod.annotation(PodGang::SIZE_ANNOTATION);
+            is_waiting && own.filter(|_| is_member) != size.as_deref()
+        };
+        let (ended, mut indexes) = (progress.ended_or_used_by(&[]), BTreeSet::new());
+        let (kept, mut surplus): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| {
+            let is_first = |index| !ended.contains(index) && indexes.insert(index);
+            !is_outdated(pod)
+                && (!progress.is_indexed() || progress.index(pod).is_some_and(is_first))
+        });
+        surplus.extend(kept.into_iter().skip(progress.wanted()));
+        surplus.truncate(BATCH_MAX);
+        surplus
+    }
+
+    /// Returns one entry for each Pod whose backoff is over, with its index if the Job has indexes.
+    fn due_indexes(&mut self, present: &[&Pod], count: usize) -> Vec<Option<i32>> {
+        let (progress, now) = (self.progress, self.context.now);
+        let mut is_due = |end: Option<Timestamp>| {
+            let end = end.filter(|end| now < *end);
+            end.inspect(|end| self.plan.requeue(*end)).is_none()
+        };
+        let is_per_index = progress.spec.backoff_limit_per_index.is_some();
+        if !is_per_index && !is_due(job_backoff_end(progress.all)) {
+            return Vec::new();
+        }
+        if !progress.is_indexed() {
+            return vec![None; count];
+        }
+        let taken = progress.ended_or_used_by(present);
+        let free = taken.missing(progress.spec.completions.unwrap_or(0));
+        let due = free.take(count).filter(|index| {
+            let failed = progress.retried.get(index);
+            is_due(failed.map(|pod| index_backoff_end(pod)))
+        });
+        due.map(Some).collect()
+    }
+
+    /// Counts the Pods that have ended, and deletes those in `deleted`. Returns how many Pods still
+    /// have the finalizer afterwards.
+    fn count_and_delete(&mut self, outcome: Option<&JobOutcome>) -> usize {
+        let progress = self.progress;
+        let is_over = outcome.is_some() || self.job.is_terminating();
+        // A Job that fails counts the Pods that it stops as failed.
+        let fails = outcome.is_some_and(|outcome| !outcome.is_success);
+        let deleted: BTreeSet<&str> = self.deleted.iter().map(|pod| pod.uid()).collect();
+        let (mut uncounted, mut patches_left) = (0, BATCH_MAX);
+        for &pod in progress.all {
+            let is_deleted = deleted.contains(pod.uid());
+            let last = progress.index(pod).and_then(|it| progress.retried.get(&it));
+            let is_needed = last.is_some_and(|last| last.uid() == pod.uid());
+            let has_ended = pods::is_finished(pod) || progress.has_failed(pod);
+            let wanted = match pods::is_active(pod) {
+                true => !is_deleted && !self.job.is_terminating(),
+                false => is_tracked(pod) && !is_over && (is_needed || !has_ended),
+            };
+            if is_tracked(pod) == wanted || !(is_deleted || patches_left > 0) {
+                uncounted += usize::from(is_tracked(pod));
+                continue;
+            }
+            patches_left = patches_left.saturating_sub(1);
+            set_tracked(&mut self.plan, pod, wanted);
+            if !wanted {
+                self.count(pod, fails);
+            }
+        }
+        for pod in &self.deleted {
+            self.plan.delete(*pod);
+            let message = format!("Deleted pod: {}", pod.name());
+            self.plan.event(self.job, "SuccessfulDelete", message);
+        }
+        uncounted
+    }
+
+    fn count(&mut self, pod: &Pod, job_fails: bool) {
+        let progress = self.progress;
+        let counter = if pods::phase(pod) == "Succeeded" {
+            &mut self.status.succeeded
+        } else if (job_fails || progress.has_failed(pod))
+            && progress.is_in_range(pod)
+            && failure_action(progress.spec, pod) != FailureAction::Ignore
+        {
+            &mut self.status.failed
+        } else {
+            return;
+        };
+        *counter = Some(counter.unwrap_or(0).saturating_add(1));
+    }
+
+    /// Records the Pods and indexes as they are after the plan.
+    fn record_pods(&mut self) {
+        let (progress, status) = (self.progress, &mut self.status);
+        let ready = |pods: &[&Pod]| {
+            let ready = pods.iter().filter(|pod| pods::ready_since(pod).is_some());
+            ready.count()
+        };
+        let active = progress.active.len() + self.created - self.deleted.len();
+        status.active = nonzero(as_count(active));
+        status.ready = Some(as_count(ready(&progress.active) - ready(&self.deleted)));
+        status.terminating = Some(as_count(progress.terminating.len() + self.deleted.len()));
+        status.uncounted_terminated_pods.get_or_insert_default();
+        if progress.is_indexed() {
+            status.succeeded = nonzero(progress.succeeded);
+            let indexes = progress.succeeded_indexes.to_string();
+            status.completed_indexes = Some(indexes).filter(|text| !text.is_empty());
+            let limit = progress.spec.backoff_limit_per_index;
+            status.failed_indexes = limit.map(|_| progress.failed_indexes.to_string());
+        }
+    }
+
+    fn record_suspension(&mut self) {
+        match (
+            true_condition(self.job, "Suspended").is_some(),
+            self.is_suspended(),
+        ) {
+            (false, true) => {
+                self.set_condition(("Suspended", "True"), "JobSuspended", "Job suspended");
+                self.plan
+                    .event(self.job, "Suspended", "Job suspended".into());
+                self.status.start_time = None;
+            }
+            (true, false) => {
+                self.set_condition(("Suspended", "False"), "JobResumed", "Job resumed");
+                self.plan.event(self.job, "Resumed", "Job resumed".into());
+            }
+            (true, true) | (false, false) => {}
+        }
+    }
+
+    /// Sets the interim condition, and the final one once every Pod has stopped and is counted.
+    fn finish(&mut self, outcome: &JobOutcome, uncounted: usize) {
+        let (interim, last) = outcome.condition_types();
+        if true_condition(self.job, interim).is_none() {
+            self.set_condition((interim, "True"), outcome.reason, &outcome.message);
+        }
+        if uncounted > 0 || self.status.active.is_some() || self.status.terminating != Some(0) {
+            return;
+        }
+        self.set_condition((last, "True"), outcome.reason, &outcome.message);
+        let now = Time(self.context.now);
+        let started = self.status.start_time.get_or_insert(now.clone());
+        if outcome.is_success {
+            self.status.completion_time = Some(now.max(started.clone()));
+            self.plan
+                .event(self.job, "Completed", "Job completed".into());
+        } else {
+            self.plan
+                .warn(self.job, outcome.reason, outcome.message.clone());
+        }
+    }
+
+    fn set_condition(&mut self, (type_, status): (&str, &str), reason: &str, message: &str) {
+        let condition = JobCondition {
+            type_: type_.to_owned(),
+            status: status.to_owned(),
+            reason: Some(reason.to_owned()),
+            message: Some(message.to_owned()),
+            last_probe_time: Some(Time(self.context.now)),
+            last_transition_time: Some(Time(self.context.now)),
+        };
+        let conditions = self.status.conditions.get_or_insert_default();
+        match conditions.iter_mut().find(|other| other.type_ == type_) {
+            Some(other) => *other = condition,
+            None => conditions.push(condition),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The tracking finalizer, and its removal from Pods that no Job will count.
+
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use manifests::bundle::{TransactionGuard, TransactionTarget};
+use serde_json::json;
+
+use crate::cache::{ObjectChange, WorkloadCache};
+use crate::controller::{SyncContext, WorkloadController};
+use crate::object::{ApiObject, NamespacedName};
+use crate::plan::WritePlan;
+
+pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+
+/// Whether the Pod has yet to be counted.
+pub(super) fn is_tracked(pod: &Pod) -> bool {
+    let mut finalizers = pod.metadata.finalizers.iter().flatten();
+    finalizers.any(|finalizer| finalizer == FINALIZER)
+}
+
+/// Adds or removes the finalizer.
+pub(super) fn set_tracked(plan: &mut WritePlan, pod: &Pod, wanted: bool) {
+    if is_tracked(pod) != wanted {
+        let mut finalizers = pod.metadata.finalizers.clone().unwrap_or_default();
+        finalizers.retain(|finalizer| finalizer != FINALIZER);
+        finalizers.extend(wanted.then(|| FINALIZER.to_owned()));
+        let finalizers = Some(finalizers).filter(|all| !all.is_empty());
+        plan.patch(pod, json!({ "metadata": { "finalizers": finalizers } }));
+    }
+}
+
+/// Removes the finalizer from Pods without a controller, and from those whose Job is gone or has
+/// finished. They could never be deleted otherwise.
+#[derive(Debug)]
+pub(crate) struct UntrackedPodController;
+
+impl WorkloadController for UntrackedPodController {
+    fn name(&self) -> &'static str {
+        "job-controller"
+    }
+
+    fn observe(
+        &mut self,
+        change: &ObjectChange,
+        cache: &WorkloadCache,
+        queue: &mut Vec<NamespacedName>,
+    ) {
+        if let ObjectChange::Pod(pod) = change {
+            queue.extend(is_tracked(pod.latest()).then(|| pod.latest().key()));
+        } else if let ObjectChange::Job(change) = change
+            && change.differs(super::is_finished)
+        {
+            let job = change.latest();
+            let pods = cache.pods.controlled_by(job.namespace(), job.uid());
+            queue.extend(pods.filter(|pod| is_tracked(pod)).map(ApiObject::key));
+        }
+    }
+
+    fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
+        let mut plan = WritePlan::default();
+        let pod = context.cache.pods.get(key);
+        let Some(pod) = pod.filter(|pod| is_tracked(pod) && context.failure.is_none()) else {
+            return plan;
+        };
+        if let Some(owner) = pod.controller() {
+            if (&*owner.api_version, &*owner.kind) != ("batch/v1", "Job") {
+                return plan;
+            }
+            let is_over = |job: &Job| super::is_finished(job) && super::is_managed(job);
+            // The guards cover a cache that shows the Pod before its Job.
+            match context.cache.jobs.get(&key.sibling(&owner.name)) {
+                Some(job) if job.uid() == owner.uid && !is_over(job) => return plan,
+                Some(job) => plan.require(job),
+                None => plan
+                    .guards
+                    .push(TransactionGuard::Absent(TransactionTarget {
+                        name: owner.name.clone(),
+                        namespace: Some(key.namespace.clone()),
+                        ..Job::default().target()
+                    })),
+            }
+        }
+        set_tracked(&mut plan, pod, false);
+        plan
+    }
+}
