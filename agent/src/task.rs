@@ -30,7 +30,7 @@ pub use confine::{HostFeatures, IsolationStep};
 pub(crate) use confine::{
     ProcessIdentity, RlimitResource, UnsharedNamespace, capability, rootfs, seccomp,
 };
-pub(crate) use containers_report::{ContainersReport, Readiness};
+pub use containers_report::{ContainersReport, Readiness};
 pub use exit::{ExitCause, RunExit};
 pub use id::RunId;
 pub use limits::settings;
@@ -38,20 +38,20 @@ pub(crate) use limits::{
     CONTAINER_CGROUP_PREFIX, CgroupController, CgroupLimits, CgroupSetting, CgroupVersion,
     DeviceRule, EbpfInstruction, OomScope, device_filter, oom_scope,
 };
-pub(crate) use mesos::MesosEnvironment;
-pub(crate) use observed::ObservedTask;
+pub use mesos::MesosEnvironment;
+pub use observed::ObservedTask;
 pub(crate) use process_set::{ProcessAction, ProcessSet};
 pub(crate) use recover::{DowntimeCause, RunDiskState, reinterpret_exit};
 pub use recover::{lost_exit, recover};
 pub(crate) use requests::RunRequests;
 pub use run::Started;
-pub(crate) use run::{RunEvent, RunState};
-pub(crate) use run_entry::{ReportResponse, StatusReport};
+pub use run::{RunEvent, RunState};
+pub use run_entry::{ReportResponse, StatusReport};
 pub(crate) use spec::{FetchSpec, HostAccount, NamespaceUser, parent_volumes};
 pub use spec::{LogRotation, RunSpec};
 pub(crate) use start_blocker::StartBlocker;
-pub(crate) use status::RunNote;
+pub use status::RunNote;
 pub(crate) use stop::POD_KILL_MARGIN_MS;
 pub use stop::{Kill, StopReason};
-pub use task_manager::Event;
-pub(crate) use task_manager::{Effect, LAUNCHES_MAX, RunFailure, TaskManager, TaskManagerSettings};
+pub use task_manager::{Effect, Event, TaskManager, TaskManagerSettings};
+pub(crate) use task_manager::{LAUNCHES_MAX, RunFailure};

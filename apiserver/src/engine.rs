@@ -6,7 +6,7 @@
 
 pub(crate) mod write;
 
-mod commit;
+pub(crate) mod commit;
 
 pub(crate) mod results;
 

@@ -29,6 +29,8 @@ mod render;
 
 mod engine;
 
+mod memory_server;
+
 pub mod verbs;
 
 pub mod read;
@@ -85,6 +87,7 @@ pub mod backup;
 
 pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
+pub use memory_server::MemoryApiServer;
 pub use service::{
     ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerLeadership, ServerRunError,
     ServerStartError, Service, default_pod_network,

@@ -15,6 +15,7 @@ pub(crate) mod containers;
 pub(crate) mod mesos;
 pub(crate) mod multi_host;
 pub(crate) mod node;
+pub(crate) mod simulate_workloads;
 pub(crate) mod store;
 
 mod scenarios;

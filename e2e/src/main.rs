@@ -67,6 +67,9 @@ enum E2eCommand {
     Containers(cli::containers::Args),
     /// Run random allocator scenarios, audited after every step.
     Allocation(cli::allocation::Args),
+    /// Run workloads on the real verbs, controllers and agent state machine in virtual time, with
+    /// faults, and check rollouts, StatefulSets, Jobs and convergence.
+    SimulateWorkloads(cli::simulate_workloads::Args),
     /// Inject faults into the bare store and check its guarantees.
     #[command(subcommand)]
     Store(cli::store::StoreCommand),
@@ -115,6 +118,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         },
         // Needs no lock: it starts no cluster and measures nothing.
         E2eCommand::Allocation(args) => cli::allocation::run(&args),
+        E2eCommand::SimulateWorkloads(args) => cli::simulate_workloads::run(&args),
         E2eCommand::Store(command) => run_exclusive(cli::store::run(&command)),
         // The fault test that starts a node already holds the host lock.
         E2eCommand::Node(args) => cli::node::run(*args),

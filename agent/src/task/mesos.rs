@@ -11,7 +11,7 @@ use super::id::RunId;
 
 /// The values that are the same for every run of this agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MesosEnvironment {
+pub struct MesosEnvironment {
     /// `ip:port` of the executor API.
     pub endpoint: String,
     /// The path of `libmesos.so` for Java programs, if this agent has it.

@@ -30,7 +30,7 @@ pub(crate) use launch_queue::LAUNCHES_MAX;
 
 /// Settings that apply to every run of this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TaskManagerSettings {
+pub struct TaskManagerSettings {
     /// Name of the agent.
     pub agent: String,
     /// The directory that holds the sandboxes.
@@ -86,7 +86,7 @@ pub struct RunFailure {
 
 /// An action for the I/O layer.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Effect {
+pub enum Effect {
     /// Create the directories and cgroups, and write the checkpoint. Reply with `Prepared`, or with
     /// `Ended` on failure.
     Checkpoint(RunId, RunSpec),
@@ -116,7 +116,7 @@ pub(crate) enum Effect {
 
 /// All runs of this agent.
 #[derive(Debug)]
-pub(crate) struct TaskManager {
+pub struct TaskManager {
     settings: TaskManagerSettings,
     runs: BTreeMap<RunId, RunEntry>,
     timers: BTreeSet<(u64, RunId)>,
@@ -132,7 +132,7 @@ pub(crate) struct TaskManager {
 impl TaskManager {
     /// Creates a manager without runs.
     #[must_use]
-    pub(crate) fn new(settings: TaskManagerSettings) -> Self {
+    pub fn new(settings: TaskManagerSettings) -> Self {
         Self {
             settings,
             runs: BTreeMap::new(),
@@ -167,7 +167,7 @@ impl TaskManager {
     }
 
     /// Handles one event and returns its effects.
-    pub(crate) fn handle(&mut self, event: Event, now_ms: u64) -> Vec<Effect> {
+    pub fn handle(&mut self, event: Event, now_ms: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
             Event::Synced(all) => self.on_synced(&all, now_ms, &mut effects),
@@ -203,7 +203,7 @@ impl TaskManager {
 
     /// Returns the time of the next [`Event::Tick`], in milliseconds.
     #[must_use]
-    pub(crate) fn wake_ms(&self) -> Option<u64> {
+    pub fn wake_ms(&self) -> Option<u64> {
         self.timers.first().map(|(at_ms, _)| *at_ms)
     }
 
@@ -226,7 +226,7 @@ impl TaskManager {
 
     /// Returns the state of a run.
     #[must_use]
-    pub(crate) fn run(&self, id: &RunId) -> Option<&RunState> {
+    pub fn run(&self, id: &RunId) -> Option<&RunState> {
         self.runs.get(id).map(|entry| &entry.run)
     }
 

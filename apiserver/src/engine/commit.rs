@@ -60,8 +60,7 @@ impl ApiEngine {
                 &commit, &ops, results, &revisions, revision,
             ))),
             TxnOutcome::Refused { guard, .. } if commit.is_epoch_guard(guard) => {
-                const TEXT: &str = "the leadership epoch of this request has ended";
-                Err(StatusError::conflict_text(TEXT).with_path_prefix(&format!("guards[{guard}]")))
+                Err(epoch_ended(guard))
             }
             TxnOutcome::Refused { .. } => Ok(None),
         }
@@ -118,6 +117,12 @@ impl WriteJob<'_> {
         let ids = IdSequence::new(self.request.seed);
         (0..ReplanReason::Conflict.attempts_max()).map(move |attempt| ids.request_id(attempt))
     }
+}
+
+/// Returns the failure of the epoch guard with this index.
+pub(crate) fn epoch_ended(guard: usize) -> StatusError {
+    const TEXT: &str = "the leadership epoch of this request has ended";
+    StatusError::conflict_text(TEXT).with_path_prefix(&format!("guards[{guard}]"))
 }
 
 /// A replica that stops during a write cannot know its outcome, because the others may still commit

@@ -6,20 +6,24 @@
 //! Any replica plans; the leader orders the commits.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
 use objects::managed::field_manager::FieldManager;
+use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::User;
 use store::StoreView;
 
 use super::ApiEngine;
 use super::results::{CommittedResults, dry_run_results};
+use crate::admission::snapshot::AdmissionSnapshot;
 use crate::admission::webhook_calls::{AdmissionContext, WebhookCalls};
+use crate::authorize::Authorizer;
 use crate::call::{Annotations, ResourceCall, TransactionCall};
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
+use crate::vault::Vault;
 use crate::verbs::{PlannedResult, paired};
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -70,7 +74,7 @@ pub(super) enum ReplanReason {
 }
 
 /// A write in progress.
-pub(super) struct WriteJob<'a> {
+pub(crate) struct WriteJob<'a> {
     pub(super) request: &'a WriteRequest<'a>,
     pub(super) plan: &'a WritePlanner<'a>,
     webhook_calls: WebhookCalls,
@@ -137,13 +141,25 @@ impl ApiEngine {
         job: &WriteJob<'_>,
         view: StoreView,
     ) -> (StagedTxn, Result<Vec<PlannedResult>, StatusError>) {
+        let derived = (self.registry.at(&view), self.admission.at(&view));
+        let authorizer = self.authorizer_at(&view);
+        Self::plan_with(job, view, derived, authorizer, &self.vault)
+    }
+
+    /// Plans with what has been derived from the view. It needs no store.
+    pub(crate) fn plan_with(
+        job: &WriteJob<'_>,
+        view: StoreView,
+        (registry, snapshot): (Arc<ResourceRegistry>, Arc<AdmissionSnapshot>),
+        authorizer: Authorizer,
+        vault: &Arc<Vault>,
+    ) -> (StagedTxn, Result<Vec<PlannedResult>, StatusError>) {
         let request = job.request;
-        let (registry, snapshot) = (self.registry.at(&view), self.admission.at(&view));
         let mut context = WriteContext {
             user: request.user,
             on_behalf_of: None,
             withheld: BTreeSet::new(),
-            authorizer: self.authorizer_at(&view),
+            authorizer,
             now: request.now,
             ids: IdSequence::new(request.seed),
             queued_count: 0,
@@ -157,7 +173,7 @@ impl ApiEngine {
                 dry_run: request.dry_run,
             },
         };
-        let mut staged = StagedTxn::new(view).with_vault(&self.vault);
+        let mut staged = StagedTxn::new(view).with_vault(vault);
         job.webhook_calls.start_run();
         let planned = (job.plan)(&mut staged, &mut context);
         let planned =
@@ -186,7 +202,7 @@ impl ApiEngine {
 }
 
 impl<'a> WriteJob<'a> {
-    fn new(request: &'a WriteRequest<'a>, plan: &'a WritePlanner<'a>) -> Self {
+    pub(crate) fn new(request: &'a WriteRequest<'a>, plan: &'a WritePlanner<'a>) -> Self {
         Self {
             request,
             plan,

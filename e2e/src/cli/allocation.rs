@@ -61,9 +61,9 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
 }
 
 /// Runs one seed, and describes its failure.
-type SeedRun = fn(u64) -> Option<String>;
+pub(super) type SeedRun = fn(u64) -> Option<String>;
 
-fn parse_range(text: &str) -> TestResult<(u64, u64)> {
+pub(super) fn parse_range(text: &str) -> TestResult<(u64, u64)> {
     let pair = text.split_once("..");
     let pair = pair.and_then(|(from, to)| Some((from.parse().ok()?, to.parse().ok()?)));
     let wrong = || TestError::new(format!("--seeds {text}: expected a range such as 0..1000"));
@@ -71,7 +71,12 @@ fn parse_range(text: &str) -> TestResult<(u64, u64)> {
 }
 
 /// Returns the lowest failing seed found, with the error and the minimised script.
-fn first_failure(from: u64, to: u64, threads: usize, run_seed: SeedRun) -> Option<(u64, String)> {
+pub(super) fn first_failure(
+    from: u64,
+    to: u64,
+    threads: usize,
+    run_seed: SeedRun,
+) -> Option<(u64, String)> {
     let (next, stop) = (AtomicU64::new(from), AtomicBool::new(false));
     let found: Mutex<Vec<(u64, String)>> = Mutex::new(Vec::new());
     thread::scope(|scope| {

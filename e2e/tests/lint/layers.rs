@@ -73,6 +73,7 @@ const TABLES: &[LayerTable] = &[
             &["special"],
             &["verbs", "table"],
             &["engine"],
+            &["memory_server"],
             &["bootstrap", "edge", "reconcilers"],
             &["service"],
         ],

@@ -12,7 +12,7 @@ const BATCH_MAX: usize = 256;
 impl TaskManager {
     /// Returns the next batch of reports, or `None` if no report is due or a batch is already in
     /// flight. A batch stays in flight until [`super::Event::ReportResponses`] arrives.
-    pub(crate) fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {
+    pub fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {
         if self.in_flight {
             return None;
         }

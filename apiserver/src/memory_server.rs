@@ -1,0 +1,94 @@
+//! `MemoryApiServer`: the real verbs and admission over a store in memory, for simulations.
+//!
+//! A transaction is planned and committed in one step. There is no authorization, and no webhook
+//! is called.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use manifests::bundle::Transaction;
+use objects::derived::Derived;
+use objects::managed::field_manager::FieldManager;
+use objects::params::Params;
+use objects::registry::ResourceRegistry;
+use objects::status::StatusError;
+use objects::user::User;
+use serde_json::Value;
+use store::{KeyChange, MemoryStore, TxnOutcome};
+
+use crate::admission::snapshot::AdmissionSnapshot;
+use crate::authorize::Authorizer;
+use crate::engine::ApiEngine;
+use crate::engine::commit::epoch_ended;
+use crate::engine::results::committed_results;
+use crate::engine::write::{WriteJob, WriteRequest};
+use crate::staged_txn::StagedTxn;
+use crate::verbs::transaction;
+use crate::write::WriteContext;
+
+/// One API server with its store, which is empty at first. Clones share the compiled schemas, so cloning is cheap, but no
+/// clone may change a definition or an admission policy.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryApiServer {
+    /// The leadership epoch that guards are compared with.
+    pub epoch: u64,
+    store: MemoryStore,
+    registry: Arc<Derived<ResourceRegistry>>,
+    admission: Arc<Derived<AdmissionSnapshot>>,
+}
+
+impl MemoryApiServer {
+    /// Returns the store's revision.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.store.view().revision()
+    }
+
+    /// Applies a transaction. Returns the result of each operation, and what has changed. `seed`
+    /// decides the generated uids and names.
+    ///
+    /// # Errors
+    /// The failure that a client would get.
+    pub fn commit(
+        &mut self,
+        user: &User,
+        bundle: Transaction,
+        now: Timestamp,
+        seed: u128,
+    ) -> Result<(Vec<Value>, Vec<KeyChange>), StatusError> {
+        let (view, params) = (self.store.view().clone(), Params::default());
+        let (registry, admission) = (self.registry.at(&view), self.admission.at(&view));
+        let (validation, authorizer) = (params.field_validation, Authorizer::open());
+        let parsed = transaction::plan(bundle, &registry, validation, user, &authorizer)?;
+        let request = WriteRequest {
+            user,
+            field_manager: FieldManager::for_request(user, &params),
+            runs_admission: true,
+            ..WriteRequest::internal(now, seed)
+        };
+        let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+            transaction::run(staged, &parsed, context)
+        };
+        let (job, vault) = (WriteJob::new(&request, &plan), Arc::default());
+        let (staged, results) =
+            ApiEngine::plan_with(&job, view, (registry, admission), authorizer, &vault);
+        let results = results?;
+        let commit = staged.commit(0, now.as_millisecond().unsigned_abs())?;
+        match self.store.apply(self.epoch, &commit.txn) {
+            (
+                TxnOutcome::Applied {
+                    revision,
+                    revisions,
+                },
+                changes,
+            ) => {
+                let ops = &commit.txn.ops;
+                let committed = committed_results(&commit, ops, &results, &revisions, revision);
+                let objects = committed.results.iter().map(|it| it.object().to_value());
+                Ok((objects.collect(), changes))
+            }
+            // Nothing that the plan has read can have changed.
+            (TxnOutcome::Refused { guard, .. }, _) => Err(epoch_ended(guard)),
+        }
+    }
+}

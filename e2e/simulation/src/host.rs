@@ -1,0 +1,293 @@
+//! One agent: the real `TaskManager`, and a model of the processes that it starts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use agent::task::{
+    ContainersReport, Effect, Event, ExitCause, ObservedTask, Readiness, ReportResponse, RunEvent,
+    RunExit, RunId, RunNote, Started, StatusReport, TaskManager, TaskManagerSettings,
+};
+use client::ListWatchUpdate;
+use manifests::bundle::{Transaction, TransactionOperation, TransactionVerb};
+use serde_json::json;
+
+use crate::server::{AGENT_NAMES, StoredObject, operation};
+use crate::transport::{
+    ApiClient, SimulatedMessage, SimulatedNetwork, TransactionResponse, timestamp,
+};
+
+/// The label of a Pod that says what its process does: `serve`, `hang` (it never becomes ready) or
+/// `work` (it exits).
+pub(crate) const BEHAVIOR_LABEL: &str = "behavior";
+
+/// The name of every Pod's only container.
+pub(crate) const CONTAINER: &str = "c";
+
+/// A step of the host's own, which takes time.
+#[derive(Clone, Debug)]
+pub(crate) enum ProcessEvent {
+    Checkpointed(RunId),
+    Prepared(RunId),
+    Ready(RunId, bool),
+    Exit(RunId, i32),
+}
+
+#[derive(Debug)]
+struct ModelledProcess {
+    pod: String,
+    behavior: String,
+    /// Set while the process runs.
+    started_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct SimulatedHost {
+    index: usize,
+    manager: TaskManager,
+    /// The runs that the agent has seen, and that have not ended.
+    processes: BTreeMap<RunId, ModelledProcess>,
+    /// The tasks of a list that is not complete yet.
+    listed: Option<Vec<ObservedTask>>,
+    /// The reports of the batch in flight, by request id, with the responses so far.
+    reports: BTreeMap<u64, (StatusReport, Option<ReportResponse>)>,
+    last_request: u64,
+    /// Until then, no message passes between this agent and the server.
+    pub cut_off_until_ms: u64,
+}
+
+fn microseconds(ms: u64) -> i64 {
+    ms.cast_signed() * 1_000
+}
+
+impl SimulatedHost {
+    pub(crate) fn start(index: usize, network: &mut SimulatedNetwork) -> Self {
+        network.relist((ApiClient::Agent(index), "tasks"));
+        Self {
+            index,
+            manager: TaskManager::new(TaskManagerSettings {
+                agent: AGENT_NAMES[index].to_owned(),
+                sandboxes: "/sandboxes".into(),
+                pids_max: 100,
+                retention_ms: 1_000,
+                mesos: Default::default(),
+            }),
+            processes: BTreeMap::new(),
+            listed: None,
+            reports: BTreeMap::new(),
+            last_request: 0,
+            cut_off_until_ms: 0,
+        }
+    }
+
+    /// Returns the runs whose process is alive, each with the name of its Pod.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (&RunId, &str)> {
+        let alive = self.processes.iter();
+        let alive = alive.filter(|(_, process)| process.started_ms.is_some());
+        alive.map(|(id, process)| (id, process.pod.as_str()))
+    }
+
+    pub(crate) fn next_ms(&self) -> Option<u64> {
+        self.manager.wake_ms()
+    }
+
+    pub(crate) fn on_update(
+        &mut self,
+        update: &ListWatchUpdate<Arc<StoredObject>>,
+        network: &mut SimulatedNetwork,
+    ) {
+        let observe = |it: &StoredObject| ObservedTask::new(it.decode()).expect("it has a uid");
+        let event = match update {
+            ListWatchUpdate::Reset => return self.listed = Some(Vec::new()),
+            ListWatchUpdate::Synced(_) => Event::Synced(self.listed.take().unwrap_or_default()),
+            ListWatchUpdate::Deleted(object) => Event::Deleted(observe(object).id.uid().into()),
+            ListWatchUpdate::Item(object) => {
+                let task = observe(object);
+                let behavior = object.value()["metadata"]["labels"][BEHAVIOR_LABEL].as_str();
+                if self.manager.run(&task.id).is_none() {
+                    let process = ModelledProcess {
+                        pod: object.name.clone(),
+                        behavior: behavior.unwrap_or_default().to_owned(),
+                        started_ms: None,
+                    };
+                    self.processes.insert(task.id.clone(), process);
+                }
+                match &mut self.listed {
+                    Some(listed) => return listed.push(task),
+                    None => Event::Observed(Box::new(task)),
+                }
+            }
+        };
+        self.handle(event, network);
+    }
+
+    pub(crate) fn on_response(
+        &mut self,
+        id: u64,
+        response: TransactionResponse,
+        network: &mut SimulatedNetwork,
+    ) {
+        let response = match response {
+            Ok(results) => {
+                let version = results[0]["metadata"]["resourceVersion"].as_str();
+                let version = version.and_then(|text| text.parse().ok());
+                version.map_or(ReportResponse::Stale, |version| ReportResponse::Stored {
+                    version,
+                })
+            }
+            Err(status) if status.code == 404 => ReportResponse::Gone,
+            Err(status) if status.code == 409 => ReportResponse::Stale,
+            Err(status) => ReportResponse::Refused {
+                message: status.message,
+            },
+        };
+        self.reports
+            .entry(id)
+            .and_modify(|it| it.1 = Some(response));
+        if self
+            .reports
+            .values()
+            .all(|(_, response)| response.is_some())
+        {
+            let batch = std::mem::take(&mut self.reports).into_values();
+            let batch = batch.filter_map(|(report, response)| Some((report, response?)));
+            self.handle(Event::ReportResponses(batch.collect()), network);
+        }
+    }
+
+    /// Handles the timers that are due, and sends each new report as a transaction of its own.
+    pub(crate) fn step(&mut self, network: &mut SimulatedNetwork) {
+        if self.next_ms().is_some_and(|at_ms| at_ms <= network.now_ms) {
+            self.handle(Event::Tick, network);
+        }
+        for report in self
+            .manager
+            .take_reports(network.now_ms)
+            .unwrap_or_default()
+        {
+            let version = report.version.to_string();
+            let metadata = json!({ "uid": report.id.uid(), "resourceVersion": version });
+            let patch = json!({ "metadata": metadata, "status": report.status });
+            let target = ("stoa.dev/v1", "tasks", report.name.as_str());
+            let write = TransactionOperation {
+                subresource: Some("status".to_owned()),
+                ..operation(TransactionVerb::Patch, target, patch)
+            };
+            self.last_request += 1;
+            let transaction = Transaction::new(Vec::new(), vec![write]);
+            network.submit(ApiClient::Agent(self.index), self.last_request, transaction);
+            self.reports.insert(self.last_request, (report, None));
+        }
+    }
+
+    fn after(&self, delay_ms: u64, event: ProcessEvent, network: &mut SimulatedNetwork) {
+        let delay_ms = network.draw(1..delay_ms);
+        network.schedule(delay_ms, SimulatedMessage::Process(self.index, event));
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other effects concern files, or tasks without a Pod"
+    )]
+    fn handle(&mut self, event: Event, network: &mut SimulatedNetwork) {
+        for effect in self.manager.handle(event, network.now_ms) {
+            match effect {
+                Effect::Checkpoint(id, _) => {
+                    self.after(20, ProcessEvent::Checkpointed(id), network)
+                }
+                Effect::ManagePod(id) => self.after(80, ProcessEvent::Prepared(id), network),
+                Effect::Spawn(id) => self.spawn(id, network),
+                Effect::Abort(id, _, cause) => self.end(id, cause, network),
+                Effect::Terminate(id, _) => {
+                    // A process may handle the signal, and may take longer than its grace period.
+                    let code = if network.chance(0.2) { 0 } else { 143 };
+                    self.after(3_000, ProcessEvent::Exit(id, code), network);
+                }
+                Effect::Destroy(id) => self.after(2, ProcessEvent::Exit(id, 137), network),
+                _ => {}
+            }
+        }
+    }
+
+    fn spawn(&mut self, id: RunId, network: &mut SimulatedNetwork) {
+        let process = self
+            .processes
+            .get_mut(&id)
+            .expect("a run starts at most once");
+        process.started_ms = Some(network.now_ms);
+        let next = match &*process.behavior {
+            "serve" => Some(ProcessEvent::Ready(id.clone(), true)),
+            "work" => Some(ProcessEvent::Exit(id.clone(), network.chance(0.25).into())),
+            _ => None,
+        };
+        if let Some(event) = next {
+            self.after(2_500, event, network);
+        }
+        self.report_container(&id, false, None, network);
+        let started = Started {
+            pid: 1,
+            ticks: 0,
+            at_us: microseconds(network.now_ms),
+        };
+        self.handle(Event::Run(id, RunEvent::Started(started)), network);
+    }
+
+    pub(crate) fn on_process(&mut self, event: ProcessEvent, network: &mut SimulatedNetwork) {
+        let is_alive = |id| self.processes.get(id).map(|it| it.started_ms.is_some());
+        match event {
+            ProcessEvent::Checkpointed(id) => self.handle(Event::Prepared(id, Vec::new()), network),
+            ProcessEvent::Prepared(ref id) if is_alive(id) == Some(false) => {
+                self.handle(Event::Run(id.clone(), RunEvent::Fetched), network);
+            }
+            ProcessEvent::Ready(ref id, is_ready) if is_alive(id) == Some(true) => {
+                let is_ready = is_ready && self.processes[id].behavior == "serve";
+                self.report_container(id, is_ready, None, network);
+            }
+            ProcessEvent::Exit(ref id, code) if is_alive(id) == Some(true) => {
+                self.report_container(id, false, Some(code), network);
+                let cause = ExitCause::Exited {
+                    code,
+                    out_of_memory: false,
+                };
+                self.end(id.clone(), cause, network);
+            }
+            ProcessEvent::Prepared(_) | ProcessEvent::Ready(..) | ProcessEvent::Exit(..) => {}
+        }
+    }
+
+    fn end(&mut self, id: RunId, cause: ExitCause, network: &mut SimulatedNetwork) {
+        let started_ms = self.processes.remove(&id).and_then(|it| it.started_ms);
+        let now_us = microseconds(network.now_ms);
+        let exit = RunExit::new(cause, started_ms.map(microseconds), now_us);
+        self.handle(Event::Run(id, RunEvent::Ended(exit)), network);
+    }
+
+    /// Reports the container as the Pod's worker does.
+    fn report_container(
+        &mut self,
+        id: &RunId,
+        is_ready: bool,
+        exit_code: Option<i32>,
+        network: &mut SimulatedNetwork,
+    ) {
+        let started_ms = self.processes[id].started_ms.unwrap_or_default();
+        let [started, now] = [started_ms, network.now_ms].map(|ms| timestamp(ms / 1_000 * 1_000));
+        let (started, now) = (started.to_string(), now.to_string());
+        let state = match exit_code {
+            Some(code) => json!({ "terminated": { "exitCode": code, "finishedAt": now } }),
+            None => json!({ "running": { "startedAt": started } }),
+        };
+        let container = json!({ "name": CONTAINER, "ready": is_ready, "state": state });
+        let report = ContainersReport {
+            ready: Some(Readiness {
+                is_ready,
+                reason: None,
+                since_us: microseconds(network.now_ms),
+            }),
+            containers: vec![serde_json::from_value(container).expect("the fields are valid")],
+            pod_since_us: Some(microseconds(started_ms)),
+            ..ContainersReport::default()
+        };
+        let note = RunNote::Containers(Arc::new(report));
+        self.handle(Event::Note(id.clone(), note), network);
+    }
+}
