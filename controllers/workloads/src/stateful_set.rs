@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use jiff::SignedDuration;
-use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetStatus};
+use k8s_openapi::api::apps::v1::{
+    RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec, StatefulSetStatus,
+};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kube::core::{Selector, SelectorExt};
 use serde_json::json;
@@ -21,7 +23,9 @@ use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::{parse_selector, queue_owners};
 use crate::plan::WritePlan;
 use crate::pods;
-use crate::replicas::{self, PodAvailability, PodBatch, ReplacementBackoff, nonzero};
+use crate::replicas::{
+    self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero,
+};
 
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 
@@ -140,7 +144,7 @@ impl<'a> StatefulSetSync<'a> {
                 .into_iter()
                 .filter_map(|pod| Some((split_name(pod)?.1, pod)))
                 .collect(),
-            ordinals: start..start + i64::from(spec.replicas.unwrap_or(1)),
+            ordinals: start..start + i64::from(spec.replicas.unwrap_or(1).max(0)),
             availability: PodAvailability::new(spec.min_ready_seconds, context.now),
             previous: previous.and_then(|one| Some((one.name(), history::template_of(one)?))),
             history,
@@ -245,20 +249,39 @@ impl<'a> StatefulSetSync<'a> {
         }
     }
 
-    /// Deletes the highest outdated Pod, once all above it are available.
+    /// Deletes the highest outdated Pod, once all above it are available. With a larger
+    /// `maxUnavailable`, deletes as many as that leaves of it.
     fn update_next(&self, batch: &mut PodBatch<'_, StatefulSet>) {
-        let is_outdated = |pod: &&&Pod| pod.label(REVISION_LABEL) != Some(&self.history.name);
-        let ordinals = self.partition()..self.ordinals.end;
-        for ordinal in ordinals.rev().take_while(|_| self.is_rolling()) {
-            let pod = self.pods.get(&ordinal).filter(|pod| pods::is_active(pod));
-            if let Some(outdated) = pod.filter(is_outdated) {
-                batch.delete(outdated);
-                return;
-            }
-            if !self.is_available(ordinal) {
-                return;
-            }
+        let (start, end) = (self.partition().min(self.ordinals.end), self.ordinals.end);
+        let updated = self
+            .pods
+            .range(start..end)
+            .rev()
+            .filter(|_| self.is_rolling());
+        let mut outdated = updated.filter(|(_, pod)| {
+            pods::is_active(pod) && pod.label(REVISION_LABEL) != Some(&self.history.name)
+        });
+        let replicas = end - self.ordinals.start;
+        let limit = self
+            .rolling_update()
+            .and_then(|it| it.max_unavailable.as_ref());
+        let limit = replicas::resolve(limit, replicas, PercentRounding::Down);
+        if limit > 1 {
+            let available = self
+                .pods
+                .range(self.ordinals.clone())
+                .filter(|(ordinal, _)| self.is_available(**ordinal));
+            let allowed = usize::try_from(limit - replicas + available.count() as i64).unwrap_or(0);
+            outdated.take(allowed).all(|(_, pod)| batch.delete(pod));
+        } else if let Some((ordinal, pod)) = outdated.next()
+            && (ordinal + 1..end).all(|above| self.is_available(above))
+        {
+            batch.delete(pod);
         }
+    }
+
+    fn rolling_update(&self) -> Option<&RollingUpdateStatefulSetStrategy> {
+        self.spec.update_strategy.as_ref()?.rolling_update.as_ref()
     }
 
     fn is_rolling(&self) -> bool {
@@ -268,12 +291,8 @@ impl<'a> StatefulSetSync<'a> {
 
     /// Returns the lowest ordinal that gets the current template.
     fn partition(&self) -> i64 {
-        let rolling = self
-            .spec
-            .update_strategy
-            .as_ref()
-            .and_then(|it| it.rolling_update.as_ref());
-        self.ordinals.start + i64::from(rolling.and_then(|it| it.partition).unwrap_or(0))
+        let partition = self.rolling_update().and_then(|it| it.partition);
+        self.ordinals.start + i64::from(partition.unwrap_or(0))
     }
 
     fn new_pod(&self, name: String, ordinal: i64) -> Pod {

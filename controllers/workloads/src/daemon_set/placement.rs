@@ -46,7 +46,7 @@ pub(super) fn fit(template: &PodTemplateSpec, node: &Node) -> DaemonFit {
                 .tolerations
                 .iter()
                 .flatten()
-                .any(|it| tolerates(it, taint))
+                .any(|it| pods::tolerates(it, taint))
         })
     };
     match (is_repelled("NoExecute"), is_repelled("NoSchedule")) {
@@ -160,16 +160,4 @@ fn is_met(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
         "Lt" => numbers().is_some_and(|(own, bound)| own < bound),
         _ => false,
     }
-}
-
-fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let covers = |own: &Option<String>, value: &str| {
-        own.as_ref()
-            .is_none_or(|own| own.is_empty() || own == value)
-    };
-    let [own, value] =
-        [&toleration.value, &taint.value].map(|it| it.as_deref().unwrap_or_default());
-    covers(&toleration.key, &taint.key)
-        && covers(&toleration.effect, &taint.effect)
-        && (toleration.operator.as_deref() == Some("Exists") || own == value)
 }

@@ -43,7 +43,10 @@ fn pods_change_in_order() {
         json!({"replicas": 1}),
         json!({"updateStrategy": {"type": "OnDelete"}}),
     );
+    let two = json!({"podManagementPolicy": "Parallel", "updateStrategy": {"rollingUpdate": {"maxUnavailable": "70%"}}});
     for (spec, pods, expected) in [
+        (&two, "web-0:old web-1:old web-2:old", "-web-2 -web-1"),
+        (&two, "web-0:old web-1:old web-2:unready", "-web-1"),
         (&ordered, "", "+web-0"),
         (&ordered, "web-0 web-2", "+web-1"),
         (&ordered, "web-0:unready", ""),
