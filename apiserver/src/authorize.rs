@@ -302,6 +302,9 @@ fn owns(user: &User, object: &Value) -> bool {
     match text("/kind") {
         "Task" | "Volume" => text("/spec/agent") == agent,
         "Agent" => text("/metadata/name") == agent,
+        // Every agent routes for the whole cluster. `agent_may` allows only reads.
+        "Service" | "EndpointSlice" | "Ingress" | "IngressClass" | "NetworkPolicy"
+        | "ServiceCIDR" => true,
         _ => false,
     }
 }
@@ -356,6 +359,15 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         (GROUP, "transactions" | "join", "") => verb == "create",
         // The handler checks that the token is bound to one of the agent's Pods.
         ("", "serviceaccounts", "token") => verb == "create",
+        ("", "services", "")
+        | ("discovery.k8s.io", "endpointslices", "")
+        | (
+            "networking.k8s.io",
+            "ingresses" | "ingressclasses" | "networkpolicies" | "servicecidrs",
+            "",
+        ) => {
+            matches!(verb, "get" | "list" | "watch")
+        }
         ("" | "events.k8s.io", "events", "") => matches!(verb, "create" | "patch" | "update"),
         _ => false,
     }

@@ -1,5 +1,7 @@
 //! The objects that every cluster starts with: Stoa's CustomResourceDefinitions, the standard
-//! namespaces and classes, and the default roles.
+//! namespaces and classes, the network objects, and the default roles.
+
+pub(crate) mod network;
 
 pub(crate) mod roles;
 
@@ -17,6 +19,7 @@ use crate::engine::ApiEngine;
 use crate::rbac::GROUP;
 use crate::read::ReadRevision;
 use crate::special::namespace::PROTECTED;
+use crate::staged_txn::StagedTxn;
 use crate::strategy::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 
 /// Creates missing objects and updates our definitions in one transaction. A new leader calls this;
@@ -45,6 +48,11 @@ pub(crate) async fn ensure_system_objects(
         });
     // A stale view could undo additions to a role.
     let view = engine.view(ReadRevision::Latest).await?;
+    // These come first, because a server is ready once the namespace `default` exists.
+    let (stamp, flags) = ((now, !seed), engine.service_flags);
+    let plan = |staged: &mut StagedTxn| network::NetworkObjects::new(staged, stamp).ensure(flags);
+    network::write_if_changed(engine, stamp, &plan).await?;
+    network::warn_if_range_differs(engine);
     let roles = roles::objects()
         .into_iter()
         .filter_map(|(plural, name, ours)| {
@@ -52,10 +60,7 @@ pub(crate) async fn ensure_system_objects(
             let body = roles::reconcile(ours, present.as_ref().map(object::decode).as_ref())?;
             Some(operation(&format!("{GROUP}/v1"), plural, &name, &body))
         });
-    let operations = namespaces
-        .chain([apply_kubernetes_service()])
-        .chain(pod_classes())
-        .chain(definitions);
+    let operations = namespaces.chain(pod_classes()).chain(definitions);
     let operations: Vec<Value> = operations.chain(roles).collect();
     let bundle = json!({
         "apiVersion": manifests::kinds::API_VERSION, "kind": "Transaction", "operations": operations,
@@ -97,25 +102,4 @@ fn pod_classes() -> impl Iterator<Item = Value> {
         &process,
     );
     priorities.into_iter().chain([process])
-}
-
-/// The name of the Service in `default` by which clients recognize a Kubernetes cluster.
-pub(crate) const KUBERNETES_SERVICE: &str = "kubernetes";
-
-/// The Service `kubernetes`. It is a placeholder with no endpoints.
-pub(crate) fn service() -> Value {
-    json!({
-        "apiVersion": "v1", "kind": "Service",
-        "metadata": {
-            "name": KUBERNETES_SERVICE, "namespace": "default",
-            "labels": {"component": "apiserver", "provider": "kubernetes"},
-        },
-        "spec": {"clusterIP": "None", "ports": [{"name": "https", "port": 443, "protocol": "TCP"}]},
-    })
-}
-
-fn apply_kubernetes_service() -> Value {
-    let mut operation = operation("v1", "services", KUBERNETES_SERVICE, &service());
-    operation["namespace"] = "default".into();
-    operation
 }

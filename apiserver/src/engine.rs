@@ -18,7 +18,11 @@ pub(crate) mod field_indexes;
 
 pub(crate) mod quota_locks;
 
+pub(crate) mod service_backends;
+
 pub(crate) mod webhooks;
+
+pub(crate) mod connect;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +44,7 @@ use crate::call::{EngineReply, RequestVerb, ResourceCall, TransactionCall};
 use crate::ids;
 use crate::rbac::RbacIndex;
 use crate::read::{self, ReadRevision};
+use crate::service_ranges::ServiceRangeFlags;
 use crate::staged_txn::StagedTxn;
 use crate::vault::Vault;
 use crate::verbs::{self, apply, collection, patch, scale, transaction};
@@ -69,6 +74,8 @@ pub(crate) struct ApiEngine {
     field_indexes: Arc<field_indexes::FieldIndexCache>,
     quota_locks: Arc<quota_locks::QuotaLocks>,
     webhooks: webhooks::WebhookClient,
+    /// The ranges that this server stores when it leads.
+    pub(crate) service_flags: ServiceRangeFlags,
 }
 
 impl ApiEngine {
@@ -76,6 +83,7 @@ impl ApiEngine {
     #[must_use]
     pub(crate) fn new(store: ReplicatedStore, authorization_mode: AuthorizationMode) -> Self {
         Self {
+            webhooks: webhooks::WebhookClient::new(store.clone()),
             store,
             authorization_mode,
             vault: Arc::default(),
@@ -85,7 +93,7 @@ impl ApiEngine {
             revoked: Arc::default(),
             field_indexes: Arc::default(),
             quota_locks: Arc::default(),
-            webhooks: webhooks::WebhookClient::default(),
+            service_flags: ServiceRangeFlags::default(),
         }
     }
 

@@ -21,6 +21,18 @@ impl IdSequence {
         Self { seed, drawn: 0 }
     }
 
+    /// The sequence for a text that is random already, such as a uid.
+    #[must_use]
+    pub(crate) fn from_text(text: &str) -> Self {
+        Self::new(u128::from_be_bytes(digest(0, text.as_bytes(), 0)))
+    }
+
+    /// An evenly distributed number.
+    pub(crate) fn number(&mut self) -> u32 {
+        let [a, b, c, d, ..] = self.draw(b"number");
+        u32::from_be_bytes([a, b, c, d])
+    }
+
     /// A `metadata.uid`.
     pub fn uid(&mut self) -> String {
         let bytes = self.draw(b"uid");

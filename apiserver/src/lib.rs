@@ -43,6 +43,8 @@ pub mod admission;
 
 mod ids;
 
+mod service_ranges;
+
 mod special;
 
 mod strategy;
@@ -92,3 +94,4 @@ pub use service::{
     ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerLeadership, ServerRunError,
     ServerStartError, Service, default_pod_network,
 };
+pub use service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};

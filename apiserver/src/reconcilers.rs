@@ -13,6 +13,8 @@ mod names;
 
 mod namespaces;
 
+mod network;
+
 mod nodes;
 
 mod quotas;
@@ -20,6 +22,8 @@ mod quotas;
 mod queue;
 
 mod roles;
+
+mod services;
 
 mod tokens;
 
@@ -69,6 +73,15 @@ pub(crate) trait StoreReconciler: Send + Sync {
     /// Reconciles one key. Idempotent.
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a>;
 
+    /// Queues keys when something outside the store changes.
+    fn watch_other_inputs<'a>(
+        &self,
+        _engine: &'a ApiEngine,
+        _queue: &'a ReconcilerQueue,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+
     /// Delay between two rounds, so that a burst of changes is handled in few rounds.
     fn interval(&self) -> Duration {
         INTERVAL
@@ -103,6 +116,8 @@ impl StoreReconcilers {
             Box::new(names::DefinitionNamingReconciler),
             Box::new(roles::RoleAggregationReconciler),
             Box::new(nodes::MissingNodeReconciler),
+            Box::new(network::NetworkObjectsReconciler),
+            Box::new(services::ServiceAdoptionReconciler),
             Box::new(quotas::QuotaReconciler::default()),
             Box::new(namespaces::NamespaceDefaultsReconciler(ca.clone())),
             Box::new(tokens::TokenReconciler {
@@ -169,7 +184,11 @@ impl StoreReconcilers {
 
     async fn run_worker(&self, one: &dyn StoreReconciler, queue: &ReconcilerQueue) {
         let failed = ReconcilerQueue::default();
-        futures::join!(self.reconcile(one, queue, &failed), retry(&failed, queue));
+        futures::join!(
+            self.reconcile(one, queue, &failed),
+            retry(&failed, queue),
+            one.watch_other_inputs(&self.engine, queue)
+        );
     }
 
     async fn reconcile(

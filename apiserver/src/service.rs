@@ -2,6 +2,7 @@
 
 mod access;
 mod boot;
+mod engine;
 mod expiry_events;
 mod leadership;
 mod pod_network;
@@ -17,6 +18,7 @@ use objects::user::User;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::ambient;
 use crate::edge::audit::Audit;
 pub use crate::edge::audit::Options as AuditOptions;
 use crate::edge::auth::cert_rotation::CertRotator;
@@ -26,11 +28,10 @@ use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
 pub(crate) use crate::edge::transport::join_client::ServerJoinError;
 use crate::edge::transport::listener::ApiListener;
-use crate::engine::ApiEngine;
 use crate::hub::{WatchHub, WatchHubFeeder};
 use crate::pki::{CaSet, PkiError};
 use crate::reconcilers::StoreReconcilers;
-use crate::{ambient, authorize};
+use crate::service_ranges::ServiceRangeFlags;
 pub use leadership::ServerLeadership;
 pub use pod_network::default_pod_network;
 
@@ -78,6 +79,8 @@ pub struct Options {
     pub service_account_issuer: String,
     /// The Pod range of a new cluster.
     pub pod_network: PodNetworkSpec,
+    /// The ranges of cluster IPs and node ports.
+    pub service_flags: ServiceRangeFlags,
     /// The audit log; `None` disables it.
     pub audit: Option<AuditOptions>,
     /// Plurals of the core kinds that are encrypted at rest.
@@ -104,6 +107,7 @@ impl Default for Options {
             token_auth_file: None,
             service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
             encrypted_kinds: vec!["secrets".to_owned()],
+            service_flags: ServiceRangeFlags::default(),
             audit: None,
             pod_network: default_pod_network(),
             limits: ApiLimits::default(),
@@ -238,11 +242,10 @@ impl Service {
         let identity = boot::identity(&options, &bound).await?;
         let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
         let vault = Arc::new(boot::vault(&options, &identity.trust.serving, &store)?);
-        let engine =
-            ApiEngine::new(store.clone(), authorize::policy()).with_vault(Arc::clone(&vault));
+        let agents = crate::edge::handlers::agent_proxy::AgentProxy::new(identity.tls.client()?);
+        let engine = engine::build(&options, &store, &vault, &agents);
         let (hub, feeder) = WatchHub::new(store.clone(), vault);
         store.set_leader_handler(leader_handler(store.cluster_id(), store.leadership()));
-        let agents = crate::edge::handlers::agent_proxy::AgentProxy::new(identity.tls.client()?);
         let audit = options.audit.clone().map(audit).transpose()?;
         let context = ApiContext::new(
             engine.clone(),

@@ -74,7 +74,6 @@ pub(crate) fn on_create(
         SpecialKind::Admission => admission::complete(resource, object),
         SpecialKind::Event => event::complete(object)?,
         SpecialKind::Lease => lease::complete(object)?,
-        SpecialKind::Service => service::complete(object),
         SpecialKind::Csr => csr::on_create(resource, object, user)?,
         SpecialKind::Typed => {
             strategy::find(resource).map_or(Ok(()), |own| own.on_create(object))?
@@ -113,7 +112,6 @@ pub(crate) fn on_update(
         SpecialKind::Admission => admission::complete(resource, object),
         SpecialKind::Event => event::complete(object)?,
         SpecialKind::Lease => lease::complete(object)?,
-        SpecialKind::Service => service::on_update(object, old),
         SpecialKind::Csr => csr::on_update(object, old),
         SpecialKind::Typed => {
             strategy::find(resource).map_or(Ok(()), |own| own.on_update(object, old, ""))?
@@ -142,15 +140,29 @@ pub(crate) fn check(
         ]
         .concat(),
         SpecialKind::Lease => lease::check(object),
-        SpecialKind::Service => service::check(object, old),
         SpecialKind::Csr => csr::check(object, old),
-        SpecialKind::Typed => strategy::find(resource).map_or(Vec::new(), |own| own.check(object)),
+        SpecialKind::Typed => check_typed(resource, object, old),
         SpecialKind::None => check_mesos_unchanged(resource, object, old),
         SpecialKind::ServiceAccount
         | SpecialKind::Task
         | SpecialKind::Offer
         | SpecialKind::Review => Vec::new(),
     }
+}
+
+/// An update may keep the errors of the stored object, which an earlier release may have accepted.
+fn check_typed(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
+    let check = |object| strategy::find(resource).map_or(Vec::new(), |own| own.check(object));
+    let mut causes = check(object);
+    if let Some(old) = old.filter(|_| !causes.is_empty()) {
+        let known = check(old);
+        causes.retain(|cause| !known.contains(cause));
+    }
+    causes
 }
 
 /// Rejects a change to `spec.mesos` of a Reservation or Volume. A CEL rule cannot do this, because

@@ -133,6 +133,18 @@ impl StagedTxn {
         }
     }
 
+    /// True if the key exists, including staged changes. Adds no guard.
+    #[must_use]
+    pub(crate) fn exists(&self, key: &Bytes) -> bool {
+        match self.touched.get(key).map(|touched| &touched.after) {
+            Some(StagedValue::Put(_)) => true,
+            Some(StagedValue::Removed) => false,
+            Some(StagedValue::Unread | StagedValue::Parsed(_)) | None => {
+                self.view.revision_of(key).is_some()
+            }
+        }
+    }
+
     /// True if the key was last changed at this revision; none means that it does not exist. Guards
     /// the commit like a read, but parses nothing.
     pub fn is_at(&mut self, key: &Bytes, revision: Option<u64>) -> bool {

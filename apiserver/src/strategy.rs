@@ -7,6 +7,8 @@ mod quantity;
 
 mod classes;
 
+pub(crate) mod network;
+
 pub(crate) mod node;
 
 pub(crate) mod pod;
@@ -23,7 +25,13 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::{Node, Pod, PodTemplate, ReplicationController};
+use k8s_openapi::api::core::v1::{
+    Endpoints, Node, Pod, PodTemplate, ReplicationController, Service,
+};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{
+    IPAddress, Ingress, IngressClass, NetworkPolicy, ServiceCIDR,
+};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use objects::metadata;
@@ -51,6 +59,14 @@ const STRATEGIES: &[&dyn JsonStrategy] = &[
     &TypedKind::<Node>(PhantomData),
     &TypedKind::<PriorityClass>(PhantomData),
     &TypedKind::<RuntimeClass>(PhantomData),
+    &TypedKind::<Service>(PhantomData),
+    &TypedKind::<Endpoints>(PhantomData),
+    &TypedKind::<EndpointSlice>(PhantomData),
+    &TypedKind::<Ingress>(PhantomData),
+    &TypedKind::<IngressClass>(PhantomData),
+    &TypedKind::<NetworkPolicy>(PhantomData),
+    &TypedKind::<IPAddress>(PhantomData),
+    &TypedKind::<ServiceCIDR>(PhantomData),
 ];
 
 /// Fields that are not pointers in Go, so that `false` and 0 mean the same as leaving them out.

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::call::ListPage;
 use crate::render::human_duration;
-use crate::special::{csr, rbac, service};
+use crate::special::{csr, rbac};
 use crate::{render, strategy};
 
 /// How much of each object a row contains.
@@ -139,7 +139,6 @@ fn cell(
         ColumnSource::Reference(path) => path.first(object).map(reference).into(),
         ColumnSource::Duration(path) => duration(path, object).into(),
         ColumnSource::CsrCondition => csr::condition_column(object).into(),
-        ColumnSource::Service(facet) => service::column_text(object, *facet).into(),
         ColumnSource::Role => rbac::role_column(object).into(),
         ColumnSource::Subjects(kind) => rbac::subjects_column(object, kind).into(),
         ColumnSource::Usage { limits } => usage(object, *limits).into(),

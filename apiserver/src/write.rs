@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Service};
 use manifests::kinds::GROUP;
 use objects::body::{BodyMediaType, ParsedBody, deserialize};
 use objects::managed::field_manager::FieldManager;
@@ -98,6 +98,12 @@ impl ObjectWrite {
     #[must_use]
     pub(crate) fn is_pod(&self) -> bool {
         strategy::is::<Pod>(&self.resource)
+    }
+
+    /// True for a write of a Service or of its status.
+    #[must_use]
+    pub(crate) fn is_service(&self) -> bool {
+        strategy::is::<Service>(&self.resource)
     }
 
     /// The same write, for the resource as it is served now.

@@ -98,6 +98,14 @@ pub(crate) struct Args {
         value_name = "URL"
     )]
     service_account_issuer: String,
+    /// Range of the cluster IPs of Services. A cluster keeps the range of its first leader [default:
+    /// 10.96.0.0/16]
+    #[arg(long, env = "STOA_SERVICE_CIDR", value_name = "CIDR")]
+    service_cidr: Option<apiserver::ClusterIpRange>,
+    /// Range of the node ports of Services. It replaces the cluster's range when this server leads
+    /// [default: 30000-32767]
+    #[arg(long, env = "STOA_SERVICE_NODE_PORT_RANGE", value_name = "FIRST-LAST")]
+    service_node_port_range: Option<apiserver::NodePortRange>,
     /// Core resources to encrypt at rest: secrets, configmaps
     #[arg(
         long = "seal",
@@ -318,6 +326,10 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         token_auth_file: args.token_auth_file.clone(),
         encrypted_kinds: args.sealed.clone(),
         service_account_issuer: args.service_account_issuer.clone(),
+        service_flags: apiserver::ServiceRangeFlags {
+            cidr: args.service_cidr,
+            node_ports: args.service_node_port_range,
+        },
         audit: args.audit.options(&args.data_dir)?,
         ..apiserver::Options::default()
     };

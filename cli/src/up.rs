@@ -162,13 +162,15 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
         // If the port is in use, the process that needs it reports that.
         ports.reserve(port).ok();
     }
-    let plan = LocalClusterPlan::build(saved, args.replicas, args.agents, |preferred, taken| {
-        ports.pick(if taken.contains(&preferred) {
-            0
-        } else {
-            preferred
-        })
-    })?;
+    let mut plan =
+        LocalClusterPlan::build(saved, args.replicas, args.agents, |preferred, taken| {
+            ports.pick(if taken.contains(&preferred) {
+                0
+            } else {
+                preferred
+            })
+        })?;
+    plan.choose_service_cidr(rustix::process::geteuid().is_root(), ambient::random());
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.
     let ca = ClusterCa::load_or_create(&layout.pki(), ambient::now_s()).map_err(|e| {

@@ -98,6 +98,21 @@ pub fn workload_author(uid: &str) -> Bytes {
     format!("/workload-authors/{uid}").into()
 }
 
+/// Returns the key of the ranges of cluster IPs and node ports.
+#[must_use]
+pub fn service_ranges() -> Bytes {
+    Bytes::from_static(b"/service-ranges")
+}
+
+/// The prefix of the keys that record which Service has a node port.
+pub const NODE_PORTS: &[u8] = b"/node-ports/";
+
+/// Returns the key that records which Service has this node port.
+#[must_use]
+pub fn node_port(number: i32) -> Bytes {
+    format!("/node-ports/{number}").into()
+}
+
 /// Returns the key of a custom resource's definition.
 #[must_use]
 pub fn definition(group: &str, plural: &str) -> Bytes {

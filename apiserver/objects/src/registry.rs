@@ -137,8 +137,6 @@ pub enum ColumnSource {
     Duration(JsonPathExpr),
     /// The condition of a CertificateSigningRequest.
     CsrCondition,
-    /// One of the columns of a Service.
-    Service(ServiceColumn),
     /// The next of the cells that the kind's strategy computes.
     Strategy,
     /// The role of a binding.
@@ -150,19 +148,6 @@ pub enum ColumnSource {
         /// If true, shows only the `limits.*` entries, otherwise only the other entries.
         limits: bool,
     },
-}
-
-/// The computed columns of a Service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServiceColumn {
-    /// The cluster IP.
-    ClusterIp,
-    /// The external addresses.
-    ExternalIp,
-    /// The ports.
-    Ports,
-    /// The label selector.
-    Selector,
 }
 
 impl Default for ColumnSource {
@@ -199,8 +184,6 @@ pub enum SpecialKind {
     Secret,
     /// Event, in either version.
     Event,
-    /// core/v1 Service.
-    Service,
     /// coordination.k8s.io/v1 Lease.
     Lease,
     /// apiextensions.k8s.io/v1 CustomResourceDefinition.
@@ -293,7 +276,9 @@ impl ResourceDescriptor {
     #[must_use]
     pub fn name_problem(&self, name: &str) -> Option<String> {
         match self.special {
-            SpecialKind::Namespace | SpecialKind::Service => names::dns_label(name),
+            SpecialKind::Namespace => names::dns_label(name),
+            SpecialKind::Typed if self.kind == "Service" => names::dns_label(name),
+            SpecialKind::Typed if self.kind == "IPAddress" => names::path_segment(name),
             SpecialKind::Rbac | SpecialKind::Csr => names::path_segment(name),
             SpecialKind::None
             | SpecialKind::Typed

@@ -1,8 +1,11 @@
-//! Parses and validates a webhook's `clientConfig`: its URL and CA bundle.
+//! Parses and validates a webhook's `clientConfig`: its URL or Service, and its CA bundle.
 
 use http::Uri;
+use k8s_openapi::api::admissionregistration::v1::ServiceReference;
+use manifests::names;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::byte_fields;
@@ -10,39 +13,82 @@ use crate::status::StatusCause;
 
 const URL_FORMAT_HINT: &str = "; desired format: https://host[/path]";
 
-/// The conversion webhook of a CRD.
+/// The port of a Service that a `clientConfig` means if it names none.
+const DEFAULT_PORT: i32 = 443;
+
+/// How a webhook is reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConversionWebhook {
-    /// The webhook's HTTPS URL.
+pub struct WebhookClientConfig {
+    /// The HTTPS URL. For a Service its host is `NAME.NAMESPACE.svc`, which the webhook's certificate
+    /// must name.
     pub url: String,
+    /// The Service whose endpoints get the calls, if any.
+    pub service: Option<WebhookService>,
     /// PEM certificates of the CAs to trust. If empty, the host's CAs are used.
     pub ca_bundle: Vec<u8>,
 }
 
-impl ConversionWebhook {
+/// A port of a Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WebhookService {
+    /// The Service's namespace.
+    pub namespace: String,
+    /// The Service's name.
+    pub name: String,
+    /// The number of the port.
+    pub port: i32,
+}
+
+impl WebhookClientConfig {
+    /// Parses a valid `clientConfig`.
+    #[must_use]
+    pub fn parse(config: &Value) -> Self {
+        let ca_bundle = byte_fields::decode(&config["caBundle"]).unwrap_or_default();
+        let Ok(reference) = ServiceReference::deserialize(&config["service"]) else {
+            return Self {
+                url: config["url"].as_str().unwrap_or_default().to_owned(),
+                service: None,
+                ca_bundle,
+            };
+        };
+        let (namespace, name) = (reference.namespace, reference.name);
+        let port = reference.port.unwrap_or(DEFAULT_PORT);
+        let path = reference.path.unwrap_or_default();
+        Self {
+            url: format!("https://{name}.{namespace}.svc:{port}{path}"),
+            service: Some(WebhookService {
+                namespace,
+                name,
+                port,
+            }),
+            ca_bundle,
+        }
+    }
+
     /// Returns the webhook in a CRD's spec, or `None` if its conversion strategy is not `Webhook`.
     #[must_use]
     pub fn from_spec(spec: &Value) -> Option<Self> {
         let conversion = spec.get("conversion")?;
         let client = conversion.pointer("/webhook/clientConfig")?;
-        (conversion["strategy"] == "Webhook").then(|| Self {
-            url: client["url"].as_str().unwrap_or_default().to_owned(),
-            ca_bundle: byte_fields::decode(&client["caBundle"]).unwrap_or_default(),
-        })
+        (conversion["strategy"] == "Webhook").then(|| Self::parse(client))
     }
 }
 
-/// Validates a `clientConfig`. It must use `url`, because Services have no cluster IPs.
+/// Fills in the port of the Service that a `clientConfig` names.
+pub fn default_port(config: Option<&mut Value>) {
+    let service = config.and_then(|config| config.get_mut("service"));
+    if let Some(service) = service.filter(|own| own.is_object() && own["port"].is_null()) {
+        service["port"] = DEFAULT_PORT.into();
+    }
+}
+
+/// Validates a `clientConfig`.
 pub fn check_client_config(config: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     let url = config.get("url").and_then(Value::as_str);
     let service = config.get("service").filter(|service| !service.is_null());
     match (url, service) {
         (Some(url), None) => check_url(url, &format!("{path}.url"), causes),
-        (None, Some(_)) => {
-            const TEXT: &str =
-                "service references are not supported; set url to the webhook's address";
-            causes.push(StatusCause::forbidden(format!("{path}.service"), TEXT));
-        }
+        (None, Some(service)) => check_service(service, &format!("{path}.service"), causes),
         (Some(_), Some(_)) | (None, None) => {
             causes.push(StatusCause::required(
                 path,
@@ -53,6 +99,40 @@ pub fn check_client_config(config: &Value, path: &str, causes: &mut Vec<StatusCa
     let bundle = config.get("caBundle");
     if let Some(problem) = bundle.and_then(bundle_problem) {
         causes.push(StatusCause::new(format!("{path}.caBundle"), problem));
+    }
+}
+
+fn check_service(service: &Value, path: &str, causes: &mut Vec<StatusCause>) {
+    let reference = match ServiceReference::deserialize(service) {
+        Ok(reference) => reference,
+        Err(error) => return causes.push(StatusCause::invalid(path, service, &error.to_string())),
+    };
+    let mut check = |field: &str, problem: Option<String>| {
+        let cause =
+            |text: String| StatusCause::invalid(format!("{path}.{field}"), &service[field], &text);
+        causes.extend(problem.map(cause));
+    };
+    check("name", names::dns_label(&reference.name));
+    check("namespace", names::dns_label(&reference.namespace));
+    let is_port = reference
+        .port
+        .is_none_or(|port| (1..=65_535).contains(&port));
+    check(
+        "port",
+        (!is_port).then(|| "must be between 1 and 65535, inclusive".to_owned()),
+    );
+    check(
+        "path",
+        path_problem(reference.path.as_deref().unwrap_or_default()),
+    );
+}
+
+fn path_problem(path: &str) -> Option<String> {
+    let path = path.strip_suffix('/').unwrap_or(path);
+    let mut segments = path.split('/');
+    match segments.next() {
+        Some("") => segments.find_map(names::dns_subdomain),
+        Some(_) | None => Some("must start with a '/'".to_owned()),
     }
 }
 

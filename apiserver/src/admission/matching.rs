@@ -14,7 +14,7 @@ use crate::authorize::Authorizer;
 /// A request as admission sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct AdmissionRequest<'a> {
-    /// `CREATE`, `UPDATE` or `DELETE`.
+    /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
     pub operation: &'static str,
     /// The resource, in the version that the client uses.
     pub resource: &'a Arc<ResourceDescriptor>,

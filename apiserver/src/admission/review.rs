@@ -45,6 +45,9 @@ pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor
         "dryRun": attrs.dry_run,
         "options": {"kind": options, "apiVersion": "meta.k8s.io/v1"},
     });
+    if attrs.operation == "CONNECT" {
+        request["options"] = Value::Null;
+    }
     if !attrs.subresource.is_empty() {
         request["subResource"] = attrs.subresource.into();
         request["requestSubResource"] = attrs.subresource.into();

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use objects::byte_fields;
 use objects::metadata;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::status::StatusError;
+use objects::webhook::WebhookClientConfig;
 use serde_json::Value;
 
 use super::evaluation;
@@ -37,11 +37,8 @@ pub struct AdmissionWebhook {
     pub is_reinvoked: bool,
     /// The call timeout, in seconds.
     pub timeout_s: u64,
-    /// The URL to call.
-    pub url: String,
-    /// PEM CA bundle for verifying the webhook's certificate. If empty, the host's trusted roots
-    /// are used.
-    pub ca_bundle: Vec<u8>,
+    /// How it is reached.
+    pub client: WebhookClientConfig,
 }
 
 impl AdmissionWebhook {
@@ -59,8 +56,7 @@ impl AdmissionWebhook {
             fails_open: str_field(hook, "failurePolicy") == "Ignore",
             is_reinvoked: str_field(hook, "reinvocationPolicy") == "IfNeeded",
             timeout_s: hook["timeoutSeconds"].as_u64().unwrap_or(10).clamp(1, 30),
-            url: str_field(&hook["clientConfig"], "url").to_owned(),
-            ca_bundle: byte_fields::decode(&hook["clientConfig"]["caBundle"]).unwrap_or_default(),
+            client: WebhookClientConfig::parse(&hook["clientConfig"]),
         };
         hooks.map(one).collect()
     }

@@ -41,6 +41,10 @@ mod permissions;
 
 mod retries;
 
+mod services;
+
+mod service_webhooks;
+
 mod field_indexes;
 
 mod transactions;

@@ -1,28 +1,34 @@
 //! The HTTPS client for admission and conversion webhooks, with connection pooling.
 
+mod connector;
+
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{self, connect::HttpConnector};
-use hyper_util::rt::TokioExecutor;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use objects::conversion;
 use objects::status::StatusError;
-use objects::webhook::ConversionWebhook;
+use objects::webhook::WebhookClientConfig;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::Value;
+use store::ReplicatedStore;
 use tokio::sync::Semaphore;
 
+use super::ApiEngine;
+use super::service_backends::{self, PortForwarder};
 use crate::admission::review;
 use crate::admission::webhook_calls::{WebhookCall, WebhookCallKey, WebhookResult};
 use crate::ambient;
+use connector::{WebhookConnector, WebhookRoute};
 
 /// Maximum number of concurrent calls on one replica. Further calls wait, and the wait counts
 /// towards their timeout.
@@ -31,7 +37,7 @@ const CALLS_MAX: usize = 256;
 /// Maximum size of a response. A patch may replace a whole object, in base64.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// Maximum number of cached clients. There is one per CA bundle.
+/// Maximum number of cached clients. There is one per CA bundle and route.
 const CLIENTS_MAX: usize = 64;
 
 /// Files in which systems keep public root certificates.
@@ -41,7 +47,7 @@ const SYSTEM_ROOTS: [&str; 3] = [
     "/etc/ssl/cert.pem",
 ];
 
-type WebhookHttpClient = legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+type WebhookHttpClient = legacy::Client<HttpsConnector<WebhookConnector>, Full<Bytes>>;
 
 /// Calls webhooks. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -50,19 +56,29 @@ pub(crate) struct WebhookClient(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     slots: Semaphore,
-    clients: Mutex<BTreeMap<Vec<u8>, WebhookHttpClient>>,
+    clients: Mutex<BTreeMap<(Vec<u8>, WebhookRoute), WebhookHttpClient>>,
+    /// Holds the Services and their endpoints.
+    store: ReplicatedStore,
+    forwarder: OnceLock<Arc<dyn PortForwarder>>,
 }
 
-impl Default for WebhookClient {
-    fn default() -> Self {
-        Self(Arc::new(Inner {
-            slots: Semaphore::new(CALLS_MAX),
-            clients: Mutex::default(),
-        }))
+impl ApiEngine {
+    /// Lets calls to webhooks in Pods go through their agents.
+    pub(crate) fn set_port_forwarder(&self, forwarder: Arc<dyn PortForwarder>) {
+        self.webhooks.0.forwarder.get_or_init(|| forwarder);
     }
 }
 
 impl WebhookClient {
+    pub(super) fn new(store: ReplicatedStore) -> Self {
+        Self(Arc::new(Inner {
+            slots: Semaphore::new(CALLS_MAX),
+            clients: Mutex::default(),
+            store,
+            forwarder: OnceLock::new(),
+        }))
+    }
+
     /// Makes all calls concurrently and waits for all results. Each has its own timeout.
     pub(crate) async fn call_all(
         &self,
@@ -92,13 +108,8 @@ impl WebhookClient {
     async fn call(&self, call: &WebhookCall) -> Result<review::AdmissionResponse, String> {
         let hook = &call.hook;
         let uid = uid();
-        let server = WebhookEndpoint {
-            url: &hook.url,
-            ca_bundle: &hook.ca_bundle,
-            timeout_s: hook.timeout_s,
-        };
         let request_body = review::review(&call.request, &uid);
-        let response = self.post(server, &request_body).await;
+        let response = self.post(&hook.client, hook.timeout_s, &request_body).await;
         let body = response.map_err(|problem| format!("failed to call webhook: {problem}"))?;
         review::parse_response(&body, &uid, call.mutating)
             .map_err(|problem| format!("received invalid webhook response: {problem}"))
@@ -110,7 +121,7 @@ impl WebhookClient {
     /// 500 if the call fails or the response is invalid.
     pub(crate) async fn convert(
         &self,
-        webhook: &ConversionWebhook,
+        webhook: &WebhookClientConfig,
         objects: &[Value],
         to: &str,
     ) -> Result<Vec<Value>, StatusError> {
@@ -118,13 +129,10 @@ impl WebhookClient {
             return Ok(Vec::new());
         };
         let uid = uid();
-        let server = WebhookEndpoint {
-            url: &webhook.url,
-            ca_bundle: &webhook.ca_bundle,
-            timeout_s: conversion::TIMEOUT_S,
-        };
         let request_body = conversion::review(objects, to, &uid);
-        let response = self.post(server, &request_body).await;
+        let response = self
+            .post(webhook, conversion::TIMEOUT_S, &request_body)
+            .await;
         let body = response.map_err(|problem| {
             conversion::conversion_error(first, &format!("failed: {problem}"))
         })?;
@@ -132,64 +140,99 @@ impl WebhookClient {
     }
 
     /// Posts a review and returns the response body.
-    async fn post(&self, server: WebhookEndpoint<'_>, review: &Value) -> Result<Bytes, String> {
-        let url = format!("{}?timeout={}s", server.url, server.timeout_s);
-        let limit = Duration::from_secs(server.timeout_s);
-        let responded = tokio::time::timeout(limit, self.exchange(&url, server.ca_bundle, review));
+    async fn post(
+        &self,
+        config: &WebhookClientConfig,
+        timeout_s: u64,
+        review: &Value,
+    ) -> Result<Bytes, String> {
+        let url = format!("{}?timeout={timeout_s}s", config.url);
+        let limit = Duration::from_secs(timeout_s);
+        let responded = tokio::time::timeout(limit, self.exchange(&url, config, review));
         let responded = responded.await;
         let responded =
             responded.unwrap_or_else(|_late| Err("context deadline exceeded".to_owned()));
         responded.map_err(|problem| format!("Post {url:?}: {problem}"))
     }
 
-    async fn exchange(&self, url: &str, roots: &[u8], review: &Value) -> Result<Bytes, String> {
+    async fn exchange(
+        &self,
+        url: &str,
+        config: &WebhookClientConfig,
+        review: &Value,
+    ) -> Result<Bytes, String> {
         let slot = self.0.slots.acquire().await;
         let _slot = slot.map_err(|closed| closed.to_string())?;
-        let client = self.client(roots)?;
-        let request = Request::post(url)
-            .header(header::CONTENT_TYPE, "application/json")
-            .header(header::ACCEPT, "application/json")
-            .body(Full::new(Bytes::from(review.to_string())))
-            .map_err(|error| error.to_string())?;
-        let response = client.request(request).await;
-        let response = response.map_err(|error| error_chain(&error))?;
-        let code = response.status();
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
-            .collect()
-            .await;
-        let body = body.map_err(|error| error.to_string())?.to_bytes();
-        if !code.is_success() {
-            return Err(format!("the server responded with {code}"));
+        let (review, mut failures) = (Bytes::from(review.to_string()), Vec::new());
+        for route in self.routes(config)? {
+            let request = Request::post(url)
+                .header(header::CONTENT_TYPE, "application/json")
+                .header(header::ACCEPT, "application/json")
+                .body(Full::new(review.clone()))
+                .map_err(|error| error.to_string())?;
+            let client = self.client(&config.ca_bundle, route)?;
+            match client.request(request).await {
+                Ok(response) => return read_body(response).await,
+                Err(error) if error.is_connect() => failures.push(error_chain(&error)),
+                Err(error) => return Err(error_chain(&error)),
+            }
         }
-        Ok(body)
+        Err(failures.join("; "))
     }
 
-    /// The client that trusts these roots.
-    fn client(&self, bundle: &[u8]) -> Result<WebhookHttpClient, String> {
+    /// Returns the routes to try. An agent reaches only what listens on its task's loopback address,
+    /// so the endpoint's own address comes next.
+    fn routes(&self, config: &WebhookClientConfig) -> Result<Vec<WebhookRoute>, String> {
+        let Some(service) = &config.service else {
+            return Ok(vec![WebhookRoute::Url]);
+        };
+        let (name, port) = (
+            (&*service.namespace, &*service.name),
+            service.port.to_string(),
+        );
+        let backend =
+            service_backends::choose(&self.0.store.view(), name, &port, ambient::random_u32())?;
+        let direct = WebhookRoute::Address(format!("{}:{}", backend.host, backend.port));
+        Ok(backend
+            .task
+            .map(WebhookRoute::Task)
+            .into_iter()
+            .chain([direct])
+            .collect())
+    }
+
+    /// The client that trusts these roots, and connects along this route.
+    fn client(&self, bundle: &[u8], route: WebhookRoute) -> Result<WebhookHttpClient, String> {
         let mut clients = self
             .0
             .clients
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = clients.get(bundle) {
+        let key = (bundle.to_owned(), route.clone());
+        if let Some(client) = clients.get(&key) {
             return Ok(client.clone());
         }
-        let client = build_client(bundle)?;
+        let forwarder = self.0.forwarder.get().cloned();
+        let client = build_client(bundle, WebhookConnector { route, forwarder })?;
         if clients.len() >= CLIENTS_MAX {
             // Running calls keep their own clients.
             clients.clear();
         }
-        clients.insert(bundle.to_owned(), client.clone());
+        clients.insert(key, client.clone());
         Ok(client)
     }
 }
 
-/// A webhook's URL, CA bundle and timeout.
-#[derive(Clone, Copy, Debug)]
-struct WebhookEndpoint<'a> {
-    url: &'a str,
-    ca_bundle: &'a [u8],
-    timeout_s: u64,
+async fn read_body(response: http::Response<hyper::body::Incoming>) -> Result<Bytes, String> {
+    let code = response.status();
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
+        .collect()
+        .await;
+    let body = body.map_err(|error| error.to_string())?.to_bytes();
+    if !code.is_success() {
+        return Err(format!("the server responded with {code}"));
+    }
+    Ok(body)
 }
 
 fn uid() -> String {
@@ -197,23 +240,23 @@ fn uid() -> String {
     uid.into_uuid().to_string()
 }
 
-fn build_client(bundle: &[u8]) -> Result<WebhookHttpClient, String> {
+fn build_client(bundle: &[u8], tcp: WebhookConnector) -> Result<WebhookHttpClient, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots(bundle)?)
         .with_no_client_auth();
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_keepalive(Some(Duration::from_secs(30)));
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(tls)
         .https_only()
         .enable_http1()
         .enable_http2()
         .wrap_connector(tcp);
-    Ok(legacy::Client::builder(TokioExecutor::new()).build(connector))
+    // The timer closes idle connections, each of which may hold one of an agent's streams.
+    Ok(legacy::Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .build(connector))
 }
 
 fn roots(bundle: &[u8]) -> Result<RootCertStore, String> {

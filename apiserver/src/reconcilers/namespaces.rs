@@ -1,6 +1,5 @@
 //! Gives every namespace the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`, which
-//! holds the cluster's CA certificate. Also recreates the Service `kubernetes` in `default`, which
-//! users often delete along with their own.
+//! holds the cluster's CA certificate.
 
 use std::borrow::Cow;
 
@@ -11,7 +10,6 @@ use serde_json::json;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
-use crate::bootstrap::{self, KUBERNETES_SERVICE};
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
 use crate::pki::CaSet;
@@ -19,7 +17,6 @@ use crate::pki::CaSet;
 const ACCOUNTS: &str = "serviceaccounts";
 const DEFAULT_ACCOUNT: &str = "default";
 const CONFIG_MAPS: &str = "configmaps";
-const SERVICES: &str = "services";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 #[derive(Clone, Debug)]
@@ -36,7 +33,6 @@ impl StoreReconciler for NamespaceDefaultsReconciler {
             ("", "namespaces", name) if !change.is_removed => Some(name),
             ("", ACCOUNTS, DEFAULT_ACCOUNT) if change.is_removed => parts.namespace,
             ("", CONFIG_MAPS, ROOT_CA_CONFIG_MAP) => parts.namespace,
-            ("", SERVICES, KUBERNETES_SERVICE) if change.is_removed => parts.namespace,
             _ => None,
         };
         namespace.map(Cow::from)
@@ -74,17 +70,6 @@ impl NamespaceDefaultsReconciler {
                 accounts,
                 Some(namespace),
                 &account,
-            )
-            .await?;
-        }
-        if namespace == "default" && own(SERVICES, KUBERNETES_SERVICE).is_none() {
-            let services = ("", SERVICES, None);
-            put(
-                engine,
-                RequestVerb::Create,
-                services,
-                Some(namespace),
-                &bootstrap::service(),
             )
             .await?;
         }

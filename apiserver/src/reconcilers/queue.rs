@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 /// The queue of one reconciler.
 #[derive(Debug, Default)]
-pub(super) struct ReconcilerQueue {
+pub(crate) struct ReconcilerQueue {
     items: Mutex<BTreeSet<String>>,
     filled: Notify,
 }

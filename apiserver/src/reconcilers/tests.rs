@@ -14,7 +14,8 @@ use crate::pki::ClusterCa;
 
 /// Runs the reconcilers that need no CA until nothing changes.
 pub(crate) async fn reconcile_until_idle(engine: &ApiEngine) {
-    let all: [Box<dyn StoreReconciler>; 3] = [
+    let all: [Box<dyn StoreReconciler>; 4] = [
+        Box::new(services::ServiceAdoptionReconciler),
         Box::new(definitions::DefinitionFinalizer::default()),
         Box::new(names::DefinitionNamingReconciler),
         Box::new(roles::RoleAggregationReconciler),
@@ -22,7 +23,7 @@ pub(crate) async fn reconcile_until_idle(engine: &ApiEngine) {
     loop {
         let view = engine.store().view();
         for one in &all {
-            for item in one.all_keys(&view) {
+            for item in std::collections::BTreeSet::from_iter(one.all_keys(&view)) {
                 one.reconcile(engine, &item).await.unwrap();
             }
         }
@@ -81,7 +82,7 @@ fn changes_map_to_the_right_keys() {
         (
             "/core/services/default/kubernetes",
             "gone",
-            ["", "", "", "default", "default", "", ""],
+            ["", "", "", "default", "", "", ""],
         ),
         (
             "/core/secrets/a/x",

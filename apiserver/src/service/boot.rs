@@ -24,6 +24,7 @@ use crate::pki::{
     self, CaSet, CertAndKey, ClusterCa, CredentialFiles, ReloadableTls, TrustState,
     token_lifetime_s,
 };
+use crate::service_ranges::API_SERVICE;
 use crate::vault::roots::RootKeys;
 use crate::vault::{self, Vault};
 
@@ -394,6 +395,11 @@ fn sans(options: &Options, bound: &BoundListeners) -> Vec<String> {
         "stoa-server",
     ];
     let mut sans: Vec<String> = fixed.map(String::from).into();
+    // Pods reach the API under these names. `CertRotator` adds the address if the cluster's differs.
+    let domains = ["", ".default", ".default.svc", ".default.svc.cluster.local"];
+    sans.extend(domains.map(|domain| format!("kubernetes{domain}")));
+    let range = options.service_flags.cidr.unwrap_or_default();
+    sans.extend(range.system_address(API_SERVICE).map(|own| own.to_string()));
     sans.push(bound.host.clone());
     sans.push(dialable_host(options.listen.ip()));
     sans.extend(hostname());

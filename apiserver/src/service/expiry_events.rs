@@ -12,11 +12,11 @@ use objects::{keys, metadata, object};
 use serde_json::{Value, json};
 
 use crate::ambient;
-use crate::bootstrap::KUBERNETES_SERVICE;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
 use crate::pki::CaSet;
 use crate::reconcilers::put;
+use crate::service_ranges::API_SERVICE;
 
 /// Delay before each check. By the first one, agents have presented their certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
@@ -97,7 +97,7 @@ impl CertExpiryEvent {
         let of_servers = |event: String, advice| Self {
             event,
             kind: "Service",
-            name: KUBERNETES_SERVICE.to_owned(),
+            name: API_SERVICE.1.to_owned(),
             owner: owner.to_owned(),
             advice,
         };

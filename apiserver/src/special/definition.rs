@@ -30,6 +30,7 @@ pub(crate) fn complete(object: &mut Value, user: &User) -> Result<(), StatusErro
     if object["spec"].get("conversion").is_none_or(Value::is_null) && object["spec"].is_object() {
         object["spec"]["conversion"] = json!({"strategy": "None"});
     }
+    objects::webhook::default_port(object.pointer_mut("/spec/conversion/webhook/clientConfig"));
     if object["spec"].is_object() {
         let since = transition_time(object);
         object["status"] = status(object, &since);

@@ -5,7 +5,7 @@ mod defaults;
 
 mod validate;
 
-mod container;
+pub(super) mod container;
 
 mod probes;
 

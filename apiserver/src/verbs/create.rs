@@ -61,6 +61,7 @@ pub(crate) fn prepare(
     validation::check(resource, &object, None)?;
     special::secret::login::admit(staged, write, context, &mut object, None)?;
     special::pool::check(staged, resource, &object, None)?;
+    special::service::admit(staged, write, context, &mut object, None)?;
     warnings.extend(hooks::validate(staged, write, context, &object, None)?);
     if resource.special == SpecialKind::Secret {
         warnings.extend(special::token::deletion_warning(staged, &object));

@@ -30,6 +30,7 @@ pub(crate) fn run(
     let old = versions::existing(staged, write, context)?;
     check_preconditions(write, options, &old)?;
     check_allowed(write, context)?;
+    crate::special::service::check_deletion(staged, write)?;
     let warnings = hooks::delete(staged, write, context, &old)?;
     if let Some(primary) = paired::primary_of(write, &old, context)? {
         // The write's own object follows when the plan is completed.
@@ -203,7 +204,6 @@ fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext
         | SpecialKind::Secret
         | SpecialKind::Event
         | SpecialKind::Admission
-        | SpecialKind::Service
         | SpecialKind::Lease
         | SpecialKind::Task
         | SpecialKind::Offer
@@ -216,6 +216,7 @@ fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext
 /// Removes an object.
 pub(crate) fn remove(staged: &mut StagedTxn, key: &Bytes) {
     workload::remove_author(staged, key);
+    crate::special::service::on_removal(staged, key);
     staged.remove(key);
     if let Some(parts) = keys::parse(key).filter(|p| (p.group, p.plural) == (GROUP, "agents")) {
         // The next agent with this name is a different host.

@@ -9,6 +9,7 @@ use objects::body::BodyMediaType;
 use objects::registry::SpecialKind;
 use objects::registry::builtin::admission::{GROUP, POLICIES, QUOTAS};
 use objects::status::StatusError;
+use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AGENTS, User};
 use objects::{metadata, object};
 use serde_json::{Value, json};
@@ -41,6 +42,9 @@ pub(crate) fn mutate(
         limits::apply_defaults(&items, object);
     }
     fill_status(staged, write, context, object, old)?;
+    if old.is_none() {
+        crate::special::service::default_ingress_class(staged, write, object)?;
+    }
     let is_new_pod = write.is_pod() && old.is_none();
     if is_new_pod {
         pod::admission::mutate(staged, write, object)?;
@@ -154,6 +158,23 @@ pub(crate) fn delete(
     Ok(warnings)
 }
 
+/// Runs the webhooks and policies on a connection, whose options are the body of `write`.
+///
+/// # Errors
+/// Admission rejects the connection, or a webhook tries to change the options.
+pub(crate) fn connect(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
+    let Some(admission) = sources_for(write, context) else {
+        return Ok(());
+    };
+    let options = Some(&write.input.value);
+    run_mutating(staged, write, context, admission, options, None)?;
+    run_validating(staged, write, context, admission, options, None).map(|_warnings| ())
+}
+
 /// Returns warnings about values in this write that are valid but probably unintended.
 fn spec_warnings(
     staged: &StagedTxn,
@@ -228,8 +249,11 @@ fn admission_request<'a>(
     object: Option<&'a Value>,
     old: Option<&'a Value>,
 ) -> AdmissionRequest<'a> {
+    let is_connect =
+        write.subresource == "proxy" || SESSION_SUBRESOURCES.contains(&&*write.subresource);
     AdmissionRequest {
         operation: match (object, old) {
+            _ if is_connect => "CONNECT",
             (None, _) => "DELETE",
             (Some(_), None) => "CREATE",
             (Some(_), Some(_)) => "UPDATE",
@@ -240,7 +264,11 @@ fn admission_request<'a>(
             .namespace
             .as_deref()
             .filter(|_| write.resource.namespaced),
-        name: name_of(object, old),
+        name: if is_connect {
+            &write.name
+        } else {
+            name_of(object, old)
+        },
         user: context.requester(),
         authorizer: &context.authorizer,
         dry_run: context.admission.dry_run,
@@ -274,8 +302,12 @@ fn run_mutating(
     old: Option<&Value>,
 ) -> Result<(Option<Value>, Vec<String>), StatusError> {
     let attrs = admission_request(write, context, object, old);
-    let apply =
-        |present: &Value, patch: &Value| readmit::patched(write, context, present, old, patch);
+    let apply = |present: &Value, patch: &Value| match attrs.operation {
+        "CONNECT" => Err(StatusError::internal(
+            "a webhook may not change the options of a connection",
+        )),
+        _ => readmit::patched(write, context, present, old, patch),
+    };
     with_dispatch(
         staged,
         context,

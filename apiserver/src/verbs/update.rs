@@ -81,6 +81,7 @@ pub(crate) fn replace(
     if write.subresource.is_empty() {
         special::secret::login::admit(staged, write, context, &mut new, Some(old))?;
         special::pool::check(staged, resource, &new, Some(old))?;
+        special::service::admit(staged, write, context, &mut new, Some(old))?;
     }
     warnings.extend(hooks::validate(staged, write, context, &new, Some(old))?);
     warnings.extend(deletion_warning(write, old, &new, context));
@@ -140,8 +141,8 @@ pub(crate) fn merge(
             if write.resource.special == SpecialKind::Csr {
                 special::csr::on_status(write, old, new, context)?;
             }
-            if write.resource.special == SpecialKind::Service {
-                special::service::complete_status(new);
+            if write.is_service() {
+                strategy::network::service::fill_condition_times(new);
             }
         }
         "resize" | "ephemeralcontainers" => {

@@ -74,6 +74,9 @@ pub(crate) fn put(
             family.prune(&mut object);
         }
     }
+    if write.is_service() {
+        crate::special::service::claims::record(staged, key, &object, context.now);
+    }
     staged.put(key, object);
     Ok(())
 }

@@ -512,9 +512,8 @@ fn invalid_configs() -> [(&'static str, Value, &'static str); 8] {
     [
         (
             "/clientConfig",
-            json!({"service": {"name": "s", "namespace": "n"}}),
-            "spec.conversion.webhookClientConfig.service: Forbidden: service references are not \
-             supported",
+            json!({"service": {"name": "s", "namespace": "n", "port": 0}}),
+            "spec.conversion.webhookClientConfig.service.port: Invalid value: 0: must be between",
         ),
         (
             "/clientConfig",

@@ -28,6 +28,7 @@ mod reviews;
 mod revocations;
 mod rig;
 mod rotation;
+mod services;
 mod snapshots;
 mod tenants;
 mod tokens;

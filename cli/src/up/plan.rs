@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use apiserver::ClusterIpRange;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{CliError, CliResult};
@@ -26,6 +27,9 @@ pub(crate) struct LocalClusterPlan {
     /// rejoin.
     #[serde(default)]
     pub(crate) formed: bool,
+    /// The range of cluster IPs. `None` in plans saved by releases without it.
+    #[serde(default)]
+    pub(crate) service_cidr: Option<ClusterIpRange>,
 }
 
 /// A server replica.
@@ -104,6 +108,15 @@ impl LocalClusterPlan {
         Ok(plan)
     }
 
+    /// Chooses the range of cluster IPs, once. Without root an agent must listen on them, which it can
+    /// only do on loopback addresses. The range is random, so that clusters on one host rarely meet.
+    pub(crate) fn choose_service_cidr(&mut self, is_root: bool, random: u128) {
+        // 127.0.0.0/16 has the addresses that hosts use themselves.
+        let loopback = format!("127.{}.0.0/16", 1 + random % 254).parse().ok();
+        let range = loopback.filter(|_| !is_root).unwrap_or_default();
+        self.service_cidr.get_or_insert(range);
+    }
+
     /// Returns every port of the plan.
     pub(crate) fn ports(&self) -> BTreeSet<u16> {
         let replicas = self.replicas.iter().flat_map(|r| [r.api, r.peer, r.mesos]);
@@ -159,6 +172,16 @@ mod tests {
             plan.initial_cluster(),
             "s1=127.0.0.1:7444,s2=127.0.0.1:7446,s3=127.0.0.1:7448"
         );
+    }
+
+    #[test]
+    fn the_range_of_services_is_chosen_once() {
+        for (is_root, expected) in [(true, "10.96.0.0/16"), (false, "127.1.0.0/16")] {
+            let mut plan = LocalClusterPlan::default();
+            plan.choose_service_cidr(is_root, 254);
+            plan.choose_service_cidr(!is_root, 7);
+            assert_eq!(plan.service_cidr.unwrap().to_string(), expected);
+        }
     }
 
     #[test]

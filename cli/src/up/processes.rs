@@ -169,6 +169,9 @@ fn server_command(
         format!("127.0.0.1:{}", replica.mesos).into(),
     );
     flag("--agent-timeout", settings.agent_timeout.clone().into());
+    if let Some(range) = plan.service_cidr {
+        flag("--service-cidr", range.to_string().into());
+    }
     let mut env = vec![(MALLOC_ARENA_ENV.0, MALLOC_ARENA_ENV.1.to_owned())];
     let lost = was_formed(layout) && !data.join("store").exists();
     let others = || (0..plan.replicas.len()).find(|&i| plan.replicas[i].name != replica.name);

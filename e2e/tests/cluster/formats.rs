@@ -50,6 +50,7 @@ fn check_opens(format: &str, task: &str, output: &str) {
         assert_objects_unchanged(&client, &expected).await?;
         assert_eq!(log(&client, task).await?, output);
         wait_for_nodes(&client).await?;
+        wait_for_cluster_ips(&client).await?;
         write(&client).await?;
         up.stop().await?;
 
@@ -84,6 +85,22 @@ async fn wait_for_nodes(client: &Client) -> TestResult<()> {
             count("/apis/stoa.dev/v1/agents").await?,
         );
         error::ensure(counts.0 == counts.1, || format!("{counts:?}"))
+    })
+    .await
+}
+
+/// Services that were stored before Stoa assigned cluster IPs get theirs.
+async fn wait_for_cluster_ips(client: &Client) -> TestResult<()> {
+    wait::until("a cluster IP for each Service", TIMEOUT, async || {
+        let list = connect::get_json(client, "/api/v1/services").await?;
+        let is_complete = |service: &Value| {
+            let address = service["spec"]["clusterIP"].as_str().unwrap_or_default();
+            address.contains('.') != (service["metadata"]["name"] == "headless")
+        };
+        error::ensure(
+            list["items"].as_array().unwrap().iter().all(is_complete),
+            || list.to_string(),
+        )
     })
     .await
 }
@@ -134,8 +151,25 @@ async fn assert_objects_unchanged(client: &Client, expected: &Fingerprints) -> T
 fn fingerprint_entry(kind: &str, object: &DynamicObject) -> (String, String) {
     let namespace = object.namespace().unwrap_or_default();
     let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
-    let object = fingerprint(object);
+    let object = match kind {
+        "Service" => fingerprint(&without_assigned_addresses(object)),
+        _ => fingerprint(object),
+    };
     (format!("{kind}\t{namespace}\t{name}\t{uid}"), object)
+}
+
+/// Returns a Service as releases without cluster IPs stored it.
+fn without_assigned_addresses(service: &DynamicObject) -> DynamicObject {
+    let mut service = service.clone();
+    let is_headless =
+        service.name_any() == "kubernetes" || service.data["spec"]["clusterIP"] == "None";
+    let spec = service.data["spec"].as_object_mut().unwrap();
+    spec.retain(|name, _| !name.starts_with("clusterIP") && !name.starts_with("ipFamil"));
+    if is_headless {
+        spec.insert("clusterIP".into(), json!("None"));
+        spec.insert("clusterIPs".into(), json!(["None"]));
+    }
+    service
 }
 
 /// Hashes the user-written fields: spec, data, subjects and labels, without the scheduler's

@@ -54,6 +54,7 @@ const TABLES: &[LayerTable] = &[
                 "cluster_counts",
                 "members",
                 "backup",
+                "service_ranges",
                 "call",
             ],
             &["pki", "vault", "rbac"],

@@ -13,7 +13,7 @@ pub mod review;
 
 pub mod rbac;
 
-mod service;
+mod network;
 
 pub mod pod;
 
@@ -49,7 +49,6 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
             config_map(),
             secret(),
             service_account(),
-            service::service(),
             lease(),
             definition(),
         ];
@@ -60,6 +59,7 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
         let all = all.chain(rbac::descriptors());
         let all = all.chain(admission::descriptors());
         let all = all.chain(certificates::descriptors());
+        let all = all.chain(network::descriptors());
         let all = all.chain([budget::budget()]);
         let all = all.chain(review::descriptors());
         all.map(Arc::new).collect()

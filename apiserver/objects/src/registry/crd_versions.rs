@@ -13,7 +13,7 @@ use store::KvItem;
 
 use super::ResourceDescriptor;
 use crate::object;
-use crate::webhook::ConversionWebhook;
+use crate::webhook::WebhookClientConfig;
 
 /// All versions of a CRD, whether served or not.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub struct CrdVersions {
     /// True if any version has defaults or prunes unknown fields.
     prunes_or_defaults: bool,
     /// The conversion webhook, or `None` if the versions differ only in their apiVersion.
-    pub webhook: Option<Arc<ConversionWebhook>>,
+    pub webhook: Option<Arc<WebhookClientConfig>>,
     /// Objects written after this revision have all current defaults and no unknown fields.
     pub since: Option<u64>,
 }
@@ -39,7 +39,11 @@ struct CrdVersion {
 impl CrdVersions {
     /// Collects the versions in a CRD's spec, with their conversion webhook.
     #[must_use]
-    pub fn from_spec(spec: &Value, webhook: Option<ConversionWebhook>, since: Option<u64>) -> Self {
+    pub fn from_spec(
+        spec: &Value,
+        webhook: Option<WebhookClientConfig>,
+        since: Option<u64>,
+    ) -> Self {
         let versions = spec["versions"].as_array().map_or(&[][..], Vec::as_slice);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let group = text(&spec["group"]);
@@ -150,7 +154,7 @@ impl ResourceDescriptor {
 
     /// Returns the resource's conversion webhook, if any.
     #[must_use]
-    pub fn webhook(&self) -> Option<&Arc<ConversionWebhook>> {
+    pub fn webhook(&self) -> Option<&Arc<WebhookClientConfig>> {
         self.crd_versions.as_ref()?.webhook.as_ref()
     }
 

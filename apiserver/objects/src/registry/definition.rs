@@ -22,7 +22,7 @@ use crate::metadata;
 use crate::rules::ValidationRules;
 use crate::status::StatusCause;
 use crate::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
-use crate::webhook::ConversionWebhook;
+use crate::webhook::WebhookClientConfig;
 
 pub use check::spec as check_spec;
 
@@ -48,7 +48,7 @@ pub fn descriptors(definition: &Value, crd_revision: Option<u64>) -> Vec<Resourc
     let crd_versions = (spec["group"] != manifests::kinds::GROUP).then(|| {
         Arc::new(CrdVersions::from_spec(
             spec,
-            ConversionWebhook::from_spec(spec),
+            WebhookClientConfig::from_spec(spec),
             crd_revision,
         ))
     });
@@ -183,7 +183,6 @@ fn subresources(group: &str, kind: &str, version: &Value) -> Subresources {
         | SpecialKind::Secret
         | SpecialKind::Event
         | SpecialKind::Admission
-        | SpecialKind::Service
         | SpecialKind::Lease
         | SpecialKind::Definition
         | SpecialKind::Rbac

@@ -26,6 +26,7 @@ use crate::pki::{
     CaRotation, CaRotationProgress, CaRotationStage, CertAndKey, ClusterCa, CredentialFiles,
     PkiError, ReloadableTls, TrustState, lagging_servers, token_lifetime_s,
 };
+use crate::service_ranges::{API_SERVICE, ServiceRanges};
 
 /// The polling interval. One pass reads a few keys from memory. After a join token is used, its
 /// file holds a new one within this time.
@@ -174,9 +175,18 @@ impl CertRotator {
         }
     }
 
-    /// Renews the credentials that expire soon.
+    /// Renews the credentials that expire soon, or lack the address of the Service `kubernetes`.
     async fn renew(&mut self, now_s: u64) -> Result<(), PkiError> {
         let trust = self.context.cas.current();
+        let ranges = ServiceRanges::stored(&self.context.store().view());
+        let address = ranges.and_then(|ranges| ranges.cidr.system_address(API_SERVICE));
+        if let Some(name) = address
+            .map(|own| own.to_string())
+            .filter(|name| !self.files.sans.contains(name))
+        {
+            self.files.sans.push(name);
+            self.validity = None;
+        }
         if is_renewal_due(self.validity, now_s) {
             self.reissue((*trust).clone(), now_s).await?;
             tracing::info!("renewed this server's certificate and kubeconfig");

@@ -13,9 +13,10 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use manifests::kinds::GROUP;
+use objects::params::Params;
 use objects::status::{GroupResource, StatusError};
 use objects::task_subresources::SESSION_SUBRESOURCES;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::copy_bidirectional;
 
 use super::resources::RequestInfo;
@@ -24,6 +25,8 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
+use crate::engine::connect::ConnectRequest;
+use crate::special::pod::is_pod_task;
 
 /// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
@@ -51,6 +54,18 @@ pub(crate) async fn handle(
     // These errors come first: kubectl retries a refused WebSocket with SPDY, and shows only the
     // second error.
     let task = agent_proxy::get_task(context, &info, name).await?;
+    // The Task of a Pod must not be a way around the webhooks for Pods.
+    if is_pod_task(&task) {
+        let admitted = context.engine.admit_connect(ConnectRequest {
+            user: &info.user,
+            plural: "pods",
+            namespace: info.path.namespace.as_deref(),
+            name,
+            subresource,
+            options: session_options(subresource, &info.params),
+        });
+        Box::pin(admitted).await?;
+    }
     let agent = agent_proxy::task_agent(&task, name)?;
     if info.path.is_pod() && subresource == "exec" {
         pod_container::check_running(&task, &info.params)?;
@@ -99,6 +114,29 @@ pub(crate) async fn handle(
     Ok(response)
 }
 
+/// Returns the query as the object that admission sees.
+fn session_options(subresource: &str, params: &Params) -> Value {
+    let all = |key: &'static str| {
+        let pairs = params.others.iter().filter(move |(own, _)| own == key);
+        pairs.map(|(_, value)| value.as_str())
+    };
+    if subresource == "portforward" {
+        let ports = all("ports").flat_map(|list| list.split(','));
+        let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+        return json!({"kind": "PodPortForwardOptions", "ports": ports});
+    }
+    let container = params.other("container").unwrap_or_default();
+    let mut options = json!({"kind": "PodAttachOptions", "container": container});
+    for flag in ["stdin", "stdout", "stderr", "tty"] {
+        options[flag] = params.flag(flag).into();
+    }
+    if subresource == "exec" {
+        options["kind"] = "PodExecOptions".into();
+        options["command"] = all("command").collect();
+    }
+    options
+}
+
 /// Copies bytes in both directions with backpressure, so a slow reader costs no memory.
 async fn splice(client: Upgraded, agent: Upgraded) {
     let (mut client, mut agent) = (TokioIo::new(client), TokioIo::new(agent));
@@ -138,8 +176,6 @@ fn forwarded_headers(client: &HeaderMap) -> HeaderMap {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::edge::transport::request_info::{self, PathTarget};
 

@@ -1,5 +1,11 @@
-//! `.../pods/NAME[:PORT]/proxy/PATH`: passes an HTTP request to a port of a Pod. It goes through the
-//! agent's port forwarding, so the server needs no route to the Pod.
+//! `.../pods/[SCHEME:]NAME[:PORT]/proxy/PATH`, and the same for Services: passes an HTTP request to a
+//! port of a Pod. It goes through the agent's port forwarding, so the server needs no route to the Pod.
+
+mod forward;
+
+mod links;
+
+mod tls;
 
 use std::sync::Arc;
 
@@ -7,21 +13,27 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use client::channel::{ChannelFrame, PROTOCOLS};
-use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use manifests::kinds::Task;
-use objects::status::StatusError;
+use objects::keys;
+use objects::status::{GroupResource, StatusError};
 use serde::Deserialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio_tungstenite::tungstenite::handshake::client::generate_key;
+use serde_json::json;
+use tokio_util::either::Either;
 
 use super::agent_proxy;
 use super::resources::RequestInfo;
+use crate::ambient;
 use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+use crate::engine::connect::ConnectRequest;
+use crate::engine::service_backends::{self, PortForwarder, TaskPort};
+use crate::read::ReadRevision;
 
-const BUFFER_BYTES: usize = 32 << 10;
+/// The number of segments in `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
+const PREFIX_SEGMENTS: usize = 7;
 
 /// Headers that belong to the connection to the API server or that carry its credentials. The Pod
 /// neither receives nor sets them.
@@ -39,55 +51,61 @@ const DROPPED: [HeaderName; 7] = [
 pub(super) async fn handle(
     context: &Arc<ApiContext>,
     info: RequestInfo,
-    mut request: Request,
+    request: Request,
 ) -> Result<Response, StatusError> {
     let target = info.path.name.as_deref().unwrap_or_default();
-    let (name, port) = match target.split(':').collect::<Vec<_>>()[..] {
-        [name] => (name, ""),
-        [name, port] | ["http" | "", name, port] => (name, port),
+    let (is_tls, name, port) = match target.split(':').collect::<Vec<_>>()[..] {
+        [name] => (false, name, ""),
+        [name, port] | ["http" | "", name, port] => (false, name, port),
+        ["https", name, port] => (true, name, port),
         _ => {
             return Err(StatusError::bad_request(
-                "write NAME or NAME:PORT; the proxy speaks only plain HTTP to a Pod",
+                "write NAME, NAME:PORT or https:NAME:PORT",
             ));
         }
     };
-    let stored = agent_proxy::get_task(context, &info, name).await?;
-    let task = Task::deserialize(&stored).map_err(StatusError::internal)?;
-    let port = resolve_port(&task, port)
-        .ok_or_else(|| StatusError::bad_request(format!("pod {name:?} has no port {port:?}")))?;
-    let path = format!(
-        "/v1/tasks/{}/0/portforward?ports={port}",
-        task.metadata.uid.unwrap_or_default()
-    );
-    let stream = connect(
-        context,
-        &info,
-        agent_proxy::task_agent(&stored, name)?,
-        &path,
-    )
-    .await?;
-    let failed = |error: hyper::Error| {
-        StatusError::unavailable(format!(
-            "port {port} of pod {name:?} does not respond: {error}"
-        ))
+    let (prefix, path) = split_path(request.uri().path());
+    let query = request.uri().query().map(|query| format!("?{query}"));
+    let query = query.unwrap_or_default();
+    let kind = if info.path.is_pod() {
+        "PodProxyOptions"
+    } else {
+        "ServiceProxyOptions"
     };
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(failed)?;
-    tokio::spawn(connection);
-    *request.uri_mut() = pod_uri(request.uri())
-        .parse()
-        .map_err(StatusError::internal)?;
-    *request.version_mut() = http::Version::HTTP_11;
-    strip(request.headers_mut());
-    request
-        .headers_mut()
-        .insert(header::HOST, HeaderValue::from_static("localhost"));
-    let response =
-        tokio::time::timeout(context.limits.request_timeout, sender.send_request(request)).await;
+    let admitted = context.engine.admit_connect(ConnectRequest {
+        user: &info.user,
+        plural: &info.path.resource,
+        namespace: info.path.namespace.as_deref(),
+        name,
+        subresource: "proxy",
+        options: json!({"kind": kind, "path": path}),
+    });
+    Box::pin(admitted).await?;
+    let to = match info.path.is_pod() {
+        true => pod_port(context, &info, name, port).await?,
+        false => service_port(context, &info, name, port).await?,
+    };
+    if path.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
+        // Relative links in the page would otherwise lead out of the proxy.
+        let location = HeaderValue::try_from(format!("{prefix}/{query}"));
+        let mut moved = response::text(301, "");
+        moved
+            .headers_mut()
+            .insert(header::LOCATION, location.map_err(StatusError::internal)?);
+        return Ok(moved);
+    }
+    let uri = format!("/{}{query}", path.strip_prefix('/').unwrap_or(&path));
+    let sent = Box::pin(send(context, (&to, is_tls), &uri, request));
+    let response = tokio::time::timeout(context.limits.request_timeout, sent).await;
     let response = response
-        .map_err(|_late| StatusError::timeout(format!("pod {name:?} did not respond in time")))?;
-    let (mut head, body) = response.map_err(failed)?.into_parts();
+        .map_err(|_late| StatusError::timeout(format!("{name:?} did not respond in time")))?;
+    let response = response.map_err(|error| {
+        StatusError::unavailable(format!(
+            "port {} of {name:?} does not respond: {error}",
+            to.port
+        ))
+    })?;
+    let (mut head, body) = response.into_parts();
     strip(&mut head.headers);
     // A browser must not run a Pod's scripts with the API server's origin.
     head.headers.insert(
@@ -95,40 +113,82 @@ pub(super) async fn handle(
         HeaderValue::from_static("sandbox"),
     );
     let guard = context.reauthorizer.register(info.grant);
-    Ok(Response::from_parts(
-        head,
-        Body::new(guard.wrap(body, |_| Bytes::new())),
-    ))
+    let body = Body::new(guard.wrap(body, |_| Bytes::new()));
+    let body = links::rewrite(&prefix, &mut head.headers, body);
+    Ok(Response::from_parts(head, body))
 }
 
-/// Resolves a number or a name. Without either, the Pod's first port is used, or else 80. On the
-/// host's network only the Pod's own ports are reachable.
-fn resolve_port(task: &Task, text: &str) -> Option<i32> {
-    let ports = task.status.as_ref().map_or(&[][..], |run| &run.ports);
-    let mut declared = ports.iter().filter(|port| {
-        text.is_empty()
-            || port.name.as_deref() == Some(text)
-            || text.parse() == Ok(port.container_port)
-    });
-    let other = if text.is_empty() {
-        Some(80)
-    } else {
-        text.parse::<u16>().ok().map(i32::from)
+async fn pod_port(
+    context: &ApiContext,
+    info: &RequestInfo,
+    name: &str,
+    port: &str,
+) -> Result<TaskPort, StatusError> {
+    let stored = agent_proxy::get_task(context, info, name).await?;
+    let task = Task::deserialize(&stored).map_err(StatusError::internal)?;
+    let agent = agent_proxy::task_agent(&stored, name)?;
+    let port = service_backends::resolve_task_port(&task, port)
+        .ok_or_else(|| StatusError::bad_request(format!("pod {name:?} has no port {port:?}")))?;
+    TaskPort::new(&context.store().view(), &task, port)
+        .ok_or_else(|| StatusError::unavailable(format!("agent {agent:?} no longer exists")))
+}
+
+/// The server never dials an endpoint itself, or a tenant could reach whatever the server can.
+async fn service_port(
+    context: &ApiContext,
+    info: &RequestInfo,
+    name: &str,
+    port: &str,
+) -> Result<TaskPort, StatusError> {
+    let view = context.engine.view(ReadRevision::Latest).await?;
+    let namespace = info.path.namespace.as_deref().unwrap_or_default();
+    view.revision_of(&keys::object("", "services", Some(namespace), name))
+        .ok_or_else(|| StatusError::not_found(&GroupResource::new("", "services"), name))?;
+    let backend = service_backends::choose(&view, (namespace, name), port, ambient::random_u32());
+    backend
+        .map_err(StatusError::unavailable)?
+        .task
+        .ok_or_else(|| {
+            StatusError::unavailable(format!(
+                "the endpoint of service {name:?} is not a port of a Pod or Task in its namespace"
+            ))
+        })
+}
+
+async fn send(
+    context: &ApiContext,
+    (to, is_tls): (&TaskPort, bool),
+    uri: &str,
+    mut request: Request,
+) -> Result<http::Response<Incoming>, tower::BoxError> {
+    let stream = context.agents.forward(to).await?;
+    let stream = match is_tls {
+        true => Either::Left(tls::connect(stream).await?),
+        false => Either::Right(stream),
     };
-    let other = other.filter(|_| !manifests::ports::uses_host_network(&task.spec));
-    declared.next().map(|port| port.container_port).or(other)
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    *request.uri_mut() = uri.parse()?;
+    *request.version_mut() = http::Version::HTTP_11;
+    let headers = request.headers_mut();
+    strip(headers);
+    // The links of a compressed page could not be rewritten.
+    headers.remove(header::ACCEPT_ENCODING);
+    headers.insert(header::HOST, HeaderValue::from_static("localhost"));
+    Ok(sender.send_request(request).await?)
 }
 
-/// Returns the path after `/proxy`, and the query.
-fn pod_uri(uri: &http::Uri) -> String {
-    // `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy` has seven segments.
-    let rest = uri.path().splitn(9, '/').nth(8).unwrap_or_default();
-    format!(
-        "/{rest}{}",
-        uri.query()
-            .map(|query| format!("?{query}"))
-            .unwrap_or_default()
-    )
+/// Splits a path after `/proxy`. Repeated slashes before that do not count, as in routing.
+fn split_path(path: &str) -> (String, String) {
+    let (mut prefix, mut rest) = (String::new(), path);
+    for _ in 0..PREFIX_SEGMENTS {
+        let start = rest.trim_start_matches('/');
+        let (segment, after) = start.split_at(start.find('/').unwrap_or(start.len()));
+        prefix = format!("{prefix}/{segment}");
+        rest = after;
+    }
+    (prefix, rest.to_owned())
 }
 
 fn strip(headers: &mut HeaderMap) {
@@ -140,74 +200,17 @@ fn strip(headers: &mut HeaderMap) {
     }
 }
 
-/// Opens a forwarded TCP connection through the agent.
-async fn connect(
-    context: &ApiContext,
-    info: &RequestInfo,
-    agent: &str,
-    path: &str,
-) -> Result<DuplexStream, StatusError> {
-    let key = HeaderValue::try_from(generate_key()).map_err(StatusError::internal)?;
-    let headers = HeaderMap::from_iter([
-        (header::CONNECTION, HeaderValue::from_static("Upgrade")),
-        (header::UPGRADE, HeaderValue::from_static("websocket")),
-        (
-            header::SEC_WEBSOCKET_PROTOCOL,
-            HeaderValue::from_static(PROTOCOLS[0]),
-        ),
-        (header::SEC_WEBSOCKET_KEY, key),
-    ]);
-    let response = agent_proxy::call_agent(context, info, agent, (path, &headers)).await?;
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Err(StatusError::unavailable(
-            agent_proxy::error_text(response.into_body()).await,
-        ));
-    }
-    let upgraded = hyper::upgrade::on(response)
-        .await
-        .map_err(StatusError::internal)?;
-    let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-    tokio::spawn(relay(socket::connect(upgraded).await, far));
-    Ok(near)
-}
-
-/// Copies between the data channel and the stream until either closes.
-async fn relay((mut writer, mut reader): (WebSocketWriter, WebSocketReader), stream: DuplexStream) {
-    let (mut input, mut output) = tokio::io::split(stream);
-    let upload = async {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        while let count @ 1.. = input.read(&mut buffer).await.ok()? {
-            writer
-                .send_frame(&ChannelFrame::Data(
-                    0,
-                    Bytes::copy_from_slice(&buffer[..count]),
-                ))
-                .await?;
-        }
-        Some(())
-    };
-    let download = async {
-        // The first message on the data channel and on the error channel is the port number.
-        reader.recv_frame().await.and(reader.recv_frame().await)?;
-        while let ChannelFrame::Data(0, bytes) = reader.recv_frame().await? {
-            output.write_all(&bytes).await.ok()?;
-        }
-        Some(())
-    };
-    tokio::select! {
-        _ = upload => {}
-        _ = download => {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_pod_gets_its_path_and_no_credentials() {
-        let uri = "/api/v1/namespaces/a/pods/p:80/proxy/x/y%20z/?q=1".parse();
-        assert_eq!(pod_uri(&uri.unwrap()), "/x/y%20z/?q=1");
+        let prefix = "/api/v1/namespaces/a/pods/p:80/proxy";
+        for path in ["", "/", "/x//y%20z/"] {
+            let found = split_path(&format!("/{prefix}{path}"));
+            assert_eq!(found, (prefix.to_owned(), path.to_owned()));
+        }
         let names = ["authorization", "cookie", "impersonate-user", "accept"];
         let header = |name| (HeaderName::from_static(name), HeaderValue::from_static("x"));
         let mut headers = HeaderMap::from_iter(names.map(header));

@@ -36,7 +36,9 @@ pub(crate) async fn handle(
     request: Request,
 ) -> Result<Response, StatusError> {
     let user = user.ok_or_else(StatusError::unauthorized)?;
-    let params = Params::parse(request.uri().query().unwrap_or_default())?;
+    // The query of a proxied request belongs to the Pod.
+    let query = request.uri().query().filter(|_| !path.is_proxy());
+    let params = Params::parse(query.unwrap_or_default())?;
     let gr = GroupResource::new(&path.group, &path.resource);
     let verb = request_info::verb(request.method(), &path, params.watch)
         .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;

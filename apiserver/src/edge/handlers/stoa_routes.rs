@@ -70,12 +70,8 @@ pub(crate) fn serves(path: &ResourcePath) -> bool {
         || agent_proxy::subresource(path).is_some()
         || exec::required_verb(path).is_some()
         || usage::serves(path)
-        || is_pod_proxy(path)
+        || path.is_proxy()
         || top::serves(path)
-}
-
-fn is_pod_proxy(path: &ResourcePath) -> bool {
-    path.is_pod() && path.subresource.as_deref() == Some("proxy")
 }
 
 fn is_token_request(path: &ResourcePath) -> bool {
@@ -106,12 +102,12 @@ pub(crate) async fn handle(
     if top::serves(path) {
         return top::handle(context, &info).await;
     }
-    // Only tasks and Pods are namespaced. A permission in a namespace must not grant access to the other
-    // endpoints.
-    if path.namespace.is_some() != (path.resource == "tasks" || path.is_pod()) {
+    // Only tasks, Pods and Services are namespaced. A permission in a namespace must not grant access
+    // to the other endpoints.
+    if path.namespace.is_some() != (path.resource == "tasks" || path.is_pod() || path.is_proxy()) {
         return Err(StatusError::no_such_resource());
     }
-    if is_pod_proxy(path) {
+    if path.is_proxy() {
         return pod_proxy::handle(context, info, request).await;
     }
     if let Some(subresource) = agent_proxy::subresource(path).filter(|one| one.verb == info.verb) {

@@ -65,6 +65,12 @@ impl ResourcePath {
         (&*self.group, &*self.version, &*self.resource) == ("", "v1", "pods")
     }
 
+    /// True for a path through the proxy of a Pod or a Service.
+    pub(crate) fn is_proxy(&self) -> bool {
+        let is_service = (&*self.group, &*self.version, &*self.resource) == ("", "v1", "services");
+        (self.is_pod() || is_service) && self.subresource.as_deref() == Some("proxy")
+    }
+
     /// Returns the subresource of a Task or a Pod. Both are served by the Task's agent.
     pub(crate) fn task_subresource(&self) -> Option<&str> {
         let is_task = (&*self.group, &*self.version, &*self.resource) == (GROUP, VERSION, "tasks");
@@ -128,8 +134,8 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> PathTarget {
         [] => (None, rest),
         [name, rest @ ..] => (Some((*name).to_owned()), rest),
     };
-    // The rest of a path through a Pod's proxy belongs to the Pod.
-    let rest = if *resource == "pods" && rest.first() == Some(&"proxy") {
+    // The rest of a path through a proxy belongs to the Pod.
+    let rest = if matches!(*resource, "pods" | "services") && rest.first() == Some(&"proxy") {
         &rest[..1]
     } else {
         rest
@@ -171,6 +177,7 @@ pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<
         Method::GET | Method::HEAD if watch || path.watch => Some("watch"),
         Method::GET | Method::HEAD if named => Some("get"),
         Method::GET | Method::HEAD => Some("list"),
+        Method::OPTIONS if path.is_proxy() => Some("get"),
         Method::POST => Some("create"),
         Method::PUT => Some("update"),
         Method::PATCH => Some("patch"),

@@ -26,10 +26,10 @@ use crate::call::{Annotations, RequestVerb, ResourceCall};
 type BeforeResponse = Arc<Mutex<Option<BoxFuture<'static, ()>>>>;
 
 /// A webhook server that records its requests and responds according to the path.
-struct TestWebhookServer {
-    url: String,
-    ca_bundle: String,
-    received: Arc<Mutex<Vec<Value>>>,
+pub(super) struct TestWebhookServer {
+    pub(super) url: String,
+    pub(super) ca_bundle: String,
+    pub(super) received: Arc<Mutex<Vec<Value>>>,
     meanwhile: BeforeResponse,
 }
 
@@ -76,7 +76,9 @@ fn converted(request: &Value) -> Value {
 }
 
 async fn serve(received: Arc<Mutex<Vec<Value>>>, meanwhile: BeforeResponse) -> TestWebhookServer {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let made =
+        rcgen::generate_simple_self_signed(["localhost", "hook.default.svc"].map(String::from))
+            .unwrap();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ServerConfig::builder_with_provider(provider)
@@ -135,7 +137,7 @@ async fn serve(received: Arc<Mutex<Vec<Value>>>, meanwhile: BeforeResponse) -> T
 }
 
 impl TestWebhookServer {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         serve(Arc::default(), Arc::default()).await
     }
 
@@ -184,7 +186,7 @@ impl TestWebhookServer {
                "webhooks": hooks.collect::<Vec<_>>()})
     }
 
-    async fn validating(&self, fixture: &EngineFixture, paths: &[&str], more: Value) {
+    pub(super) async fn validating(&self, fixture: &EngineFixture, paths: &[&str], more: Value) {
         let own = self.configuration("ValidatingWebhookConfiguration", "v", paths, &more);
         fixture
             .create("validatingwebhookconfigurations", own)
@@ -576,7 +578,7 @@ async fn invalid_configurations_are_rejected() {
             "rules": [{"operations": ["EAT"], "apiGroups": ["*", "a"], "apiVersions": ["v1"], "resources": []}],
         }, {
             "name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v2"],
-            "clientConfig": {"service": {"name": "s", "namespace": "n"}},
+            "clientConfig": {"service": {"name": "s", "namespace": "n", "path": "x"}},
         }],
     });
     let failure = fixture
@@ -593,7 +595,7 @@ async fn invalid_configurations_are_rejected() {
         "webhooks[0].clientConfig.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; desired format: https://host[/path]",
         "webhooks[0].clientConfig.url: Invalid value: \"z\": query parameters are not permitted in the URL",
         "webhooks[1].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1",
-        "webhooks[1].clientConfig.service: Forbidden: service references are not supported",
+        "webhooks[1].clientConfig.service.path: Invalid value: \"x\": must start with a '/'",
     ] {
         assert!(failure.message().contains(text), "{text}\n{failure}");
     }

@@ -2,7 +2,7 @@
 
 use manifests::names;
 use objects::status::StatusCause;
-use objects::webhook::check_client_config;
+use objects::webhook::{check_client_config, default_port};
 use serde_json::{Value, json};
 
 use super::{
@@ -23,6 +23,7 @@ pub(super) fn complete(object: &mut Value, mutating: bool) {
         if mutating {
             set_default(hook, "reinvocationPolicy", json!("Never"));
         }
+        default_port(hook.get_mut("clientConfig"));
         matching::complete(hook, &["rules"]);
     }
 }

@@ -45,22 +45,27 @@ pub(super) fn missing_permissions(
         let denied = needs.filter(|(permission, _)| !may_use(namespace, context, permission));
         denied.map(move |(permission, field)| format!("{path}.{field} needs {permission}"))
     });
-    let (missing, user) = (join_findings(missing)?, &context.requester().name);
-    Some(format!(
+    Some(denial(&join_findings(missing)?, namespace, context))
+}
+
+/// Completes the findings to a message that says how the permissions are granted.
+pub(crate) fn denial(missing: &str, namespace: &str, context: &WriteContext<'_>) -> String {
+    let user = &context.requester().name;
+    format!(
         "{missing}, which user {user:?} may not use in namespace {namespace:?}; a role grants it by the verb use on that \
          resource of {GROUP}"
-    ))
+    )
 }
 
 /// The first findings, separated by commas; none if there are none.
-pub(super) fn join_findings(mut findings: impl Iterator<Item = String>) -> Option<String> {
+pub(crate) fn join_findings(mut findings: impl Iterator<Item = String>) -> Option<String> {
     let mut first: Vec<String> = findings.by_ref().take(LISTED_MAX).collect();
     first.extend(findings.next().map(|_| "and more".to_owned()));
     (!first.is_empty()).then(|| first.join(", "))
 }
 
 /// True if the requester has this permission in the namespace.
-pub(super) fn may_use(namespace: &str, context: &WriteContext<'_>, permission: &str) -> bool {
+pub(crate) fn may_use(namespace: &str, context: &WriteContext<'_>, permission: &str) -> bool {
     let attrs = RequestAttributes {
         verb: "use".to_owned(),
         group: GROUP.to_owned(),

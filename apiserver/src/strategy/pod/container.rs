@@ -190,7 +190,7 @@ fn ports(
 }
 
 /// Checks an IANA service name.
-pub(super) fn port_name(name: &str) -> Option<String> {
+pub(in crate::strategy) fn port_name(name: &str) -> Option<String> {
     let has_letter = name.contains(|c: char| c.is_ascii_lowercase());
     let is_valid =
         name.len() <= 15 && has_letter && !name.contains("--") && names::dns_label(name).is_none();

@@ -50,6 +50,11 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
         (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
         (_, "volumes") => json!({"spec": {"agent": "a1", "pool": namespace, "size": "1Mi"}}),
         (_, "services") => json!({"spec": {"ports": [{"port": 80}]}}),
+        (_, "endpointslices") => json!({"addressType": "IPv4"}),
+        (_, "ingresses") => json!({"spec": {"rules": [{"host": format!("{marker}.example")}]}}),
+        (_, "networkpolicies") => {
+            json!({"spec": {"podSelector": {"matchLabels": {"app": "none"}}}})
+        }
         (_, "limitranges") => json!({"spec": {"limits": []}}),
         (_, "poddisruptionbudgets") => json!({"spec": {"maxUnavailable": 1}}),
         (_, "rolebindings") => binding(namespace, "admin"),

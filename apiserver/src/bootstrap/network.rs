@@ -1,0 +1,226 @@
+//! The network objects that the servers maintain: the ranges of Services, the Services `kubernetes`
+//! and `kube-dns`, the endpoints of the former, and the built-in IngressClass. They are stored
+//! directly, because the verbs keep users from writing them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use k8s_openapi::Resource;
+use k8s_openapi::api::core::v1::{Endpoints, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{IngressClass, ServiceCIDR};
+use objects::status::StatusError;
+use objects::{keys, metadata};
+use serde_json::{Value, json};
+
+use crate::engine::ApiEngine;
+use crate::engine::write::WriteRequest;
+use crate::ids::IdSequence;
+use crate::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
+use crate::special::service::claims;
+use crate::staged_txn::StagedTxn;
+use crate::strategy;
+use crate::strategy::network::endpoints::SERVICE_NAME_LABEL;
+use crate::strategy::network::ingress::{BUILT_IN_CLASS, BUILT_IN_CONTROLLER, DEFAULT_ANNOTATION};
+use crate::strategy::network::service::normalize;
+use crate::write::WriteContext;
+
+/// The label that keeps controllers away from the slices of others, and its value in ours.
+const MANAGED_BY: (&str, &str) = (
+    "endpointslice.kubernetes.io/managed-by",
+    "apiserver.stoa.dev",
+);
+
+/// Plans writes that need no verb.
+type DirectPlanner<'a> = dyn Fn(&mut StagedTxn) -> Result<(), StatusError> + Send + Sync + 'a;
+
+/// Commits a plan, unless it changes nothing in this replica's view.
+///
+/// # Errors
+/// The plan fails, or the store cannot commit.
+pub(crate) async fn write_if_changed(
+    engine: &ApiEngine,
+    (now, seed): (Timestamp, u128),
+    plan: &DirectPlanner<'_>,
+) -> Result<(), StatusError> {
+    let mut trial = StagedTxn::new(engine.store().view());
+    plan(&mut trial)?;
+    if trial.writes().next().is_none() {
+        return Ok(());
+    }
+    drop(trial);
+    let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| plan(staged).map(|()| Vec::new());
+    let request = WriteRequest::internal(now, seed);
+    engine.write(&request, &plan).await.map(|_committed| ())
+}
+
+/// Logs that this server's `--service-cidr` has no effect, if so.
+pub(crate) fn warn_if_range_differs(engine: &ApiEngine) {
+    let stored = ServiceRanges::stored(&engine.store().view()).map(|ranges| ranges.cidr);
+    let both = engine.service_flags.cidr.zip(stored);
+    if let Some((flag, stored)) = both.filter(|(flag, stored)| flag != stored) {
+        tracing::warn!(
+            "--service-cidr {flag} is ignored: this cluster's Services use {stored}, which cannot be changed"
+        );
+    }
+}
+
+/// Plans the objects in one transaction.
+#[derive(Debug)]
+pub(crate) struct NetworkObjects<'a> {
+    staged: &'a mut StagedTxn,
+    now: Timestamp,
+    ids: IdSequence,
+}
+
+impl<'a> NetworkObjects<'a> {
+    pub(crate) fn new(staged: &'a mut StagedTxn, (now, seed): (Timestamp, u128)) -> Self {
+        let ids = IdSequence::new(seed);
+        Self { staged, now, ids }
+    }
+
+    /// Ensures everything but the endpoints.
+    ///
+    /// # Errors
+    /// None in practice: the Services are constants.
+    pub(crate) fn ensure(&mut self, flags: ServiceRangeFlags) -> Result<(), StatusError> {
+        let stored = claims::ranges(self.staged);
+        let ranges = flags.applied_to(stored);
+        if stored != Some(ranges) {
+            self.staged.put(&keys::service_ranges(), json!(ranges));
+        }
+        self.ensure_range(ranges);
+        let labels = json!({"component": "apiserver", "provider": "kubernetes"});
+        let ports = json!([{"name": "https", "port": 443}]);
+        self.ensure_service(API_SERVICE, ranges, &labels, &ports)?;
+        let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53}]);
+        self.ensure_service(DNS_SERVICE, ranges, &json!({"k8s-app": "kube-dns"}), &ports)?;
+        // An administrator may change it, to make another class the default.
+        if !self
+            .staged
+            .exists(&key_of::<IngressClass>(None, BUILT_IN_CLASS))
+        {
+            let class = json!({
+                "metadata": {"annotations": {DEFAULT_ANNOTATION: "true"}, "generation": 1},
+                "spec": {"controller": BUILT_IN_CONTROLLER},
+            });
+            self.put::<IngressClass>(None, BUILT_IN_CLASS, class);
+        }
+        Ok(())
+    }
+
+    fn ensure_range(&mut self, ranges: ServiceRanges) {
+        const NAME: &str = "kubernetes";
+        let stored = self.staged.read(&key_of::<ServiceCIDR>(None, NAME));
+        let created = stored.map(|own| metadata::text(&own, "creationTimestamp").to_owned());
+        let ready = json!({
+            "type": "Ready", "status": "True", "reason": "InUse", "message": "Services get their addresses from this range",
+            "lastTransitionTime": created.unwrap_or_else(|| metadata::format_time(self.now)),
+        });
+        let range = json!({
+            "metadata": {"annotations": {"stoa.dev/node-port-range": ranges.node_ports}},
+            "spec": {"cidrs": [ranges.cidr]}, "status": {"conditions": [ready]},
+        });
+        self.put::<ServiceCIDR>(None, NAME, range);
+    }
+
+    fn ensure_service(
+        &mut self,
+        (namespace, name): (&str, &str),
+        ranges: ServiceRanges,
+        labels: &Value,
+        ports: &Value,
+    ) -> Result<(), StatusError> {
+        let spec =
+            json!({"clusterIP": ranges.cidr.system_address((namespace, name)), "ports": ports});
+        let mut service: Service =
+            strategy::decode(&json!({"metadata": {"labels": labels}, "spec": spec}))?;
+        normalize(&mut service);
+        let (key, service) = self.merged::<Service>(Some(namespace), name, json!(service));
+        claims::record(self.staged, &key, &service, self.now);
+        self.put_if_changed(&key, service);
+        Ok(())
+    }
+
+    /// Lists these servers as the endpoints of the Service `kubernetes`. A slice has one set of
+    /// ports, so servers on one host need a slice each.
+    pub(crate) fn ensure_api_endpoints(&mut self, servers: &BTreeSet<SocketAddrV4>) {
+        let (namespace, service) = API_SERVICE;
+        let mut by_port: BTreeMap<u16, Vec<String>> = BTreeMap::new();
+        for server in servers {
+            by_port
+                .entry(server.port())
+                .or_default()
+                .push(server.ip().to_string());
+        }
+        let (mut subsets, mut slices) = (Vec::new(), BTreeSet::new());
+        for (n, (port, addresses)) in by_port.into_iter().enumerate() {
+            let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
+            let each = |one: fn(&String) -> Value| addresses.iter().map(one).collect::<Value>();
+            subsets.push(json!({"addresses": each(|ip| json!({ "ip": ip })), "ports": ports}));
+            let slice = json!({
+                "metadata": {"labels": {SERVICE_NAME_LABEL: service, MANAGED_BY.0: MANAGED_BY.1}},
+                "addressType": "IPv4", "ports": ports,
+                "endpoints": each(|ip| json!({"addresses": [ip], "conditions": {"ready": true}})),
+            });
+            let name = if n == 0 {
+                service.to_owned()
+            } else {
+                format!("{service}-{port}")
+            };
+            self.put::<EndpointSlice>(Some(namespace), &name, slice);
+            slices.insert(key_of::<EndpointSlice>(Some(namespace), &name));
+        }
+        for key in self
+            .staged
+            .keys(&key_of::<EndpointSlice>(Some(namespace), service))
+        {
+            let slice = self.staged.peek::<Value>(&key).unwrap_or_default();
+            if slice["metadata"]["labels"][MANAGED_BY.0] == MANAGED_BY.1 && !slices.contains(&key) {
+                self.staged.remove(&key);
+            }
+        }
+        let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
+        let endpoints = json!({"metadata": {"labels": labels}, "subsets": subsets});
+        self.put::<Endpoints>(Some(namespace), service, endpoints);
+    }
+
+    fn put<T: Resource>(&mut self, namespace: Option<&str>, name: &str, wanted: Value) {
+        let (key, object) = self.merged::<T>(namespace, name, wanted);
+        self.put_if_changed(&key, object);
+    }
+
+    fn put_if_changed(&mut self, key: &Bytes, object: Value) {
+        if self.staged.read(key).is_none_or(|stored| *stored != object) {
+            self.staged.put(key, object);
+        }
+    }
+
+    /// Returns the key and the object to store. It keeps the metadata that others have added.
+    fn merged<T: Resource>(
+        &mut self,
+        namespace: Option<&str>,
+        name: &str,
+        mut wanted: Value,
+    ) -> (Bytes, Value) {
+        let key = key_of::<T>(namespace, name);
+        let mut merged = match self.staged.read(&key) {
+            Some(stored) => stored["metadata"].clone(),
+            None => {
+                json!({"uid": self.ids.uid(), "creationTimestamp": metadata::format_time(self.now)})
+            }
+        };
+        json_patch::merge(&mut merged, &wanted["metadata"]);
+        json_patch::merge(&mut merged, &json!({"name": name, "namespace": namespace}));
+        wanted["metadata"] = merged;
+        wanted["apiVersion"] = T::API_VERSION.into();
+        wanted["kind"] = T::KIND.into();
+        (key, wanted)
+    }
+}
+
+fn key_of<T: Resource>(namespace: Option<&str>, name: &str) -> Bytes {
+    keys::object(T::GROUP, T::URL_PATH_SEGMENT, namespace, name)
+}

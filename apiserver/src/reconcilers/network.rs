@@ -1,0 +1,113 @@
+//! Restores the network objects of `bootstrap/network.rs` when they are changed or deleted, and keeps
+//! the endpoints of the Service `kubernetes` in step with the members of the cluster.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, SocketAddrV4};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use objects::status::StatusError;
+use store::StoreView;
+
+use super::queue::ReconcilerQueue;
+use super::{ObservedChange, ReconcileFuture, StoreReconciler};
+use crate::ambient;
+use crate::bootstrap::network::{NetworkObjects, write_if_changed};
+use crate::engine::ApiEngine;
+use crate::service_ranges::{API_SERVICE, SYSTEM_SERVICES};
+use crate::staged_txn::StagedTxn;
+
+/// How often the host names of servers are resolved again.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct NetworkObjectsReconciler;
+
+impl StoreReconciler for NetworkObjectsReconciler {
+    fn name(&self) -> &'static str {
+        "network objects"
+    }
+
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let (namespace, name) = (
+            change.parts.namespace.unwrap_or_default(),
+            change.parts.name,
+        );
+        let is_ours = match change.parts.plural {
+            "services" => SYSTEM_SERVICES
+                .iter()
+                .any(|(own, _)| *own == (namespace, name)),
+            "endpoints" | "endpointslices" => {
+                namespace == API_SERVICE.0 && name.starts_with(API_SERVICE.1)
+            }
+            "ingressclasses" | "servicecidrs" => change.is_removed,
+            _ => false,
+        };
+        is_ours.then_some(Cow::Borrowed(""))
+    }
+
+    fn all_keys(&self, _view: &StoreView) -> Vec<String> {
+        vec![String::new()]
+    }
+
+    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _all: &'a str) -> ReconcileFuture<'a> {
+        async move {
+            let servers = reachable_servers(engine).await?;
+            let stamp = (ambient::now(), ambient::seed());
+            let plan = |staged: &mut StagedTxn| {
+                let mut objects = NetworkObjects::new(staged, stamp);
+                // Without an address, the last known ones are better than none.
+                if !servers.is_empty() {
+                    objects.ensure_api_endpoints(&servers);
+                }
+                objects.ensure(engine.service_flags)
+            };
+            write_if_changed(engine, stamp, &plan).await
+        }
+        .boxed()
+    }
+
+    fn watch_other_inputs<'a>(
+        &self,
+        engine: &'a ApiEngine,
+        queue: &'a ReconcilerQueue,
+    ) -> BoxFuture<'a, ()> {
+        let (mut members, mut reach) = (engine.store().servers(), engine.store().reachability());
+        async move {
+            loop {
+                tokio::select! {
+                    Ok(()) = members.changed() => {}
+                    Ok(()) = reach.changed() => {}
+                    () = tokio::time::sleep(RESOLVE_INTERVAL) => {}
+                }
+                queue.add(Cow::Borrowed(""));
+            }
+        }
+        .boxed()
+    }
+}
+
+/// Returns the IPv4 addresses of the servers that this one can reach.
+async fn reachable_servers(engine: &ApiEngine) -> Result<BTreeSet<SocketAddrV4>, StatusError> {
+    let mut members = engine.store().members().await?;
+    let unreachable = engine.store().reachability().borrow().unreachable.clone();
+    members.retain(|member| !unreachable.contains(&member.name));
+    let resolved = join_all(members.iter().map(|member| resolve(&member.api_addr))).await;
+    let mut servers: BTreeSet<SocketAddrV4> = resolved.into_iter().flatten().collect();
+    // Many hosts resolve their own name to a loopback address, which is of no use to the others.
+    if servers.iter().any(|server| !server.ip().is_loopback()) {
+        servers.retain(|server| !server.ip().is_loopback());
+    }
+    Ok(servers)
+}
+
+async fn resolve(address: &str) -> Option<SocketAddrV4> {
+    let found = tokio::net::lookup_host(address).await.ok()?;
+    let found = found.filter_map(|address| match address {
+        SocketAddr::V4(address) => Some(address),
+        SocketAddr::V6(_) => None,
+    });
+    found.min_by_key(|address| (address.ip().is_loopback(), *address))
+}

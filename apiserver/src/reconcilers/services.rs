@@ -1,0 +1,108 @@
+//! Gives the Services that servers of earlier releases have stored their addresses, and frees those
+//! of Services that such servers have deleted. Every other write of a Service does both itself.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use objects::keys;
+use objects::status::StatusError;
+use store::StoreView;
+
+use super::{ObservedChange, ReconcileFuture, StoreReconciler};
+use crate::ambient;
+use crate::bootstrap::network::write_if_changed;
+use crate::engine::ApiEngine;
+use crate::special::service::{allocation, claims};
+use crate::staged_txn::StagedTxn;
+
+/// The key of the pass over all records. It sorts before those of the Services, `NAMESPACE/NAME`.
+const RECORDS: &str = "";
+
+#[derive(Debug)]
+pub(super) struct ServiceAdoptionReconciler;
+
+impl StoreReconciler for ServiceAdoptionReconciler {
+    fn name(&self) -> &'static str {
+        "service addresses"
+    }
+
+    fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
+        let parts = &change.parts;
+        let is_service = (parts.group, parts.plural) == ("", "services") && !change.is_removed;
+        let namespace = parts.namespace.filter(|_| is_service)?;
+        Some(format!("{namespace}/{}", parts.name).into())
+    }
+
+    fn all_keys(&self, view: &StoreView) -> Vec<String> {
+        let prefix = keys::resource_prefix("", "services");
+        let names = view.keys(&prefix);
+        let names =
+            names.map(|(key, _)| String::from_utf8_lossy(&key[prefix.len()..]).into_owned());
+        names.chain([RECORDS.to_owned()]).collect()
+    }
+
+    fn reconcile<'a>(&'a self, engine: &'a ApiEngine, item: &'a str) -> ReconcileFuture<'a> {
+        async move {
+            let Some((namespace, name)) = item.split_once('/') else {
+                free_unused(engine).await?;
+                return record_named_values(engine).await;
+            };
+            let key = keys::object("", "services", Some(namespace), name);
+            let now = ambient::now();
+            write(engine, |staged| allocation::adopt(staged, &key, now)).await
+        }
+        .boxed()
+    }
+}
+
+async fn write(
+    engine: &ApiEngine,
+    plan: impl Fn(&mut StagedTxn) -> Result<(), StatusError> + Send + Sync,
+) -> Result<(), StatusError> {
+    // Most plans change nothing, and thousands of them must not keep the thread.
+    tokio::task::yield_now().await;
+    write_if_changed(engine, (ambient::now(), ambient::seed()), &plan).await
+}
+
+async fn free_unused(engine: &ApiEngine) -> Result<(), StatusError> {
+    let addresses = keys::resource_prefix("networking.k8s.io", "ipaddresses");
+    let records: Vec<Bytes> = {
+        let view = engine.store().view();
+        let all = view.keys(&addresses).chain(view.keys(keys::NODE_PORTS));
+        all.map(|(key, _)| key).collect()
+    };
+    for key in records {
+        let plan = |staged: &mut StagedTxn| {
+            if claims::is_in_use(staged, &key) == Some(false) {
+                staged.remove(&key);
+            }
+            Ok(())
+        };
+        write(engine, plan).await?;
+    }
+    Ok(())
+}
+
+/// Records the values that Services name before any is assigned one. Of two Services that name the
+/// same value, the older keeps it.
+async fn record_named_values(engine: &ApiEngine) -> Result<(), StatusError> {
+    let prefix = keys::resource_prefix("", "services");
+    let mut services: Vec<(u64, Bytes)> = {
+        let view = engine.store().view();
+        let all = view.prefix(&prefix);
+        all.map(|item| (item.create_revision, item.key)).collect()
+    };
+    services.sort();
+    let now = ambient::now();
+    for (_, key) in services {
+        let plan = |staged: &mut StagedTxn| {
+            if let Some(service) = staged.read(&key) {
+                claims::record(staged, &key, &service, now);
+            }
+            Ok(())
+        };
+        write(engine, plan).await?;
+    }
+    Ok(())
+}

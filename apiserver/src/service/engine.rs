@@ -1,0 +1,25 @@
+//! Assembles the engine of a server.
+
+use std::sync::Arc;
+
+use store::ReplicatedStore;
+
+use super::Options;
+use crate::edge::handlers::agent_proxy::AgentProxy;
+use crate::engine::ApiEngine;
+use crate::vault::Vault;
+use crate::{authorize, bootstrap};
+
+pub(super) fn build(
+    options: &Options,
+    store: &ReplicatedStore,
+    vault: &Arc<Vault>,
+    agents: &AgentProxy,
+) -> ApiEngine {
+    let mut engine =
+        ApiEngine::new(store.clone(), authorize::policy()).with_vault(Arc::clone(vault));
+    engine.service_flags = options.service_flags;
+    engine.set_port_forwarder(Arc::new(agents.clone()));
+    bootstrap::network::warn_if_range_differs(&engine);
+    engine
+}
