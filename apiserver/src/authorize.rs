@@ -337,9 +337,11 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         request.subresource.as_str(),
     ) {
         (GROUP, "agents", "" | "status") => may_access_own_agent(agent, verb, request),
-        (GROUP, "agents", "heartbeat" | "inventory" | "config" | "mesosaccess") => {
-            request.name == agent && verb == "create"
-        }
+        (
+            GROUP,
+            "agents",
+            "heartbeat" | "inventory" | "config" | "ingresssecrets" | "mesosaccess",
+        ) => request.name == agent && verb == "create",
         (GROUP, "podnetworks" | "podblocks" | "peersets", "") => {
             matches!(verb, "get" | "list" | "watch")
         }

@@ -231,3 +231,56 @@ async fn an_agent_gets_tokens_only_for_its_own_pods() {
     }
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agents_read_only_the_certificates_that_ingresses_name() {
+    let server = TestApiServer::start().await;
+    let admin = server.admin().await;
+    for name in ["cert", "foreign", "other"] {
+        let data = json!({"tls.crt": "c", "tls.key": "k", "password": "hunter2"});
+        let secret = json!({"metadata": {"name": name}, "stringData": data});
+        create(&admin, "/api/v1/namespaces/default/secrets", &secret).await;
+    }
+    for (class, secrets) in [("stoa", ["cert", "gone"]), ("nginx", ["foreign", "cert"])] {
+        let spec = json!({
+            "ingressClassName": class,
+            "defaultBackend": {"service": {"name": "web", "port": {"number": 80}}},
+            "tls": secrets.map(|name| json!({"secretName": name})),
+        });
+        let path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+        create(
+            &admin,
+            path,
+            &json!({"metadata": {"name": class}, "spec": spec}),
+        )
+        .await;
+    }
+    let agent = server.as_subject(&CertSubject::Agent("a1".into())).await;
+    let fetch = async |name: &str, secrets: Value| {
+        let path = format!("/apis/stoa.dev/v1/agents/{name}/ingresssecrets");
+        let body = Value::from_iter([("secrets", secrets)]).to_string();
+        raw(&agent, "POST", &path, &[JSON], body).await
+    };
+    let named =
+        |ingress, secret| json!({"namespace": "default", "ingress": ingress, "secret": secret});
+    let mut cert = named("stoa", "cert");
+    let (_, response) = fetch("a1", json!([cert])).await;
+    let expected = json!({"bytes": {"tls.crt": "Yw==", "tls.key": "aw=="}});
+    assert_eq!(response["secrets"][0]["data"], expected, "{response}");
+
+    cert["seen"] = response["secrets"][0]["version"].clone();
+    let (gone, other) = (named("stoa", "gone"), named("stoa", "other"));
+    let wanted = json!([
+        cert,
+        gone,
+        other,
+        named("nginx", "foreign"),
+        named("none", "cert")
+    ]);
+    let expected = ["unchanged", "missing", "notNamed", "notNamed", "notNamed"];
+    let expected = json!({"secrets": expected.map(|kind| json!({"type": kind}))});
+    assert_eq!(fetch("a1", wanted).await, (200, expected));
+    assert_eq!(fetch("a2", json!([cert])).await.0, 403);
+    assert_eq!(fetch("a1", json!(vec![cert; 129])).await.0, 400);
+    server.stop().await;
+}

@@ -19,7 +19,7 @@ const SELF_RESOURCES: [&str; 4] = [
 ];
 
 /// Stoa's own endpoints, which discovery does not list.
-const EXTRAS: [(&str, &str); 26] = [
+const EXTRAS: [(&str, &str); 27] = [
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/exec"),
     ("POST", "/apis/stoa.dev/v1/namespaces/b/tasks/x/attach"),
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/portforward"),
@@ -37,6 +37,7 @@ const EXTRAS: [(&str, &str); 26] = [
     ("POST", "/apis/stoa.dev/v1/join"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/heartbeat"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/config"),
+    ("POST", "/apis/stoa.dev/v1/agents/a1/ingresssecrets"),
     ("GET", "/apis/stoa.dev/v1/heartbeats"),
     ("GET", "/apis/stoa.dev/v1/members"),
     ("POST", "/apis/stoa.dev/v1/members/a/promote"),

@@ -83,14 +83,22 @@ pub(crate) async fn handle(
         .map(|task| builder.task_update(task))
         .collect();
     let objects = builder.objects;
+    audit_reads(record, &objects);
+    unaudited_response(&ConfigResponse { tasks, objects })
+}
+
+/// Lists in the audit record which objects the response contains.
+pub(super) fn audit_reads(record: Option<AuditRecord>, objects: &BTreeMap<String, ConfigData>) {
     if let Some(record) = record.filter(|_| !objects.is_empty()) {
-        let names = [(READ_ANNOTATION.to_owned(), annotation_value(&objects))];
+        let names = [(READ_ANNOTATION.to_owned(), annotation_value(objects))];
         record.annotations().set(names.into());
     }
-    let text =
-        serde_json::to_vec(&ConfigResponse { tasks, objects }).map_err(StatusError::internal)?;
-    // The audit log records any response of known length. Stream this one, so that Secrets stay out
-    // of the log.
+}
+
+/// The audit log records any response of known length. This one is streamed, so that Secrets stay
+/// out of the log.
+pub(super) fn unaudited_response(body: &impl serde::Serialize) -> Result<Response, StatusError> {
+    let text = serde_json::to_vec(body).map_err(StatusError::internal)?;
     let text = futures::stream::once(async move { Ok::<_, Infallible>(Bytes::from(text)) });
     Ok(response::bytes(
         200,
@@ -221,7 +229,7 @@ fn referenced_objects(names: &TaskReferences) -> Vec<(&'static str, String)> {
     all.map(|(plural, name)| (plural, name.clone())).collect()
 }
 
-fn config_data(plural: &str, object: &Value) -> ConfigData {
+pub(super) fn config_data(plural: &str, object: &Value) -> ConfigData {
     if plural == "secrets" {
         return ConfigData {
             text: BTreeMap::new(),

@@ -20,8 +20,8 @@ use serde_json::json;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
-    agent_config, agent_proxy, ca_rotation, inventory, join, mesos_access, pod_proxy,
-    token_request, top,
+    agent_config, agent_proxy, ca_rotation, ingress_secrets, inventory, join, mesos_access,
+    pod_proxy, token_request, top,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -36,7 +36,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 13] = [
+pub const CLUSTER_ROUTES: [&str; 14] = [
     "transactions",
     "join",
     "jointokens",
@@ -49,6 +49,7 @@ pub const CLUSTER_ROUTES: [&str; 13] = [
     "agents/line",
     "agents/metrics",
     "agents/config",
+    "agents/ingresssecrets",
     "agents/mesosaccess",
 ];
 
@@ -130,6 +131,9 @@ pub(crate) async fn handle(
         }
         ("create", "agents", Some(agent), Some("config")) => {
             agent_config::handle(context, agent, &info.user, request).await
+        }
+        ("create", "agents", Some(agent), Some("ingresssecrets")) => {
+            ingress_secrets::handle(context, agent, &info.user, request).await
         }
         ("create", "agents", Some(agent), Some("mesosaccess")) => {
             mesos_access::handle(context, agent, &info.user, request).await

@@ -1,0 +1,90 @@
+//! `POST …/agents/NAME/ingresssecrets` gives an agent the certificates that the Ingresses of the
+//! built-in class name, and no other Secret or key.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Request;
+use axum::response::Response;
+use k8s_openapi::api::networking::v1::Ingress;
+use manifests::wire::{
+    INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
+    IngressSecretsResponse, config_key, is_builtin_ingress,
+};
+use objects::status::StatusError;
+use objects::user::User;
+use objects::{keys, object};
+use store::StoreView;
+
+use super::{agent_config, stoa_routes};
+use crate::authorize::{agent_name, is_superuser};
+use crate::edge::audit::AuditRecord;
+use crate::edge::context::ApiContext;
+use crate::vault::Vault;
+
+/// A longer value is left out, which bounds the response. Real chains have a few kilobytes.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// Handles an agent's request.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    agent: &str,
+    user: &User,
+    request: Request,
+) -> Result<Response, StatusError> {
+    // The response contains private keys, so no role can grant anyone else access to it.
+    if agent_name(user) != Some(agent) && !is_superuser(user) {
+        let text = format!("only agent \"{agent}\" may read the Secrets of Ingresses here");
+        return Err(StatusError::forbidden_text(text));
+    }
+    let record = request.extensions().get::<AuditRecord>().cloned();
+    let body: IngressSecretsRequest = stoa_routes::read_json(context, request).await?;
+    if body.secrets.len() > INGRESS_SECRETS_MAX {
+        let text = format!("secrets: at most {INGRESS_SECRETS_MAX} in one request");
+        return Err(StatusError::bad_request(text));
+    }
+    context.store().barrier().await?;
+    let (view, vault) = (context.store().view(), context.engine.vault());
+    let (mut secrets, mut read) = (Vec::new(), BTreeMap::new());
+    for wanted in &body.secrets {
+        let result = lookup(&view, vault, wanted);
+        if let IngressSecretResult::Changed { data, .. } = &result {
+            let name = config_key("secrets", &wanted.namespace, &wanted.secret);
+            read.insert(name, data.clone());
+        }
+        secrets.push(result);
+    }
+    agent_config::audit_reads(record, &read);
+    agent_config::unaudited_response(&IngressSecretsResponse { secrets })
+}
+
+fn lookup(view: &StoreView, vault: &Vault, wanted: &IngressSecretRef) -> IngressSecretResult {
+    if !is_named(view, wanted) {
+        return IngressSecretResult::NotNamed;
+    }
+    let key = keys::object("", "secrets", Some(&wanted.namespace), &wanted.secret);
+    let version = view.revision_of(&key).unwrap_or_default().to_string();
+    let Some(item) = view.get(&key) else {
+        return IngressSecretResult::Missing;
+    };
+    if version == wanted.seen {
+        return IngressSecretResult::Unchanged;
+    }
+    let mut data = agent_config::config_data("secrets", &object::decode(&vault.open(item)));
+    data.bytes.retain(|name, value| {
+        matches!(name.as_str(), "tls.crt" | "tls.key") && value.0.len() <= VALUE_BYTES_MAX
+    });
+    IngressSecretResult::Changed { version, data }
+}
+
+fn is_named(view: &StoreView, wanted: &IngressSecretRef) -> bool {
+    let namespace = Some(wanted.namespace.as_str());
+    let key = keys::object("networking.k8s.io", "ingresses", namespace, &wanted.ingress);
+    let stored = view.get(&key).map(|item| object::decode(&item));
+    let ingress = stored.and_then(|value| serde_json::from_value::<Ingress>(value).ok());
+    // Comparing the namespace also rules out a key that was composed differently.
+    let ingress = ingress.filter(|one| one.metadata.namespace.as_deref() == namespace);
+    let tls = ingress
+        .filter(is_builtin_ingress)
+        .and_then(|one| one.spec?.tls);
+    (tls.iter().flatten()).any(|tls| tls.secret_name.as_ref() == Some(&wanted.secret))
+}
