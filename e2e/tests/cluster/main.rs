@@ -22,6 +22,7 @@ mod reservation;
 mod restart;
 mod restored;
 mod retry;
+mod service_proxy;
 mod shares;
 mod tunnels;
 mod volumes;
