@@ -1,0 +1,100 @@
+//! Walks Marathon's groups, and resolves the ids and dependencies of their apps and pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use crate::deployment::ConvertedApp;
+use crate::field::SourceField;
+use crate::name::MarathonId;
+use crate::{DEPENDS_ON, app, pod};
+
+/// The apps and pods of one document, each with the apps and groups that it depends on.
+#[derive(Debug, Default)]
+pub(crate) struct GroupTree {
+    apps: BTreeMap<MarathonId, (ConvertedApp, Vec<MarathonId>)>,
+}
+
+impl GroupTree {
+    /// Adds an app, pod or group at the root.
+    pub(crate) fn add(&mut self, source: &SourceField<'_>) {
+        if source.has("apps") || source.has("groups") || source.has("pods") || source.has("scaleBy")
+        {
+            self.add_group(source, &MarathonId::default(), &[]);
+        } else {
+            self.add_app(source, &MarathonId::default(), &[]);
+        }
+    }
+
+    fn add_group(
+        &mut self,
+        group: &SourceField<'_>,
+        parent: &MarathonId,
+        inherited: &[MarathonId],
+    ) {
+        let id = parent.resolve(&group.get("id"));
+        let needs = dependencies(group, &id, inherited);
+        group.skip(&["version"]);
+        group.get("scaleBy").unsupported("use `stoa scale`");
+        group.get("enforceRole").unsupported("set role in each app");
+        for source in [group.get("apps").items(), group.get("pods").items()].concat() {
+            self.add_app(&source, &id, &needs);
+        }
+        for inner in group.get("groups").items() {
+            self.add_group(&inner, &id, &needs);
+        }
+    }
+
+    fn add_app(&mut self, source: &SourceField<'_>, group: &MarathonId, inherited: &[MarathonId]) {
+        if source.has("run") {
+            return source.error(
+                "is a Metronome job, which is not converted; write a CronJob (docs/workloads.md)",
+            );
+        }
+        let field = source.get("id");
+        let id = group.resolve(&field);
+        if field.required_text().is_some() && id.is_root() {
+            field.error("must name the app, e.g. /web");
+        }
+        let converted = match source.has("containers") {
+            true => pod::convert(source, &id),
+            false => app::convert(source, &id),
+        };
+        let needs = dependencies(source, &id, inherited);
+        if self.apps.insert(id.clone(), (converted, needs)).is_some() {
+            field.error(format!("{id} is defined twice"));
+        }
+    }
+
+    pub(crate) fn into_manifests(self) -> Vec<Value> {
+        let ids: Vec<_> = self.apps.keys().cloned().collect();
+        let mut manifests = Vec::new();
+        for (id, (mut app, needs)) in self.apps {
+            let mut names = BTreeSet::new();
+            for needed in needs {
+                let mut members = ids.iter().filter(|other| other.is_in(&needed)).peekable();
+                // An id that this document lacks may be an app in another file.
+                names.extend(members.peek().is_none().then(|| needed.name()));
+                names.extend(members.filter(|other| **other != id).map(MarathonId::name));
+            }
+            if !names.is_empty() {
+                let annotations = app.deployment.metadata.annotations.get_or_insert_default();
+                annotations.insert(DEPENDS_ON.to_owned(), Vec::from_iter(names).join(","));
+            }
+            manifests.push(json!(app.deployment));
+            manifests.append(&mut app.network);
+        }
+        manifests
+    }
+}
+
+fn dependencies(
+    source: &SourceField<'_>,
+    id: &MarathonId,
+    inherited: &[MarathonId],
+) -> Vec<MarathonId> {
+    let own = source.get("dependencies").items().into_iter();
+    own.map(|item| id.resolve(&item))
+        .chain(inherited.iter().cloned())
+        .collect()
+}
