@@ -2,6 +2,8 @@
 
 mod atomic;
 
+mod dependencies;
+
 mod managed_fields;
 
 mod ordered;
@@ -24,6 +26,17 @@ pub(crate) use single::MERGE_PATCH;
 /// Number of objects that are applied together. That many tasks of a few kilobytes fit in one
 /// request.
 const BATCH_MAX: usize = 128;
+
+/// The kinds whose controllers create Pods. They follow everything that a Pod may need at its start.
+const WORKLOAD_KINDS: [&str; 7] = [
+    "Deployment",
+    "ReplicaSet",
+    "ReplicationController",
+    "StatefulSet",
+    "DaemonSet",
+    "Job",
+    "CronJob",
+];
 
 /// Options for applying manifests.
 #[derive(Clone, Copy, Debug, Default)]
@@ -173,6 +186,13 @@ pub(crate) async fn apply_all(
             // An earlier stage may have defined it.
             kinds = Kinds::discover(cluster).await?;
         }
+        if !options.dry_run {
+            let ready = dependencies::wait_for(cluster, &stage, &applied);
+            if let Err(failure) = Box::pin(ready).await {
+                failures.push(failure);
+                break;
+            }
+        }
         for batch in stage.chunks(BATCH_MAX) {
             let ready = batch.iter().cloned();
             let ready = ready.map(|given| prepare(&kinds, cluster, given, options));
@@ -206,14 +226,11 @@ fn combine_errors(failures: &[CliError]) -> Option<CliError> {
 
 /// Groups objects into stages. Each stage may depend on earlier ones.
 fn group_into_stages(objects: Vec<ManifestObject>) -> Vec<Vec<ManifestObject>> {
-    let mut stages: [Vec<ManifestObject>; STAGE_LAST + 1] = Default::default();
+    let mut stages: [Vec<ManifestObject>; STAGE_LAST + 3] = Default::default();
     for given in objects {
         stages[stage(given.object["kind"].as_str().unwrap_or_default())].push(given);
     }
-    stages
-        .into_iter()
-        .filter(|stage| !stage.is_empty())
-        .collect()
+    stages.into_iter().flat_map(dependencies::split).collect()
 }
 
 fn stage(kind: &str) -> usize {
@@ -221,6 +238,10 @@ fn stage(kind: &str) -> usize {
         "Namespace" => 0,
         "CustomResourceDefinition" => 1,
         "ConfigMap" | "Secret" | "ServiceAccount" | "PriorityClass" | "RuntimeClass" => 2,
+        // A Pod gets variables for the Services that exist, and must not start without its policy.
+        "Service" | "NetworkPolicy" => STAGE_LAST - 1,
+        "HorizontalPodAutoscaler" => STAGE_LAST + 2,
+        _ if WORKLOAD_KINDS.contains(&kind) => STAGE_LAST + 1,
         _ => StoaKindInfo::lookup(kind).map_or(STAGE_LAST, |row| row.stage),
     }
 }
@@ -287,7 +308,11 @@ mod tests {
     #[test]
     fn dependencies_are_applied_first() {
         let kinds = [
+            "HorizontalPodAutoscaler",
+            "Deployment",
             "Task",
+            "ResourceQuota",
+            "Service",
             "Framework",
             "Namespace",
             "ResourcePool",
@@ -314,8 +339,10 @@ mod tests {
                 vec!["Namespace"],
                 vec!["ResourcePool"],
                 vec!["Framework"],
-                vec!["Reservation"],
-                vec!["Task", "TaskGroup"]
+                vec!["Service", "Reservation"],
+                vec!["Task", "ResourceQuota", "TaskGroup"],
+                vec!["Deployment"],
+                vec!["HorizontalPodAutoscaler"],
             ]
         );
     }

@@ -3,9 +3,10 @@
 use clap::{Parser, Subcommand};
 
 use crate::command::{
-    apply, attach, auth, completion, cordon, cp, create, defrag, delete, describe, diff, drain,
-    edit, events, exec, explain, forward, get, label, logs, man, member, patch, replace, resources,
-    run, scale, secrets, simulate, snapshot, token, top, version, wait, why,
+    apply, attach, auth, completion, convert, cordon, cp, create, defrag, delete, describe, diff,
+    drain, edit, events, exec, explain, forward, get, hello_server, label, logs, man, member,
+    patch, replace, resources, rollout, run, scale, secrets, simulate, snapshot, token, top,
+    version, wait, why,
 };
 use crate::connect::ConnectionFlags;
 use crate::{agent, server, up};
@@ -43,6 +44,8 @@ pub(crate) enum CliCommand {
     Diff(diff::Args),
     /// Create objects; fails if they already exist
     Create(create::Args),
+    /// Print the manifests for Marathon apps, groups and pods, and for Chronos jobs
+    Convert(convert::Args),
     /// List or show objects
     Get(get::Args),
     /// Show details of an object: spec, status, conditions, why it is pending, and events
@@ -79,6 +82,8 @@ pub(crate) enum CliCommand {
     Annotate(label::Args),
     /// Set the number of replicas of an object
     Scale(scale::Args),
+    /// Follow, list, undo, restart or pause the updates of a Deployment, StatefulSet or DaemonSet
+    Rollout(Box<rollout::Args>),
     /// Delete objects
     Delete(delete::Args),
     /// Mark an agent as unschedulable
@@ -107,6 +112,8 @@ pub(crate) enum CliCommand {
     Auth(auth::Args),
     /// Create join tokens
     Token(token::Args),
+    /// Respond to every HTTP request with one line; the examples run it as a service
+    HelloServer(hello_server::Args),
     /// Print a shell completion script
     Completion(completion::Args),
     /// Print the man page, or write the pages of all commands to a directory

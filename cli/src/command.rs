@@ -6,6 +6,8 @@ pub(crate) mod run;
 
 pub(crate) mod create;
 
+pub(crate) mod convert;
+
 pub(crate) mod get;
 
 pub(crate) mod describe;
@@ -15,6 +17,8 @@ pub(crate) mod why;
 pub(crate) mod logs;
 
 mod task_stream;
+
+mod pod_choice;
 
 pub(crate) mod exec;
 
@@ -38,7 +42,11 @@ pub(crate) mod replace;
 
 pub(crate) mod label;
 
+mod selection;
+
 pub(crate) mod scale;
+
+pub(crate) mod rollout;
 
 pub(crate) mod diff;
 
@@ -65,6 +73,8 @@ pub(crate) mod resources;
 pub(crate) mod secrets;
 
 pub(crate) mod token;
+
+pub(crate) mod hello_server;
 
 pub(crate) mod completion;
 
@@ -108,6 +118,9 @@ pub(crate) async fn run(cli: Cli) -> CliResult {
             Box::pin(label::run(args, &outer, label::MetadataField::Annotation)).await
         }
         CliCommand::Scale(args) => Box::pin(scale::run(args, &outer)).await,
+        CliCommand::Rollout(args) => Box::pin(rollout::run(*args, &outer)).await,
+        CliCommand::Convert(args) => convert::run(&args),
+        CliCommand::HelloServer(args) => Box::pin(hello_server::run(args)).await,
         CliCommand::Auth(args) => Box::pin(auth::run(args, &outer)).await,
         CliCommand::Delete(args) => Box::pin(delete::run(args, &outer)).await,
         CliCommand::Cordon(args) => Box::pin(cordon::run(args, &outer, true)).await,

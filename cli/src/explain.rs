@@ -4,10 +4,14 @@
 //! For a pending task they come from the scheduler (`status.waiting`) and are not recomputed.
 
 pub(crate) mod agent;
+pub(crate) mod autoscaler;
+pub(crate) mod cronjob;
 pub(crate) mod deletion;
 pub(crate) mod pod;
 pub(crate) mod pool;
 pub(crate) mod queue;
+pub(crate) mod service;
+pub(crate) mod workload;
 
 use manifests::explain::{Explanation, Refused};
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
@@ -15,6 +19,11 @@ use manifests::lifecycle::{TaskState, is_outdated, should_retry};
 use serde_json::Value;
 
 use crate::kinds::DiscoveredKind;
+
+/// Formats a number with its noun: `1 Pod`, `2 Pods`.
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
 
 /// Explains a task, starting with a one-line summary.
 pub(crate) fn task(task: &Task) -> Vec<String> {

@@ -17,6 +17,7 @@ use manifests::lifecycle::{TaskState, is_outdated, is_success, should_retry, ter
 use serde_json::Value;
 
 use crate::explain;
+use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 /// The time passed to `should_retry` affects only when a retry happens, not whether it does.
 const ANY_TIME: u64 = 0;
@@ -99,14 +100,14 @@ fn reason_suffix(condition: &Condition) -> String {
 pub(crate) enum StatusFinality {
     /// The status may change.
     Open,
-    /// The status is from an earlier run, and a run with the changed spec will follow.
+    /// The status is for an earlier spec, and one for the changed spec will follow.
     Stale,
     /// The status is final. Holds the conditions that the result implies, whether or not they are
     /// stored.
     Final(FinalResult, Vec<Condition>),
 }
 
-/// Returns whether the object's status is final. Only tasks, groups and Pods have a final state.
+/// Returns whether the object's status is final. Only tasks, groups, Pods and Jobs have a final state.
 pub(crate) fn finality(kind: &str, object: &Value) -> StatusFinality {
     match kind {
         "Task" => read::<Task>(object).map_or(StatusFinality::Open, |task| task_finality(&task)),
@@ -122,8 +123,21 @@ pub(crate) fn finality(kind: &str, object: &Value) -> StatusFinality {
             })
         }
         "Pod" => read(object).map_or(StatusFinality::Open, |pod| pod_finality(&pod)),
-        _ => StatusFinality::Open,
+        _ => WorkloadView::read(object).map_or(StatusFinality::Open, |one| workload_finality(&one)),
     }
+}
+
+fn workload_finality(workload: &WorkloadView) -> StatusFinality {
+    if !workload.is_observed() {
+        return StatusFinality::Stale;
+    }
+    let end = match workload.failure() {
+        _ if workload.kind != PodOwnerKind::Job => return StatusFinality::Open,
+        Some(failure) => FinalResult::Failed(format!("Failed{}", reason_suffix(failure))),
+        None if workload.phase() == WorkloadPhase::Done => FinalResult::Succeeded,
+        None => return StatusFinality::Open,
+    };
+    StatusFinality::Final(end, Vec::new())
 }
 
 fn pod_finality(pod: &Pod) -> StatusFinality {

@@ -191,6 +191,7 @@ fn core_kinds() -> Vec<DiscoveredKind> {
         row("", "ServiceAccount", "serviceaccounts", "sa", true),
         row("", "Event", "events", "ev", true),
         row("", "Pod", "pods", "po", true),
+        row("batch", "Job", "jobs", "job", true),
         row("coordination.k8s.io", "Lease", "leases", "lease", true),
         row(
             "apiextensions.k8s.io",

@@ -53,6 +53,8 @@ mod source;
 
 mod merge;
 
+mod workload;
+
 mod final_state;
 
 mod effect;
@@ -62,6 +64,8 @@ mod text_diff;
 mod apply;
 
 mod explain;
+
+mod diagnose;
 
 mod output;
 

@@ -85,6 +85,7 @@ pub(crate) fn strip_last_applied(mut patch: Value, live: &Value) -> Option<Value
 pub(crate) fn patch(last: Option<&Value>, live: &Value, wanted: &Value) -> Option<Value> {
     let last = last.unwrap_or(&Value::Null);
     let mut patch = three_way_diff(last, live, wanted);
+    remove_unused_rolling_update(&mut patch, live);
     if changes_only_last_applied(&patch) && same_last_applied(live, wanted) {
         return None;
     }
@@ -97,6 +98,23 @@ pub(crate) fn patch(last: Option<&Value>, live: &Value, wanted: &Value) -> Optio
             .remove("metadata");
     }
     (!patch.as_object().is_none_or(Map::is_empty)).then_some(patch)
+}
+
+/// A workload that changes to another strategy must lose the defaults of `RollingUpdate`, which no
+/// manifest has named.
+fn remove_unused_rolling_update(patch: &mut Value, live: &Value) {
+    if live["apiVersion"] != "apps/v1" {
+        return;
+    }
+    for path in ["/spec/strategy", "/spec/updateStrategy"] {
+        if let Some(Value::Object(strategy)) = patch.pointer_mut(path)
+            && strategy
+                .get("type")
+                .is_some_and(|kind| kind == "Recreate" || kind == "OnDelete")
+        {
+            strategy.entry("rollingUpdate").or_insert(Value::Null);
+        }
+    }
 }
 
 /// Returns true if the last-applied annotations differ only in formatting (key order, newline).
@@ -247,6 +265,17 @@ mod tests {
             &json!({"spec": {"a": 2}}),
         );
         assert_eq!(patch, Some(json!({"spec": {"a": 2}})));
+    }
+
+    #[test]
+    fn another_strategy_removes_the_defaults_of_a_rolling_update() {
+        let defaults =
+            json!({"spec": {"strategy": {"type": "RollingUpdate", "rollingUpdate": {}}}});
+        let second = json!({"apiVersion": "apps/v1", "spec": {"strategy": {"type": "Recreate"}}});
+        assert_eq!(
+            second_apply_patch(&json!({"apiVersion": "apps/v1"}), &defaults, &second),
+            Some(json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}}))
+        );
     }
 
     #[test]

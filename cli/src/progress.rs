@@ -1,32 +1,53 @@
-//! Progress display: watches applied tasks until all have reached a final state.
+//! Progress display: watches applied tasks until all have reached a final state, and applied
+//! workloads until they have rolled out or ended.
 
 pub(crate) mod tracker;
+
+mod workloads;
+
+mod services;
 
 mod feed;
 
 mod screen;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::Service;
+use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::mpsc::Receiver;
+use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::ambient::now_ms;
 use crate::cluster::ClusterConnection;
 use crate::output::Grid;
+use crate::workload::{WorkloadPhase, WorkloadView};
 
 use feed::ProgressUpdate;
 use screen::Screen;
 pub(crate) use tracker::{Event, FailedWorkload, ProgressTarget, ProgressTracker, TrackedKey};
+use workloads::WorkloadTracker;
 
 /// Redraw interval of the live display, which shows ages in tenths of a second.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Connects the task watch, the tracker and the screen.
+/// Workloads whose failure or delay is explained at the end. Each costs a list of its Pods.
+const EXPLAINED_MAX: usize = 10;
+
+/// Connects the watches, the trackers and the screen.
 #[derive(Debug)]
 pub(crate) struct ProgressDisplay {
     tracker: ProgressTracker,
+    workloads: WorkloadTracker,
+    services: Vec<Service>,
+    clusters: Vec<ClusterConnection>,
+    has_tasks: bool,
+    /// True while the causes of a delay are looked up.
+    is_explaining: bool,
+    sender: Sender<ProgressUpdate>,
     updates: Receiver<ProgressUpdate>,
     screen: Screen,
     tick: Interval,
@@ -44,9 +65,20 @@ impl ProgressDisplay {
         let namespace = first.filter(|first| namespaces.all(|other| other == *first));
         let mut tick = interval(REDRAW_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (sender, updates) = feed::channel();
+        let has_tasks = !goals.is_empty();
+        if has_tasks {
+            feed::start(clusters.clone(), namespace.as_deref(), with_groups, &sender);
+        }
         Self {
             tracker: ProgressTracker::new(goals),
-            updates: feed::start(clusters, namespace.as_deref(), with_groups),
+            workloads: WorkloadTracker::default(),
+            services: Vec::new(),
+            clusters,
+            has_tasks,
+            is_explaining: false,
+            sender,
+            updates,
             screen: Screen::detect(),
             tick,
         }
@@ -54,6 +86,9 @@ impl ProgressDisplay {
 
     /// Waits for the initial list of tasks, so that no later transition is missed.
     pub(crate) async fn wait_for_initial_list(&mut self, timeout: Duration) {
+        if !self.has_tasks {
+            return;
+        }
         let listed = async {
             while let Some(update) = self.updates.recv().await {
                 let is_all = matches!(update, ProgressUpdate::TaskList(_));
@@ -80,16 +115,88 @@ impl ProgressDisplay {
         }
     }
 
-    fn handle_update(&mut self, update: ProgressUpdate) {
-        let now = now_ms();
-        let lines = update
-            .into_events()
-            .into_iter()
-            .flat_map(|e| self.tracker.observe(e, now));
-        self.screen.print(&lines.collect::<Vec<_>>());
+    /// Starts to follow the workloads and Services among these objects, as they were written.
+    pub(crate) fn follow_workloads<'a>(&mut self, objects: impl Iterator<Item = &'a Value>) {
+        let mut collections: BTreeMap<String, Vec<WorkloadView>> = BTreeMap::new();
+        for object in objects {
+            if object["kind"] == "Service" {
+                self.services.extend(Service::deserialize(object));
+            }
+            let Some(view) = WorkloadView::read(object) else {
+                continue;
+            };
+            let path = view.kind.collection_path(view.namespace());
+            collections.entry(path).or_default().push(view.clone());
+            let line = self.workloads.add(view, now_ms());
+            self.screen.print(line.as_slice());
+        }
+        for (path, written) in collections {
+            feed::start_workloads(self.clusters.clone(), path, written, self.sender.clone());
+        }
     }
 
-    /// Handles the next update or tick. Returns true once every task has reached a final state.
+    /// Returns true if there is no task or workload to follow.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.has_tasks && self.workloads.summary().is_none()
+    }
+
+    fn handle_update(&mut self, update: ProgressUpdate) {
+        let now = now_ms();
+        let lines = match update {
+            ProgressUpdate::TaskList(tasks) => {
+                let events = feed::list_events(tasks).into_iter();
+                events.flat_map(|e| self.tracker.observe(e, now)).collect()
+            }
+            ProgressUpdate::Change(event) => self.tracker.observe(event, now),
+            ProgressUpdate::Workload(view) => Vec::from_iter(self.workloads.observe(*view)),
+            ProgressUpdate::WorkloadDeleted(view) => {
+                Vec::from_iter(self.workloads.observe_deletion(*view))
+            }
+            ProgressUpdate::Causes(view, causes) => {
+                self.is_explaining = false;
+                Vec::from_iter(self.workloads.explain(&view, causes))
+            }
+        };
+        self.screen.print(&lines);
+    }
+
+    /// Looks up in the background why a workload is delayed.
+    fn explain_delay(&mut self) {
+        if self.is_explaining {
+            return;
+        }
+        let Some(view) = self.workloads.next_to_explain(now_ms()) else {
+            return;
+        };
+        self.is_explaining = true;
+        let (cluster, sender) = (self.clusters[0].clone(), self.sender.clone());
+        tokio::spawn(async move {
+            let causes = feed::causes(&cluster, &view).await;
+            let _stopped = sender
+                .send(ProgressUpdate::Causes(Box::new(view), causes))
+                .await;
+        });
+    }
+
+    /// Removes the live display, looks up why workloads have failed or are unfinished, and prints
+    /// the Services of those that have rolled out.
+    pub(crate) async fn finish(&mut self) {
+        self.stop();
+        let (cluster, workloads) = (&self.clusters[0], &self.workloads);
+        let failed = workloads.in_phase(WorkloadPhase::Failed);
+        let open = failed.chain(workloads.in_phase(WorkloadPhase::Progressing));
+        let open: Vec<_> = open.take(EXPLAINED_MAX).cloned().collect();
+        let causes = join_all(open.iter().map(|view| feed::causes(cluster, view))).await;
+        let done: Vec<_> = workloads.in_phase(WorkloadPhase::Done).collect();
+        for line in services::report(cluster, &self.services, &done).await {
+            self.screen.print_line(&line);
+        }
+        for (view, causes) in open.iter().zip(causes) {
+            self.workloads.explain(view, causes);
+        }
+    }
+
+    /// Handles the next update or tick. Returns true once every task and workload has reached a final state.
     /// Cancel-safe.
     pub(crate) async fn step(&mut self) -> bool {
         tokio::select! {
@@ -99,19 +206,20 @@ impl ProgressDisplay {
             _ = self.tick.tick() => {
                 let lines = self.tracker.tick(now_ms());
                 self.screen.print(&lines);
+                self.explain_delay();
                 self.draw();
             }
         }
-        let done = self.tracker.is_done();
+        let done = self.is_done();
         if done {
             self.screen.clear();
         }
         done
     }
 
-    /// Returns true if every task has reached a final state.
+    /// Returns true if every task and workload has reached a final state.
     pub(crate) fn is_done(&self) -> bool {
-        self.tracker.is_done()
+        self.tracker.is_done() && self.workloads.is_done()
     }
 
     /// Prints a message above the live display.
@@ -124,30 +232,42 @@ impl ProgressDisplay {
         self.screen.clear();
     }
 
-    /// Returns the tasks and groups that failed.
+    /// Returns the tasks, groups and workloads that failed.
     pub(crate) fn failures(&self) -> Vec<FailedWorkload> {
-        self.tracker.failures()
+        let tasks = self.tracker.failures().into_iter();
+        tasks.chain(self.workloads.failures()).collect()
     }
 
-    /// Returns a status line for each unfinished task.
+    /// Returns a status line for each unfinished task and workload.
     pub(crate) fn unfinished(&self) -> Vec<String> {
-        self.tracker.unfinished()
+        let tasks = self.tracker.unfinished().into_iter();
+        tasks.chain(self.workloads.unfinished()).collect()
     }
 
     /// Returns a summary such as `3 tasks: 2 Finished, 1 Failed`.
     pub(crate) fn summary(&self) -> String {
-        self.tracker.summary()
+        let tasks = self.has_tasks.then(|| self.tracker.summary());
+        let parts: Vec<_> = tasks.into_iter().chain(self.workloads.summary()).collect();
+        parts.join("; ")
+    }
+
+    /// Returns what a message calls the followed objects.
+    pub(crate) const fn noun(&self) -> &'static str {
+        if self.has_tasks { "tasks" } else { "workloads" }
     }
 
     fn draw(&mut self) {
+        let mut lines: Vec<_> = self.workloads.rows().collect();
         let rows = self.tracker.rows(now_ms());
-        if rows.is_empty() {
+        if !rows.is_empty() {
+            let mut grid = Grid::new(&["TASK", "STATE", "AGENT", "SINCE", ""]);
+            rows.into_iter().for_each(|row| grid.add_row(row));
+            lines.push(self.tracker.summary());
+            lines.extend(grid.drain());
+        }
+        if lines.is_empty() {
             return self.screen.clear();
         }
-        let mut grid = Grid::new(&["TASK", "STATE", "AGENT", "SINCE", ""]);
-        rows.into_iter().for_each(|row| grid.add_row(row));
-        let mut lines = vec![self.tracker.summary()];
-        lines.extend(grid.drain());
         self.screen.draw(&lines);
     }
 }

@@ -1,6 +1,8 @@
 //! Loads manifests from files, directories, standard input and URLs, and reports every problem with
 //! its location.
 
+mod converted;
+
 mod web;
 
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ use crate::exit::{CliError, CliResult};
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ManifestFlags {
     /// Manifest file, directory of *.yaml, *.yml and *.json files, URL, or - for standard input;
-    /// may be repeated
+    /// may be repeated. Files of Marathon and Chronos are converted
     #[arg(short, long = "filename", value_name = "FILE|DIR|URL|-")]
     pub(crate) files: Vec<PathBuf>,
     /// Read directories recursively
@@ -166,7 +168,7 @@ fn unreadable(path: &Path) -> CliError {
 
 impl LoadedManifests {
     fn add_source(&mut self, name: &str, text: &[u8], validation: FieldValidationArg) {
-        let decoded = decode::decode(text);
+        let decoded = converted::decode(text, |problem| is_fatal(problem, validation));
         let mut problems = decoded.problems;
         for document in decoded.documents {
             let found = decode::check(&document);

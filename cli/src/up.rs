@@ -4,6 +4,8 @@ mod agents;
 
 mod child;
 
+mod follow;
+
 mod processes;
 
 mod layout;
@@ -20,16 +22,14 @@ use std::time::Duration;
 
 use apiserver::pki::ClusterCa;
 use manifests::duration::Span;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::apply::{self, Applied};
 use crate::cluster::{CliRequest, ClusterConnection};
-use crate::command::apply::{self as command, check_manifests};
+use crate::command::apply::check_manifests;
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::progress::{ProgressDisplay, ProgressTarget};
+use crate::exit::{CliError, CliResult};
+use crate::explain::count;
 use crate::quote::quoted;
 use crate::runtime;
 use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags};
@@ -44,9 +44,6 @@ pub(crate) const DATA_DIR: &str = "stoa-data";
 
 /// Startup timeout for the servers. The slow part is the fsync of the first log entries.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Effectively no timeout.
-const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,7 +63,8 @@ pub(crate) struct Args {
     /// directory with --exit-when-done]
     #[arg(long, env = "STOA_UP_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Exit when all applied tasks have finished; the exit code shows whether they succeeded
+    /// Exit when all applied tasks and Jobs have finished and all other workloads have rolled out;
+    /// the exit code shows whether they succeeded
     #[arg(long)]
     exit_when_done: bool,
     /// With --exit-when-done: give up after this time (exit code 124)
@@ -112,6 +110,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
         processes::ChildSettings {
             resources: args.agent_resources.clone(),
             agent_timeout: args.agent_timeout.to_string(),
+            task_ports: ports.task_ports(plan.agents.len()),
         },
     );
     let session = UpSession {
@@ -187,7 +186,6 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
 }
 
 fn print_banner(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
-    let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
     let (servers, agents) = (plan.replicas.len(), plan.agents.len());
     output::line(&format!(
         "starting {} and {} in {}",
@@ -197,15 +195,6 @@ fn print_banner(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
     ))?;
     output::line(&format!("  logs        {}/*.log", quoted(layout.logs())))?;
     output::line(&format!("  kubeconfig  {}", layout.kubeconfig().display()))
-}
-
-/// Returns the tasks and groups that the manifests define.
-fn progress_targets(cluster: &ClusterConnection, loaded: &LoadedManifests) -> Vec<ProgressTarget> {
-    let each = loaded.objects.iter().filter_map(|given| {
-        let namespace = given.object["metadata"]["namespace"].as_str();
-        command::progress_target(&given.object, namespace.unwrap_or(&cluster.namespace))
-    });
-    each.collect()
 }
 
 /// Why a server is not ready.
@@ -254,7 +243,7 @@ impl UpSession<'_> {
             );
         }
         tokio::select! {
-            outcome = self.follow(processes, clusters, loaded) => outcome,
+            outcome = Box::pin(self.follow(processes, clusters, loaded)) => outcome,
             never = self.layout.refresh_kubeconfig(self.plan) => match never {},
         }
     }
@@ -326,118 +315,5 @@ impl UpSession<'_> {
                 ChildEvent::Message(text) => eprintln!("{text}"),
             }
         }
-    }
-
-    /// Applies the manifests while the progress display is running, so that it sees every task
-    /// state.
-    async fn apply(
-        &self,
-        cluster: &ClusterConnection,
-        loaded: LoadedManifests,
-        progress: &mut ProgressDisplay,
-    ) -> CliResult {
-        let options = apply::Options {
-            validation: self.args.validate,
-            ..apply::Options::default()
-        };
-        let (sender, mut results) = mpsc::unbounded_channel();
-        let mut on_applied = |one: &Applied| {
-            sender
-                .send((one.result_line(""), one.object.clone()))
-                .map_err(|e| CliError::new("the progress display has stopped").with_cause(e))
-        };
-        let mut applying = std::pin::pin!(apply::apply_all(
-            cluster,
-            loaded.objects,
-            options,
-            &mut on_applied
-        ));
-        let outcome = loop {
-            tokio::select! {
-                biased;
-                Some((line, object)) = results.recv() => {
-                    progress.print_message(&line);
-                    progress.observe_write(object);
-                }
-                outcome = &mut applying => break outcome,
-                () = self.interrupted.cancelled() => break Err(CliError::new("interrupted while applying")),
-                _ = progress.step() => {}
-            }
-        };
-        while let Ok((line, object)) = results.try_recv() {
-            progress.print_message(&line);
-            progress.observe_write(object);
-        }
-        if outcome.is_err() {
-            progress.stop();
-        }
-        outcome.map(|_| ())
-    }
-
-    /// Applies the manifests and shows task progress until Ctrl-C or, with `--exit-when-done`,
-    /// until all tasks have finished.
-    async fn follow(
-        &self,
-        processes: &mut LocalProcesses,
-        clusters: Vec<ClusterConnection>,
-        loaded: LoadedManifests,
-    ) -> CliResult {
-        if self.args.exit_when_done {
-            report::delete_finished(&clusters[0], &loaded.objects).await?;
-        }
-        let goals = progress_targets(&clusters[0], &loaded);
-        let mut open = !goals.is_empty();
-        let mut progress = ProgressDisplay::start(clusters.clone(), goals);
-        if !loaded.objects.is_empty() {
-            progress.wait_for_initial_list(START_TIMEOUT).await;
-            self.apply(&clusters[0], loaded, &mut progress).await?;
-        }
-        if !self.args.exit_when_done {
-            progress.print_message(&format!(
-                "running until Ctrl-C; in another terminal: {}",
-                self.layout.export_command()
-            ));
-        }
-        let limit = self.args.timeout.map(Span::as_duration);
-        let deadline = Instant::now() + limit.unwrap_or(FOREVER);
-        while open || !self.args.exit_when_done {
-            tokio::select! {
-                done = progress.step(), if open => {
-                    open = !done;
-                    if done {
-                        progress.print_message(&format!("all tasks done: {}", progress.summary()));
-                    }
-                }
-                event = processes.next_event() => match event {
-                    ChildEvent::Message(text) => progress.print_message(&text),
-                    ChildEvent::Fatal(failure) => return Err(failure),
-                },
-                () = tokio::time::sleep_until(deadline) => {
-                    progress.stop();
-                    return Err(CliError::new(format!("timed out; {}", progress.summary()))
-                        .with_code(CliExitCode::Timeout)
-                        .hint(progress.unfinished().join("\n")));
-                }
-                () = self.interrupted.cancelled() => {
-                    progress.stop();
-                    return self.on_interrupt(&mut progress, open);
-                }
-            }
-        }
-        report::print(&clusters, &progress, self.layout).await
-    }
-
-    /// Handles Ctrl-C. It is the normal way to stop a persistent cluster, but an error for an
-    /// unfinished `--exit-when-done` run.
-    fn on_interrupt(&self, progress: &mut ProgressDisplay, open: bool) -> CliResult {
-        if self.args.exit_when_done && open {
-            let unfinished = progress.unfinished().join("\n");
-            return Err(
-                CliError::new(format!("interrupted; {}", progress.summary())).hint(unfinished),
-            );
-        }
-        // Stdout may be closed by now, which is not an error.
-        progress.print_message("stopping");
-        Ok(())
     }
 }

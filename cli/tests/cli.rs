@@ -9,6 +9,8 @@
 mod apply;
 #[path = "cli/ends.rs"]
 mod ends;
+#[path = "cli/tour.rs"]
+mod tour;
 #[path = "cli/ways.rs"]
 mod ways;
 
@@ -34,6 +36,11 @@ const COMMANDS: &[&str] = &[
     "events",
     "wait",
     "patch",
+    "rollout",
+    "rollout status",
+    "rollout undo",
+    "convert",
+    "hello-server",
     "delete",
     "cordon",
     "drain",

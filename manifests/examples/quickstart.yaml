@@ -1,5 +1,5 @@
-# A pool, a framework that uses Stoa's built-in scheduler, and five tasks that all succeed within
-# a few seconds.
+# A pool, a framework that uses Stoa's built-in scheduler, five tasks that all succeed within
+# a few seconds, and a replicated web server with its Service.
 #
 #   stoa up -f manifests/examples/quickstart.yaml --exit-when-done
 apiVersion: stoa.dev/v1
@@ -90,3 +90,39 @@ spec:
   resources: {cpus: "0.1", mem: 16Mi}
   limits: {mem: 64Mi}
   killPolicy: {gracePeriod: 1s}
+---
+# Three replicas of a web server, as processes of the host: they need no root and no image.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: web
+  namespace: default
+spec:
+  replicas: 3
+  selector:
+    matchLabels: {app: web}
+  template:
+    metadata:
+      labels: {app: web}
+      annotations:
+        stoa.dev/pool: quickstart
+        stoa.dev/host-ports: http        # each replica gets a free port, in $PORT_HTTP
+    spec:
+      runtimeClassName: process
+      containers:
+      - name: main
+        # The agent starts every process, so /proc/self/exe is `stoa`, wherever it is installed.
+        command: [/proc/self/exe, hello-server, "version 1 on $(STOA_TASK)"]
+        ports: [{name: http, containerPort: 8080}]
+        readinessProbe: {httpGet: {port: http}, periodSeconds: 1}
+        resources: {requests: {cpu: 10m, memory: 16Mi}}
+---
+# One address for the replicas that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: web
+  namespace: default
+spec:
+  selector: {app: web}
+  ports: [{port: 8780, targetPort: http}]

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::wait::{self, WaitTimeout};
 use crate::apply::{self, Applied, Options};
-use crate::cluster::ClusterConnection;
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
@@ -35,7 +35,7 @@ pub(crate) struct Args {
     /// With --server-side: take ownership of fields that other managers own
     #[arg(long, requires = "server_side")]
     force_conflicts: bool,
-    /// Wait until tasks have finished and other objects are ready, or for CONDITION on each object
+    /// Wait until tasks and Jobs have finished, workloads have rolled out and other objects are ready, or for CONDITION on each object
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "", value_name = "CONDITION")]
     wait: Option<String>,
     /// How long to wait; 0s checks once, a negative value waits a week
@@ -74,6 +74,34 @@ pub(crate) enum DryRun {
     Server,
 }
 
+impl DryRun {
+    /// Returns what follows the line about a write.
+    pub(crate) const fn suffix(self) -> &'static str {
+        match self {
+            Self::None => "",
+            Self::Client => " (client dry run)",
+            Self::Server => " (server dry run)",
+        }
+    }
+
+    /// Sends the write that `request` builds for a path, as far as this mode allows.
+    pub(crate) async fn send(
+        self,
+        cluster: &ClusterConnection,
+        path: String,
+        request: impl FnOnce(String) -> CliRequest,
+    ) -> CliResult {
+        let path = match self {
+            Self::None => path,
+            Self::Client => return Ok(()),
+            Self::Server => with_query(&path, &[("dryRun", "All")]),
+        };
+        let response = cluster.send(request(path)).await;
+        output::warn(&response.map_err(|e| cluster.to_cli_error(e))?.warnings);
+        Ok(())
+    }
+}
+
 /// Runs `apply`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let connect = args.connect.clone().or(outer);
@@ -93,11 +121,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         namespace_is_fixed: connect.namespace.is_some(),
     };
     let form = args.output.clone();
-    let suffix = if options.dry_run {
-        " (server dry run)"
-    } else {
-        ""
-    };
+    let suffix = args.dry_run.suffix();
     let mut on_applied = |one: &Applied| match &form {
         None => output::line(&one.result_line(suffix)),
         Some(_) => Ok(()),
@@ -223,7 +247,8 @@ fn default_condition(kind: &str) -> Option<String> {
     ready.map(|condition| format!("condition={condition}"))
 }
 
-/// Waits for the applied tasks to finish. For an updated task, waits for its new run.
+/// Waits for the applied tasks to finish, and for the workloads to roll out or finish. For an updated
+/// task, waits for its new run.
 async fn wait_for_tasks(
     cluster: &ClusterConnection,
     applied: &[Applied],
@@ -239,10 +264,11 @@ async fn wait_for_tasks(
             Some(found)
         })
         .collect();
-    if goals.is_empty() {
+    let mut progress = ProgressDisplay::start(vec![cluster.clone()], goals);
+    progress.follow_workloads(applied.iter().map(|one| &one.object));
+    if progress.is_empty() {
         return Ok(());
     }
-    let mut progress = ProgressDisplay::start(vec![cluster.clone()], goals);
     // Check once even if the timeout is zero.
     progress.wait_for_initial_list(FIRST_LIST_TIMEOUT).await;
     let mut done = progress.is_done();
@@ -250,9 +276,10 @@ async fn wait_for_tasks(
         let step = tokio::time::timeout_at(deadline, progress.step()).await;
         done = step.unwrap_or(false);
     }
-    progress.stop();
+    Box::pin(progress.finish()).await;
     if !done {
-        return Err(CliError::new("timed out waiting for tasks to finish")
+        let text = format!("timed out waiting for {} to finish", progress.noun());
+        return Err(CliError::new(text)
             .with_code(CliExitCode::Timeout)
             .hint(progress.unfinished().join("\n")));
     }

@@ -1,5 +1,6 @@
 //! `stoa attach`.
 
+use super::pod_choice::TaskArg;
 use super::task_stream::{self, LocalStreams};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
@@ -7,9 +8,8 @@ use crate::exit::CliResult;
 /// Flags of `attach`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// NAME or task/NAME
-    #[arg(value_name = "TASK")]
-    task: String,
+    #[command(flatten)]
+    task: TaskArg,
     /// Container name [default: the first main container]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
@@ -26,13 +26,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         stdin: args.stdin,
         tty: false,
     };
-    let task = task_stream::parse_task_name(&args.task)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
+    let task = args.task.choose(&cluster, "is not a task").await?.name;
     let container = args
         .container
         .iter()
         .map(|name| ("container", name.as_str()));
     let pairs: Vec<(&str, &str)> = container.chain(streams.query_params()).collect();
-    let session = task_stream::open(&cluster, task, "attach", &pairs).await?;
+    let session = task_stream::open(&cluster, &task, "attach", &pairs).await?;
     task_stream::exit_with(session.run(streams).await?)
 }

@@ -1,5 +1,6 @@
 //! `stoa exec`.
 
+use super::pod_choice::TaskArg;
 use super::task_stream::{self, LocalStreams};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
@@ -7,9 +8,8 @@ use crate::exit::CliResult;
 /// Flags of `exec`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// NAME or task/NAME
-    #[arg(value_name = "TASK")]
-    task: String,
+    #[command(flatten)]
+    task: TaskArg,
     /// Container name [default: the first main container]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
@@ -33,8 +33,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         tty: args.tty,
     };
     streams.check()?;
-    let task = task_stream::parse_task_name(&args.task)?;
     let cluster = args.connect.clone().or(outer).cluster().await?;
+    let task = args.task.choose(&cluster, "is not a task").await?.name;
     let words = args.command.iter().map(|word| ("command", word.as_str()));
     let container = args
         .container
@@ -44,6 +44,6 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         .chain(container)
         .chain(streams.query_params())
         .collect();
-    let session = task_stream::open(&cluster, task, "exec", &pairs).await?;
+    let session = task_stream::open(&cluster, &task, "exec", &pairs).await?;
     task_stream::exit_with(session.run(streams).await?)
 }

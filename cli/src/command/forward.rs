@@ -1,5 +1,7 @@
 //! `stoa port-forward`.
 
+mod remote_port;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -7,12 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::channel::ChannelFrame;
 use client::edge::socket::{WebSocketReader, WebSocketWriter};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::kinds::Task;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use super::pod_choice::TaskArg;
 use super::task_stream::{self, CHUNK_BYTES, TaskStream};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::connect::ConnectionFlags;
@@ -22,10 +27,9 @@ use crate::output;
 /// Flags of `port-forward`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// NAME or task/NAME
-    #[arg(value_name = "TASK")]
-    task: String,
-    /// Port of the task. LOCAL:PORT sets a different local port, and :PORT picks a free one
+    #[command(flatten)]
+    task: TaskArg,
+    /// Number or name of a port of the task or Service. LOCAL:PORT sets a different local port, and :PORT picks a free one
     #[arg(required = true, value_name = "[LOCAL:]PORT")]
     ports: Vec<ForwardedPort>,
     /// Local address to listen on
@@ -36,10 +40,11 @@ pub(crate) struct Args {
 }
 
 /// A local port and the task port that it forwards to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 struct ForwardedPort {
-    local: u16,
-    remote: u16,
+    /// `None` means the number of the remote port.
+    local: Option<u16>,
+    remote: IntOrString,
 }
 
 impl FromStr for ForwardedPort {
@@ -50,14 +55,16 @@ impl FromStr for ForwardedPort {
             let port = word.parse::<u16>().ok().filter(|port| *port > 0);
             port.ok_or_else(|| format!("{word:?} is not a valid port: expected e.g. 80 or 8080:80"))
         };
-        let (local, remote) = text.split_once(':').unwrap_or((text, text));
-        Ok(Self {
-            local: match local {
-                "" => 0,
-                local => number(local)?,
-            },
-            remote: number(remote)?,
-        })
+        let (local, remote) = match text.split_once(':') {
+            Some(("", remote)) => (Some(0), remote),
+            Some((local, remote)) => (Some(number(local)?), remote),
+            None => (None, text),
+        };
+        let remote = match remote.contains(|c: char| c.is_ascii_lowercase()) {
+            true => IntOrString::String(remote.to_owned()),
+            false => IntOrString::Int(number(remote)?.into()),
+        };
+        Ok(Self { local, remote })
     }
 }
 
@@ -67,7 +74,8 @@ const CONNECTIONS_MAX: usize = 100;
 /// Runs `port-forward`, until Ctrl-C.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let task: Arc<str> = task_stream::parse_task_name(&args.task)?.into();
+    let chosen = args.task.choose(&cluster, "is not a task").await?;
+    let task: Arc<str> = chosen.name.into();
     let namespace = &cluster.namespace;
     let path = format!(
         "/apis/stoa.dev/v1/namespaces/{}/tasks/{}",
@@ -75,23 +83,27 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         path_segment(&task)
     );
     // Report a wrong task name now, not on the first connection.
-    cluster.fetch(CliRequest::get(path)).await?;
+    let object = serde_json::from_value::<Task>(cluster.fetch(CliRequest::get(path)).await?);
+    let object = object.map_err(|e| CliError::new("cannot decode the task").with_cause(e))?;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut listeners = JoinSet::new();
     for pair in args.ports {
-        let at = SocketAddr::new(args.address, pair.local);
+        let (number, remote) = remote_port::resolve(&pair.remote, chosen.service.as_ref(), &object)
+            .map_err(CliError::new)?;
+        let local = pair.local.or(u16::try_from(number).ok());
+        let at = SocketAddr::new(args.address, local.unwrap_or(0));
         let listener = TcpListener::bind(at).await;
         let listener = listener.map_err(|e| {
             CliError::new(format!("cannot listen on {at}"))
                 .with_cause(e)
-                .hint(format!("use :{} to pick a free local port", pair.remote))
+                .hint(format!("use :{number} to pick a free local port"))
         })?;
         let at = listener.local_addr()?;
-        output::line(&format!("{at} forwards to port {} of {task}", pair.remote))?;
+        output::line(&format!("{at} forwards to port {remote} of {task}"))?;
         let forwarder = LocalPortForwarder {
             cluster: cluster.clone(),
             task: Arc::clone(&task),
-            port: pair.remote,
+            port: remote,
         };
         listeners.spawn(forwarder.listen(listener, Arc::clone(&permits)));
     }
@@ -106,7 +118,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 struct LocalPortForwarder {
     cluster: ClusterConnection,
     task: Arc<str>,
-    port: u16,
+    port: i32,
 }
 
 impl LocalPortForwarder {
@@ -199,13 +211,14 @@ mod tests {
     #[test]
     fn port_pairs_are_parsed() {
         for (text, expected) in [
-            ("80", Some((80, 80))),
-            ("8080:80", Some((8_080, 80))),
-            (":80", Some((0, 80))),
+            ("80", Some((None, IntOrString::Int(80)))),
+            ("8080:80", Some((Some(8_080), IntOrString::Int(80)))),
+            (":80", Some((Some(0), IntOrString::Int(80)))),
+            ("http", Some((None, IntOrString::String("http".to_owned())))),
             ("80:", None),
             ("0", None),
             ("70000", None),
-            ("http", None),
+            ("http:80", None),
             ("", None),
         ] {
             let pair = text.parse::<ForwardedPort>().ok();

@@ -1,14 +1,15 @@
 //! `stoa logs`.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use manifests::duration::Span;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
-use super::task_stream;
+use super::pod_choice::TaskArg;
 use super::wait::{self, WaitGoal};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
@@ -21,9 +22,8 @@ use crate::{explain, output};
 /// Flags of `logs`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// NAME or task/NAME
-    #[arg(value_name = "TASK")]
-    task: String,
+    #[command(flatten)]
+    task: TaskArg,
     /// Stream logs until the task ends; waits for the task to start
     #[arg(short, long)]
     follow: bool,
@@ -51,6 +51,12 @@ pub(crate) struct Args {
     /// Show the logs of the attempt before the latest
     #[arg(short, long, conflicts_with = "attempt")]
     previous: bool,
+    /// Show the logs of all Pods of the workload or Service, each line with its Pod's name
+    #[arg(long)]
+    all_pods: bool,
+    /// With --all-pods and --follow: the maximum number of Pods
+    #[arg(long, default_value_t = 5, value_name = "N")]
+    max_log_requests: usize,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -79,12 +85,62 @@ impl LogStreamArg {
 /// Runs `logs`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let name = task_name(&args.task)?;
+    let chosen = args.task.choose(&cluster, "has no logs").await?;
+    let count = chosen.pods.len();
+    if !args.all_pods || count == 0 {
+        if count > 1 {
+            eprintln!("Found {count} pods, using pod/{}", chosen.name);
+        }
+        return print(&cluster, &args, &chosen.name, output::raw).await;
+    }
+    if args.follow && count > args.max_log_requests {
+        return Err(CliError::new(format!("there are {count} Pods to follow"))
+            .hint(format!("allow that with --max-log-requests {count}")));
+    }
+    let names = chosen
+        .pods
+        .iter()
+        .filter_map(|pod| pod.metadata.name.as_deref());
+    let each = futures::stream::iter(names).map(|name| print_prefixed(&cluster, &args, name));
+    let concurrency = if args.follow { count } else { 1 };
+    each.buffer_unordered(concurrency).try_collect().await
+}
+
+/// Prints whole lines with the Pod's name, so that the logs of several Pods can be interleaved.
+async fn print_prefixed(cluster: &ClusterConnection, args: &Args, name: &str) -> CliResult {
+    let (prefix, partial) = (format!("[pod/{name}] "), RefCell::new(Vec::new()));
+    let write =
+        |bytes: &[u8]| output::raw(&prefix_lines(&prefix, &mut partial.borrow_mut(), bytes));
+    print(cluster, args, name, write).await?;
+    let is_complete = partial.borrow().is_empty();
+    if is_complete { Ok(()) } else { write(b"\n") }
+}
+
+/// Returns the lines that `bytes` completes, each with the prefix. `partial` keeps the rest.
+fn prefix_lines(prefix: &str, partial: &mut Vec<u8>, bytes: &[u8]) -> Vec<u8> {
+    let mut lines = Vec::new();
+    for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+        partial.extend_from_slice(part);
+        if part.ends_with(b"\n") {
+            lines.extend_from_slice(prefix.as_bytes());
+            lines.append(partial);
+        }
+    }
+    lines
+}
+
+/// Passes the log of one task to `write`.
+async fn print(
+    cluster: &ClusterConnection,
+    args: &Args,
+    name: &str,
+    write: impl Fn(&[u8]) -> CliResult,
+) -> CliResult {
     let mut attempt = args.attempt;
     if args.follow && attempt.is_none() && !args.previous {
-        wait_until_started(&cluster, name).await?;
+        wait_until_started(cluster, name).await?;
         // Pin the attempt, so that a reconnect does not switch to a newer run.
-        attempt = Some(latest_attempt(&cluster, name).await?);
+        attempt = Some(latest_attempt(cluster, name).await?);
     }
     let mut path = format!("{}/log", task_path(&cluster.namespace, name));
     path = with_query(&path, &[("stream", args.stream.as_str())]);
@@ -121,7 +177,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     };
     let is_whole_log = args.tail.is_none() && args.since.is_none() && args.since_time.is_none();
     if args.follow && is_whole_log {
-        return match resume::copy_log(&cluster, &path, output::raw).await? {
+        return match resume::copy_log(cluster, &path, write).await? {
             None => Ok(()),
             Some(LogStreamError::Rejected(e)) => Err(with_hint(e)),
             Some(LogStreamError::Interrupted(why)) => {
@@ -133,7 +189,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     while let Some(chunk) = bytes.next().await {
         let chunk =
             chunk.map_err(|e| CliError::new("the log stream was interrupted").with_cause(e))?;
-        output::raw(&chunk)?;
+        write(&chunk)?;
     }
     Ok(())
 }
@@ -141,13 +197,6 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 fn task_path(namespace: &str, name: &str) -> String {
     let (namespace, name) = (path_segment(namespace), path_segment(name));
     format!("/apis/stoa.dev/v1/namespaces/{namespace}/tasks/{name}")
-}
-
-fn task_name(word: &str) -> CliResult<&str> {
-    task_stream::parse_task_name(word).map_err(|_kind| {
-        CliError::usage(format!("{word} has no logs"))
-            .hint("only tasks and Pods have logs: specify TASK, task/TASK or pod/POD")
-    })
 }
 
 /// Returns the number of the latest attempt.
@@ -186,4 +235,17 @@ async fn wait_until_started(cluster: &ClusterConnection, name: &str) -> CliResul
     // Effectively no timeout: the user stops it with Ctrl-C.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(365 * 86_400);
     wait::until(cluster, &one, &WaitGoal::Started, deadline).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_gets_its_prefix_once_it_is_complete() {
+        let mut partial = Vec::new();
+        assert_eq!(prefix_lines("> ", &mut partial, b"a\nb"), b"> a\n");
+        assert_eq!(prefix_lines("> ", &mut partial, b"c\n\nd"), b"> bc\n> \n");
+        assert_eq!(partial, b"d");
+    }
 }

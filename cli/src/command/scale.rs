@@ -1,29 +1,63 @@
 //! `stoa scale`.
 
+use k8s_openapi::api::autoscaling::v1::Scale;
+use serde::Deserialize;
 use serde_json::json;
 
+use super::apply::DryRun;
+use super::selection::SelectionFlags;
+use super::wait::{self, WaitGoal, WaitTimeout};
 use crate::apply::MERGE_PATCH;
-use crate::cluster::{CliRequest, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::kinds::Kinds;
-use crate::{output, target};
+use crate::output;
+use crate::target::TargetObject;
+
+/// Built-in kinds that a file with a scalable object often has too.
+const WITHOUT_SCALE: [&str; 12] = [
+    "ConfigMap",
+    "CronJob",
+    "DaemonSet",
+    "Framework",
+    "HorizontalPodAutoscaler",
+    "Ingress",
+    "Job",
+    "Namespace",
+    "ResourcePool",
+    "Secret",
+    "Service",
+    "Task",
+];
 
 /// Flags of `scale`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND NAME or KIND/NAME...
-    #[arg(required = true, value_name = "KIND[/NAME]")]
-    words: Vec<String>,
+    #[command(flatten)]
+    objects: SelectionFlags,
+    /// Scale all objects of the kind in the namespace
+    #[arg(long)]
+    all: bool,
     /// Desired number of replicas
     #[arg(long, value_name = "N")]
     replicas: u32,
     /// Scale only if this is the current number of replicas
     #[arg(long, value_name = "N")]
     current_replicas: Option<u32>,
-    /// Do a server-side dry run
-    #[arg(long)]
-    dry_run: bool,
+    /// Scale only if the object has this resourceVersion
+    #[arg(long, value_name = "VERSION")]
+    resource_version: Option<String>,
+    /// Wait this long for the replicas of a workload to be available; 0s does not wait
+    #[arg(
+        long,
+        default_value = "0s",
+        allow_hyphen_values = true,
+        value_name = "TIME"
+    )]
+    timeout: WaitTimeout,
+    /// Only show what would happen
+    #[arg(long, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "server", value_name = "WHERE")]
+    dry_run: DryRun,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -31,38 +65,44 @@ pub(crate) struct Args {
 /// Runs `scale`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let kinds = Kinds::discover(&cluster).await?;
-    for (kind, name) in target::parse_named(&kinds, &args.words)? {
-        let path = format!("{}/scale", kind.object_path(&cluster.namespace, &name));
-        let mut patch = json!({"spec": {"replicas": args.replicas}});
-        if let Some(expected) = args.current_replicas {
-            let now = cluster.fetch(CliRequest::get(&path)).await?;
-            if now["spec"]["replicas"] != expected {
-                return Err(CliError::new(format!(
-                    "{}/{name} has {} replicas, not {expected}",
-                    kind.label(),
-                    now["spec"]["replicas"]
-                )));
-            }
-            // Fail if another client scales the object concurrently.
-            let version = now["metadata"]["resourceVersion"].clone();
-            patch["metadata"] = json!({"resourceVersion": version});
+    let scales = |kind: &str| !WITHOUT_SCALE.contains(&kind);
+    let objects = args.objects.objects(&cluster, args.all, scales).await?;
+    for one in &objects {
+        scale(&cluster, one, &args).await?;
+        output::line(&format!("{} scaled{}", one.label(), args.dry_run.suffix()))?;
+    }
+    if args.dry_run == DryRun::None && !args.timeout.is_zero() {
+        let deadline = args.timeout.deadline();
+        for one in &objects {
+            wait::until(&cluster, one, &WaitGoal::RolledOut, deadline).await?;
         }
-        let mut path = with_query(&path, &[("fieldManager", "stoa-scale")]);
-        if args.dry_run {
-            path = with_query(&path, &[("dryRun", "All")]);
-        }
-        let response = cluster
-            .send(CliRequest::patch(path, MERGE_PATCH, &patch))
-            .await;
-        let response = response.map_err(|e| cluster.to_cli_error(e))?;
-        output::warn(&response.warnings);
-        let suffix = if args.dry_run {
-            " (server dry run)"
-        } else {
-            ""
-        };
-        output::line(&format!("{}/{name} scaled{suffix}", kind.label()))?;
     }
     Ok(())
+}
+
+async fn scale(cluster: &ClusterConnection, one: &TargetObject, args: &Args) -> CliResult {
+    let path = format!("{}/scale", one.path());
+    let mut version = args.resource_version.clone();
+    if args.current_replicas.is_some() || args.dry_run == DryRun::Client {
+        let now = Scale::deserialize(cluster.fetch(CliRequest::get(&path)).await?);
+        let now = now.map_err(|e| CliError::new("cannot decode the scale").with_cause(e))?;
+        let current = now.spec.and_then(|spec| spec.replicas).unwrap_or(0);
+        if let Some(expected) = args.current_replicas
+            && i64::from(current) != i64::from(expected)
+        {
+            let label = one.label();
+            return Err(CliError::new(format!(
+                "{label} has {current} replicas, not {expected}"
+            )));
+        }
+        // Fail if another client scales the object concurrently.
+        version = version.or(now.metadata.resource_version);
+    }
+    let mut patch = json!({"spec": {"replicas": args.replicas}});
+    if let Some(version) = version {
+        patch["metadata"] = json!({"resourceVersion": version});
+    }
+    let path = with_query(&path, &[("fieldManager", "stoa-scale")]);
+    let request = |path| CliRequest::patch(path, MERGE_PATCH, &patch);
+    args.dry_run.send(cluster, path, request).await
 }

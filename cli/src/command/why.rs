@@ -11,6 +11,7 @@ use related::RelatedObjects;
 
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
+use crate::diagnose::Diagnosis;
 use crate::exit::{CliError, CliResult};
 use crate::explain::{self, deletion};
 use crate::kinds::{DiscoveredKind, Kinds};
@@ -53,7 +54,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             "TaskGroup" => explain_group(&cluster, &kinds, &object).await?,
             "Reservation" => explain_reservation(&decode::<Reservation>(&object)?),
             "Volume" if kind.group == "stoa.dev" => explain_volume(&name, &decode(&object)?),
-            _ => explain_conditions(&kind, &name, &object),
+            _ => {
+                let diagnosis = Diagnosis::new(&cluster, &cluster.namespace);
+                let lines = diagnosis.object(&object).await;
+                lines.unwrap_or_else(|| explain_conditions(&kind, &name, &object))
+            }
         };
         let related = RelatedObjects::new(&cluster, &kinds);
         lines.extend(match kind.kind.as_str() {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Even
 
 /// Returns the Pod's unfinished conditions and its finalizers. If it is not ready, adds the latest
 /// warning of each reason, which names the probe or hook that has failed.
-pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>) -> Vec<String> {
+pub(crate) fn notes(pod: &Pod, warnings: Vec<Event>) -> Vec<String> {
     let status = pod.status.clone().unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
     let is_ready = conditions
@@ -26,19 +26,11 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>) -> Vec<String> {
             )
         })
         .collect();
-    warnings.sort_by_key(|event| event.last_timestamp.clone());
-    let latest: BTreeMap<_, _> = warnings
-        .into_iter()
-        .filter_map(|event| event.reason.zip(event.message))
-        .collect();
     // The lines about the Task and its containers already cover these two.
     let is_new = |reason: &str| !matches!(reason, "FailedScheduling" | "BackOff");
-    let latest = latest
-        .iter()
-        .filter(|(reason, _)| (!is_ready || *reason == "ResizeError") && is_new(reason));
-    lines.extend(
-        latest.map(|(reason, message)| format!("last {reason} event: {}", one_line(message))),
-    );
+    lines.extend(latest_warnings(warnings, |reason| {
+        (!is_ready || reason == "ResizeError") && is_new(reason)
+    }));
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
         lines.push(format!(
             "it is being deleted; its grace period ends at {}",
@@ -50,7 +42,24 @@ pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>) -> Vec<String> {
     lines
 }
 
-fn one_line(text: &str) -> String {
+/// Returns a line for the latest warning of each reason that `is_shown` accepts.
+pub(crate) fn latest_warnings(
+    mut warnings: Vec<Event>,
+    is_shown: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    warnings.sort_by_key(|event| event.last_timestamp.clone());
+    let latest: BTreeMap<_, _> = warnings
+        .into_iter()
+        .filter_map(|event| event.reason.zip(event.message))
+        .collect();
+    let latest = latest.iter().filter(|(reason, _)| is_shown(reason));
+    latest
+        .map(|(reason, message)| format!("last {reason} event: {}", one_line(message)))
+        .collect()
+}
+
+/// Replaces line breaks and terminal escapes with spaces.
+pub(crate) fn one_line(text: &str) -> String {
     text.trim_end().replace(char::is_control, " ")
 }
 

@@ -1,17 +1,25 @@
-//! Lists and watches tasks and groups for the progress tracker, with failover between servers.
+//! Lists and watches tasks, groups and workloads for the trackers, with failover between servers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use client::{ListWatchUpdate, ListWatcher};
 use manifests::kinds::{Task, TaskGroup};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::tracker::{Event, TrackedKey};
 use crate::cluster::{ClusterConnection, JSON, path_segment};
+use crate::diagnose::Diagnosis;
 use crate::follow::FailoverCollection;
+use crate::workload::WorkloadView;
 
 /// Updates buffered while the display is busy. When the buffer is full, the watch blocks.
 const BACKLOG: usize = 256;
+
+/// Timeout for looking up why a workload is delayed.
+const CAUSES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An update from the watches.
 #[derive(Clone, Debug)]
@@ -20,22 +28,26 @@ pub(crate) enum ProgressUpdate {
     TaskList(Vec<Task>),
     /// One change.
     Change(Event),
+    /// A workload was added or updated.
+    Workload(Box<WorkloadView>),
+    /// A workload was deleted in this state.
+    WorkloadDeleted(Box<WorkloadView>),
+    /// The causes of a workload's delay.
+    Causes(Box<WorkloadView>, Vec<String>),
 }
 
-impl ProgressUpdate {
-    /// Converts the update to tracker events.
-    pub(crate) fn into_events(self) -> Vec<Event> {
-        match self {
-            Self::Change(event) => vec![event],
-            Self::TaskList(tasks) => {
-                let present = tasks.iter().map(TrackedKey::from_object).collect();
-                let seen = tasks
-                    .into_iter()
-                    .map(|task| Event::TaskUpdated(Box::new(task)));
-                seen.chain([Event::Listed(present)]).collect()
-            }
-        }
-    }
+/// Converts a complete list to tracker events.
+pub(crate) fn list_events(tasks: Vec<Task>) -> Vec<Event> {
+    let present = tasks.iter().map(TrackedKey::from_object).collect();
+    let seen = tasks
+        .into_iter()
+        .map(|task| Event::TaskUpdated(Box::new(task)));
+    seen.chain([Event::Listed(present)]).collect()
+}
+
+/// Creates the queue that all watches share.
+pub(crate) fn channel() -> (Sender<ProgressUpdate>, Receiver<ProgressUpdate>) {
+    mpsc::channel(BACKLOG)
 }
 
 /// Starts watching tasks, and optionally groups, in one namespace or all. Stops when the receiver
@@ -44,8 +56,8 @@ pub(crate) fn start(
     clusters: Vec<ClusterConnection>,
     namespace: Option<&str>,
     with_groups: bool,
-) -> Receiver<ProgressUpdate> {
-    let (sender, receiver) = channel(BACKLOG);
+    sender: &Sender<ProgressUpdate>,
+) {
     let path = |plural: &str| match namespace.map(path_segment) {
         Some(namespace) => format!("/apis/stoa.dev/v1/namespaces/{namespace}/{plural}"),
         None => format!("/apis/stoa.dev/v1/{plural}"),
@@ -55,8 +67,55 @@ pub(crate) fn start(
         tokio::spawn(watch_groups(follow, sender.clone()));
     }
     let follow = FailoverCollection::follow(clusters, path("tasks"), JSON);
-    tokio::spawn(watch_tasks(follow, sender));
-    receiver
+    tokio::spawn(watch_tasks(follow, sender.clone()));
+}
+
+/// Starts watching a collection of workloads. `written` are those that are known to exist. Stops
+/// when the receiver is dropped.
+pub(crate) fn start_workloads(
+    clusters: Vec<ClusterConnection>,
+    path: String,
+    written: Vec<WorkloadView>,
+    sender: Sender<ProgressUpdate>,
+) {
+    let mut watcher = FailoverCollection::follow(clusters, path, JSON);
+    let written = written.into_iter();
+    let written: BTreeMap<_, _> = written.map(|one| (one.metadata.uid.clone(), one)).collect();
+    tokio::spawn(async move {
+        // Those that the list in progress has not returned. Its end shows that they were deleted.
+        let mut unlisted = BTreeMap::new();
+        loop {
+            let change = tokio::select! {
+                change = watcher.next() => change,
+                () = sender.closed() => return,
+            };
+            let (mut updated, mut deleted) = (None, Vec::new());
+            match change {
+                Ok(ListWatchUpdate::Reset) => unlisted.clone_from(&written),
+                Ok(ListWatchUpdate::Item(object)) => updated = WorkloadView::read(&object),
+                Ok(ListWatchUpdate::Deleted(object)) => deleted.extend(WorkloadView::read(&object)),
+                Ok(ListWatchUpdate::Synced(_)) => {
+                    deleted.extend(std::mem::take(&mut unlisted).into_values());
+                }
+                Err(error) => tracing::debug!(%error, "workload watch failed"),
+            }
+            if let Some(view) = updated {
+                unlisted.remove(&view.metadata.uid);
+                let _stopped = sender.send(ProgressUpdate::Workload(Box::new(view))).await;
+            }
+            for view in deleted {
+                let update = ProgressUpdate::WorkloadDeleted(Box::new(view));
+                let _stopped = sender.send(update).await;
+            }
+        }
+    });
+}
+
+/// Looks up what keeps a workload from reaching its spec.
+pub(crate) async fn causes(cluster: &ClusterConnection, view: &WorkloadView) -> Vec<String> {
+    let causes = Box::pin(Diagnosis::new(cluster, view.namespace()).causes(view));
+    let causes = tokio::time::timeout(CAUSES_TIMEOUT, causes).await;
+    causes.unwrap_or_default()
 }
 
 async fn watch_tasks(mut watcher: ListWatcher<FailoverCollection>, sender: Sender<ProgressUpdate>) {

@@ -2,6 +2,9 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::RangeInclusive;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixDatagram};
 
 use tokio::net::TcpSocket;
 
@@ -9,6 +12,12 @@ use crate::exit::{CliError, CliResult};
 
 /// How many ephemeral ports are tried if the preferred port is in use.
 const EPHEMERAL_TRIES: usize = 64;
+
+/// First port for tasks, as in Mesos.
+const FIRST_TASK_PORT: u16 = 31_000;
+
+/// Ports per agent, so that 99 agents fit below 65,536.
+const PORTS_PER_AGENT: u16 = 300;
 
 /// Reserved ports. They stay bound until this is dropped, also while a child process restarts.
 ///
@@ -18,6 +27,9 @@ const EPHEMERAL_TRIES: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct ReservedPorts {
     sockets: Vec<(TcpSocket, UdpSocket)>,
+    /// An abstract socket for each block of task ports. Like a port, its name belongs to the network
+    /// namespace, and is free again when this process ends.
+    blocks: Vec<UnixDatagram>,
 }
 
 impl ReservedPorts {
@@ -28,6 +40,28 @@ impl ReservedPorts {
             reserved = reserved.or_else(|_in_use| self.reserve(0));
         }
         reserved.map_err(|error| CliError::new("cannot bind a port on 127.0.0.1").with_cause(error))
+    }
+
+    /// Returns a block of task ports for each agent. It prefers blocks that no other `stoa up` on
+    /// this host offers.
+    pub(crate) fn task_ports(&mut self, agents: usize) -> Vec<RangeInclusive<u16>> {
+        let starts = (FIRST_TASK_PORT..=u16::MAX - PORTS_PER_AGENT).step_by(PORTS_PER_AGENT.into());
+        let (mut free, mut shared) = (Vec::new(), Vec::new());
+        for first in starts {
+            if free.len() == agents {
+                break;
+            }
+            let name = net::SocketAddr::from_abstract_name(format!("stoa-up-task-ports-{first}"));
+            let block = first..=first + PORTS_PER_AGENT - 1;
+            match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
+                Ok(socket) => {
+                    self.blocks.push(socket);
+                    free.push(block);
+                }
+                Err(_in_use) => shared.push(block),
+            }
+        }
+        free.into_iter().chain(shared).take(agents).collect()
     }
 
     /// Reserves exactly this port, or an ephemeral one for 0.
@@ -61,6 +95,14 @@ mod tests {
         let port = one.pick(0).unwrap();
         assert_ne!(other.pick(port).unwrap(), port);
         assert_ne!(one.pick(port).unwrap(), port);
+    }
+
+    #[test]
+    fn two_clusters_offer_different_task_ports() {
+        let (mut one, mut other) = (ReservedPorts::default(), ReservedPorts::default());
+        let blocks = [one.task_ports(2), other.task_ports(1)].concat();
+        assert_eq!(blocks.len(), 3);
+        assert!(blocks[0] != blocks[1] && !blocks[..2].contains(&blocks[2]));
     }
 
     #[test]

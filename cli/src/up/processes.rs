@@ -1,6 +1,7 @@
 //! The child processes of `up`: their command lines, and their start and stop order.
 
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::JoinSet;
@@ -10,12 +11,6 @@ use super::child::{ChildCommand, ChildRunner};
 use super::layout::UpDataDir;
 use super::plan::{LocalClusterPlan, PlannedAgent, PlannedReplica};
 use crate::exit::{CliError, CliResult};
-
-/// First port for tasks, as in Mesos.
-const FIRST_TASK_PORT: u16 = 31_000;
-
-/// Ports per agent, so that 99 agents fit below 65,536.
-const PORTS_PER_AGENT: u16 = 300;
 
 /// Messages buffered while the display is busy.
 const BACKLOG: usize = 64;
@@ -39,6 +34,8 @@ pub(crate) struct ChildSettings {
     pub(crate) resources: Option<String>,
     /// `--agent-timeout` of each server.
     pub(crate) agent_timeout: String,
+    /// The ports that each agent offers.
+    pub(crate) task_ports: Vec<RangeInclusive<u16>>,
 }
 
 /// The server and agent processes.
@@ -233,9 +230,10 @@ fn agent_command(
 
 /// Returns one agent's `--resources`. Agents on the same host must not offer the same ports.
 fn resources(settings: &ChildSettings, planned: &PlannedAgent) -> String {
-    let number: u16 = planned.name.trim_start_matches('a').parse().unwrap_or(1);
-    let first = FIRST_TASK_PORT + PORTS_PER_AGENT * (number - 1);
-    let ports = format!("ports=[{first}-{}]", first + PORTS_PER_AGENT - 1);
+    let number: usize = planned.name.trim_start_matches('a').parse().unwrap_or(1);
+    let block = settings.task_ports.get(number.saturating_sub(1));
+    let block = block.map(|block| format!("{}-{}", block.start(), block.end()));
+    let ports = format!("ports=[{}]", block.unwrap_or_default());
     match &settings.resources {
         Some(resources) if resources.contains("ports") => resources.clone(),
         Some(resources) => format!("{resources};{ports}"),
@@ -265,6 +263,7 @@ mod tests {
         let settings = ChildSettings {
             resources: None,
             agent_timeout: "75s".into(),
+            task_ports: Vec::new(),
         };
         layout.save_plan(&plan).unwrap();
         let line = |plan: &LocalClusterPlan| {

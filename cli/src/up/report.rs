@@ -90,7 +90,7 @@ pub(super) async fn delete_finished(
     let deadline = Instant::now() + DELETE_TIMEOUT;
     for given in objects {
         let ours = kinds.for_object(&given.object);
-        if !ours.is_some_and(|kind| ["Task", "TaskGroup", "Pod"].contains(&kind.kind.as_str())) {
+        if !ours.is_some_and(|kind| ["Task", "TaskGroup", "Pod", "Job"].contains(&&*kind.kind)) {
             continue;
         }
         let one = TargetObject::from_manifest(cluster, &kinds, &given.object)?;

@@ -48,7 +48,14 @@ fn the_quickstart_succeeds_and_prints_its_paths() {
         let said = up("quickstart.yaml").await?;
         let all = format!("{}{}", said.stdout, said.stderr);
         said.ok()?;
-        for word in ["Pending", "Finished", "kubeconfig", "logs"] {
+        for word in [
+            "Pending",
+            "Finished",
+            "deployment/web  is rolled out: 3 of 3",
+            "has 3 ready endpoints",
+            "kubeconfig",
+            "logs",
+        ] {
             assert!(all.contains(word), "{word:?} is not in: {all}");
         }
         Ok(())

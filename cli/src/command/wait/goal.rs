@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::final_state::{self, FinalResult, StatusFinality};
 use crate::kinds::DiscoveredKind;
+use crate::workload::{WorkloadPhase, WorkloadView};
 
 /// The state to wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub(crate) enum WaitGoal {
     },
     /// The task has started, so it has logs.
     Started,
+    /// The workload's controller has nothing left to do. Any other kind meets this at once.
+    RolledOut,
 }
 
 /// Whether an object meets a goal.
@@ -92,6 +95,7 @@ impl fmt::Display for WaitGoal {
                 None => write!(f, "jsonpath={text}"),
             },
             Self::Started => f.write_str("its start"),
+            Self::RolledOut => f.write_str("its spec"),
         }
     }
 }
@@ -130,6 +134,12 @@ impl WaitGoal {
                     .as_ref()
                     .map_or(!found.is_empty(), |value| found == *value)
             }
+            Self::RolledOut => WorkloadView::read(object).is_none_or(|workload| {
+                matches!(
+                    workload.phase(),
+                    WorkloadPhase::Done | WorkloadPhase::Stopped
+                )
+            }),
             Self::Started => {
                 let state = object["status"]["state"].as_str().unwrap_or("Pending");
                 !matches!(state, "Pending" | "Staging" | "Starting")
@@ -176,7 +186,7 @@ impl WaitGoal {
 
     fn is_about_status(&self) -> bool {
         match self {
-            Self::Condition { .. } => true,
+            Self::Condition { .. } | Self::RolledOut => true,
             Self::Path { text, .. } => text.contains("status"),
             Self::Created | Self::Deleted { .. } | Self::Started => false,
         }
@@ -186,7 +196,7 @@ impl WaitGoal {
     pub(super) const fn allows_missing_object(&self) -> bool {
         match self {
             Self::Created | Self::Deleted { .. } => true,
-            Self::Condition { .. } | Self::Path { .. } | Self::Started => false,
+            Self::Condition { .. } | Self::Path { .. } | Self::Started | Self::RolledOut => false,
         }
     }
 
@@ -208,7 +218,11 @@ impl WaitGoal {
                     "{text} matches nothing; `stoa explain {kind} --recursive` lists all fields"
                 ))
             }
-            Self::Path { .. } | Self::Created | Self::Deleted { .. } | Self::Started => None,
+            Self::Path { .. }
+            | Self::Created
+            | Self::Deleted { .. }
+            | Self::Started
+            | Self::RolledOut => None,
         }
     }
 }
@@ -235,6 +249,8 @@ fn known_conditions(kind: &str, object: &Value) -> Vec<String> {
         ],
         "TaskGroup" => &["Created", "Complete", "Failed", "Reconciling", "Stalled"],
         "Pod" => &["PodScheduled", "Initialized", "ContainersReady", "Ready"],
+        "Deployment" => &["Available", "Progressing", "ReplicaFailure"],
+        "Job" => &["Complete", "Failed", "Suspended"],
         _ => &[],
     };
     let mut known: Vec<String> = usual.iter().map(|&name| name.to_owned()).collect();

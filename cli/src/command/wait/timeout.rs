@@ -37,6 +37,10 @@ impl WaitTimeout {
         now.checked_add(self.0).unwrap_or_else(|| now + WEEK)
     }
 
+    pub(crate) const fn is_zero(self) -> bool {
+        self.0.is_zero()
+    }
+
     /// Replaces zero with one week, for commands in which 0 means no limit.
     pub(crate) fn zero_as_unlimited(self) -> Self {
         if self.0.is_zero() { Self(WEEK) } else { self }

@@ -1,0 +1,254 @@
+//! Follows a workload, Service or Ingress down to the root cause of its state. The functions in
+//! `explain` write the lines; this module reads the objects, and omits what the user may not read.
+//!
+//! The number of requests grows with the number of causes, not with the number of Pods.
+
+mod network;
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::kinds::Task;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::ambient;
+use crate::cluster::{CliRequest, ClusterConnection, items, path_segment, with_query};
+use crate::exit::CliResult;
+use crate::explain::workload::{self, ObstacleDetails, PodsWithCause};
+use crate::explain::{self, autoscaler, cronjob, pod};
+use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView, is_controlled_by};
+
+/// Causes that are shown with details. The rest is counted.
+const CAUSES_MAX: usize = 5;
+
+/// Lines of a failed container's log to show.
+const LOG_LINES: &str = "3";
+
+/// Characters of a log line to show.
+const LOG_LINE_MAX: usize = 200;
+
+/// A log comes from an agent, which may be unreachable.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reads the objects of one namespace that explain another.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Diagnosis<'a> {
+    cluster: &'a ClusterConnection,
+    namespace: &'a str,
+}
+
+impl<'a> Diagnosis<'a> {
+    pub(crate) const fn new(cluster: &'a ClusterConnection, namespace: &'a str) -> Self {
+        Self { cluster, namespace }
+    }
+
+    /// Explains an object, starting with a one-line summary. Returns `None` for other kinds.
+    pub(crate) async fn object(self, object: &Value) -> Option<Vec<String>> {
+        if let Some(workload) = WorkloadView::read(object) {
+            return Some(self.workload(&workload).await);
+        }
+        Some(
+            match (object["apiVersion"].as_str()?, object["kind"].as_str()?) {
+                ("batch/v1", "CronJob") => self.cronjob(&read(object)?).await,
+                ("autoscaling/v2", "HorizontalPodAutoscaler") => {
+                    self.autoscaler(&read(object)?).await
+                }
+                ("v1", "Service") => self.service(&read(object)?).await,
+                ("networking.k8s.io/v1", "Ingress") => self.ingress(&read(object)?).await,
+                _ => return None,
+            },
+        )
+    }
+
+    async fn workload(self, workload: &WorkloadView) -> Vec<String> {
+        let mut lines = vec![format!("{} {}", workload.label(), workload.state())];
+        lines.extend(self.causes(workload).await);
+        lines
+    }
+
+    /// Returns what keeps a workload from reaching its spec.
+    pub(crate) async fn causes(self, workload: &WorkloadView) -> Vec<String> {
+        if workload.phase() == WorkloadPhase::Done {
+            return workload::controller_notes(workload, Vec::new());
+        }
+        let (warnings, pods) = tokio::join!(self.warnings(&workload.metadata), self.pods(workload));
+        let mut lines = workload::controller_notes(workload, warnings);
+        match pods {
+            Ok(pods) => {
+                lines.extend(self.pod_causes(&pods).await);
+                lines.extend(workload::blocked_update(workload, &pods));
+            }
+            Err(error) => lines.push(format!("cannot list its Pods: {error}")),
+        }
+        lines
+    }
+
+    /// Lists the Pods that a workload owns, directly or through its ReplicaSets.
+    pub(crate) async fn pods(self, workload: &WorkloadView) -> CliResult<Vec<Pod>> {
+        let selector = workload.selector();
+        let mut pods: Vec<Pod> = self.list("api/v1", "pods", &selector).await?;
+        let mut owners = Vec::from_iter(workload.metadata.uid.clone());
+        if workload.kind == PodOwnerKind::Deployment {
+            let sets: Vec<ReplicaSet> = self.list("apis/apps/v1", "replicasets", &selector).await?;
+            let sets = sets.into_iter().map(|set| set.metadata);
+            let sets = sets.filter(|set| is_controlled_by(set, &owners));
+            owners = sets.filter_map(|set| set.uid).collect();
+        }
+        pods.retain(|pod| is_controlled_by(&pod.metadata, &owners));
+        Ok(pods)
+    }
+
+    /// Returns one paragraph for each cause that keeps some of the Pods from being ready.
+    async fn pod_causes(self, pods: &[Pod]) -> Vec<String> {
+        let mut groups = workload::group_by_cause(pods);
+        let others = groups.split_off(groups.len().min(CAUSES_MAX));
+        let shown = join_all(groups.iter().map(|group| self.pod_cause(group))).await;
+        let mut lines = shown.concat();
+        if !others.is_empty() {
+            let pods = explain::count(others.iter().map(|group| group.count).sum(), "Pod");
+            lines.push(format!("and {pods} with other causes"));
+        }
+        lines
+    }
+
+    async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<String> {
+        let (example, mut lines) = (group.example, vec![group.headline()]);
+        let name = example.metadata.name.as_deref().unwrap_or_default();
+        lines.extend(pod::notes(example, self.warnings(&example.metadata).await));
+        match &group.cause.details {
+            ObstacleDetails::Scheduler => {
+                let task = self.get::<Task>("apis/stoa.dev/v1", "tasks", name).await;
+                let waiting = task.ok().flatten().and_then(|task| task.status?.waiting);
+                lines.extend(waiting.iter().flat_map(explain::details));
+            }
+            ObstacleDetails::Events => {}
+            ObstacleDetails::Log {
+                container,
+                previous,
+            } => {
+                let log = self.log_tail(name, container, *previous);
+                let log = tokio::time::timeout(LOG_TIMEOUT, log).await;
+                lines.extend(log.ok().flatten().into_iter().flatten());
+            }
+        }
+        nested(lines)
+    }
+
+    async fn log_tail(self, pod: &str, container: &str, previous: bool) -> Option<Vec<String>> {
+        let path = format!("{}/{}/log", self.path("api/v1", "pods"), path_segment(pod));
+        let previous = previous.to_string();
+        let pairs = [
+            ("container", container),
+            ("tailLines", LOG_LINES),
+            ("previous", &previous),
+        ];
+        let mut chunks = self.cluster.stream(&with_query(&path, &pairs)).await.ok()?;
+        let mut bytes = Vec::new();
+        while let Some(Ok(chunk)) = chunks.next().await {
+            bytes.extend_from_slice(&chunk);
+        }
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = text.lines().map(|line| {
+            let start: String = line.chars().take(LOG_LINE_MAX).collect();
+            format!("log: {}", pod::one_line(&start))
+        });
+        Some(lines.collect())
+    }
+
+    async fn cronjob(self, own: &CronJob) -> Vec<String> {
+        let mut lines = cronjob::describe(own, ambient::now());
+        let warnings = self.warnings(&own.metadata).await;
+        lines.extend(pod::latest_warnings(warnings, |_| true));
+        let owner = Vec::from_iter(own.metadata.uid.clone());
+        let jobs = self.workloads(PodOwnerKind::Job).await.into_iter();
+        let jobs = jobs.filter(|job| is_controlled_by(&job.metadata, &owner));
+        if let Some(latest) = jobs.max_by_key(|job| job.metadata.creation_timestamp.clone()) {
+            lines.extend(nested(self.workload(&latest).await));
+        }
+        lines
+    }
+
+    async fn autoscaler(self, own: &HorizontalPodAutoscaler) -> Vec<String> {
+        let to = &own.spec.scale_target_ref;
+        let Some(kind) = read::<PodOwnerKind>(&to.kind.as_str().into()) else {
+            return autoscaler::describe(own, None);
+        };
+        let path = kind.collection_path(self.namespace);
+        let path = format!("{path}/{}", path_segment(&to.name));
+        let found = self.cluster.find(&path).await;
+        let is_missing = matches!(found, Ok(None));
+        let target = found.ok().flatten().as_ref().and_then(WorkloadView::read);
+        let mut lines = autoscaler::describe(own, target.as_ref());
+        if is_missing {
+            lines.push(format!("{}/{} does not exist", kind.singular(), to.name));
+        }
+        if let Some(target) = target.filter(|target| target.phase() != WorkloadPhase::Done) {
+            lines.extend(nested(self.workload(&target).await));
+        }
+        lines
+    }
+
+    async fn warnings(self, about: &ObjectMeta) -> Vec<Event> {
+        let uid = about.uid.as_deref().unwrap_or_default();
+        let fields = format!("involvedObject.uid={uid},type=Warning");
+        let path = with_query(
+            &self.path("api/v1", "events"),
+            &[("fieldSelector", &fields)],
+        );
+        let list = self.cluster.fetch(CliRequest::get(path)).await;
+        list.map(items).unwrap_or_default()
+    }
+
+    async fn workloads(self, kind: PodOwnerKind) -> Vec<WorkloadView> {
+        let request = CliRequest::get(kind.collection_path(self.namespace));
+        let list = self.cluster.fetch(request).await;
+        list.map(items).unwrap_or_default()
+    }
+
+    /// Lists objects by label selector. `api` is the path of their group and version.
+    pub(crate) async fn list<K: DeserializeOwned>(
+        self,
+        api: &str,
+        plural: &str,
+        selector: &str,
+    ) -> CliResult<Vec<K>> {
+        let path = with_query(&self.path(api, plural), &[("labelSelector", selector)]);
+        Ok(items(self.cluster.fetch(CliRequest::get(path)).await?))
+    }
+
+    /// Returns an object, or `None` if it does not exist.
+    pub(crate) async fn get<K: DeserializeOwned>(
+        self,
+        api: &str,
+        plural: &str,
+        name: &str,
+    ) -> CliResult<Option<K>> {
+        let path = format!("{}/{}", self.path(api, plural), path_segment(name));
+        Ok(self.cluster.find(&path).await?.as_ref().and_then(read))
+    }
+
+    fn path(self, api: &str, plural: &str) -> String {
+        let namespace = path_segment(self.namespace);
+        format!("/{api}/namespaces/{namespace}/{plural}")
+    }
+}
+
+fn read<K: DeserializeOwned>(object: &Value) -> Option<K> {
+    <K as Deserialize>::deserialize(object).ok()
+}
+
+/// Indents all lines but the first.
+fn nested(mut lines: Vec<String>) -> Vec<String> {
+    for line in lines.iter_mut().skip(1) {
+        line.insert_str(0, "  ");
+    }
+    lines
+}

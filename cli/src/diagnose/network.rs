@@ -1,0 +1,184 @@
+//! Follows an Ingress to its Services, and a Service to its Pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::{Pod, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressServiceBackend};
+use kube::core::PartialObjectMeta;
+use manifests::kinds::Task;
+
+use super::{Diagnosis, nested, read};
+use crate::exit::CliResult;
+use crate::explain::{self, pod, service};
+use crate::workload::PodOwnerKind;
+
+/// The controller of the built-in IngressClass.
+const INGRESS_CONTROLLER: &str = "stoa.dev/ingress";
+
+impl Diagnosis<'_> {
+    /// Returns the number of a Service's ready endpoints.
+    pub(crate) async fn ready_endpoints(self, own: &Service) -> CliResult<usize> {
+        let name = own.metadata.name.as_deref().unwrap_or_default();
+        let selector = format!("kubernetes.io/service-name={name}");
+        let slices =
+            self.list::<EndpointSlice>("apis/discovery.k8s.io/v1", "endpointslices", &selector);
+        Ok(service::ready_endpoints(&slices.await?))
+    }
+
+    pub(crate) async fn service(self, own: &Service) -> Vec<String> {
+        let spec = own.spec.clone().unwrap_or_default();
+        let ready = match self.ready_endpoints(own).await {
+            Ok(ready) => ready,
+            Err(error) => return vec![format!("cannot list the Service's endpoints: {error}")],
+        };
+        let mut lines = vec![service::headline(own, ready)];
+        if spec.external_name.is_some() {
+            return lines;
+        }
+        let balancer = own.status.as_ref().and_then(|s| s.load_balancer.as_ref());
+        let addresses = balancer.and_then(|balancer| balancer.ingress.as_ref());
+        if spec.type_.as_deref() == Some("LoadBalancer") && addresses.is_none_or(Vec::is_empty) {
+            lines.push("its load balancer has no address yet".to_owned());
+        }
+        let warnings = self.warnings(&own.metadata).await;
+        lines.extend(pod::latest_warnings(warnings, |_| true));
+        let Some(selector) = spec.selector.as_ref().filter(|pairs| !pairs.is_empty()) else {
+            lines.push(
+                "it has no selector, so only EndpointSlices that others write give it endpoints"
+                    .to_owned(),
+            );
+            return lines;
+        };
+        let labels = service::format_labels(selector);
+        match self.list::<Pod>("api/v1", "pods", &labels).await {
+            Ok(pods) if pods.is_empty() && ready == 0 => {
+                lines.extend(self.unmatched(selector).await)
+            }
+            Ok(pods) => {
+                lines.extend(service::port_problems(&spec, &pods));
+                lines.extend(self.pod_causes(&pods).await);
+            }
+            Err(error) => lines.push(format!("cannot list its Pods: {error}")),
+        }
+        lines
+    }
+
+    /// Explains a selector that matches no Pod.
+    async fn unmatched(self, selector: &BTreeMap<String, String>) -> Vec<String> {
+        let labels = service::format_labels(selector);
+        let tasks = self.list::<Task>("apis/stoa.dev/v1", "tasks", &labels);
+        let tasks = tasks.await.unwrap_or_default();
+        if let Some(example) = tasks.first() {
+            let count = explain::count(tasks.len(), "Task");
+            let mut lines = vec![format!("its selector {labels} matches {count}")];
+            lines.extend(nested(explain::task(example)));
+            return lines;
+        }
+        let mut lines = vec![format!("its selector {labels} matches no Pod")];
+        for kind in [
+            PodOwnerKind::Deployment,
+            PodOwnerKind::StatefulSet,
+            PodOwnerKind::DaemonSet,
+            PodOwnerKind::ReplicationController,
+        ] {
+            let mut all = self.workloads(kind).await.into_iter();
+            if let Some(owner) = all.find(|one| service::selects(selector, one.pod_labels())) {
+                lines.extend(nested(self.workload(&owner).await));
+                return lines;
+            }
+        }
+        let pods = self.list::<PartialObjectMeta>("api/v1", "pods", "").await;
+        let pods = pods.unwrap_or_default().into_iter();
+        let pods: Vec<_> = pods.map(|pod| pod.metadata).collect();
+        lines.push(service::nearest_labels(selector, &pods));
+        lines
+    }
+
+    pub(super) async fn ingress(self, own: &Ingress) -> Vec<String> {
+        let mut lines = self.ingress_address(own).await;
+        let warnings = self.warnings(&own.metadata).await;
+        lines.extend(pod::latest_warnings(warnings, |_| true));
+        let spec = own.spec.clone().unwrap_or_default();
+        let secrets = spec.tls.iter().flatten();
+        for name in secrets.filter_map(|tls| tls.secret_name.as_ref()) {
+            if matches!(
+                self.get::<Secret>("api/v1", "secrets", name).await,
+                Ok(None)
+            ) {
+                lines.push(format!(
+                    "secret/{name}, its TLS certificate, does not exist"
+                ));
+            }
+        }
+        let rules = spec.rules.iter().flatten();
+        let paths = rules.flat_map(|rule| rule.http.iter().flat_map(|http| &http.paths));
+        let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
+        let backends: Vec<_> = backends.filter_map(|one| one.service.as_ref()).collect();
+        let names: BTreeSet<_> = backends.iter().map(|backend| &backend.name).collect();
+        for name in names {
+            match self.get::<Service>("api/v1", "services", name).await {
+                Ok(Some(found)) => {
+                    let own = backends.iter().filter(|backend| backend.name == *name);
+                    let missing = own.filter_map(|backend| missing_port(backend, &found));
+                    lines.extend(missing.collect::<BTreeSet<_>>());
+                    lines.extend(nested(self.service(&found).await));
+                }
+                Ok(None) => lines.push(format!("service/{name} does not exist")),
+                Err(error) => lines.push(format!("cannot read service/{name}: {error}")),
+            }
+        }
+        lines
+    }
+
+    /// Returns where the Ingress is served, or why it is not.
+    async fn ingress_address(self, own: &Ingress) -> Vec<String> {
+        let name = own.metadata.name.as_deref().unwrap_or_default();
+        let balancer = own.status.clone().and_then(|status| status.load_balancer);
+        let points = balancer.and_then(|balancer| balancer.ingress).into_iter();
+        let addresses: Vec<_> = points
+            .flatten()
+            .filter_map(|point| point.ip.or(point.hostname))
+            .collect();
+        if !addresses.is_empty() {
+            return vec![format!(
+                "ingress/{name} is served at {}",
+                addresses.join(", ")
+            )];
+        }
+        let class = own
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.ingress_class_name.as_deref());
+        let class = class.unwrap_or("stoa");
+        let path = format!("/apis/networking.k8s.io/v1/ingressclasses/{class}");
+        let found = self.cluster.find(&path).await;
+        let controller = found.map(|found| read::<IngressClass>(&found?)?.spec?.controller);
+        let cause = match controller {
+            Ok(None) => {
+                format!("its IngressClass {class} does not exist; the built-in one is stoa")
+            }
+            Ok(Some(other)) if other != INGRESS_CONTROLLER => {
+                format!(
+                    "its IngressClass {class} needs the controller {other}, which has reported no address"
+                )
+            }
+            Ok(Some(_)) | Err(_) => {
+                "no agent serves it; start one with --ingress-http or --ingress-https".to_owned()
+            }
+        };
+        vec![format!("ingress/{name} has no address"), cause]
+    }
+}
+
+/// Reports a backend whose port the Service does not have.
+fn missing_port(backend: &IngressServiceBackend, service: &Service) -> Option<String> {
+    let wanted = backend.port.as_ref()?;
+    let mut ports = service.spec.as_ref()?.ports.as_ref()?.iter();
+    let is_there = ports.any(|port| {
+        Some(port.port) == wanted.number || (port.name.is_some() && port.name == wanted.name)
+    });
+    let port = wanted.number.map(|number| number.to_string());
+    let port = port.or(wanted.name.clone())?;
+    (!is_there).then(|| format!("service/{} has no port {port}", backend.name))
+}

@@ -1,0 +1,126 @@
+//! Explains a HorizontalPodAutoscaler by its metrics and conditions.
+
+use k8s_openapi::api::autoscaling::v2::{
+    HorizontalPodAutoscaler, MetricStatus, ResourceMetricSource,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use crate::workload::WorkloadView;
+
+/// Explains an autoscaler, starting with a one-line summary. `target` is the workload that it scales.
+pub(crate) fn describe(
+    scaler: &HorizontalPodAutoscaler,
+    target: Option<&WorkloadView>,
+) -> Vec<String> {
+    let name = scaler.metadata.name.as_deref().unwrap_or_default();
+    let (spec, status) = (&scaler.spec, scaler.status.clone().unwrap_or_default());
+    let to = &spec.scale_target_ref;
+    let mut lines = vec![format!(
+        "horizontalpodautoscaler/{name} keeps {}/{} between {} and {} replicas; it has {}",
+        to.kind.to_lowercase(),
+        to.name,
+        spec.min_replicas.unwrap_or(1),
+        spec.max_replicas,
+        target.map_or(status.current_replicas.unwrap_or(0), WorkloadView::desired),
+    )];
+    let metrics = spec.metrics.iter().flatten();
+    for source in metrics.filter_map(|metric| metric.resource.as_ref()) {
+        let current = status.current_metrics.as_deref().unwrap_or_default();
+        lines.push(metric_line(source, current));
+        lines.extend(target.and_then(|target| missing_request(source, target)));
+    }
+    let conditions = status.conditions.unwrap_or_default();
+    if conditions.is_empty() {
+        lines.push("its controller has not considered it yet".to_owned());
+    }
+    let problems = conditions.into_iter();
+    let problems = problems.filter(|one| (one.type_ == "ScalingLimited") == (one.status == "True"));
+    lines.extend(problems.map(|one| {
+        let (reason, message) = (
+            one.reason.unwrap_or_default(),
+            one.message.unwrap_or_default(),
+        );
+        format!("{}={}: {reason}, {message}", one.type_, one.status)
+    }));
+    lines
+}
+
+fn metric_line(source: &ResourceMetricSource, current: &[MetricStatus]) -> String {
+    let format = |percent: Option<i32>, value: Option<&Quantity>| {
+        let percent = percent.map(|percent| format!("{percent}% of the requests"));
+        percent.or(value.map(|value| value.0.clone()))
+    };
+    let mut measured = current.iter().filter_map(|one| one.resource.as_ref());
+    let now = measured.find(|one| one.name == source.name);
+    let now = now.and_then(|now| {
+        format(
+            now.current.average_utilization,
+            now.current.average_value.as_ref(),
+        )
+    });
+    let target = &source.target;
+    let target = format(target.average_utilization, target.average_value.as_ref());
+    format!(
+        "{}: {}; the target is {}",
+        source.name,
+        now.as_deref().unwrap_or("not measured"),
+        target.unwrap_or_default()
+    )
+}
+
+/// Names a container without the request that a utilisation is relative to.
+fn missing_request(source: &ResourceMetricSource, target: &WorkloadView) -> Option<String> {
+    source.target.average_utilization?;
+    let (resource, pod) = (&source.name, target.spec.template.spec.as_ref()?);
+    let container = pod.containers.iter().find(|container| {
+        // A limit is the default of the request.
+        let own = container.resources.iter().chain(&pod.resources);
+        let mut amounts = own.flat_map(|own| own.requests.iter().chain(&own.limits));
+        !amounts.any(|amounts| amounts.contains_key(resource))
+    })?;
+    Some(format!(
+        "container {} of {} has no resources.requests.{resource}, so it has no utilisation",
+        container.name,
+        target.label()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::workload::tests::view;
+
+    #[test]
+    fn a_missing_request_and_the_limiting_conditions_are_shown() {
+        let condition =
+            |kind, status| json!({"type": kind, "status": status, "reason": "R", "message": "m"});
+        let scaler = json!({
+            "metadata": {"name": "h"},
+            "spec": {
+                "scaleTargetRef": {"kind": "Deployment", "name": "w"}, "maxReplicas": 5,
+                "metrics": [{"resource": {"name": "cpu", "target": {"averageUtilization": 80}}}],
+            },
+            "status": {"conditions": [
+                condition("AbleToScale", "True"),
+                condition("ScalingActive", "False"),
+                condition("ScalingLimited", "False"),
+            ]},
+        });
+        let target = view(
+            "Deployment",
+            "template: {spec: {containers: [{name: c}]}}",
+            "",
+        );
+        assert_eq!(
+            describe(&serde_json::from_value(scaler).unwrap(), Some(&target)),
+            [
+                "horizontalpodautoscaler/h keeps deployment/w between 1 and 5 replicas; it has 1",
+                "cpu: not measured; the target is 80% of the requests",
+                "container c of deployment/w has no resources.requests.cpu, so it has no utilisation",
+                "ScalingActive=False: R, m",
+            ]
+        );
+    }
+}

@@ -1,0 +1,89 @@
+//! Explains when a CronJob runs next, and what keeps it from running.
+
+use cron::Schedule;
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::CronJob;
+
+/// Explains a CronJob without its Jobs, starting with a one-line summary.
+pub(crate) fn describe(job: &CronJob, now: Timestamp) -> Vec<String> {
+    let name = job.metadata.name.as_deref().unwrap_or_default();
+    let (spec, status) = (&job.spec, job.status.clone().unwrap_or_default());
+    let runs = runs(job, now);
+    let state = match &runs {
+        _ if spec.suspend == Some(true) => {
+            "is suspended: it starts no Jobs until spec.suspend is false".to_owned()
+        }
+        Ok((_, Some(next))) => format!("runs next at {next}"),
+        Ok((_, None)) => "has no runs left".to_owned(),
+        Err(error) => format!("cannot run: {error}"),
+    };
+    let zone = spec.time_zone.as_deref().unwrap_or("UTC");
+    let mut lines = vec![
+        format!("cronjob/{name} {state}"),
+        format!("schedule: {} in {zone}", spec.schedule),
+    ];
+    lines.push(
+        match (&status.last_schedule_time, &status.last_successful_time) {
+            (None, _) => "it has not run yet".to_owned(),
+            (Some(last), None) => format!("last run: {}; no run has succeeded", last.0),
+            (Some(last), Some(success)) => {
+                format!("last run: {}; last success: {}", last.0, success.0)
+            }
+        },
+    );
+    let active = status.active.iter().flatten().next();
+    let active = active.and_then(|active| active.name.as_deref());
+    if let Some(active) = active.filter(|_| spec.concurrency_policy.as_deref() == Some("Forbid")) {
+        let run = match runs {
+            Ok((Some(due), _)) => format!("the run that was due at {due}"),
+            Ok((None, _)) | Err(_) => "another run".to_owned(),
+        };
+        lines.push(format!(
+            "concurrencyPolicy is Forbid, so {run} cannot start while job/{active} is active"
+        ));
+    }
+    lines
+}
+
+/// Returns the latest run that is due and has not started, and the next run.
+fn runs(
+    job: &CronJob,
+    now: Timestamp,
+) -> Result<(Option<Timestamp>, Option<Timestamp>), cron::ScheduleError> {
+    let created = job.metadata.creation_timestamp.as_ref();
+    let created = created.map_or(now, |time| time.0);
+    let schedule = Schedule::parse(&job.spec.schedule)?
+        .with_annotations(job.metadata.annotations.as_ref(), created)?;
+    let zone = cron::time_zone(job.spec.time_zone.as_deref().unwrap_or("UTC"))?;
+    let status = job.status.as_ref();
+    let last = status.and_then(|status| status.last_schedule_time.as_ref());
+    let last = last.map_or(created, |time| time.0);
+    let due = schedule.last_between(last, now, &zone);
+    // An `@every` schedule counts from its previous run, not from now.
+    Ok((due, schedule.next_after(due.unwrap_or(last), &zone)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::tests::rows;
+
+    #[test]
+    fn the_next_run_and_its_obstacles_are_shown() {
+        let table = r#"
+            schedule: "0 * * * *" | | cronjob/c runs next at 2030-01-01T11:00:00Z
+            schedule: "0 12 * * *", timeZone: Europe/Berlin | | cronjob/c runs next at 2030-01-01T11:00:00Z
+            schedule: "@every 90m" | | cronjob/c runs next at 2030-01-01T11:00:00Z
+            schedule: "0 0 30 2 *" | | cronjob/c has no runs left
+            schedule: "0 * * * *", suspend: true | | cronjob/c is suspended: it starts no Jobs until spec.suspend is false
+            schedule: "0 * * * *", concurrencyPolicy: Forbid | lastScheduleTime: "2030-01-01T09:00:00Z", active: [{name: j}] | concurrencyPolicy is Forbid, so the run that was due at 2030-01-01T10:00:00Z cannot start while job/j is active"#;
+        for [spec, status, expected] in rows(table) {
+            let metadata = r#"{name: c, creationTimestamp: "2030-01-01T08:00:00Z"}"#;
+            let yaml = format!("{{metadata: {metadata}, spec: {{{spec}}}, status: {{{status}}}}}");
+            let object = manifests::decode::parse_value(yaml.as_bytes()).unwrap();
+            let job = serde_json::from_value(object).unwrap();
+            let lines = describe(&job, "2030-01-01T10:20:00Z".parse().unwrap());
+            assert!(lines.iter().any(|line| line == expected), "{lines:?}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Explains a Service: its endpoints, a selector that matches nothing, and ports that no Pod has.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service, ServiceSpec};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::count;
+
+/// Returns the number of ready endpoints. One endpoint can be in several slices.
+pub(crate) fn ready_endpoints(slices: &[EndpointSlice]) -> usize {
+    let all = slices.iter().flat_map(|slice| {
+        let endpoints = slice.endpoints.iter().flatten();
+        endpoints.filter(|one| one.conditions.as_ref().and_then(|c| c.ready) != Some(false))
+    });
+    // Pods on the host's network share an address.
+    let distinct = all.map(|one| {
+        let name = one.target_ref.as_ref().and_then(|to| to.name.as_ref());
+        (&one.addresses, name)
+    });
+    distinct.collect::<BTreeSet<_>>().len()
+}
+
+/// Returns a line such as `service/web at 10.96.0.5:80 has 3 ready endpoints`.
+pub(crate) fn headline(service: &Service, ready: usize) -> String {
+    let name = service.metadata.name.as_deref().unwrap_or_default();
+    let spec = service.spec.clone().unwrap_or_default();
+    if let Some(alias) = &spec.external_name {
+        return format!("service/{name} is an alias in DNS for {alias}");
+    }
+    let ports = spec.ports.iter().flatten();
+    let ports: Vec<_> = ports.map(|port| port.port.to_string()).collect();
+    let address = match spec.cluster_ip.as_deref() {
+        Some("None") => "is headless, and".to_owned(),
+        Some(ip) => format!("at {ip}:{}", ports.join(",")),
+        None => "has no cluster IP yet, and".to_owned(),
+    };
+    let endpoints = count(ready, "ready endpoint");
+    format!("service/{name} {address} has {endpoints}")
+}
+
+/// Returns true if the labels have every pair of the selector.
+pub(crate) fn selects(
+    selector: &BTreeMap<String, String>,
+    labels: Option<&BTreeMap<String, String>>,
+) -> bool {
+    let label = |key: &String| labels?.get(key);
+    let mut pairs = selector.iter();
+    pairs.all(|(key, value)| label(key) == Some(value))
+}
+
+/// Formats labels as `a=b,c=d`.
+pub(crate) fn format_labels<'a>(
+    pairs: impl IntoIterator<Item = (&'a String, &'a String)>,
+) -> String {
+    let pairs = pairs.into_iter();
+    let pairs: Vec<_> = pairs.map(|(key, value)| format!("{key}={value}")).collect();
+    pairs.join(",")
+}
+
+/// Names the Pod whose labels are nearest to a selector that matches none, and the difference.
+pub(crate) fn nearest_labels(selector: &BTreeMap<String, String>, pods: &[ObjectMeta]) -> String {
+    let labelled = pods.iter();
+    let labelled = labelled.filter_map(|pod| Some((pod.name.as_ref()?, pod.labels.as_ref()?)));
+    let nearest = labelled.min_by_key(|(_, labels)| Reverse(similarity(selector, labels)));
+    let Some((name, labels)) = nearest else {
+        return "no Pod in the namespace has labels".to_owned();
+    };
+    let missing = selector.iter();
+    let missing = missing.filter(|(key, value)| labels.get(*key) != Some(*value));
+    format!(
+        "the nearest is pod/{name}, which has {} and lacks {}",
+        format_labels(labels),
+        format_labels(missing)
+    )
+}
+
+/// Returns the number of equal pairs, then the length of the beginnings and ends that the values
+/// share, which finds a typo.
+fn similarity(
+    selector: &BTreeMap<String, String>,
+    labels: &BTreeMap<String, String>,
+) -> (usize, usize) {
+    let shared = |a: &str, b: &str| {
+        let start = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b);
+        let end = a.bytes().rev().zip(b.bytes().rev());
+        start.count() + end.take_while(|(a, b)| a == b).count()
+    };
+    let pairs = selector.iter();
+    let equal = pairs.filter(|(key, value)| labels.get(*key) == Some(*value));
+    let near = selector.iter().filter_map(|(key, value)| {
+        let labels = labels.iter();
+        labels
+            .map(|(own_key, own)| shared(value, own) + usize::from(own_key == key))
+            .max()
+    });
+    (equal.count(), near.sum())
+}
+
+/// Returns the ports that the Pod's containers declare.
+pub(crate) fn container_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    let containers = pod.spec.iter().flat_map(|spec| {
+        let init = spec.init_containers.iter().flatten();
+        spec.containers.iter().chain(init)
+    });
+    containers.flat_map(|container| container.ports.iter().flatten())
+}
+
+/// Reports each target port that the selected Pods do not have.
+pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod]) -> Vec<String> {
+    let declared = pods.iter().flat_map(container_ports).map(|port| {
+        let name = port.name.as_ref().map(|name| format!(" ({name})"));
+        format!("{}{}", port.container_port, name.unwrap_or_default())
+    });
+    let declared: Vec<_> = declared.collect::<BTreeSet<_>>().into_iter().collect();
+    let have = match declared.is_empty() {
+        true => "they declare no ports".to_owned(),
+        false => format!("they declare {}", declared.join(", ")),
+    };
+    let problems = spec.ports.iter().flatten().filter_map(|port| {
+        let own = port.port;
+        let lacking = |is_it: &dyn Fn(&ContainerPort) -> bool| {
+            let pods = pods.iter();
+            pods.filter(|pod| !container_ports(pod).any(is_it)).count()
+        };
+        match port.target_port.clone().unwrap_or(IntOrString::Int(own)) {
+            IntOrString::String(name) => {
+                let lacking = lacking(&|port| port.name.as_ref() == Some(&name));
+                (lacking > 0).then(|| {
+                    let pods = count(lacking, "selected Pod");
+                    format!("port {own} has the targetPort {name}, which is missing in {pods}; {have}")
+                })
+            }
+            // A program may listen on a port that its Pod does not declare.
+            IntOrString::Int(number) => {
+                let lacking = lacking(&|port| port.container_port == number);
+                (lacking == pods.len() && !declared.is_empty()).then(|| {
+                    format!("port {own} has the targetPort {number}, which no selected Pod declares; {have}")
+                })
+            }
+        }
+    });
+    problems.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+    use crate::workload::tests::rows;
+
+    fn read<K: DeserializeOwned>(yaml: &str) -> K {
+        serde_json::from_value(manifests::decode::parse_value(yaml.as_bytes()).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_nearest_labels_show_the_typo() {
+        let pods: Vec<ObjectMeta> = read(
+            "[{name: a, labels: {app: db}}, {name: b, labels: {app: web, tier: front}}, {name: c}]",
+        );
+        let table = "
+            {app: wbb} | pod/b, which has app=web,tier=front and lacks app=wbb
+            {name: web} | pod/b, which has app=web,tier=front and lacks name=web
+            {app: db, tier: back} | pod/a, which has app=db and lacks tier=back";
+        for [selector, expected] in rows(table) {
+            let line = nearest_labels(&read(selector), &pods);
+            assert_eq!(line, format!("the nearest is {expected}"));
+        }
+    }
+
+    #[test]
+    fn target_ports_are_compared_with_the_declared_ones() {
+        let table = "
+            http | {name: http, containerPort: 8080} |
+            8080 | {name: http, containerPort: 8080} |
+            8080 | |
+            web | {name: http, containerPort: 8080} | port 80 has the targetPort web, which is missing in 1 selected Pod; they declare 8080 (http)
+            80 | {containerPort: 8080} | port 80 has the targetPort 80, which no selected Pod declares; they declare 8080";
+        for [target, port, expected] in rows(table) {
+            let spec = read(&format!("ports: [{{port: 80, targetPort: {target}}}]"));
+            let pod = read(&format!("spec: {{containers: [{{ports: [{port}]}}]}}"));
+            assert_eq!(port_problems(&spec, &[pod]).join("\n"), expected);
+        }
+    }
+
+    #[test]
+    fn endpoints_are_counted_once() {
+        let slices: Vec<EndpointSlice> = read(
+            "
+            - endpoints: [{addresses: [x], targetRef: {name: a}}, {addresses: [x], targetRef: {name: b}}]
+            - endpoints: [{addresses: [x], targetRef: {name: a}}, {addresses: [z], conditions: {ready: false}}]",
+        );
+        assert_eq!(ready_endpoints(&slices), 2);
+    }
+}

@@ -1,0 +1,299 @@
+//! Explains a workload: what its controller reports, and its Pods, grouped by what holds them up.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod, PodCondition};
+use manifests::condition::Condition;
+
+use super::pod::{container_problem, latest_warnings};
+use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+
+/// Pods that are not ready for the same cause.
+#[derive(Clone, Debug)]
+pub(crate) struct PodsWithCause<'a> {
+    pub(crate) count: usize,
+    /// The first of the Pods.
+    pub(crate) example: &'a Pod,
+    /// The cause, as the example shows it.
+    pub(crate) cause: PodObstacle,
+}
+
+/// What keeps a Pod from being ready, or from succeeding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PodObstacle {
+    /// Equal for Pods with the same cause.
+    key: String,
+    pub(crate) text: String,
+    pub(crate) details: ObstacleDetails,
+}
+
+/// Where to find more about a [`PodObstacle`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ObstacleDetails {
+    /// In the status of the Pod's Task.
+    Scheduler,
+    /// In the Pod's events.
+    Events,
+    /// In the events, and in the log of this container's current or previous run.
+    Log { container: String, previous: bool },
+}
+
+impl PodsWithCause<'_> {
+    /// Returns a line such as `3 Pods, e.g. pod/web-1: CAUSE`.
+    pub(crate) fn headline(&self) -> String {
+        let name = self.example.metadata.name.as_deref().unwrap_or_default();
+        match self.count {
+            1 => format!("pod/{name}: {}", self.cause.text),
+            count => format!("{count} Pods, e.g. pod/{name}: {}", self.cause.text),
+        }
+    }
+}
+
+/// Groups the Pods that are neither ready nor successful by cause, the most frequent first.
+pub(crate) fn group_by_cause(pods: &[Pod]) -> Vec<PodsWithCause<'_>> {
+    let mut groups: BTreeMap<String, PodsWithCause<'_>> = BTreeMap::new();
+    for (example, cause) in pods.iter().filter_map(|pod| Some((pod, obstacle(pod)?))) {
+        let group = groups.entry(cause.key.clone()).or_insert(PodsWithCause {
+            count: 0,
+            example,
+            cause,
+        });
+        group.count += 1;
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|group| Reverse(group.count));
+    groups
+}
+
+fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|one| one.type_ == kind)
+}
+
+pub(crate) fn is_ready(pod: &Pod) -> bool {
+    condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
+}
+
+fn obstacle(pod: &Pod) -> Option<PodObstacle> {
+    let status = pod.status.as_ref();
+    let plain = |text: String, details| PodObstacle {
+        // The scheduler's messages contain amounts, which differ from Pod to Pod.
+        key: text.replace(|c: char| c.is_ascii_digit(), ""),
+        text,
+        details,
+    };
+    let phase = status.and_then(|status| status.phase.as_deref());
+    if pod.metadata.deletion_timestamp.is_some() && phase != Some("Failed") {
+        let text = "is being deleted".to_owned();
+        return Some(plain(text, ObstacleDetails::Events));
+    }
+    if is_ready(pod) || phase == Some("Succeeded") {
+        return None;
+    }
+    if let Some(status) = status.filter(|status| status.reason.is_some()) {
+        let text = format!("has failed: {}", join(&status.reason, &status.message));
+        return Some(plain(text, ObstacleDetails::Events));
+    }
+    let scheduled = condition(pod, "PodScheduled");
+    if scheduled.is_none_or(|scheduled| scheduled.status != "True") {
+        let message = scheduled.and_then(|scheduled| scheduled.message.as_deref());
+        let message = message.unwrap_or("the scheduler has not considered it yet");
+        let text = format!("is not scheduled: {message}");
+        return Some(plain(text, ObstacleDetails::Scheduler));
+    }
+    let lists = status.into_iter().flat_map(|status| {
+        let init = status.init_container_statuses.iter().flatten();
+        init.chain(status.container_statuses.iter().flatten())
+    });
+    // A container that waits for the others to start is a symptom.
+    let of_containers = lists.filter_map(container_obstacle).min_by_key(|cause| {
+        cause.text.contains("PodInitializing") || cause.text.contains("ContainerCreating")
+    });
+    Some(of_containers.unwrap_or_else(|| {
+        let ready = condition(pod, "Ready").cloned().unwrap_or_default();
+        let text = format!("is not ready: {}", join(&ready.reason, &ready.message));
+        plain(
+            text.trim_end_matches([':', ' ']).to_owned(),
+            ObstacleDetails::Events,
+        )
+    }))
+}
+
+fn container_obstacle(container: &ContainerStatus) -> Option<PodObstacle> {
+    let text = container_problem(container)?;
+    let state = container.state.clone().unwrap_or_default();
+    let waiting = state.waiting.and_then(|waiting| waiting.reason);
+    let last = container.last_state.clone().unwrap_or_default().terminated;
+    let previous = waiting.as_deref() == Some("CrashLoopBackOff");
+    let exit = state.terminated.or(last.filter(|_| previous));
+    let container_name = container.name.clone();
+    // A container alternates between an error and the backoff after it. Both have one cause.
+    let cause = match (&exit, waiting.as_deref()) {
+        (Some(exit), _) => format!("{} {:?}", exit.exit_code, exit.reason),
+        (None, Some("ErrImagePull" | "ImagePullBackOff")) => format!("pull {}", container.image),
+        (None, reason) => format!("{reason:?}"),
+    };
+    Some(PodObstacle {
+        key: format!("{container_name} {cause}"),
+        text,
+        details: exit.map_or(ObstacleDetails::Events, |_| ObstacleDetails::Log {
+            container: container_name,
+            previous,
+        }),
+    })
+}
+
+fn join(reason: &Option<String>, message: &Option<String>) -> String {
+    let parts = reason.iter().chain(message).map(String::as_str);
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+/// Formats a condition as `Type=Status: Reason, message`.
+pub(crate) fn condition_line(one: &Condition) -> String {
+    let details = join(&one.reason, &one.message);
+    format!("{}={}: {details}", one.kind, one.status)
+}
+
+/// Returns what the workload's spec, conditions and own warnings say about its state.
+pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) -> Vec<String> {
+    let (label, mut lines) = (workload.label(), Vec::new());
+    if workload.spec.paused {
+        lines.push(format!(
+            "changes of its template wait for `stoa rollout resume {label}`"
+        ));
+    }
+    if workload.spec.suspend {
+        lines.push("it starts no Pods until spec.suspend is false".to_owned());
+    }
+    if workload.kind == PodOwnerKind::DaemonSet && workload.is_observed() && workload.desired() == 0
+    {
+        lines.push("no node meets its nodeSelector, affinity and tolerations".to_owned());
+    }
+    if workload.phase() == WorkloadPhase::Done {
+        return lines;
+    }
+    let conditions = workload.status.conditions.iter();
+    let problems: Vec<_> = conditions
+        .filter(|one| match one.kind.as_str() {
+            "ReplicaFailure" | "Failed" => one.status == "True",
+            "FailureTarget" => one.status == "True" && workload.failure().is_none(),
+            "Progressing" => one.status == "False",
+            _ => false,
+        })
+        .collect();
+    lines.extend(problems.iter().copied().map(condition_line));
+    lines.extend(latest_warnings(warnings, |reason| {
+        let mut reported = problems.iter();
+        !reported.any(|one| one.reason.as_deref() == Some(reason))
+    }));
+    lines
+}
+
+/// Explains why a StatefulSet whose template was repaired makes no progress.
+pub(crate) fn blocked_update(workload: &WorkloadView, pods: &[Pod]) -> Option<String> {
+    let wanted = &workload.status.update_revision;
+    let is_outdated = |pod: &Pod| {
+        let labels = pod.metadata.labels.as_ref();
+        let revision = labels.and_then(|labels| labels.get("controller-revision-hash"));
+        !wanted.is_empty() && revision.is_some_and(|revision| revision != wanted)
+    };
+    let blocking = pods.iter().find(|pod| {
+        is_outdated(pod) && !is_ready(pod) && pod.metadata.deletion_timestamp.is_none()
+    })?;
+    let name = blocking.metadata.name.as_deref()?;
+    Some(format!(
+        "pod/{name} has an old template, and the update waits until it is ready; if it never will \
+         be, delete it"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::workload::tests::{rows, view};
+
+    fn pod(status: &Value) -> Pod {
+        serde_json::from_value(json!({"metadata": {"name": "p"}, "status": status})).unwrap()
+    }
+
+    fn with_container(state: &Value, last: &Value) -> Pod {
+        pod(&json!({
+            "conditions": [{"type": "PodScheduled", "status": "True"}],
+            "containerStatuses": [
+                {"name": "b", "state": {"waiting": {"reason": "ContainerCreating"}}},
+                {"name": "c", "image": "i", "state": state, "lastState": last},
+            ],
+        }))
+    }
+
+    #[test]
+    fn pods_are_grouped_by_their_root_cause() {
+        let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
+        let (exit, none) = (json!({"terminated": {"exitCode": 3}}), json!({}));
+        let unscheduled = |message: &str| {
+            let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
+            pod(&json!({"conditions": [condition]}))
+        };
+        let mut pods = vec![
+            pod(&json!({"conditions": [{"type": "Ready", "status": "True"}]})),
+            pod(&json!({"phase": "Succeeded"})),
+            pod(&json!({"phase": "Failed", "reason": "Evicted", "message": "disk"})),
+            with_container(&waiting("CrashLoopBackOff"), &exit),
+            with_container(&exit, &exit),
+            with_container(&waiting("ErrImagePull"), &none),
+            with_container(&waiting("ImagePullBackOff"), &none),
+            with_container(&waiting("ImagePullBackOff"), &none),
+            with_container(&json!({"running": {}}), &none),
+        ];
+        pods.extend((0..5_000).map(|free| unscheduled(&format!("needs 9 cpus, {free} free"))));
+        let groups = group_by_cause(&pods);
+        let lines: Vec<_> = groups.iter().map(PodsWithCause::headline).collect();
+        assert_eq!(
+            lines,
+            [
+                "5000 Pods, e.g. pod/p: is not scheduled: needs 9 cpus, 0 free",
+                "3 Pods, e.g. pod/p: container c is waiting: ErrImagePull",
+                "2 Pods, e.g. pod/p: container c is waiting: CrashLoopBackOff; its previous run exited with code 3",
+                "pod/p: container c is running, but is not ready",
+                "pod/p: has failed: Evicted, disk",
+            ]
+        );
+        let log = ObstacleDetails::Log {
+            container: "c".to_owned(),
+            previous: true,
+        };
+        assert_eq!(groups[2].cause.details, log);
+    }
+
+    #[test]
+    fn a_cause_is_reported_once_and_only_while_it_applies() {
+        let table = r#"
+            Deployment | | conditions: [{type: ReplicaFailure, status: "True", reason: FailedCreate, message: quota}] | ReplicaFailure=True: FailedCreate, quota
+            StatefulSet | | | last FailedCreate event: exceeded quota
+            StatefulSet | replicas: 0 | |
+            DaemonSet | | | no node meets its nodeSelector, affinity and tolerations
+            Deployment | replicas: 0, paused: true | | changes of its template wait for `stoa rollout resume deployment/w`"#;
+        for [kind, spec, status, expected] in rows(table) {
+            let event = Event {
+                reason: Some("FailedCreate".to_owned()),
+                message: Some("exceeded quota".to_owned()),
+                ..Event::default()
+            };
+            let lines = controller_notes(&view(kind, spec, status), vec![event]);
+            assert_eq!(lines.join("\n"), expected);
+        }
+    }
+
+    #[test]
+    fn an_outdated_pod_that_is_not_ready_blocks_a_stateful_set() {
+        let mut pods = [pod(&json!({}))];
+        let label = ("controller-revision-hash".to_owned(), "w-1".to_owned());
+        pods[0].metadata.labels = Some([label].into());
+        let blocked = |status| blocked_update(&view("StatefulSet", "", status), &pods);
+        assert!(blocked("updateRevision: w-2").is_some());
+        assert_eq!(blocked("updateRevision: w-1"), None);
+    }
+}

@@ -1,0 +1,283 @@
+//! One view of the kinds that own Pods, and how far such an object is from its spec. No I/O.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use kube::core::Selector;
+use manifests::condition::Condition;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cluster::path_segment;
+
+/// The kinds that run Pods from a template.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(crate) enum PodOwnerKind {
+    Deployment,
+    ReplicaSet,
+    ReplicationController,
+    StatefulSet,
+    DaemonSet,
+    Job,
+}
+
+impl PodOwnerKind {
+    /// Returns the name on a command line, e.g. `deployment`.
+    pub(crate) fn singular(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    const fn api_version(self) -> &'static str {
+        match self {
+            Self::Deployment | Self::ReplicaSet | Self::StatefulSet | Self::DaemonSet => "apps/v1",
+            Self::ReplicationController => "v1",
+            Self::Job => "batch/v1",
+        }
+    }
+
+    /// Returns the API path of the kind's objects in a namespace.
+    pub(crate) fn collection_path(self, namespace: &str) -> String {
+        let version = self.api_version();
+        let root = if version == "v1" { "api" } else { "apis" };
+        let (namespace, singular) = (path_segment(namespace), self.singular());
+        format!("/{root}/{version}/namespaces/{namespace}/{singular}s")
+    }
+}
+
+/// The fields that the CLI reads of any [`PodOwnerKind`]. Those that a kind lacks are empty.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct WorkloadView {
+    pub(crate) kind: PodOwnerKind,
+    #[serde(default)]
+    pub(crate) metadata: ObjectMeta,
+    #[serde(default)]
+    pub(crate) spec: WorkloadViewSpec,
+    #[serde(default)]
+    pub(crate) status: WorkloadViewStatus,
+}
+
+/// The spec of a [`WorkloadView`].
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct WorkloadViewSpec {
+    replicas: Option<i32>,
+    completions: Option<i32>,
+    pub(crate) paused: bool,
+    pub(crate) suspend: bool,
+    selector: Option<EitherSelector>,
+    pub(crate) template: PodTemplateSpec,
+    update_strategy: UpdateStrategyView,
+}
+
+/// A ReplicationController has a plain map where the other kinds have a `LabelSelector`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged)]
+enum EitherSelector {
+    Labels(BTreeMap<String, String>),
+    Expressions(LabelSelector),
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct UpdateStrategyView {
+    r#type: String,
+    rolling_update: Option<PartitionView>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+struct PartitionView {
+    partition: i32,
+}
+
+/// The status of a [`WorkloadView`]. A DaemonSet has other names for the same counts.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct WorkloadViewStatus {
+    observed_generation: i64,
+    #[serde(alias = "currentNumberScheduled")]
+    pub(crate) replicas: i32,
+    #[serde(alias = "updatedNumberScheduled")]
+    pub(crate) updated_replicas: i32,
+    #[serde(alias = "numberAvailable")]
+    pub(crate) available_replicas: i32,
+    pub(crate) ready_replicas: i32,
+    desired_number_scheduled: i32,
+    pub(crate) update_revision: String,
+    active: i32,
+    succeeded: i32,
+    failed: i32,
+    pub(crate) conditions: Vec<Condition>,
+}
+
+/// Where a workload is on the way to its spec.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WorkloadPhase {
+    /// Its controller has work left.
+    Progressing,
+    /// All replicas are up to date and available, or the Job is complete.
+    Done,
+    /// It is paused or suspended, so waiting does not help.
+    Stopped,
+    /// The Job has failed, or the Deployment has exceeded its progress deadline.
+    Failed,
+}
+
+impl WorkloadView {
+    /// Reads an object. Returns `None` for other kinds, such as a custom resource named `Job`.
+    pub(crate) fn read(object: &Value) -> Option<Self> {
+        let kind = PodOwnerKind::deserialize(&object["kind"]).ok()?;
+        (object["apiVersion"] == kind.api_version()).then(|| Self::deserialize(object).ok())?
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        self.metadata.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// Returns a label such as `deployment/web`.
+    pub(crate) fn label(&self) -> String {
+        format!("{}/{}", self.kind.singular(), self.name())
+    }
+
+    /// Returns the selector of its Pods as the value of a `labelSelector` parameter.
+    pub(crate) fn selector(&self) -> String {
+        let selector = match self.spec.selector.clone() {
+            Some(EitherSelector::Labels(labels)) => Some(Selector::from_iter(labels)),
+            Some(EitherSelector::Expressions(selector)) => Selector::try_from(selector).ok(),
+            None => None,
+        };
+        selector.unwrap_or_default().to_string()
+    }
+
+    /// Returns the labels of the Pods that it creates.
+    pub(crate) fn pod_labels(&self) -> Option<&BTreeMap<String, String>> {
+        self.spec.template.metadata.as_ref()?.labels.as_ref()
+    }
+
+    /// Returns the number of Pods that should run. It does not apply to a Job.
+    pub(crate) fn desired(&self) -> i32 {
+        if self.kind == PodOwnerKind::DaemonSet {
+            return self.status.desired_number_scheduled;
+        }
+        self.spec.replicas.unwrap_or(1)
+    }
+
+    /// Returns true if the status describes the current spec. A Job's status does not say.
+    pub(crate) fn is_observed(&self) -> bool {
+        self.kind == PodOwnerKind::Job
+            || self.status.observed_generation >= self.metadata.generation.unwrap_or(0)
+    }
+
+    /// Returns true if only a deletion brings a Pod up to date.
+    pub(crate) fn updates_on_delete(&self) -> bool {
+        self.spec.update_strategy.r#type == "OnDelete"
+    }
+
+    /// Returns the number of Pods that the controller brings up to date.
+    pub(crate) fn desired_updated(&self) -> i32 {
+        let has_revisions = !matches!(
+            self.kind,
+            PodOwnerKind::ReplicaSet | PodOwnerKind::ReplicationController
+        );
+        if self.updates_on_delete() || !has_revisions {
+            return 0;
+        }
+        let rolling = self.spec.update_strategy.rolling_update;
+        self.desired()
+            .saturating_sub(rolling.unwrap_or_default().partition)
+    }
+
+    fn has_condition(&self, kind: &str) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        conditions.any(|one| one.kind == kind && one.status == "True")
+    }
+
+    /// Returns the condition that reports the workload's failure, if it has failed.
+    pub(crate) fn failure(&self) -> Option<&Condition> {
+        let mut conditions = self.status.conditions.iter();
+        let failure = conditions.find(|one| {
+            (one.kind == "Failed" && one.status == "True")
+                || one.reason.as_deref() == Some("ProgressDeadlineExceeded")
+        });
+        failure.filter(|_| self.is_observed())
+    }
+
+    pub(crate) fn phase(&self) -> WorkloadPhase {
+        let status = &self.status;
+        let is_done = if self.kind == PodOwnerKind::Job {
+            self.has_condition("Complete")
+        } else {
+            status.replicas == self.desired()
+                && status.available_replicas >= self.desired()
+                && status.updated_replicas >= self.desired_updated()
+        };
+        if !self.is_observed() {
+            WorkloadPhase::Progressing
+        } else if self.failure().is_some() {
+            WorkloadPhase::Failed
+        } else if is_done {
+            WorkloadPhase::Done
+        } else if self.spec.paused || self.spec.suspend {
+            WorkloadPhase::Stopped
+        } else {
+            WorkloadPhase::Progressing
+        }
+    }
+
+    /// Describes the state, to follow the label: `is rolled out: 3 of 3 replicas available`.
+    pub(crate) fn state(&self) -> String {
+        if !self.is_observed() {
+            return "is waiting for its controller".to_owned();
+        }
+        let is_job = self.kind == PodOwnerKind::Job;
+        let state = match (self.phase(), is_job) {
+            (WorkloadPhase::Progressing, true) => "is not complete",
+            (WorkloadPhase::Progressing, false) => "is not rolled out",
+            (WorkloadPhase::Done, true) => "is complete",
+            (WorkloadPhase::Done, false) => "is rolled out",
+            (WorkloadPhase::Stopped, true) => "is suspended",
+            (WorkloadPhase::Stopped, false) => "is paused",
+            (WorkloadPhase::Failed, true) => "has failed",
+            (WorkloadPhase::Failed, false) => "has exceeded its progress deadline",
+        };
+        format!("{state}: {}", self.counts())
+    }
+
+    fn counts(&self) -> String {
+        let status = &self.status;
+        let (first, others) = if self.kind == PodOwnerKind::Job {
+            let of = self.spec.completions.map(|all| format!(" of {all}"));
+            let first = format!("{}{} succeeded", status.succeeded, of.unwrap_or_default());
+            (
+                first,
+                vec![(status.active, "active"), (status.failed, "failed")],
+            )
+        } else {
+            let (available, desired) = (status.available_replicas, self.desired());
+            let old = status.replicas.saturating_sub(status.updated_replicas);
+            let old = if self.desired_updated() > 0 { old } else { 0 };
+            (
+                format!("{available} of {desired} replicas available"),
+                vec![(old, "with an old template")],
+            )
+        };
+        let others = others.into_iter().filter(|(count, _)| *count > 0);
+        others.fold(first, |text, (count, word)| {
+            format!("{text}, {count} {word}")
+        })
+    }
+}
+
+/// Returns true if the controlling owner of an object has one of these uids.
+pub(crate) fn is_controlled_by(object: &ObjectMeta, uids: &[String]) -> bool {
+    let mut owners = object.owner_references.iter().flatten();
+    owners.any(|owner| owner.controller == Some(true) && uids.contains(&owner.uid))
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

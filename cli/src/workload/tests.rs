@@ -1,0 +1,79 @@
+//! The state of each kind of workload, from its spec and status.
+
+use serde_json::json;
+
+use super::*;
+
+/// Builds the workload `w` at generation 2, from the YAML of its spec and status fields.
+pub(crate) fn view(kind: &str, spec: &str, status: &str) -> WorkloadView {
+    let fields = |text: &str| {
+        manifests::decode::parse_value(format!("{{{}}}", text.trim()).as_bytes()).unwrap()
+    };
+    let mut status = fields(status);
+    if status["observedGeneration"].is_null() {
+        status["observedGeneration"] = json!(2);
+    }
+    let version = PodOwnerKind::deserialize(json!(kind.trim())).unwrap();
+    let object = json!({
+        "apiVersion": version.api_version(), "kind": kind.trim(), "spec": fields(spec), "status": status,
+        "metadata": {"name": "w", "namespace": "default", "uid": "u", "generation": 2},
+    });
+    WorkloadView::read(&object).unwrap()
+}
+
+/// Returns the rows of a table whose columns are separated by `|`.
+pub(crate) fn rows<const N: usize>(table: &str) -> impl Iterator<Item = [&str; N]> {
+    let lines = table.lines().filter(|line| !line.trim().is_empty());
+    lines.map(|line| {
+        let cells: Vec<_> = line.split('|').map(str::trim).collect();
+        cells.try_into().unwrap()
+    })
+}
+
+const STATES: &str = r#"
+    Deployment | replicas: 2 | replicas: 2, updatedReplicas: 2, availableReplicas: 2 | is rolled out: 2 of 2 replicas available
+    Deployment | replicas: 2 | replicas: 2, updatedReplicas: 2, availableReplicas: 2, observedGeneration: 1 | is waiting for its controller
+    Deployment | replicas: 2 | replicas: 3, updatedReplicas: 2, availableReplicas: 2 | is not rolled out: 2 of 2 replicas available, 1 with an old template
+    Deployment | replicas: 0 | | is rolled out: 0 of 0 replicas available
+    Deployment | paused: true | replicas: 1, availableReplicas: 1 | is paused: 1 of 1 replicas available, 1 with an old template
+    Deployment | | conditions: [{type: Progressing, status: "False", reason: ProgressDeadlineExceeded}] | has exceeded its progress deadline: 0 of 1 replicas available
+    Deployment | | conditions: [{type: Progressing, status: "False", reason: ProgressDeadlineExceeded}], observedGeneration: 1 | is waiting for its controller
+    ReplicaSet | replicas: 2 | replicas: 2, availableReplicas: 2 | is rolled out: 2 of 2 replicas available
+    ReplicationController | replicas: 2 | replicas: 2, availableReplicas: 1 | is not rolled out: 1 of 2 replicas available
+    StatefulSet | replicas: 3, updateStrategy: {rollingUpdate: {partition: 2}} | replicas: 3, updatedReplicas: 1, availableReplicas: 3 | is rolled out: 3 of 3 replicas available, 2 with an old template
+    StatefulSet | updateStrategy: {type: OnDelete} | replicas: 1, availableReplicas: 1 | is rolled out: 1 of 1 replicas available
+    DaemonSet | | desiredNumberScheduled: 2, currentNumberScheduled: 2, updatedNumberScheduled: 2, numberAvailable: 1 | is not rolled out: 1 of 2 replicas available
+    Job | completions: 3 | succeeded: 1, active: 2, failed: 1 | is not complete: 1 of 3 succeeded, 2 active, 1 failed
+    Job | suspend: true | | is suspended: 0 succeeded
+    Job | completions: 1 | succeeded: 1, conditions: [{type: Complete, status: "True"}] | is complete: 1 of 1 succeeded
+    Job | completions: 1 | failed: 1, conditions: [{type: FailureTarget, status: "True"}] | is not complete: 0 of 1 succeeded, 1 failed
+    Job | completions: 1 | failed: 1, conditions: [{type: Failed, status: "True"}] | has failed: 0 of 1 succeeded, 1 failed
+"#;
+
+#[test]
+fn the_state_follows_from_spec_and_status() {
+    for [kind, spec, status, expected] in rows(STATES) {
+        assert_eq!(
+            view(kind, spec, status).state(),
+            expected,
+            "{spec} {status}"
+        );
+    }
+}
+
+#[test]
+fn both_forms_of_selector_are_read() {
+    let table = "
+        ReplicationController | selector: {a: b, c: d} | a=b,c=d
+        Deployment | selector: {matchLabels: {a: b}} | a=b
+        Job | selector: {matchExpressions: [{key: a, operator: In, values: [b]}]} | a in (b)";
+    for [kind, spec, expected] in rows(table) {
+        assert_eq!(view(kind, spec, "").selector(), expected);
+    }
+}
+
+#[test]
+fn a_custom_resource_with_the_same_kind_is_not_a_workload() {
+    let object = json!({"apiVersion": "batch.example.com/v1", "kind": "Job"});
+    assert!(WorkloadView::read(&object).is_none());
+}
