@@ -100,8 +100,8 @@ fn pods_of_a_gang_are_dequeued_together() {
     // The replacement of a member starts alone.
     fixture.task("a3", &pod("a", 1));
     assert_eq!(fixture.drain(), "a3");
-    let members = fixture.cache.members_of(&ObjectKey::new("n", "gang/a"));
-    assert_eq!(members.count(), 4);
+    let gang = ObjectKey::new("n", "gang/a");
+    assert_eq!(fixture.cache.members_of(&gang).count(), 4);
 }
 
 /// One task per minute, each with a different shape, so that classes are compared too.

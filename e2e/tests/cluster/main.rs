@@ -13,6 +13,7 @@ mod exec;
 mod external;
 mod formats;
 mod isolation;
+mod jobs;
 mod logs;
 mod lost_agent;
 mod lost_majority;

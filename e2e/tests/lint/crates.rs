@@ -8,6 +8,7 @@ use super::{members, read, report, root};
 const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-manifests", &[]),
     ("stoa-proto-codec", &[]),
+    ("stoa-cron", &[]),
     ("stoa-mesos", &["stoa-manifests", "stoa-proto-codec"]),
     ("stoa-libmesos", &[]),
     ("stoa-log-throttle", &[]),
@@ -101,8 +102,27 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "stoa-simulation",
+        &[
+            "stoa-manifests",
+            "stoa-store",
+            "stoa-objects",
+            "stoa-client",
+            "stoa-apiserver",
+            "stoa-controllers",
+            "stoa-workloads",
+            "stoa-agent",
+        ],
+    ),
+    (
         "stoa-e2e",
-        &["stoa-mesos", "stoa-simulator", "stoa-harness", "stoa-bench"],
+        &[
+            "stoa-mesos",
+            "stoa-simulator",
+            "stoa-simulation",
+            "stoa-harness",
+            "stoa-bench",
+        ],
     ),
 ];
 
