@@ -26,6 +26,8 @@ pub(crate) mod probe;
 
 pub(crate) mod network;
 
+pub(crate) mod service_network;
+
 pub(crate) mod gpu;
 
 pub(crate) mod prepare;

@@ -34,6 +34,7 @@ mod volume;
 
 pub use edge::kernel::signals::unblock_signals;
 pub use edge::network::NetworkManager;
+pub use edge::network::service_table::can_program_nftables;
 pub use edge::process::supervise::supervise;
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
 pub use image::sources::{RegistryMirror, RegistryOptions};

@@ -22,6 +22,11 @@ pub(crate) mod route;
 pub(crate) mod peers;
 pub(crate) mod policy;
 
+pub(crate) mod local_endpoints;
+pub(crate) mod service_env;
+pub(crate) mod service_route;
+pub(crate) mod service_rules;
+
 pub(crate) mod cni;
 pub(crate) mod dns;
 

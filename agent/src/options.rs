@@ -36,6 +36,10 @@ pub struct Options {
     /// The `host` or `host:port` at which servers reach the agent's HTTPS endpoint. Defaults to the
     /// listening address, or to the hostname if other hosts cannot use that address.
     pub advertise: Option<String>,
+    /// Where the built-in Ingress listens for HTTP.
+    pub ingress_http: Option<SocketAddr>,
+    /// Where the built-in Ingress listens for HTTPS.
+    pub ingress_https: Option<SocketAddr>,
     /// The program and arguments that run [`crate::supervise`].
     pub supervisor: Vec<String>,
     /// The heartbeat interval. If the agent's server is partitioned from the other servers, the
@@ -78,6 +82,8 @@ impl Default for Options {
             reserved: Vec::new(),
             listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, DEFAULT_PORT)),
             advertise: None,
+            ingress_http: None,
+            ingress_https: None,
             supervisor: Vec::new(),
             heartbeat_ms: 4_000,
             retention_ms: 3_600_000,

@@ -63,6 +63,12 @@ pub(crate) struct Args {
     /// Address at which servers reach the agent's API, if it differs from --listen
     #[arg(long, env = "STOA_ADVERTISE", value_name = "HOST[:PORT]")]
     advertise: Option<String>,
+    /// Serve Ingresses over HTTP at this address, e.g. 0.0.0.0:80
+    #[arg(long, env = "STOA_INGRESS_HTTP", value_name = "HOST:PORT")]
+    ingress_http: Option<String>,
+    /// Serve Ingresses over HTTPS at this address, e.g. 0.0.0.0:443
+    #[arg(long, env = "STOA_INGRESS_HTTPS", value_name = "HOST:PORT")]
+    ingress_https: Option<String>,
     /// Time between heartbeats
     #[arg(
         long,
@@ -277,6 +283,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
     })?;
     validate_reservations(&args.reserve, args.resources.as_ref())?;
     let name = args.name.map_or_else(host_name, Ok)?;
+    let optional = |flag, text: Option<String>| text.map(|text| resolve_address(flag, &text));
     Ok(::agent::Options {
         name,
         data_dir: args.data_dir,
@@ -288,6 +295,8 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         reserved: args.reserve,
         listen: resolve_address("--listen", &args.listen)?,
         advertise: args.advertise,
+        ingress_http: optional("--ingress-http", args.ingress_http).transpose()?,
+        ingress_https: optional("--ingress-https", args.ingress_https).transpose()?,
         supervisor: vec![program.display().to_string(), "supervise".to_owned()],
         heartbeat_ms: args.heartbeat.ms(),
         log_rotation: LogRotation {

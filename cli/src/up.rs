@@ -234,6 +234,11 @@ impl UpSession<'_> {
                 "  for the JVM: export MESOS_NATIVE_JAVA_LIBRARY={library}"
             ))?;
         }
+        if let Some([http, https]) = self.plan.ingress.filter(|_| !self.plan.agents.is_empty()) {
+            output::line(&format!(
+                "  ingress     http://127.0.0.1:{http} https://127.0.0.1:{https}"
+            ))?;
+        }
         for name in missing {
             let log = self.layout.log(&name);
             let last = layout::tail(&log, 1);

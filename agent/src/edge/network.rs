@@ -19,6 +19,7 @@ mod plugins;
 mod policies;
 mod ports;
 mod problem;
+pub(crate) mod service_table;
 mod socket;
 
 use std::collections::BTreeMap;

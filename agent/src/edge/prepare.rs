@@ -5,6 +5,7 @@
 
 mod fetched;
 mod images;
+mod network;
 mod parent;
 mod persistent;
 mod pod;
@@ -31,14 +32,14 @@ use super::gpu::{GpuAllocator, GpuSearchPaths};
 use super::image::ImageManager;
 use super::keyed_mutex::KeyedMutex;
 use super::network::NetworkManager;
+use super::service_network::ServiceNetwork;
 use super::volume::{LazyClient, PreparedVolumes, VolumeManager};
 use crate::disk_space::{DiskThreshold, shortage};
 use crate::image::image_store::ImageGcPressure;
 use crate::image::sources::RegistryOptions;
-use crate::network::{NetworkOptions, rewrite_agent_endpoint, rewrite_container_ip};
-use crate::task::container_spec::{NetworkMode, PreparedResources, RunContainers};
+use crate::network::NetworkOptions;
+use crate::task::container_spec::{PreparedResources, RunContainers};
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
-use crate::volume::fill_addresses;
 
 pub(crate) use pod::{ContainerPlanRequest, PodProgress};
 
@@ -66,6 +67,7 @@ pub(crate) struct RunPreparer {
     images: Arc<ImageManager>,
     pub(crate) volumes: Arc<VolumeManager>,
     pub(crate) networks: NetworkManager,
+    pub(crate) services: Arc<ServiceNetwork>,
     gpus: Arc<GpuAllocator>,
     /// The host part of the agent's address.
     address: String,
@@ -90,6 +92,8 @@ pub(crate) struct PreparerConfig {
     pub(crate) allocatable: Resources,
     /// The API server client.
     pub(crate) client: LazyClient,
+    /// The cluster's Services.
+    pub(crate) services: Arc<ServiceNetwork>,
 }
 
 impl fmt::Debug for RunPreparer {
@@ -107,6 +111,7 @@ impl Default for PreparerConfig {
             address: String::new(),
             allocatable: Resources::default(),
             client: LazyClient::default(),
+            services: Arc::default(),
         }
     }
 }
@@ -142,6 +147,7 @@ impl RunPreparer {
                 data_dir.clone(),
                 &GpuSearchPaths::default(),
             )?),
+            services: config.services,
             address: config.address,
             min_free: config.min_free,
             data_dir,
@@ -211,7 +217,7 @@ impl RunPreparer {
         let spec = &self
             .share_with_parent(spec, &mut resources)
             .map_err(wrong)?;
-        let attached = self.attach_network(id, pod, &mut resources).await;
+        let attached = self.attach_network(id, spec, &mut resources).await;
         attached.map_err(wrong)?;
         self.complete_env(&mut resources);
         let plans = persistent::plans(id, spec, &resources).await;
@@ -225,35 +231,6 @@ impl RunPreparer {
                 "the agent cannot write the run's launch plans: {e}"
             ))
         })
-    }
-
-    async fn attach_network(
-        &self,
-        id: &RunId,
-        pod: &RunContainers,
-        resources: &mut PreparedResources,
-    ) -> Result<(), String> {
-        if pod.network == NetworkMode::Host {
-            resources.host_network_files = self.networks.write_host_network_files(id, pod).await?;
-        } else if resources.network.is_none() {
-            resources.network = Some(self.networks.attach(id, pod, &pod.ports).await?);
-        }
-        Ok(())
-    }
-
-    /// Fills the addresses of the run's network into the environments.
-    fn complete_env(&self, resources: &mut PreparedResources) {
-        let network = resources.network.as_ref();
-        if let Some(gateway) = network.and_then(|own| own.gateway) {
-            let all = resources.env.values_mut();
-            all.for_each(|env| rewrite_agent_endpoint(env, gateway));
-        }
-        let own = network.and_then(|own| own.address);
-        if let Some(own) = own {
-            let all = resources.env.values_mut();
-            all.for_each(|env| rewrite_container_ip(env, own));
-        }
-        fill_addresses(&mut resources.env, &self.address, own);
     }
 
     /// Allocates the run's GPUs.

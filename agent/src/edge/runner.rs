@@ -15,6 +15,7 @@ use std::sync::Arc;
 use client::{JoinError, SharedServerList};
 use futures::FutureExt;
 use manifests::resources::Resources;
+use services::IngressOptions;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -29,14 +30,12 @@ use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
 use super::files::data_dir::AgentDataDir;
 use super::gpu;
 use super::http;
-use super::http::metrics::{self, AgentMetricsState};
 use super::kernel::{clock, host};
 use super::mesos_api::MesosAgentApi;
 use super::pod;
 use super::prepare::RunPreparer;
 use super::process::cgroup::Cgroups;
 use super::process::recover;
-use super::streaming;
 use super::sync::disk_space::DiskMonitor;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
 use super::sync::tls::AgentTlsConfigs;
@@ -114,6 +113,7 @@ pub struct Service {
     data_dir: Arc<AgentDataDir>,
     endpoint: ExecutorEndpoint,
     listener: TcpListener,
+    ingress: IngressOptions,
     address: String,
     resources: Resources,
 }
@@ -156,7 +156,7 @@ impl Service {
     /// # Errors
     /// The data directory or the address is unavailable, or an option is invalid.
     pub async fn start(options: Options) -> Result<(Self, Handle), AgentStartError> {
-        validate_options(&options)?;
+        setup::validate_options(&options)?;
         host::raise_nofile_limit();
         let path = options.data_dir.clone();
         let data_dir = AgentDataDir::open(&path).map_err(|source| {
@@ -180,6 +180,7 @@ impl Service {
             source,
         })?;
         let listener = TcpListener::bind(options.listen).await.map_err(bind)?;
+        let ingress = setup::bind_ingress(&options).await?;
         let bound = listener.local_addr().map_err(bind)?;
         let address = advertised_address(
             options.advertise.as_deref(),
@@ -203,6 +204,7 @@ impl Service {
                 data_dir: Arc::new(data_dir),
                 endpoint,
                 listener,
+                ingress,
                 address,
                 resources,
             },
@@ -262,6 +264,9 @@ impl Service {
             },
         };
         cgroups.close();
+        if kill {
+            preparer.services.remove_rules().await;
+        }
         if outcome? {
             // Stop the heartbeats first, so that no heartbeat is sent after the shutdown notice.
             components.shutdown().await;
@@ -341,7 +346,7 @@ impl Service {
     /// Joins the cluster, then runs the components that depend on the servers. They run until the
     /// agent stops.
     async fn connect(
-        self,
+        mut self,
         not_enforced: Vec<String>,
         events: mpsc::Sender<Event>,
         run_queries: mpsc::Sender<RunListQuery>,
@@ -353,6 +358,8 @@ impl Service {
         let servers = SharedServerList::new(&self.options.name, &self.options.servers);
         let enrolment = self.enrolment(&servers);
         let agent = self.registration(not_enforced)?;
+        let routing = self.service_network_config(&preparer, &servers, &agent);
+        let router = self.api_router(&preparer, &servers, run_queries.clone());
         let agent_info = self.agent_info().map_err(AgentRunError::Recover)?;
         let executors =
             ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
@@ -377,21 +384,13 @@ impl Service {
         let inventory = Arc::new(InventoryUploader::open(
             self.data_dir.root(),
             agent.clone(),
-            run_queries.clone(),
+            run_queries,
         ));
         let disk_monitor = DiskMonitor {
             data_dir: self.data_dir.clone(),
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             events: events.clone(),
         };
-        let metrics_state = AgentMetricsState {
-            data_dir: self.data_dir.clone(),
-            servers: servers.clone(),
-            run_queries,
-        };
-        let router = http::router(self.data_dir.clone())
-            .merge(metrics::router(metrics_state))
-            .merge(streaming::router(self.data_dir, &self.options.supervisor));
         let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
@@ -401,8 +400,13 @@ impl Service {
         tasks.spawn(dialer.run(servers.clone()));
         tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
         let (api, uploader) = (client.clone(), inventory.clone());
-        let beats = heartbeat::run(api, agent, servers, uploader, ca_tx, period_ms);
-        tasks.spawn(beats);
+        let exchange = preparer.services.exchange.clone();
+        tasks.spawn(heartbeat::run(
+            api, agent, servers, uploader, ca_tx, exchange, period_ms,
+        ));
+        tasks.spawn(Box::pin(
+            preparer.services.clone().run(client.clone(), routing),
+        ));
         let subscribers = TaskSubscribers {
             runs: events.clone(),
             executors: executor_events.clone(),
@@ -420,21 +424,4 @@ impl Service {
             Some(Ok(())) | None => Ok(()),
         }
     }
-}
-
-fn validate_options(options: &Options) -> Result<(), AgentStartError> {
-    let invalid = |text: &str| Err(AgentStartError::Option(text.to_owned()));
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.';
-    if options.name.is_empty() || options.name.len() > 253 || !options.name.bytes().all(plain) {
-        return invalid(
-            "an agent's name must be a DNS name: lower-case letters, digits, '-' and '.'",
-        );
-    }
-    if options.supervisor.is_empty() {
-        return invalid("no supervisor executable is configured");
-    }
-    if options.servers.is_empty() {
-        return invalid("no server is configured; specify at least one as https://host:port");
-    }
-    Ok(())
 }

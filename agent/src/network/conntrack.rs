@@ -4,7 +4,7 @@
 //! run published it, the client's packets would never reach the run. The conntrack entries of such
 //! flows must therefore be deleted.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::message::{ACKNOWLEDGE, DUMP, attribute, find_attribute, message, nest, u32_ne};
 
@@ -55,6 +55,20 @@ pub(crate) fn delete_request(
             &[nest(TUPLE_ORIG, &[flow.to_vec()])],
         )
     })
+}
+
+/// Returns the address from which a conntrack entry of a dump expects replies: the flow's
+/// destination after DNAT.
+pub(crate) fn responder(entry: &[u8]) -> Option<SocketAddrV4> {
+    const TUPLE_REPLY: u16 = 2;
+    let flow = find_attribute(entry.get(NFGENMSG.len()..)?, TUPLE_REPLY)?;
+    let address: [u8; 4] = find_attribute(find_attribute(flow, 1)?, 1)?
+        .try_into()
+        .ok()?;
+    let port = find_attribute(find_attribute(flow, 2)?, 2)?
+        .try_into()
+        .ok()?;
+    Some(SocketAddrV4::new(address.into(), u16::from_be_bytes(port)))
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! Generates `/etc/hosts` and `/etc/resolv.conf` for a run. A Pod gets them as from the kubelet.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{HostAlias, PodDNSConfig};
 use manifests::kinds::PodSettings;
 use serde::Deserialize;
+
+use crate::task::container_spec::{NetworkMode, RunContainers};
 
 /// The resolver of the C library ignores further name servers.
 const NAMESERVERS_MAX: usize = 3;
@@ -59,8 +61,7 @@ fn alias_lines(aliases: &[HostAlias]) -> String {
     )
 }
 
-/// Applies a Pod's `dnsPolicy` and `dnsConfig` to the `/etc/resolv.conf` of its network. There is
-/// no cluster DNS, so every policy but `None` starts from that file.
+/// Applies a Pod's `dnsPolicy` and `dnsConfig` to the `/etc/resolv.conf` of its network.
 pub(crate) fn pod_resolv_conf(pod: &PodSettings, network: &str) -> String {
     let base = if pod.dns_policy == "None" {
         ""
@@ -70,6 +71,42 @@ pub(crate) fn pod_resolv_conf(pod: &PodSettings, network: &str) -> String {
     match &pod.dns_config {
         Some(config) => Dns::parse(base).merged(config).to_resolv_conf(),
         None => base.to_owned(),
+    }
+}
+
+/// The cluster's DNS, as a run of one namespace uses it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClusterDns {
+    pub(crate) server: Ipv4Addr,
+    pub(crate) namespace: String,
+}
+
+impl ClusterDns {
+    /// Returns true if a run resolves names through the cluster's DNS.
+    pub(crate) fn is_used_by(run: &RunContainers) -> bool {
+        let policy = run.pod.as_ref().map(|pod| pod.dns_policy.as_str());
+        let is_bridged = run.network == NetworkMode::Bridge;
+        match policy {
+            Some("ClusterFirstWithHostNet") => true,
+            Some("Default" | "None") => false,
+            Some(_) | None => is_bridged && !run.host_dns,
+        }
+    }
+
+    /// Generates `/etc/resolv.conf`. It keeps the search domains of the host's file.
+    pub(crate) fn resolv_conf(&self, host: &str) -> String {
+        let zones = [&format!("{}.svc.", self.namespace), "svc.", ""];
+        let cluster = Dns {
+            nameservers: vec![self.server.to_string()],
+            search: zones.map(|zone| format!("{zone}cluster.local")).into(),
+            options: vec!["ndots:5".to_owned()],
+            ..Dns::default()
+        };
+        let of_host = PodDNSConfig {
+            searches: Some(Dns::parse(host).search),
+            ..PodDNSConfig::default()
+        };
+        cluster.merged(&of_host).to_resolv_conf()
     }
 }
 
@@ -199,6 +236,39 @@ mod tests {
     fn pod(mut fields: Value) -> PodSettings {
         fields["uid"] = "u".into();
         serde_json::from_value(fields).unwrap()
+    }
+
+    #[test]
+    fn the_policy_and_the_network_decide_on_the_cluster_dns() {
+        for (network, policy, host_dns, expected) in [
+            (NetworkMode::Bridge, Some("ClusterFirst"), false, true),
+            (NetworkMode::Bridge, Some("Default"), false, false),
+            (NetworkMode::Host, Some("ClusterFirst"), false, false),
+            (
+                NetworkMode::Host,
+                Some("ClusterFirstWithHostNet"),
+                false,
+                true,
+            ),
+            (NetworkMode::Bridge, None, false, true),
+            (NetworkMode::Bridge, None, true, false),
+            (NetworkMode::None, None, false, false),
+        ] {
+            let run = RunContainers {
+                pod: policy.map(|policy| Box::new(pod(json!({"dnsPolicy": policy})))),
+                network,
+                host_dns,
+                ..RunContainers::default()
+            };
+            assert_eq!(ClusterDns::is_used_by(&run), expected, "{run:?}");
+        }
+        let dns = ClusterDns {
+            server: [10, 96, 0, 10].into(),
+            namespace: "shop".to_owned(),
+        };
+        let expected = "nameserver 10.96.0.10\n\
+            search shop.svc.cluster.local svc.cluster.local cluster.local lan\noptions ndots:5\n";
+        assert_eq!(dns.resolv_conf(HOST_CONF), expected);
     }
 
     #[test]

@@ -12,6 +12,9 @@ use crate::task::container_spec::{
 };
 use crate::task::{ContainersReport, RunFailure, RunSpec, StartBlocker, StopReason};
 
+/// How long before a restart its plan is built, if the supervisor does not wait for that plan.
+const PLAN_LEAD_MS: u64 = 1_000;
+
 /// The records of a Pod's run that only the agent writes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PodRecords {
@@ -244,13 +247,17 @@ impl PodState {
         }
     }
 
-    /// If a container's restart needs a new environment or a pull, returns the next instance and
-    /// the end of the backoff in Unix microseconds.
+    /// If a container's restart needs a new plan, returns the next instance and the time to build
+    /// that plan in Unix microseconds. The supervisor waits for a new environment or a pull, but not
+    /// for new variables of Services, so those are read before the backoff ends.
     fn next_restart(&self, name: &str) -> Option<(u32, i64)> {
         let mut directives = self.own.directives.containers.iter();
-        directives.find(|one| one.name == name && (one.rereads_env || one.always_pulls))?;
+        let directive = directives.find(|one| one.name == name)?;
+        let is_awaited = directive.rereads_env || directive.always_pulls;
+        let lead_ms = if is_awaited { 0 } else { PLAN_LEAD_MS };
         let record = self.processes.get(name)?;
-        let backoff_us = i64::try_from(record.history.backoff_ms? * 1_000).ok()?;
+        let backoff_ms = record.history.backoff_ms?.checked_sub(lead_ms)?;
+        let backoff_us = i64::try_from(backoff_ms * 1_000).ok()?;
         let finished_us = record.history.exit.as_ref()?.finished_us?;
         Some((record.restarts + 1, finished_us + backoff_us))
     }

@@ -48,6 +48,9 @@ pub struct RunContainers {
     /// The hostname that the containers share. On the host network, no hostname is set by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
+    /// Whether a bridged task uses the host's name servers instead of the cluster's DNS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub host_dns: bool,
     /// The task-level security context, which containers may override.
     #[serde(default)]
     pub security: Security,

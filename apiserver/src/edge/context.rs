@@ -265,9 +265,16 @@ pub(crate) fn leader_handler(
         let mut table = table.lock().unwrap_or_else(PoisonError::into_inner);
         table.reset_if_stale(epoch, now_ms);
         let response = match serde_json::from_slice(&payload) {
-            Ok(LeaderRequest::Beat { agent, boot_id }) => {
+            Ok(LeaderRequest::Beat {
+                agent,
+                boot_id,
+                routing_revision,
+            }) => {
                 table.record(&agent, &boot_id, now_ms);
-                Bytes::from_static(b"{}")
+                let progress =
+                    routing_revision.map(|own| table.record_routing(&agent, own, now_ms));
+                let progress = progress.and_then(|all| serde_json::to_vec(&all).ok());
+                progress.map_or(Bytes::from_static(b"{}"), Bytes::from)
             }
             // An unknown request can only come from a newer replica. It gets an empty response.
             Ok(LeaderRequest::Ages) => serde_json::to_vec(&HeartbeatAges {

@@ -16,6 +16,9 @@ const MESOS_PORT: u16 = 5050;
 /// First agent port.
 const AGENT_PORT: u16 = 5051;
 
+/// The preferred ports of the Ingress, for HTTP and HTTPS.
+const INGRESS_PORTS: [u16; 2] = [7480, 7481];
+
 /// The servers and agents that `up` starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocalClusterPlan {
@@ -30,6 +33,9 @@ pub(crate) struct LocalClusterPlan {
     /// The range of cluster IPs. `None` in plans saved by releases without it.
     #[serde(default)]
     pub(crate) service_cidr: Option<ClusterIpRange>,
+    /// The ports on which the first agent serves the Ingress, for HTTP and HTTPS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ingress: Option<[u16; 2]>,
 }
 
 /// A server replica.
@@ -105,6 +111,10 @@ impl LocalClusterPlan {
                 port,
             });
         }
+        if plan.ingress.is_none() && !plan.agents.is_empty() {
+            let [http, https] = INGRESS_PORTS.map(&mut pick);
+            plan.ingress = Some([http?, https?]);
+        }
         Ok(plan)
     }
 
@@ -120,7 +130,9 @@ impl LocalClusterPlan {
     /// Returns every port of the plan.
     pub(crate) fn ports(&self) -> BTreeSet<u16> {
         let replicas = self.replicas.iter().flat_map(|r| [r.api, r.peer, r.mesos]);
-        replicas.chain(self.agents.iter().map(|a| a.port)).collect()
+        let agents = self.agents.iter().map(|a| a.port);
+        let ingress = self.ingress.into_iter().flatten();
+        replicas.chain(agents).chain(ingress).collect()
     }
 
     /// Returns the API URL of the replica with this index, e.g. `https://127.0.0.1:7443`.

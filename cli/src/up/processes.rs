@@ -213,6 +213,13 @@ fn agent_command(
     flag("--data-dir", layout.data(&planned.name).into());
     flag("--server", urls.join(",").into());
     flag("--listen", format!("127.0.0.1:{}", planned.port).into());
+    if let Some([http, https]) = plan
+        .ingress
+        .filter(|_| plan.agents.first() == Some(planned))
+    {
+        flag("--ingress-http", format!("127.0.0.1:{http}").into());
+        flag("--ingress-https", format!("127.0.0.1:{https}").into());
+    }
     // Lets users try constraints and reservations: a1 is in rack r1, and so on.
     flag(
         "--attribute",

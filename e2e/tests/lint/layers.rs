@@ -173,6 +173,7 @@ const TABLES: &[LayerTable] = &[
                 "fetch", "process", "sync", "image", "probe", "network", "volume", "gpu",
                 "pressure",
             ],
+            &["service_network"],
             &["http", "executor", "prepare"],
             &["streaming", "pod"],
             &["mesos_api"],

@@ -9,6 +9,7 @@
 mod containers;
 mod fault_tests;
 mod multi_host;
+mod services;
 mod store_cluster;
 
 use std::process::ExitCode;
@@ -82,6 +83,6 @@ fn trials() -> Vec<Trial> {
     let trials = all.into_iter();
     let trials = trials.map(|(need, name, proof)| need.trial(name, move |_| proof()));
     trials
-        .chain([containers::trial(), multi_host::trial()])
+        .chain([containers::trial(), multi_host::trial(), services::trial()])
         .collect()
 }

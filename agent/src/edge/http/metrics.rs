@@ -1,5 +1,6 @@
 //! The agent's `/metrics` endpoint: runs, disk space, certificate expiry, and the server in use.
 
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::disk_space;
+use crate::edge::network::service_table::ServiceTableStats;
+use crate::edge::service_network::ServiceNetwork;
 use crate::edge::sync::inventory::RunListQuery;
 
 /// Content type of the text format that all Prometheus versions support.
@@ -33,6 +36,7 @@ pub(crate) struct AgentMetricsState {
     pub(crate) servers: SharedServerList,
     /// Channel for requesting the list of runs from the main loop.
     pub(crate) run_queries: mpsc::Sender<RunListQuery>,
+    pub(crate) services: Arc<ServiceNetwork>,
 }
 
 /// Returns the router for `/metrics`.
@@ -81,7 +85,35 @@ async fn metrics(State(state): State<AgentMetricsState>) -> impl IntoResponse {
         help,
         &[("", used.generation)],
     );
+    if let Some(stats) = state.services.stats() {
+        add_service_rules(&mut page, stats);
+    }
     ([(header::CONTENT_TYPE, MEDIA_TYPE)], page.0)
+}
+
+fn add_service_rules(page: &mut AgentMetricsText, stats: ServiceTableStats) {
+    let mut add = |name: &str, kind, help, value: &dyn Display| {
+        page.add(&format!("service_rules_{name}"), kind, help, &[("", value)]);
+    };
+    let help = "Revision of EndpointSlices that the nftables rules of Services have reached";
+    add("revision", "gauge", help, &stats.revision);
+    let help = "Time that the last change of the rules took";
+    add(
+        "last_change_seconds",
+        "gauge",
+        help,
+        &stats.last_change.as_secs_f64(),
+    );
+    add(
+        "changes_total",
+        "counter",
+        "Changes of the rules",
+        &stats.changes,
+    );
+    let help = "Failed attempts to change the rules";
+    add("failures_total", "counter", help, &stats.failures);
+    let help = "Addresses and ports of Services that have no rules because the host uses them";
+    add("blocked_ports", "gauge", help, &stats.blocked_ports);
 }
 
 /// Returns all runs, or `None` if the agent is shutting down.
@@ -138,7 +170,7 @@ struct AgentMetricsText(String);
 
 impl AgentMetricsText {
     /// Appends a metric with its type, help text and labelled values.
-    fn add(&mut self, name: &str, kind: &str, help: &str, values: &[(&str, u64)]) {
+    fn add(&mut self, name: &str, kind: &str, help: &str, values: &[(&str, impl Display)]) {
         self.0 += &format!("# HELP stoa_agent_{name} {help}\n# TYPE stoa_agent_{name} {kind}\n");
         for (labels, value) in values {
             self.0 += &match *labels {
@@ -166,6 +198,7 @@ mod tests {
             data_dir: Arc::new(AgentDataDir::open(root.path()).unwrap()),
             servers: SharedServerList::new("a1", &["https://s1:7443".to_owned()]),
             run_queries,
+            services: Arc::default(),
         });
         let known = |is_over, started_us| KnownRun {
             is_over,

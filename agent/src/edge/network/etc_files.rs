@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use manifests::kinds::PodSettings;
 
+use super::NetworkManager;
 use super::network_dir::NetworkDir;
 use crate::edge::kernel::host;
-use crate::network::dns::{self, Dns};
+use crate::network::dns::{self, ClusterDns, Dns};
 use crate::task::RunId;
 use crate::task::container_spec::{RunContainers, RunNetwork};
 
@@ -72,8 +73,10 @@ impl EtcFiles {
 /// use the host's files unless the Pod changes them, because a mount needs root.
 pub(super) fn host_network_pod(run: &RunContainers) -> Option<&PodSettings> {
     let has_image = run.containers.iter().any(|one| one.spec.image.is_some());
-    let needs_files =
-        |pod: &&PodSettings| has_image || !pod.host_aliases.is_empty() || pod.dns_config.is_some();
+    let needs_files = |pod: &&PodSettings| {
+        let changes_dns = pod.dns_config.is_some() || ClusterDns::is_used_by(run);
+        has_image || !pod.host_aliases.is_empty() || changes_dns
+    };
     run.pod.as_deref().filter(needs_files)
 }
 
@@ -88,6 +91,23 @@ pub(super) fn write_for_host_network(
         (HOSTNAME, format!("{}\n", host::hostname())),
         (RESOLV_CONF, dns::pod_resolv_conf(pod, &read(RESOLV_CONF))),
     ])
+}
+
+impl NetworkManager {
+    /// Replaces the `/etc/resolv.conf` of a run that has not started with that of the cluster's DNS.
+    pub(crate) fn use_cluster_dns(
+        &self,
+        id: &RunId,
+        run: &RunContainers,
+        cluster: &ClusterDns,
+    ) -> io::Result<()> {
+        let mut text = cluster.resolv_conf(&read(RESOLV_CONF));
+        if let Some(pod) = &run.pod {
+            text = dns::pod_resolv_conf(pod, &text);
+        }
+        let dir = self.inner.network_dir(id);
+        dir.write_files(&[(RESOLV_CONF, text)]).map(drop)
+    }
 }
 
 /// Reads a file of the host. A missing file counts as empty.

@@ -177,7 +177,7 @@ impl RunPreparer {
             changes: self.data_dir.run(id).writable_layers(),
             ..PreparedResources::default()
         };
-        let attached = self.attach_network(id, pod, &mut resources).await;
+        let attached = self.attach_network(id, spec, &mut resources).await;
         attached
             .map_err(|message| warn("FailedCreatePodSandBox", message))
             .ok()?;
@@ -239,8 +239,9 @@ impl RunPreparer {
         let config = |message| PlanFailure::new(StartBlocker::Config, message);
         let setup = |message| PlanFailure::new(StartBlocker::HostSetup, message);
         let name = &container.spec.name;
-        let content = self.volumes.resolve_container(id, spec, container).await;
-        let content = content.map_err(config)?;
+        let links = self.services.variables(spec, container);
+        let content = self.volumes.resolve_container(id, spec, container, links);
+        let content = content.await.map_err(config)?;
         if let Some(wanted) = pull_request(&container.spec, &content.pull_secrets)
             && !resources.images.contains_key(name)
         {

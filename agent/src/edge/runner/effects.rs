@@ -339,6 +339,7 @@ impl EffectRunner {
     /// Stops a run gracefully. Does nothing if the command has already exited, since its exit will
     /// be reported anyway.
     async fn terminate(&self, id: RunId, kill: Kill) {
+        self.wait_until_removed_from_services(&id, kill).await;
         let (run, streams) = (id.clone(), self.streams.clone());
         let signalled = self.run_blocking(BlockingJobKind::Kill, move |data_dir| {
             let dir = data_dir.run(&run);
@@ -348,6 +349,9 @@ impl EffectRunner {
             {
                 return Ok(false);
             }
+            // A later kill with a shorter grace period may have waited less than this one.
+            let earlier = dir.kill_record().ok().flatten();
+            let kill = earlier.map_or(kill, |earlier| earlier.merge(kill));
             // Continue with the kill even if the disk is full. Without the kill record, the kill is
             // only lost if the agent restarts.
             if let Err(error) = dir.write_kill(&kill) {
@@ -365,6 +369,15 @@ impl EffectRunner {
             Ok(true) => {}
             Ok(false) => self.send(Event::Run(id, RunEvent::TooLate)).await,
             Err(error) => warn!(run = %id, %error, "cannot terminate the run"),
+        }
+    }
+
+    async fn wait_until_removed_from_services(&self, id: &RunId, kill: Kill) {
+        let services = &self.preparer.services;
+        if services.may_delay(kill)
+            && let Ok(Some(spec)) = self.data_dir.run(id).spec()
+        {
+            services.wait_until_removed(id, &spec, kill).await;
         }
     }
 

@@ -1,20 +1,30 @@
 //! Host-dependent setup of the agent's components at startup.
 
 use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
+use client::SharedServerList;
+use services::IngressOptions;
 use sha2::{Digest, Sha256};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use super::{AgentRunError, Service};
+use super::{AgentRunError, AgentStartError, Service};
 use crate::disk_space::DiskThreshold;
+use crate::edge::http::metrics::{self, AgentMetricsState};
 use crate::edge::kernel::clock;
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
 use crate::edge::process::cgroup::{self, Cgroups};
+use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
+use crate::edge::sync::inventory::RunListQuery;
 use crate::edge::sync::register::AgentRegistration;
 use crate::edge::volume::LazyClient;
+use crate::edge::{http, streaming};
 use crate::executor::LocalAgentInfo;
 use crate::network::NetworkOptions;
+use crate::options::Options;
 use crate::task::{CgroupVersion, Event};
 
 impl Service {
@@ -35,9 +45,51 @@ impl Service {
             address: host.trim_matches(['[', ']']).to_owned(),
             allocatable: self.resources.clone(),
             client: client.clone(),
+            services: Arc::new(ServiceNetwork::new(&self.options.name)),
         };
         RunPreparer::open(self.data_dir.clone(), events.clone(), config)
             .map_err(AgentRunError::Recover)
+    }
+
+    /// Returns the settings of the routing of Services, which gets the Ingress's listeners.
+    pub(super) fn service_network_config(
+        &mut self,
+        preparer: &RunPreparer,
+        servers: &SharedServerList,
+        agent: &AgentRegistration,
+    ) -> ServiceNetworkConfig {
+        ServiceNetworkConfig {
+            networks: preparer.networks.clone(),
+            servers: servers.clone(),
+            dir: self.data_dir.root().to_owned(),
+            agent: agent.clone(),
+            listen_ip: self.options.listen.ip(),
+            ingress: IngressOptions {
+                http: self.ingress.http.take(),
+                https: self.ingress.https.take(),
+            },
+        }
+    }
+
+    /// Returns the routes of the agent's API.
+    pub(super) fn api_router(
+        &self,
+        preparer: &RunPreparer,
+        servers: &SharedServerList,
+        run_queries: mpsc::Sender<RunListQuery>,
+    ) -> axum::Router {
+        let metrics_state = AgentMetricsState {
+            data_dir: self.data_dir.clone(),
+            servers: servers.clone(),
+            run_queries,
+            services: preparer.services.clone(),
+        };
+        http::router(self.data_dir.clone())
+            .merge(metrics::router(metrics_state))
+            .merge(streaming::router(
+                self.data_dir.clone(),
+                &self.options.supervisor,
+            ))
     }
 
     pub(super) fn open_cgroups(&self) -> Cgroups {
@@ -82,6 +134,11 @@ impl Service {
             server: self.options.servers.first().cloned().unwrap_or_default(),
             boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
             not_enforced,
+            serves_ingress: self
+                .options
+                .ingress_http
+                .or(self.options.ingress_https)
+                .is_some(),
         })
     }
 
@@ -99,4 +156,36 @@ impl Service {
             sandboxes_dir: self.data_dir.sandboxes().display().to_string(),
         })
     }
+}
+
+/// Binds the addresses of the Ingress.
+pub(super) async fn bind_ingress(options: &Options) -> Result<IngressOptions, AgentStartError> {
+    let bind = async |address: Option<SocketAddr>| match address {
+        Some(address) => match TcpListener::bind(address).await {
+            Ok(listener) => Ok(Some(listener)),
+            Err(source) => Err(AgentStartError::Listen { address, source }),
+        },
+        None => Ok(None),
+    };
+    Ok(IngressOptions {
+        http: bind(options.ingress_http).await?,
+        https: bind(options.ingress_https).await?,
+    })
+}
+
+pub(super) fn validate_options(options: &Options) -> Result<(), AgentStartError> {
+    let invalid = |text: &str| Err(AgentStartError::Option(text.to_owned()));
+    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.';
+    if options.name.is_empty() || options.name.len() > 253 || !options.name.bytes().all(plain) {
+        return invalid(
+            "an agent's name must be a DNS name: lower-case letters, digits, '-' and '.'",
+        );
+    }
+    if options.supervisor.is_empty() {
+        return invalid("no supervisor executable is configured");
+    }
+    if options.servers.is_empty() {
+        return invalid("no server is configured; specify at least one as https://host:port");
+    }
+    Ok(())
 }

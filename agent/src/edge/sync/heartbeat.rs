@@ -15,6 +15,7 @@ use tracing::{debug, info, warn};
 
 use super::inventory::InventoryUploader;
 use super::register::{AgentRegistration, ensure_registered};
+use super::routing::RoutingExchange;
 use crate::edge::kernel::clock;
 use crate::failback::FailbackTimer;
 
@@ -49,6 +50,7 @@ struct HeartbeatLoop {
     inventory_upload: JoinSet<()>,
     /// The servers' fingerprint of the cluster's current CAs.
     ca_version: watch::Sender<String>,
+    routing: Arc<RoutingExchange>,
     /// Throttles log messages about failing heartbeats. The key is a pair: whether the servers
     /// rejected the request, and the value of `is_locked_out`.
     outage_log: LogThrottle<(bool, bool)>,
@@ -70,6 +72,7 @@ pub(crate) async fn run(
     servers: SharedServerList,
     inventory: Arc<InventoryUploader>,
     ca_version: watch::Sender<String>,
+    routing: Arc<RoutingExchange>,
     interval_ms: u64,
 ) {
     let mut heartbeats = HeartbeatLoop {
@@ -79,6 +82,7 @@ pub(crate) async fn run(
         inventory,
         inventory_upload: JoinSet::new(),
         ca_version,
+        routing,
         outage_log: LogThrottle::new(),
         is_locked_out: false,
         failback: FailbackTimer::at_start(),
@@ -89,15 +93,27 @@ pub(crate) async fn run(
     let mut ticks = interval(Duration::from_millis(interval_ms.max(1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = heartbeats.routing.early_heartbeat() => {}
+        }
         heartbeats.send_heartbeat().await;
     }
 }
 
 impl HeartbeatLoop {
     async fn send_heartbeat(&mut self) {
-        match send(&self.client, &self.registration, self.request_timeout).await {
+        let revision = self.routing.take_own();
+        match send(
+            &self.client,
+            &self.registration,
+            revision,
+            self.request_timeout,
+        )
+        .await
+        {
             Ok(ack) => {
+                self.routing.on_ack(ack.routing);
                 self.on_success();
                 self.servers.set_discovered(&ack.servers);
                 self.ca_version.send_if_modified(|known| {
@@ -118,6 +134,7 @@ impl HeartbeatLoop {
                 self.register().await;
             }
             Err(error) => {
+                self.routing.on_failure();
                 self.request_timeout = (self.request_timeout * 2).min(HEARTBEAT_TIMEOUT_MAX);
                 self.on_failure(&error);
             }
@@ -233,11 +250,12 @@ impl HeartbeatLoop {
 pub(super) async fn send(
     client: &kube::Client,
     registration: &AgentRegistration,
+    routing_revision: Option<u64>,
     request_timeout: Duration,
 ) -> kube::Result<HeartbeatAck> {
     let body = serde_json::to_vec(&Heartbeat {
         boot_id: registration.boot_id.clone(),
-        routing_revision: None,
+        routing_revision,
     });
     let request = Request::post(format!(
         "/apis/stoa.dev/v1/agents/{}/heartbeat",

@@ -160,11 +160,17 @@ impl InventoryUploader {
     pub(crate) async fn ensure_uploaded(&self, client: &kube::Client) {
         let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
         loop {
-            let result =
-                match heartbeat::send(client, &self.registration, HEARTBEAT_TIMEOUT_MAX).await {
-                    Ok(ack) => self.upload(client, &ack.cluster).await,
-                    Err(error) => Err(error),
-                };
+            let result = match heartbeat::send(
+                client,
+                &self.registration,
+                None,
+                HEARTBEAT_TIMEOUT_MAX,
+            )
+            .await
+            {
+                Ok(ack) => self.upload(client, &ack.cluster).await,
+                Err(error) => Err(error),
+            };
             let Err(error) = result else { return };
             // The heartbeat loop or `upload` has already logged this error.
             debug!(error = %error_chain(&error), "cannot upload the run inventory; retrying");
@@ -234,6 +240,7 @@ mod tests {
                 server: String::new(),
                 boot_id: String::new(),
                 not_enforced: Vec::new(),
+                serves_ingress: false,
             };
             let (run_queries, _requested) = mpsc::channel(1);
             let inventory = InventoryUploader::open(data_dir.path(), registration, run_queries);

@@ -28,6 +28,7 @@ pub(crate) struct AgentRegistration {
     pub(crate) server: String,
     pub(crate) boot_id: String,
     pub(crate) not_enforced: Vec<String>,
+    pub(crate) serves_ingress: bool,
 }
 
 /// Creates the Agent object if it is missing, and updates its attributes, reserved resources and
@@ -84,7 +85,7 @@ pub(crate) async fn ensure_registered(
 
 /// Returns the host's IP address, if the agent advertises a name. Many distributions resolve their
 /// own name to loopback. Other hosts then need the address from which the agent reaches a server.
-async fn host_ip(registration: &AgentRegistration) -> Option<IpAddr> {
+pub(crate) async fn host_ip(registration: &AgentRegistration) -> Option<IpAddr> {
     if registration.address.parse::<SocketAddr>().is_ok() {
         return None;
     }
@@ -124,6 +125,8 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
     } else {
         json!(registration.not_enforced)
     };
+    let mut abilities = host::features().abilities();
+    abilities.extend(registration.serves_ingress.then_some("Ingress"));
     json!({
         "capacity": resources_patch(capacity, &wanted),
         "allocatable": resources_patch(allocatable, &wanted),
@@ -132,7 +135,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
         "host": describe_host(),
         "bootId": registration.boot_id,
         "notEnforced": not_enforced,
-        "abilities": host::features().abilities(),
+        "abilities": abilities,
     })
 }
 

@@ -1,6 +1,8 @@
 //! The volumes of a Pod and the environments of its containers, each on their own. A container that
 //! lacks a Secret thereby keeps no other container from starting.
 
+use std::collections::BTreeMap;
+
 use tokio_util::sync::CancellationToken;
 
 use super::config_client::TaskConfigSnapshot;
@@ -26,7 +28,8 @@ impl VolumeManager {
         self.prepare(id, spec, &pod, report, stop).await
     }
 
-    /// Resolves one container's environment, and the Pod's pull secrets.
+    /// Resolves one container's environment, and the Pod's pull secrets. The container's own variables
+    /// can refer to those in `links`, and override them.
     ///
     /// # Errors
     /// A message that names what is missing or invalid.
@@ -35,6 +38,7 @@ impl VolumeManager {
         id: &RunId,
         spec: &RunSpec,
         container: &RunContainer,
+        links: BTreeMap<String, String>,
     ) -> Result<ResolvedContent, String> {
         let pod = RunContainers {
             containers: vec![container.clone()],
@@ -49,7 +53,16 @@ impl VolumeManager {
         };
         let resolved = config.and_then(|config| {
             let sources = self.config_sources(&me, config, &IssuedTokens::new());
-            volume::resolve_content(&pod, &sources, &spec.env)
+            let implicit = links.clone().into_iter().chain(spec.env.clone()).collect();
+            let mut content = volume::resolve_content(&pod, &sources, &implicit)?;
+            for env in content.env.values_mut() {
+                *env = links
+                    .clone()
+                    .into_iter()
+                    .chain(std::mem::take(env))
+                    .collect();
+            }
+            Ok(content)
         });
         resolved.map_err(|error| match error {
             VolumeConfigError::Missing(text) => format!("waiting for {text}"),

@@ -1,10 +1,9 @@
 //! Builds nftables transactions: changes to the chains, rules, sets and elements of one IPv4 table,
 //! which the kernel applies atomically (`linux/netfilter/nf_tables.h`).
-#![allow(dead_code, reason = "the tables of Services and policies follow")]
 
 use super::expressions::Expressions;
 use super::sets::{NftElement, NftSet};
-use crate::network::message::{ACKNOWLEDGE, APPEND, CREATE, message, nest, string, u32_be};
+use crate::network::message::{ACKNOWLEDGE, APPEND, CREATE, DUMP, message, nest, string, u32_be};
 
 /// The high byte of the message type is the nftables subsystem, 10.
 const SUBSYS_NFTABLES: u16 = 10 << 8;
@@ -13,6 +12,7 @@ const DELETE_TABLE: u16 = 2;
 const NEW_CHAIN: u16 = 3;
 const DELETE_CHAIN: u16 = 5;
 const NEW_RULE: u16 = 6;
+const GET_RULE: u16 = 7;
 const DELETE_RULE: u16 = 8;
 const NEW_SET: u16 = 9;
 const DELETE_SET: u16 = 11;
@@ -79,6 +79,11 @@ impl NftBatch {
         batch.push(NEW_TABLE, CREATE, &[]);
         batch.push(DELETE_TABLE, ACKNOWLEDGE, &[]);
         batch.delimited()
+    }
+
+    /// Returns the request for the rules of a chain. A missing table or chain has none.
+    pub(crate) fn dump_rules(table: &str, chain: &str) -> Vec<u8> {
+        nft_message(GET_RULE, DUMP, &[string(1, table), string(2, chain)])
     }
 
     /// Adds a chain that rules and verdict maps can jump to. It is no error if it exists.
@@ -188,7 +193,7 @@ impl NftBatch {
 }
 
 /// Builds an nftables message for the IPv4 family.
-pub(super) fn nft_message(kind: u16, flags: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+fn nft_message(kind: u16, flags: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
     message(SUBSYS_NFTABLES | kind, flags, &[2, 0, 0, 0], attributes)
 }
 

@@ -3,7 +3,8 @@
 //!
 //! Expressions read and write registers. Only lookups with a concatenated key use more than the
 //! first register.
-#![allow(dead_code, reason = "the tables of Services and policies follow")]
+
+pub(crate) mod services;
 
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;

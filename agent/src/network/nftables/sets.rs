@@ -1,5 +1,4 @@
 //! nftables sets and maps: their types, keys and elements.
-#![allow(dead_code, reason = "the tables of Services and policies follow")]
 
 use std::net::Ipv4Addr;
 
@@ -24,8 +23,8 @@ pub(crate) enum NftType {
 pub(crate) enum NftSet {
     /// A set of keys.
     Keys(&'static [NftType]),
-    /// A set of ranges that do not overlap. Its elements come from [`NftElement::address_range`] if
-    /// the key is one address, and from [`NftElement::range`] if it is a concatenation.
+    /// A set of ranges of one address that do not overlap. Its elements come from
+    /// [`NftElement::address_range`].
     Intervals(&'static [NftType]),
     /// A set to which rules add keys, which expire after this many milliseconds.
     Expiring(&'static [NftType], u64),
@@ -41,22 +40,14 @@ impl NftSet {
         const MAP: u32 = 0x8;
         const TIMEOUT: u32 = 0x10;
         const EVAL: u32 = 0x20;
-        const CONCAT: u32 = 0x80;
         const DATA_VERDICT: u32 = 0xffff_ff00;
-        /// Packets add the keys, so their number needs a bound. This is `nft`'s default.
-        const EXPIRING_KEYS_MAX: u32 = 65_535;
         let (flags, key, more) = match *self {
             Self::Keys(key) => (0, key, vec![]),
-            Self::Intervals(key @ [_]) => (INTERVAL, key, vec![]),
-            Self::Intervals(key) => {
-                let field = |kind: &NftType| nest(1, &[u32_be(1, kind.bytes())]);
-                let fields: Vec<_> = key.iter().map(field).collect();
-                (INTERVAL | CONCAT, key, vec![nest(9, &[nest(2, &fields)])])
-            }
+            Self::Intervals(key) => (INTERVAL, key, vec![]),
             Self::Expiring(key, timeout_ms) => {
-                let size = nest(9, &[u32_be(1, EXPIRING_KEYS_MAX)]);
+                // The kernel then allows 65,535 keys. With a size, it would allocate them at once.
                 let timeout = attribute(11, &timeout_ms.to_be_bytes());
-                (TIMEOUT | EVAL, key, vec![size, timeout])
+                (TIMEOUT | EVAL, key, vec![timeout])
             }
             Self::Map(key, data) => {
                 let data = vec![u32_be(6, type_id(data)), u32_be(7, length(data))];
@@ -66,16 +57,6 @@ impl NftSet {
         };
         let key = [u32_be(4, type_id(key)), u32_be(5, length(key))];
         [u32_be(3, flags), key.concat(), more.concat()].concat()
-    }
-}
-
-impl NftType {
-    const fn bytes(self) -> u32 {
-        match self {
-            Self::Protocol => 1,
-            Self::Port => 2,
-            Self::Address | Self::Number => 4,
-        }
     }
 }
 
@@ -131,13 +112,6 @@ impl NftElement {
             key: value(1, &key),
             data: Vec::new(),
         }
-    }
-
-    /// An element of a set of concatenated intervals. Each field has its own inclusive range.
-    pub(crate) fn range(first: NftKey, NftKey(last): NftKey) -> Self {
-        let mut element = Self::new(first);
-        element.key.extend(value(10, &last));
-        element
     }
 
     /// The elements for an inclusive range in a set of address intervals: its start, and the address

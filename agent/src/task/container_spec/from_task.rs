@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, EnvVar, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::{Task, TaskSpec, Volume};
+use manifests::kinds::{Task, TaskDnsPolicy, TaskSpec, Volume};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, ResourceList, canonical};
 
 use super::{ContainerRole, NetworkMode, RunContainer, RunContainers, SHM_VOLUME};
@@ -44,6 +44,7 @@ impl RunContainers {
             ports: given.unwrap_or_default(),
             network,
             hostname,
+            host_dns: wanted.dns_policy == Some(TaskDnsPolicy::Default),
             security: spec
                 .security_context
                 .as_deref()

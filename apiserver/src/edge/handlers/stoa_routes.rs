@@ -234,11 +234,12 @@ async fn heartbeat(
     request: Request,
 ) -> Result<Response, StatusError> {
     let heartbeat: Heartbeat = read_json(context, request).await?;
-    call_leader(
+    let from_leader = call_leader(
         context,
         &LeaderRequest::Beat {
             agent: agent.to_owned(),
             boot_id: heartbeat.boot_id,
+            routing_revision: heartbeat.routing_revision,
         },
     )
     .await?;
@@ -250,7 +251,7 @@ async fn heartbeat(
         servers,
         cluster,
         ca_set_id: ca,
-        routing: None,
+        routing: serde_json::from_slice(&from_leader).ok(),
     };
     response::object(200, &ack)
 }

@@ -1,0 +1,56 @@
+//! Starts the agent's DNS server, to which the rules lead the cluster IP of `kube-dns`.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::{fs, io};
+
+use services::{DnsOptions, ServicesHandle, SourceRange};
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::task::JoinSet;
+use tracing::warn;
+
+use crate::edge::files::write_atomic;
+
+/// How many ephemeral ports are tried, since one that is free for TCP may be in use for UDP.
+const BIND_TRIES: usize = 16;
+
+/// Serves DNS on 127.0.0.1, and returns its port. The port is that of the previous agent process if
+/// possible, because the rules of that process still lead to it.
+pub(super) async fn serve_on_loopback(
+    routes: &ServicesHandle,
+    dir: &Path,
+    parts: &mut JoinSet<()>,
+) -> Option<u16> {
+    let file = dir.join("dns-port");
+    let saved = fs::read_to_string(&file).ok();
+    let saved = saved.and_then(|text| text.parse().ok());
+    let mut bound = bind(saved.unwrap_or(0)).await;
+    for _ in 0..BIND_TRIES {
+        if bound.is_err() {
+            bound = bind(0).await;
+        }
+    }
+    let bound = bound.inspect_err(|error| warn!(%error, "cannot listen for DNS on 127.0.0.1"));
+    let (port, udp, tcp) = bound.ok()?;
+    if saved != Some(port)
+        && let Err(error) = write_atomic(&file, port.to_string().as_bytes())
+    {
+        warn!(%error, "cannot write {}", file.display());
+    }
+    let resolv_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let options = DnsOptions {
+        udp,
+        tcp,
+        upstreams: services::resolver_addresses(&resolv_conf),
+        // Only the host and the agent's bridge can reach the address.
+        clients: vec![SourceRange::around(Ipv4Addr::UNSPECIFIED, 0)],
+    };
+    parts.spawn(services::serve_dns(routes.clone(), options));
+    Some(port)
+}
+
+async fn bind(port: u16) -> io::Result<(u16, UdpSocket, TcpListener)> {
+    let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+    let address = tcp.local_addr()?;
+    Ok((address.port(), UdpSocket::bind(address).await?, tcp))
+}

@@ -1,0 +1,204 @@
+//! Chooses between nftables and the proxy, and passes every change of the routes on.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Backoff, SharedServerList, error_chain};
+use futures::FutureExt;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
+use kube::Api;
+use services::{IngressOptions, RouteChanges, ServiceProxyOptions};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tracing::{debug, info, warn};
+
+use super::{ServiceMode, ServiceNetwork, dns, lock};
+use crate::edge::kernel::clock;
+use crate::edge::network::NetworkManager;
+use crate::edge::network::service_table::{ServiceTable, can_program_nftables};
+use crate::edge::sync::register::{AgentRegistration, host_ip};
+use crate::network::service_rules::ServiceHost;
+use crate::network::subnet::Subnet;
+
+/// Interval between repairs of the table, and between checks of the ports that the host uses.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long servers may lack a range of cluster IPs before runs start without Services. A new cluster
+/// creates it at once.
+const RANGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long requests in flight to removed endpoints can hold back the agent's revision.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What the routing of Services needs from the agent.
+pub(crate) struct ServiceNetworkConfig {
+    pub(crate) networks: NetworkManager,
+    pub(crate) servers: SharedServerList,
+    /// The agent's data directory.
+    pub(crate) dir: PathBuf,
+    pub(crate) agent: AgentRegistration,
+    /// The address on which the agent's own API listens.
+    pub(crate) listen_ip: IpAddr,
+    pub(crate) ingress: IngressOptions,
+}
+
+impl ServiceNetwork {
+    /// Serves Services until it is dropped. Returns only if a part has stopped.
+    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, config: ServiceNetworkConfig) {
+        let _first = self.servers.set(config.servers);
+        let (routes, mut parts) = (&self.routes, JoinSet::new());
+        let state_file = Some(config.dir.join("services.json"));
+        parts.spawn(services::watch_services(
+            routes.clone(),
+            client.clone(),
+            state_file,
+        ));
+        if config.ingress.http.is_some() || config.ingress.https.is_some() {
+            parts.spawn(services::run_ingress(
+                routes.clone(),
+                client.clone(),
+                config.ingress,
+            ));
+        }
+        // DNS and the proxy start before the first request, since they also work without servers.
+        let dns_port = match can_program_nftables() {
+            true => dns::serve_on_loopback(routes, &config.dir, &mut parts).await,
+            false => None,
+        };
+        let proxy = || ServiceProxyOptions {
+            node_port_ip: config.listen_ip,
+        };
+        if dns_port.is_none() {
+            parts.spawn(services::run_proxy(routes.clone(), client.clone(), proxy()));
+        }
+        let range = self.fetch_range(&client).await;
+        let mut table = None;
+        if let Some(dns_port) = dns_port {
+            let host = ServiceHost {
+                range,
+                node_ip: node_ip(&config.agent).await,
+                addresses: Default::default(),
+                dns_port,
+            };
+            table = open_table(config.networks, host);
+            let (routes, client) = (routes.clone(), client.clone());
+            parts.spawn(match table {
+                Some(_) => services::run_health_checks(routes, client, proxy()).boxed(),
+                None => services::run_proxy(routes, client, proxy()).boxed(),
+            });
+        }
+        let (programmed, reported) = watch::channel(0);
+        parts.spawn(self.clone().report_revisions(reported));
+        parts.spawn(self.clone().follow_routes(table, range, programmed));
+        parts.join_next().await;
+    }
+
+    /// Retries until a server has the range of cluster IPs.
+    async fn fetch_range(&self, client: &kube::Client) -> Subnet {
+        let ranges = Api::<ServiceCIDR>::all(client.clone());
+        let (mut backoff, mut refused_since) = (Backoff::exponential(50, 5_000), None);
+        loop {
+            let is_refused = match ranges.get("kubernetes").await {
+                Ok(found) => {
+                    let cidrs = found.spec.and_then(|spec| spec.cidrs).unwrap_or_default();
+                    match cidrs.iter().find_map(|cidr| cidr.parse().ok()) {
+                        Some(range) => return range,
+                        None => true,
+                    }
+                }
+                Err(error) => {
+                    debug!(error = %error_chain(&error), "cannot read the range of cluster IPs");
+                    matches!(error, kube::Error::Api(status) if matches!(status.code, 403..=405))
+                }
+            };
+            if is_refused
+                && refused_since.get_or_insert_with(Instant::now).elapsed() > RANGE_TIMEOUT
+            {
+                self.mode.send_replace(ServiceMode::Unavailable);
+            }
+            backoff.sleep().await;
+        }
+    }
+
+    /// Leaves the rules of the previous agent process alone until the routes are complete.
+    async fn follow_routes(
+        self: Arc<Self>,
+        table: Option<ServiceTable>,
+        range: Subnet,
+        programmed: watch::Sender<u64>,
+    ) {
+        let mut changes = self.routes.subscribe();
+        let first = changes.next().await;
+        let has_table = table.is_some();
+        // Nothing else writes the table before the mode is set.
+        *lock(&self.table) = table;
+        self.apply(first, has_table, &programmed).await;
+        let mode = if has_table {
+            ServiceMode::Rules(range)
+        } else {
+            ServiceMode::Proxy
+        };
+        self.mode.send_replace(mode);
+        info!(%range, by = if has_table { "nftables" } else { "proxy" }, "routing Services");
+        let mut repairs = interval(REPAIR_INTERVAL);
+        repairs.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                next = changes.next() => self.apply(next, has_table, &programmed).await,
+                _ = repairs.tick(), if has_table => {
+                    self.with_table(ServiceTable::repair).await;
+                    publish(self.stats().map(|stats| stats.revision), &programmed);
+                }
+            }
+        }
+    }
+
+    async fn apply(&self, changes: RouteChanges, has_table: bool, programmed: &watch::Sender<u64>) {
+        let RouteChanges { ports, revision } = changes;
+        self.endpoints
+            .send_modify(|all| all.update(&ports, revision, clock::now_ms()));
+        if !has_table {
+            return publish(Some(revision), programmed);
+        }
+        self.with_table(move |table| table.apply(ports, revision))
+            .await;
+        publish(self.stats().map(|stats| stats.revision), programmed);
+    }
+
+    /// Reports a revision once the proxy and the Ingress have finished with its removed endpoints.
+    async fn report_revisions(self: Arc<Self>, mut programmed: watch::Receiver<u64>) {
+        while programmed.changed().await.is_ok() {
+            let revision = *programmed.borrow_and_update();
+            let _still_busy = timeout(DRAIN_TIMEOUT, self.routes.drained()).await;
+            self.exchange.set_own(revision);
+        }
+    }
+}
+
+fn publish(revision: Option<u64>, programmed: &watch::Sender<u64>) {
+    if let Some(revision) = revision.filter(|new| *new != *programmed.borrow()) {
+        programmed.send_replace(revision);
+    }
+}
+
+/// Returns `None` if the proxy must serve the range.
+fn open_table(networks: NetworkManager, host: ServiceHost) -> Option<ServiceTable> {
+    if host.range.network().is_loopback() {
+        return None;
+    }
+    let opened = ServiceTable::new(networks, host);
+    opened
+        .inspect_err(|error| warn!(%error, "cannot use nftables for Services; using the proxy"))
+        .ok()
+}
+
+async fn node_ip(agent: &AgentRegistration) -> Ipv4Addr {
+    let literal = agent.address.parse::<SocketAddr>().ok();
+    match host_ip(agent).await.or(literal.map(|at| at.ip())) {
+        Some(IpAddr::V4(ip)) => ip,
+        Some(IpAddr::V6(_)) | None => Ipv4Addr::UNSPECIFIED,
+    }
+}

@@ -1,0 +1,56 @@
+//! Holds back the stop signal of an endpoint until no agent sends it new connections.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use super::ServiceNetwork;
+use crate::edge::kernel::clock;
+use crate::network::local_endpoints::LocalEndpointState;
+use crate::task::{Kill, POD_KILL_MARGIN_MS, RunId, RunSpec, StopReason};
+
+/// The longest delay. An agent that is down or slow must not hold up every rollout for longer.
+const DELAY_MAX_MS: u64 = 5_000;
+
+/// The time that the last connections get to send their requests and to receive the responses.
+const LINGER: Duration = Duration::from_millis(500);
+
+impl ServiceNetwork {
+    /// Returns true if a stop for this reason may have to wait. A failed run and the runs of an agent
+    /// that stops do not wait.
+    pub(crate) fn may_delay(&self, kill: Kill) -> bool {
+        let is_planned = matches!(kill.stop, StopReason::Requested | StopReason::SpecChanged);
+        is_planned && !self.endpoints.borrow().is_empty()
+    }
+
+    /// Waits until all agents have removed the run from their Services, for at most half of its grace
+    /// period. Returns at once if it is no endpoint.
+    pub(crate) async fn wait_until_removed(&self, id: &RunId, spec: &RunSpec, kill: Kill) {
+        let (uid, margin_ms) = match spec.pod() {
+            Some(pod) => (pod.uid.as_str(), POD_KILL_MARGIN_MS),
+            None => (id.uid(), 0),
+        };
+        let grace_ms = kill.deadline_ms.saturating_sub(clock::now_ms() + margin_ms);
+        let delay_ms = (grace_ms / 2).min(DELAY_MAX_MS);
+        let removed = timeout(Duration::from_millis(delay_ms), self.removed(uid));
+        if removed.await.is_err() && delay_ms == DELAY_MAX_MS {
+            info!(run = %id, delay_ms, "not all agents have confirmed the endpoint's removal; stopping it anyway");
+        }
+    }
+
+    async fn removed(&self, uid: &str) {
+        let mut endpoints = self.endpoints.subscribe();
+        loop {
+            let state = endpoints.borrow_and_update().state(uid, clock::now_ms());
+            match state {
+                LocalEndpointState::Absent => return,
+                LocalEndpointState::Ready => _ = endpoints.changed().await,
+                LocalEndpointState::RemovedAt(revision) => {
+                    self.exchange.wait_for_all(revision).await;
+                    return sleep(LINGER).await;
+                }
+            }
+        }
+    }
+}
