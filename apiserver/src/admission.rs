@@ -17,6 +17,8 @@ pub(crate) mod audit_annotations;
 
 pub(crate) mod policy;
 
+pub(crate) mod mutation;
+
 pub(crate) mod quota;
 
 pub(crate) mod review;

@@ -1,6 +1,8 @@
 //! A recursive descent parser for CEL. Nesting depth is limited, so that neither parsing nor
 //! evaluation can overflow the stack.
 
+mod literals;
+
 use super::ast::{BinaryOperator, CelLiteral, Expr, ExprKind};
 use super::lexer::{CelTokenKind, Token, tokenize};
 use super::macros::call;
@@ -288,6 +290,8 @@ impl CelParser {
                 self.indexed(expr, offset, false)?
             } else if self.accept("[?").is_some() {
                 self.indexed(expr, offset, true)?
+            } else if literals::is_object_type(&expr) && self.accept("{").is_some() {
+                self.object_literal(offset)?
             } else {
                 return Ok(expr);
             };
@@ -332,7 +336,11 @@ impl CelParser {
         let field = self.field()?;
         let operand = Box::new(operand);
         if !quoted && let Some(offset) = self.accept("(") {
-            let args = self.list(")")?;
+            let mut args = self.list(")")?;
+            if field == "escapeKey" && literals::is_named(&operand, "jsonpatch") && args.len() == 1
+            {
+                return Ok(literals::escape_key(args.remove(0)));
+            }
             return call(offset, field, Some(operand), args);
         }
         let kind = ExprKind::Select {
@@ -404,39 +412,6 @@ impl CelParser {
             offset,
             kind: ExprKind::Ident(name),
         })
-    }
-
-    fn list_literal(&mut self, offset: usize) -> Result<Expr, CompileIssue> {
-        // The lexer emits `[?` as one token here too.
-        let mut optional = self.advance().kind == CelTokenKind::Punct("[?");
-        let mut items = Vec::new();
-        while optional || self.accept("]").is_none() {
-            optional = optional || self.accept("?").is_some();
-            items.push((self.expression()?, std::mem::take(&mut optional)));
-            if self.accept(",").is_none() {
-                self.expect("]")?;
-                break;
-            }
-        }
-        let kind = ExprKind::List(items);
-        Ok(Expr { offset, kind })
-    }
-
-    fn map_literal(&mut self, offset: usize) -> Result<Expr, CompileIssue> {
-        self.next += 1;
-        let mut entries = Vec::new();
-        while self.accept("}").is_none() {
-            let optional = self.accept("?").is_some();
-            let key = self.expression()?;
-            self.expect(":")?;
-            entries.push((key, self.expression()?, optional));
-            if self.accept(",").is_none() {
-                self.expect("}")?;
-                break;
-            }
-        }
-        let kind = ExprKind::Map(entries);
-        Ok(Expr { offset, kind })
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) mod walk;
 
 pub(crate) mod compare;
 
-pub(crate) mod merge;
+pub mod merge;
 
 pub(crate) mod prune;
 

@@ -184,6 +184,16 @@ impl<'a> Inputs<'a> {
         })
     }
 
+    /// Like [`Self::evaluate`], with the result as JSON.
+    pub(crate) fn evaluate_to_json(
+        &mut self,
+        expression: &Compiled,
+        variables: &PolicyVariables,
+    ) -> Result<Json, ExpressionError> {
+        let value = self.evaluate(expression, variables)?;
+        Ok(self.budget.run(|meter| value.to_json(meter))?)
+    }
+
     /// Evaluates an expression that does not read `variables` to JSON.
     ///
     /// # Errors

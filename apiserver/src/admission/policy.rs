@@ -1,6 +1,9 @@
-//! ValidatingAdmissionPolicy: evaluates policies with their bindings on a request.
+//! ValidatingAdmissionPolicy: evaluates policies with their bindings on a request. Also compiles
+//! and matches mutating policies, which `mutation.rs` applies.
 //!
 //! Rules and texts: Kubernetes' `pkg/admission/plugin/policy/validating`.
+
+use std::sync::Arc;
 
 use objects::metadata;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
@@ -28,6 +31,9 @@ pub struct AdmissionPolicy {
     pub(super) variables: PolicyVariables,
     pub(super) validations: Vec<PolicyValidation>,
     pub(super) annotations: Vec<Annotation>,
+    pub(super) mutations: Vec<PolicyMutation>,
+    /// True for `reinvocationPolicy: IfNeeded`.
+    pub(super) is_reinvoked: bool,
     pub(super) fails_open: bool,
     bindings: Vec<PolicyBinding>,
 }
@@ -42,6 +48,13 @@ pub(super) struct PolicyValidation {
     pub(super) message: String,
     pub(super) message_expression: Option<Compiled>,
     pub(super) reason: String,
+}
+
+#[derive(Debug)]
+pub(super) struct PolicyMutation {
+    /// False for an apply configuration.
+    pub(super) is_json_patch: bool,
+    pub(super) expression: Compiled,
 }
 
 /// An annotation for the audit log.
@@ -123,6 +136,10 @@ impl AdmissionPolicy {
                     value: compile(one, "valueExpression", known, ExpectedType::StringOrNull),
                 })
                 .collect(),
+            mutations: list(spec, "mutations")
+                .map(|one| PolicyMutation::compile(one, known))
+                .collect(),
+            is_reinvoked: str_field(spec, "reinvocationPolicy") == "IfNeeded",
             fails_open: str_field(spec, "failurePolicy") == "Ignore",
             bindings: own.map(PolicyBinding::from_json).collect(),
             name,
@@ -178,6 +195,21 @@ impl PolicyValidation {
     }
 }
 
+impl PolicyMutation {
+    fn compile(value: &Json, known: Declarations<'_>) -> Self {
+        let is_json_patch = str_field(value, "patchType") == "JSONPatch";
+        let field = if is_json_patch {
+            "jsonPatch"
+        } else {
+            "applyConfiguration"
+        };
+        Self {
+            is_json_patch,
+            expression: compile(&value[field], "expression", known, ExpectedType::Any),
+        }
+    }
+}
+
 impl PolicyBinding {
     fn from_json(object: &Json) -> Self {
         let spec = &object["spec"];
@@ -208,18 +240,10 @@ pub(crate) fn validate(
         denied: None,
     };
     for policy in policies {
-        let Some(matched) = matched_resource(staged, &policy.matcher, registry, request) else {
+        let Some((matched, bindings)) = matching_bindings(staged, policy, registry, request) else {
             continue;
         };
-        for binding in &policy.bindings {
-            let narrowed = binding
-                .matcher
-                .has_no_rule()
-                .then(|| request.resource.clone());
-            let narrowed = narrowed.or_else(|| binding.matcher.resource(request, registry));
-            if narrowed.is_none() || !selected(staged, &binding.matcher, request) {
-                continue;
-            }
+        for binding in bindings {
             let bound = BoundPolicy {
                 policy,
                 binding,
@@ -241,14 +265,24 @@ pub(crate) fn validate(
     }
 }
 
-fn matched_resource(
+/// If the policy matches the request, returns the matched version of the resource, and the bindings
+/// that match too.
+pub(super) fn matching_bindings<'p>(
     staged: &mut StagedTxn,
-    matching: &AdmissionMatcher,
+    policy: &'p AdmissionPolicy,
     registry: &ResourceRegistry,
     request: &AdmissionRequest<'_>,
-) -> Option<std::sync::Arc<ResourceDescriptor>> {
-    let matched = matching.resource(request, registry)?;
-    selected(staged, matching, request).then_some(matched)
+) -> Option<(Arc<ResourceDescriptor>, Vec<&'p PolicyBinding>)> {
+    let matched = policy.matcher.resource(request, registry)?;
+    if !selected(staged, &policy.matcher, request) {
+        return None;
+    }
+    let bindings = policy.bindings.iter().filter(|binding| {
+        let own = &binding.matcher;
+        (own.has_no_rule() || own.resource(request, registry).is_some())
+            && selected(staged, own, request)
+    });
+    Some((matched, bindings.collect()))
 }
 
 fn selected(
@@ -266,6 +300,20 @@ pub(super) struct BoundPolicy<'a> {
     pub(super) policy: &'a AdmissionPolicy,
     pub(super) binding: &'a PolicyBinding,
     pub(super) request: &'a AdmissionRequest<'a>,
+}
+
+impl BoundPolicy<'_> {
+    /// Returns the response with which a policy of this kind denies the request.
+    pub(super) fn denial(&self, kind: &str, message: &str, reason: &str) -> StatusError {
+        let (own, bound, request) = (&self.policy.name, &self.binding.name, self.request);
+        let text = format!("{kind} '{own}' with binding '{bound}' denied request: {message}");
+        StatusError::policy_denied(
+            &request.resource.group_resource(),
+            request.name,
+            reason,
+            text,
+        )
+    }
 }
 
 /// The results of all policies. They are all evaluated, even after a denial.
@@ -312,20 +360,8 @@ impl PolicyResults<'_> {
         }
     }
 
-    fn deny(&mut self, bound_policy: &BoundPolicy<'_>, message: &str, reason: &str) {
-        let (own, bound) = (&bound_policy.policy.name, &bound_policy.binding.name);
-        let text = format!(
-            "ValidatingAdmissionPolicy '{own}' with binding '{bound}' denied request: {message}"
-        );
-        let request = bound_policy.request;
-        let denied = || {
-            StatusError::policy_denied(
-                &request.resource.group_resource(),
-                request.name,
-                reason,
-                text,
-            )
-        };
-        self.denied.get_or_insert_with(denied);
+    fn deny(&mut self, bound: &BoundPolicy<'_>, message: &str, reason: &str) {
+        let denial = || bound.denial("ValidatingAdmissionPolicy", message, reason);
+        self.denied.get_or_insert_with(denial);
     }
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use objects::derived::{Derive, KeyRevision};
 use objects::registry::ResourceDescriptor;
-use objects::registry::builtin::admission::{BINDINGS, GROUP, MUTATING, POLICIES, VALIDATING};
+use objects::registry::builtin::admission::{
+    BINDINGS, GROUP, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES, VALIDATING,
+};
 use objects::{keys, object};
 use serde_json::Value;
 use store::KvItem;
@@ -22,8 +24,10 @@ pub struct AdmissionSnapshot {
     pub mutating: Vec<Arc<AdmissionWebhook>>,
     /// Ordered by the names of their configurations.
     pub validating: Vec<Arc<AdmissionWebhook>>,
-    /// Policies that have a binding.
+    /// Validating policies that have a binding.
     pub policies: Vec<AdmissionPolicy>,
+    /// Mutating policies that have a binding, ordered by name.
+    pub mutating_policies: Vec<AdmissionPolicy>,
     matched: MatchedResources,
 }
 
@@ -58,17 +62,22 @@ impl Derive for AdmissionSnapshot {
             });
             hooks.map(Arc::new).collect()
         };
-        let bindings: Vec<Value> = all(BINDINGS).map(|(_, object)| object.clone()).collect();
-        let policies = all(POLICIES).map(|(_, object)| AdmissionPolicy::compile(object, &bindings));
+        let bound = |policies, bindings| -> Vec<AdmissionPolicy> {
+            let bindings: Vec<Value> = all(bindings).map(|(_, object)| object.clone()).collect();
+            let policies = all(policies).map(|(_, own)| AdmissionPolicy::compile(own, &bindings));
+            policies.filter(|policy| !policy.is_unbound()).collect()
+        };
         let mut made = Self {
             mutating: hooks(MUTATING),
             validating: hooks(VALIDATING),
-            policies: policies.filter(|policy| !policy.is_unbound()).collect(),
+            policies: bound(POLICIES, BINDINGS),
+            mutating_policies: bound(MUTATING_POLICIES, MUTATING_BINDINGS),
             matched: MatchedResources::default(),
         };
         let hooks = made.mutating.iter().chain(&made.validating);
         let matchings = hooks.map(|hook| &hook.matcher);
-        for matching in matchings.chain(made.policies.iter().map(|policy| &policy.matcher)) {
+        let policies = made.policies.iter().chain(&made.mutating_policies);
+        for matching in matchings.chain(policies.map(|policy| &policy.matcher)) {
             made.matched.add(matching);
         }
         made

@@ -23,6 +23,8 @@ mod owners;
 
 mod inputs;
 
+mod mutations;
+
 mod naming;
 
 mod offers;

@@ -5,6 +5,8 @@ pub(crate) mod matching;
 
 pub(crate) mod policies;
 
+mod mutations;
+
 pub(crate) mod quotas;
 
 pub(crate) mod ranges;
@@ -13,7 +15,8 @@ pub(crate) mod webhooks;
 
 use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::admission::{
-    BINDINGS, LIMIT_RANGES, MUTATING, POLICIES, QUOTAS, VALIDATING,
+    BINDINGS, LIMIT_RANGES, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES, QUOTAS,
+    VALIDATING,
 };
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
@@ -22,8 +25,8 @@ use serde_json::{Map, Value, json};
 pub(crate) fn complete(resource: &ResourceDescriptor, object: &mut Value) {
     match resource.plural.as_str() {
         MUTATING | VALIDATING => webhooks::complete(object, resource.plural == MUTATING),
-        POLICIES => policies::complete(object),
-        BINDINGS => policies::complete_binding(object),
+        POLICIES | MUTATING_POLICIES => policies::complete(object),
+        BINDINGS | MUTATING_BINDINGS => policies::complete_binding(object),
         QUOTAS => quotas::complete(object),
         LIMIT_RANGES => ranges::complete(object),
         _ => {}
@@ -35,8 +38,14 @@ pub(crate) fn complete(resource: &ResourceDescriptor, object: &mut Value) {
 pub(crate) fn check(resource: &ResourceDescriptor, object: &Value) -> Vec<StatusCause> {
     match resource.plural.as_str() {
         MUTATING | VALIDATING => webhooks::check(object, resource.plural == MUTATING),
-        POLICIES => policies::check(object),
-        BINDINGS => policies::check_binding(object),
+        POLICIES => policies::check(object, policies::check_verdicts),
+        MUTATING_POLICIES => policies::check(object, mutations::check),
+        BINDINGS => [
+            policies::check_binding(object),
+            policies::check_actions(object),
+        ]
+        .concat(),
+        MUTATING_BINDINGS => policies::check_binding(object),
         QUOTAS => quotas::check(object),
         LIMIT_RANGES => ranges::check(object),
         _ => Vec::new(),

@@ -1,30 +1,25 @@
 //! Runs admission on a write, in Kubernetes' order. The mutating steps come first: LimitRange
-//! defaults, mutating webhooks, then the confinement of tasks. The validating steps follow on the
+//! defaults, mutating policies and webhooks, then the confinement of tasks. The validating steps follow on the
 //! final object: permissions and Pod Security levels, LimitRange, policies, validating webhooks,
 //! and quotas last.
 
-use std::sync::Arc;
+mod dynamic;
 
-use objects::body::BodyMediaType;
 use objects::registry::SpecialKind;
 use objects::registry::builtin::admission::{GROUP, POLICIES, QUOTAS};
 use objects::status::StatusError;
-use objects::task_subresources::SESSION_SUBRESOURCES;
-use objects::user::{AGENTS, User};
+use objects::user::AGENTS;
 use objects::{metadata, object};
 use serde_json::{Value, json};
 
-use super::readmit;
-use crate::admission::matching::{AdmissionRequest, name_of};
-use crate::admission::snapshot::AdmissionSnapshot;
-use crate::admission::webhook_calls::WebhookCalls;
-use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
-use crate::admission::{limits, policy, quota, type_checking};
+use self::dynamic::{admission_request, run_mutating, run_validating, sources_for};
+pub(crate) use self::dynamic::{connect, delete};
+use crate::admission::{limits, quota, type_checking};
 use crate::special::author::{self, is_rewritten_member};
 use crate::special::task::security;
 use crate::special::{agent, dangling, naming, pod, pool_access, workload};
 use crate::staged_txn::StagedTxn;
-use crate::write::{ObjectWrite, WriteAction, WriteContext};
+use crate::write::{ObjectWrite, WriteContext};
 
 /// Runs the mutating steps on a new object, or on one that replaces `old`. Returns warnings.
 ///
@@ -109,14 +104,8 @@ pub(crate) fn validate(
         }
     }
     if let Some(admission) = sources_for(write, context) {
-        warnings.extend(run_validating(
-            staged,
-            write,
-            context,
-            admission,
-            Some(object),
-            old,
-        )?);
+        let request = admission_request(write, context, Some(object), old);
+        warnings.extend(run_validating(staged, context, admission, &request)?);
     }
     charge(staged, write, context, object, old)?;
     if let Some((new, old)) = &pod_tasks {
@@ -131,48 +120,6 @@ pub(crate) fn validate(
         quota::charge(staged, &change).map_err(|text| forbidden(write, object, &text))?;
     }
     Ok(warnings)
-}
-
-/// Runs admission on a deletion. Returns warnings.
-///
-/// # Errors
-/// Admission rejects the deletion.
-pub(crate) fn delete(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    old: &Value,
-) -> Result<Vec<String>, StatusError> {
-    let Some(admission) = sources_for(write, context) else {
-        return Ok(Vec::new());
-    };
-    let (_, mut warnings) = run_mutating(staged, write, context, admission, None, Some(old))?;
-    warnings.extend(run_validating(
-        staged,
-        write,
-        context,
-        admission,
-        None,
-        Some(old),
-    )?);
-    Ok(warnings)
-}
-
-/// Runs the webhooks and policies on a connection, whose options are the body of `write`.
-///
-/// # Errors
-/// Admission rejects the connection, or a webhook tries to change the options.
-pub(crate) fn connect(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-) -> Result<(), StatusError> {
-    let Some(admission) = sources_for(write, context) else {
-        return Ok(());
-    };
-    let options = Some(&write.input.value);
-    run_mutating(staged, write, context, admission, options, None)?;
-    run_validating(staged, write, context, admission, options, None).map(|_warnings| ())
 }
 
 /// Returns warnings about values in this write that are valid but probably unintended.
@@ -193,156 +140,6 @@ fn spec_warnings(
         warnings.extend(dangling::warnings(staged, context, &resource.kind, object));
     }
     warnings
-}
-
-type AdmissionSources<'a> = (&'a AdmissionSnapshot, &'a WebhookCalls);
-
-/// The webhooks and policies for this write.
-fn sources_for<'a>(
-    write: &ObjectWrite,
-    context: &WriteContext<'a>,
-) -> Option<AdmissionSources<'a>> {
-    let snapshot = context.admission.snapshot?;
-    let applies = snapshot.applies_to(&write.resource) && !is_exempt(write, context.user);
-    applies.then_some((snapshot, context.admission.webhook_calls?))
-}
-
-/// Returns true for the operations with which the cluster's own components keep it running: a
-/// failing webhook must not stop tasks from ending or leaders from leading. Anything else that they
-/// create goes through admission as usual.
-fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
-    let resource = &write.resource;
-    let is_record = matches!(
-        resource.special,
-        SpecialKind::Event | SpecialKind::Lease | SpecialKind::Offer
-    );
-    // Status, bindings and offers.
-    let is_report = is_record || !write.subresource.is_empty();
-    if user.is_in(AGENTS) {
-        // All that an agent may write to a Volume itself is the removal of its finalizer.
-        return is_report || resource.kind == "Volume";
-    }
-    // Finalizers, retries, evictions, drains and garbage collection.
-    let is_lifecycle = match write.action {
-        WriteAction::Create | WriteAction::Apply | WriteAction::Patch(BodyMediaType::Apply) => {
-            false
-        }
-        WriteAction::Update | WriteAction::Patch(_) | WriteAction::Delete(_) => {
-            !is_rewritten_member(write, user)
-        }
-    };
-    user.is_system() && (is_report || is_lifecycle)
-}
-
-/// Turns any webhook rejection of a controller's write into 403. After a 500 the controller would
-/// retry the transaction until the webhook is back, and its other writes would wait.
-fn forbidden_for_controllers(context: &WriteContext<'_>, failure: StatusError) -> StatusError {
-    if !context.user.is_system() || failure.is_webhook_pending() || failure.code() == 403 {
-        return failure;
-    }
-    StatusError::forbidden_text(failure.message())
-}
-
-fn admission_request<'a>(
-    write: &'a ObjectWrite,
-    context: &'a WriteContext<'_>,
-    object: Option<&'a Value>,
-    old: Option<&'a Value>,
-) -> AdmissionRequest<'a> {
-    let is_connect =
-        write.subresource == "proxy" || SESSION_SUBRESOURCES.contains(&&*write.subresource);
-    AdmissionRequest {
-        operation: match (object, old) {
-            _ if is_connect => "CONNECT",
-            (None, _) => "DELETE",
-            (Some(_), None) => "CREATE",
-            (Some(_), Some(_)) => "UPDATE",
-        },
-        resource: &write.resource,
-        subresource: &write.subresource,
-        namespace: write
-            .namespace
-            .as_deref()
-            .filter(|_| write.resource.namespaced),
-        name: if is_connect {
-            &write.name
-        } else {
-            name_of(object, old)
-        },
-        user: context.requester(),
-        authorizer: &context.authorizer,
-        dry_run: context.admission.dry_run,
-        object,
-        old,
-    }
-}
-
-/// Calls `run` with a dispatch over these webhooks.
-fn with_dispatch<T>(
-    staged: &mut StagedTxn,
-    context: &WriteContext<'_>,
-    calls: &WebhookCalls,
-    hooks: &[Arc<AdmissionWebhook>],
-    run: impl FnOnce(&mut WebhookDispatch<'_>) -> Result<T, StatusError>,
-) -> Result<T, StatusError> {
-    run(&mut WebhookDispatch {
-        hooks,
-        calls,
-        registry: context.registry,
-        staged,
-    })
-}
-
-fn run_mutating(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    (snapshot, webhook_calls): AdmissionSources<'_>,
-    object: Option<&Value>,
-    old: Option<&Value>,
-) -> Result<(Option<Value>, Vec<String>), StatusError> {
-    let attrs = admission_request(write, context, object, old);
-    let apply = |present: &Value, patch: &Value| match attrs.operation {
-        "CONNECT" => Err(StatusError::internal(
-            "a webhook may not change the options of a connection",
-        )),
-        _ => readmit::patched(write, context, present, old, patch),
-    };
-    with_dispatch(
-        staged,
-        context,
-        webhook_calls,
-        &snapshot.mutating,
-        |dispatch| webhooks::mutate(dispatch, &attrs, &apply),
-    )
-    .map_err(|failure| forbidden_for_controllers(context, failure))
-}
-
-fn run_validating(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    (snapshot, webhook_calls): AdmissionSources<'_>,
-    object: Option<&Value>,
-    old: Option<&Value>,
-) -> Result<Vec<String>, StatusError> {
-    let attrs = admission_request(write, context, object, old);
-    let policies = &snapshot.policies;
-    let refused = |failure| forbidden_for_controllers(context, failure);
-    let mut warnings = webhook_calls
-        .with_annotations(|annotations| {
-            policy::validate(staged, policies, context.registry, &attrs, annotations)
-        })
-        .map_err(refused)?;
-    let webhook_warnings = with_dispatch(
-        staged,
-        context,
-        webhook_calls,
-        &snapshot.validating,
-        |dispatch| webhooks::validate(dispatch, &attrs),
-    );
-    warnings.extend(webhook_warnings.map_err(refused)?);
-    Ok(warnings)
 }
 
 /// Charges quotas for a new namespaced object, including tasks that controllers create for users.

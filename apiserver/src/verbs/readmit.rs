@@ -32,6 +32,8 @@ pub(crate) fn patched(
     patch::apply_to(&carrier, BodyMediaType::JsonPatch, &mut object)
         .map_err(|failure| StatusError::internal(failure.message()))?;
     if object.is_object() {
+        // The patch was made for the stored form, and `decode` expects that of the request.
+        resource.to_view(&mut object);
         object["apiVersion"] = resource.api_version().into();
     }
     // Unknown fields are dropped silently, as in Kubernetes.

@@ -21,6 +21,8 @@ fn evaluate(text: &str) -> Result<Json, String> {
 /// Expressions that must all evaluate to true.
 const TRUE_EXPRESSIONS: &str = r#"
 o.name == 'web-1' && o.n == 5 && o.ratio == 0.5 && o.on && o.none == null
+Object.spec{a: 1, b: 'x', ?c: o.?missing, ?d: o.?n} == {'a': dyn(1), 'b': 'x', 'd': 5}
+JSONPatch{path: jsonpatch.escapeKey('a/~b')}.path == 'a~1~0b'
 1 + 2 * 3 - 4 / 2 % 3 == 5
 7u + 1u == 8u && 1 == dyn(1.0) && 1 < 1.5 && 2u > 1
 'a' + 'b' == 'ab' && [1] + [2] == [1, 2] && b'a' + b'b' == b'ab'

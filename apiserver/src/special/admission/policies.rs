@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicy and ValidatingAdmissionPolicyBinding.
+//! Admission policies and their bindings. `mutations.rs` has the fields that only mutating ones have.
 
 use manifests::names;
 use objects::status::StatusCause;
@@ -48,8 +48,11 @@ pub(super) fn complete_binding(object: &mut Value) {
     }
 }
 
-/// Returns all validation errors of a policy.
-pub(super) fn check(object: &Value) -> Vec<StatusCause> {
+/// Returns all validation errors of a policy. `check_own` checks the fields of its kind.
+pub(super) fn check(
+    object: &Value,
+    check_own: fn(&Value, Declarations<'_>, &mut Vec<StatusCause>),
+) -> Vec<StatusCause> {
     let spec = &object["spec"];
     let mut causes = Vec::new();
     check_one_of(
@@ -86,9 +89,18 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
         variables: Some(&composed),
         ..Declarations::default()
     };
-    check_validations(spec, known, &mut causes);
-    check_annotations(object, known, &mut causes);
+    check_own(object, known, &mut causes);
     causes
+}
+
+/// Checks the fields that only a validating policy has.
+pub(super) fn check_verdicts(
+    object: &Value,
+    known: Declarations<'_>,
+    causes: &mut Vec<StatusCause>,
+) {
+    check_validations(&object["spec"], known, causes);
+    check_annotations(object, known, causes);
 }
 
 fn check_param_kind(param: &Value, causes: &mut Vec<StatusCause>) {
@@ -170,7 +182,7 @@ pub(super) fn check_conditions(
 }
 
 /// Checks that an expression exists, compiles, and has the wanted type.
-fn check_expression(
+pub(super) fn check_expression(
     value: &Value,
     (field, wanted): (&str, ExpectedType),
     missing: &str,
@@ -332,7 +344,6 @@ pub(super) fn check_binding(object: &Value) -> Vec<StatusCause> {
         // Kubernetes misspells this path too, and clients compare texts.
         matching::check(resources, &RULES, "spec.matchResouces", &mut causes);
     }
-    check_actions(items(spec, "validationActions"), &mut causes);
     causes
 }
 
@@ -372,10 +383,12 @@ fn check_reference(reference: &Value, causes: &mut Vec<StatusCause>) {
     );
 }
 
-fn check_actions(all: &[Value], causes: &mut Vec<StatusCause>) {
+/// Checks the actions of a validating binding.
+pub(super) fn check_actions(binding: &Value) -> Vec<StatusCause> {
     const PATH: &str = "spec.validationActions";
     const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
-    let words: Vec<&str> = all
+    let mut causes = Vec::new();
+    let words: Vec<&str> = items(&binding["spec"], "validationActions")
         .iter()
         .map(|action| action.as_str().unwrap_or_default())
         .collect();
@@ -398,4 +411,5 @@ fn check_actions(all: &[Value], causes: &mut Vec<StatusCause>) {
             "at least one validation action is required",
         ));
     }
+    causes
 }

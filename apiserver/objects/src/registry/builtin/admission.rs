@@ -2,8 +2,8 @@
 //! and limit ranges. The `apiserver` crate validates and enforces them.
 
 use k8s_openapi::api::admissionregistration::v1::{
-    MutatingWebhookConfiguration, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
-    ValidatingWebhookConfiguration,
+    MutatingAdmissionPolicy, MutatingAdmissionPolicyBinding, MutatingWebhookConfiguration,
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingWebhookConfiguration,
 };
 use serde_json::{Value, json};
 
@@ -24,6 +24,12 @@ pub const POLICIES: &str = "validatingadmissionpolicies";
 
 /// Plural of ValidatingAdmissionPolicyBinding.
 pub const BINDINGS: &str = "validatingadmissionpolicybindings";
+
+/// Plural of MutatingAdmissionPolicy.
+pub const MUTATING_POLICIES: &str = "mutatingadmissionpolicies";
+
+/// Plural of MutatingAdmissionPolicyBinding.
+pub const MUTATING_BINDINGS: &str = "mutatingadmissionpolicybindings";
 
 /// Plural of ResourceQuota.
 pub const QUOTAS: &str = "resourcequotas";
@@ -47,7 +53,17 @@ pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
             schema_of::<ValidatingWebhookConfiguration>(),
         ),
         policy(),
-        binding(),
+        binding(
+            "ValidatingAdmissionPolicyBinding",
+            BINDINGS,
+            schema_of::<ValidatingAdmissionPolicyBinding>(),
+        ),
+        mutating_policy(),
+        binding(
+            "MutatingAdmissionPolicyBinding",
+            MUTATING_BINDINGS,
+            schema_of::<MutatingAdmissionPolicyBinding>(),
+        ),
     ]
 }
 
@@ -88,18 +104,29 @@ fn policy() -> ResourceDescriptor {
     }
 }
 
-fn binding() -> ResourceDescriptor {
+fn mutating_policy() -> ResourceDescriptor {
+    ResourceDescriptor {
+        columns: vec![
+            count_column("Mutations", ".spec.mutations"),
+            path_column("ParamKind", "string", ".spec.paramKind.kind"),
+            age_column(),
+        ],
+        ..cluster_wide(
+            "MutatingAdmissionPolicy",
+            MUTATING_POLICIES,
+            schema_of::<MutatingAdmissionPolicy>(),
+        )
+    }
+}
+
+fn binding(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
     ResourceDescriptor {
         columns: vec![
             path_column("PolicyName", "string", ".spec.policyName"),
             path_column("ParamRef", "string", ".spec.paramRef.name"),
             age_column(),
         ],
-        ..cluster_wide(
-            "ValidatingAdmissionPolicyBinding",
-            BINDINGS,
-            schema_of::<ValidatingAdmissionPolicyBinding>(),
-        )
+        ..cluster_wide(kind, plural, schema)
     }
 }
 
