@@ -224,10 +224,11 @@ fn schema(resource: &ResourceDescriptor) -> Value {
         json!([gvk(resource)]),
     );
     let properties = schema.entry("properties").or_insert_with(|| json!({}));
-    properties["apiVersion"] = string_schema("The API version of this object's schema.");
+    properties["apiVersion"] =
+        string_schema("APIVersion defines which version of the schema this object has.");
     properties["kind"] = string_schema("The kind of this object.");
     properties["metadata"] = json!({
-        "description": "Standard object metadata, such as the name and labels.",
+        "description": "Standard object's metadata, such as the name and labels.",
         "default": {}, "allOf": [{"$ref": format!("#/components/schemas/{OBJECT_META}")}],
     });
     let mut schema = Value::from(schema);
@@ -300,7 +301,7 @@ fn object_meta() -> Value {
             "uid": string_schema("A unique ID that the server generates and never reuses."),
             "resourceVersion": string_schema("Changes on every write. Send it with an update to detect concurrent changes."),
             "generation": number("Incremented on every change of the desired state."),
-            "creationTimestamp": time("When the object was created."),
+            "creationTimestamp": time("CreationTimestamp is a timestamp of when the object was created."),
             "deletionTimestamp": time("When its deletion was requested."),
             "deletionGracePeriodSeconds": number("The seconds allowed for graceful termination."),
             "finalizers": {

@@ -1,6 +1,5 @@
 //! The state shared by all request handlers, and the API's limits.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use manifests::wire::HeartbeatAges;
 use objects::discovery;
 use objects::openapi::{self, OpenApiDocument};
 use objects::order;
+use objects::registry::ResourceRegistry;
 use store::{LeaderHandler, ReplicatedStore};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -144,14 +144,19 @@ pub(crate) struct Documents {
     /// Aggregated discovery of the core group and of all others.
     pub(crate) core: Bytes,
     pub(crate) groups: Bytes,
-    /// OpenAPI documents by path, such as `apis/stoa.dev/v1`.
-    pub(crate) openapi: BTreeMap<String, OpenApiDocument>,
-    pub(crate) openapi_index: Bytes,
+    registry: Arc<ResourceRegistry>,
+    openapi: OnceLock<Vec<OpenApiDocument>>,
     /// Built on first use, because few clients read it.
     pub(crate) openapi_v2: OnceLock<Bytes>,
 }
 
 impl Documents {
+    /// Returns the OpenAPI v3 documents. They have megabytes, so discovery does not wait for them.
+    pub(crate) fn openapi(&self) -> &[OpenApiDocument] {
+        self.openapi
+            .get_or_init(|| openapi::documents(&self.registry))
+    }
+
     /// The ETag.
     pub(crate) fn etag(&self) -> String {
         format!("\"{:016X}\"", self.hash)
@@ -234,17 +239,13 @@ impl ApiContext {
         {
             return Arc::clone(documents);
         }
-        let openapi = openapi::documents(&registry);
         let made = Arc::new(Documents {
             hash: registry.hash(),
             core: order::to_json_line(&discovery::aggregated(&registry, true)),
             groups: order::to_json_line(&discovery::aggregated(&registry, false)),
-            openapi_index: openapi::index(&openapi).to_string().into(),
             openapi_v2: OnceLock::new(),
-            openapi: openapi
-                .into_iter()
-                .map(|one| (one.path.clone(), one))
-                .collect(),
+            openapi: OnceLock::new(),
+            registry,
         });
         *cached = Some(Arc::clone(&made));
         made

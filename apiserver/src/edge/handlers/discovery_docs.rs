@@ -113,7 +113,9 @@ pub(crate) fn openapi_index(context: &ApiContext, headers: &HeaderMap) -> Respon
     let documents = context.documents();
     with_etag(
         JSON,
-        documents.openapi_index.clone(),
+        objects::openapi::index(documents.openapi())
+            .to_string()
+            .into(),
         &documents.etag(),
         headers,
     )
@@ -127,7 +129,7 @@ pub(crate) fn openapi(context: &ApiContext, group: &str, version: &str, query: &
         group => format!("apis/{group}/{version}"),
     };
     let documents = context.documents();
-    let Some(document) = documents.openapi.get(&path) else {
+    let Some(document) = documents.openapi().iter().find(|one| one.path == path) else {
         return response::unknown_path();
     };
     let hash = query.split('&').find_map(|pair| pair.strip_prefix("hash="));
