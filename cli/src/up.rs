@@ -169,7 +169,7 @@ fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult
                 preferred
             })
         })?;
-    plan.choose_service_cidr(rustix::process::geteuid().is_root(), ambient::random());
+    plan.choose_service_cidr(::agent::can_program_nftables(), ambient::random());
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.
     let ca = ClusterCa::load_or_create(&layout.pki(), ambient::now_s()).map_err(|e| {

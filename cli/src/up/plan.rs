@@ -118,13 +118,15 @@ impl LocalClusterPlan {
         Ok(plan)
     }
 
-    /// Chooses the range of cluster IPs, once. Without root an agent must listen on them, which it can
-    /// only do on loopback addresses. The range is random, so that clusters on one host rarely meet.
-    pub(crate) fn choose_service_cidr(&mut self, is_root: bool, random: u128) {
-        // 127.0.0.0/16 has the addresses that hosts use themselves.
-        let loopback = format!("127.{}.0.0/16", 1 + random % 254).parse().ok();
-        let range = loopback.filter(|_| !is_root).unwrap_or_default();
-        self.service_cidr.get_or_insert(range);
+    /// Chooses the range of cluster IPs, once. Without nftables an agent must listen on them, which it
+    /// can only do on loopback addresses. The range is random, so that clusters on one host rarely meet.
+    pub(crate) fn choose_service_cidr(&mut self, has_nftables: bool, random: u128) {
+        let range = match has_nftables {
+            true => format!("10.{}.{}.0/20", 96 + random % 16, random / 16 % 16 * 16),
+            // 127.0.0.0/16 has the addresses that hosts use themselves.
+            false => format!("127.{}.0.0/16", 1 + random % 254),
+        };
+        self.service_cidr = self.service_cidr.or(range.parse().ok());
     }
 
     /// Returns every port of the plan.
@@ -188,10 +190,10 @@ mod tests {
 
     #[test]
     fn the_range_of_services_is_chosen_once() {
-        for (is_root, expected) in [(true, "10.96.0.0/16"), (false, "127.1.0.0/16")] {
+        for (has_nftables, expected) in [(true, "10.110.240.0/20"), (false, "127.1.0.0/16")] {
             let mut plan = LocalClusterPlan::default();
-            plan.choose_service_cidr(is_root, 254);
-            plan.choose_service_cidr(!is_root, 7);
+            plan.choose_service_cidr(has_nftables, 254);
+            plan.choose_service_cidr(!has_nftables, 7);
             assert_eq!(plan.service_cidr.unwrap().to_string(), expected);
         }
     }
