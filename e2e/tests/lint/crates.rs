@@ -53,7 +53,12 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-simulator", &["stoa-manifests", "stoa-controllers"]),
     (
         "stoa-services",
-        &["stoa-log-throttle", "stoa-manifests", "stoa-client"],
+        &[
+            "stoa-log-throttle",
+            "stoa-manifests",
+            "stoa-client",
+            "stoa-mesos-listener",
+        ],
     ),
     (
         "stoa-agent",

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -74,8 +74,14 @@ pub(super) async fn accept(listener: &TcpListener, permits: &Arc<Semaphore>) -> 
     }
 }
 
+/// Connects to an endpoint. A tenant chooses its port, so the Mesos listeners must not take the
+/// connection for that of a trusted local client.
 pub(super) async fn connect(address: SocketAddrV4) -> io::Result<TcpStream> {
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    let socket = TcpSocket::new_v4()?;
+    if address.ip().is_loopback() || address.ip().is_unspecified() {
+        mesos_listener::owner::mark_for_task(&socket)?;
+    }
+    let stream = timeout(CONNECT_TIMEOUT, socket.connect(address.into())).await??;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -1,6 +1,10 @@
 //! Tests of the proxy over sockets. Each reserves its ports on 127.0.0.1, and gives the proxy the
 //! same ports on other loopback addresses.
 
+use std::net::SocketAddrV4;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+
 use client::ListWatchUpdate;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -8,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::edge::net::connect_udp;
+use crate::edge::net::{connect, connect_udp};
 use crate::edge::test_support::{
     MockCluster, eventually, handle, listener, reserved_port, set_slice, soon,
 };
@@ -177,4 +181,13 @@ async fn the_health_check_counts_local_endpoints() {
             "{text}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_connection_to_an_endpoint_is_marked_as_a_tasks() {
+    let (_listener, port) = listener().await;
+    let address = SocketAddrV4::new([127, 0, 0, 1].into(), port);
+    let stream = connect(address).await.unwrap();
+    let file = std::fs::File::from(stream.as_fd().try_clone_to_owned().unwrap());
+    assert_eq!(file.metadata().unwrap().mode() & 0o777, 0);
 }
