@@ -304,7 +304,7 @@ fn owns(user: &User, object: &Value) -> bool {
         "Agent" => text("/metadata/name") == agent,
         // Every agent routes for the whole cluster. `agent_may` allows only reads.
         "Service" | "EndpointSlice" | "Ingress" | "IngressClass" | "NetworkPolicy"
-        | "ServiceCIDR" => true,
+        | "ServiceCIDR" | "PodNetwork" | "PodBlock" | "PeerSet" => true,
         _ => false,
     }
 }
