@@ -236,8 +236,7 @@ impl Service {
     /// # Errors
     /// Anything that prevents the server from serving; the message says what to do.
     pub async fn start(options: Options) -> Result<(Service, Handle), ServerStartError> {
-        crate::verbs::paired::pod_block::parse_pod_range(&options.pod_network)
-            .map_err(|problem| ServerStartError::Invalid(format!("--pod-cidr: {problem}")))?;
+        pod_network::check_flags(&options).map_err(ServerStartError::Invalid)?;
         let mut bound = boot::bind(&options).await?;
         let identity = boot::identity(&options, &bound).await?;
         let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;

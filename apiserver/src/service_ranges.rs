@@ -18,14 +18,14 @@ pub(crate) const DNS_SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 pub(crate) const SYSTEM_SERVICES: [((&str, &str), u32); 2] = [(API_SERVICE, 1), (DNS_SERVICE, 10)];
 
 /// The shortest prefix bounds the search for a free address. The longest still has a tenth address.
-const PREFIX_LENGTHS: RangeInclusive<u32> = 12..=28;
+const PREFIX_LENGTHS: RangeInclusive<u8> = 12..=28;
 
 /// An IPv4 network for cluster IPs, such as `10.96.0.0/16`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClusterIpRange {
     network: u32,
-    prefix_length: u32,
+    prefix_length: u8,
 }
 
 /// A range of node ports, such as `30000-32767`.
@@ -89,6 +89,11 @@ impl ClusterIpRange {
         Some(Ipv4Addr::from(self.network + offset))
     }
 
+    /// The first address and the length of the prefix.
+    pub(crate) fn parts(self) -> (Ipv4Addr, u8) {
+        (self.network.into(), self.prefix_length)
+    }
+
     fn size(self) -> u32 {
         1 << (32 - self.prefix_length)
     }
@@ -129,7 +134,10 @@ impl FromStr for ClusterIpRange {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once('/').and_then(|(address, length)| {
-            Some((address.parse::<Ipv4Addr>().ok()?, length.parse().ok()?))
+            Some((
+                address.parse::<Ipv4Addr>().ok()?,
+                length.parse::<u8>().ok()?,
+            ))
         });
         let (address, prefix_length) = parts.ok_or("must be an IPv4 range such as 10.96.0.0/16")?;
         if !PREFIX_LENGTHS.contains(&prefix_length) {

@@ -21,6 +21,20 @@ pub fn default_pod_network() -> PodNetworkSpec {
     }
 }
 
+/// Checks the Pod range of a server, also against its range of cluster IPs.
+pub(super) fn check_flags(options: &super::Options) -> Result<(), String> {
+    let pods = crate::verbs::paired::pod_block::parse_pod_range(&options.pod_network);
+    let pods = pods.map_err(|problem| format!("--pod-cidr: {problem}"))?;
+    let services = options.service_flags.cidr.unwrap_or_default();
+    let (network, prefix_length) = services.parts();
+    match pods.overlaps(network, prefix_length) {
+        true => Err(format!(
+            "--pod-cidr {pods} overlaps --service-cidr {services}; change one of them"
+        )),
+        false => Ok(()),
+    }
+}
+
 /// Creates the PodNetwork if it is missing.
 pub(super) async fn ensure(engine: &ApiEngine, wanted: &PodNetworkSpec) -> Result<(), StatusError> {
     let view = engine.view(ReadRevision::Latest).await?;

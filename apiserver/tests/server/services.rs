@@ -60,6 +60,21 @@ async fn wait_for_certificate_name(server: &TestApiServer, name: &str) {
     until(name, async || client.apiserver_version().await.is_ok()).await;
 }
 
+#[tokio::test]
+async fn ranges_of_pods_and_services_must_not_overlap() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = apiserver::Options {
+        data_dir: dir.path().to_owned(),
+        ..apiserver::Options::default()
+    };
+    options.service_flags.cidr = "10.200.0.0/16".parse().ok();
+    let error = apiserver::Service::start(options).await.unwrap_err();
+    assert!(
+        error.to_string().contains("overlaps --service-cidr"),
+        "{error}"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_share_the_ranges_and_are_the_endpoints_of_kubernetes() {
     let first = TestApiServer::with_options(tempfile::tempdir().unwrap(), |options| {
