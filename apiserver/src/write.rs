@@ -244,8 +244,8 @@ fn not_owner_error(user: &User, resource: &ResourceDescriptor, object: &Value) -
 }
 
 impl WriteContext<'_> {
-    /// True if the agent reports this event itself, about itself, or a task or Pod that is bound to
-    /// it.
+    /// True if the agent reports this event itself, about itself, a task or Pod that is bound to
+    /// it, or a Service or Ingress, which every agent serves.
     fn owns_event(&self, staged: &mut StagedTxn, event: &Value) -> bool {
         if self.authorizer.is_open() {
             return true;
@@ -257,7 +257,15 @@ impl WriteContext<'_> {
         let reports = [text("/reportingInstance"), text("/source/host")].contains(&agent);
         let about = |field: &str| text(&format!("/involvedObject/{field}"));
         let ours = about("apiVersion").split('/').next() == Some(GROUP);
+        let is_beside = metadata::text(event, "namespace") == about("namespace");
+        let exists = |group: &str, plural: &str| {
+            let key = keys::object(group, plural, Some(about("namespace")), about("name"));
+            let object = staged.peek::<Value>(&key);
+            object.is_some_and(|object| metadata::text(&object, "uid") == about("uid"))
+        };
         match about("kind") {
+            "Service" => reports && is_beside && exists("", "services"),
+            "Ingress" => reports && is_beside && exists("networking.k8s.io", "ingresses"),
             "Agent" => reports && ours && about("name") == agent,
             "Task" if reports && ours => {
                 let key = keys::object(GROUP, "tasks", Some(about("namespace")), about("name"));
@@ -270,7 +278,6 @@ impl WriteContext<'_> {
             "Pod" if reports && about("apiVersion") == "v1" => {
                 let key = keys::object(GROUP, "tasks", Some(about("namespace")), about("name"));
                 let task = staged.peek::<Value>(&key);
-                let is_beside = metadata::text(event, "namespace") == about("namespace");
                 task.is_some_and(|task| {
                     let same = task["spec"]["pod"]["uid"] == about("uid");
                     is_beside && same && self.authorizer.owns(self.user, &task)

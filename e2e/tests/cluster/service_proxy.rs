@@ -8,7 +8,7 @@ use kube::Client;
 use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{MissedTickBehavior, interval};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -37,7 +37,14 @@ async fn scenario() -> TestResult<()> {
         expose(&client, "web").await?,
         expose(&client, "batch").await?,
     );
+    let (port, ip) = (host::free_port()?, "127.60.0.9");
+    let _other_program = TcpListener::bind((ip, port)).await?;
+    let spec = json!({"clusterIP": ip, "ports": [{"port": port}]});
+    let taken = json!({"metadata": {"name": "taken"}, "spec": spec});
+    connect::write_json(&client, "POST", &format!("{CORE}/services"), &taken).await?;
     create_workloads(&client).await?;
+    wait_for_event(&client, "backend missing:80: the Service does not exist").await?;
+    wait_for_event(&client, &format!("{ip}:{port}/TCP: another process")).await?;
     wait_for_body(&batch, "task").await?;
     wait_for_rollout(&client, "v1").await?;
     for address in [&web, &ingress] {
@@ -55,6 +62,10 @@ async fn scenario() -> TestResult<()> {
     let loads = (load(&web, &is_done), load(&ingress, &is_done));
     let (through_proxy, through_ingress, ()) = tokio::try_join!(loads.0, loads.1, update)?;
     println!("{through_proxy} requests through the proxy, {through_ingress} through the Ingress");
+
+    let events = connect::get_text(&client, &format!("{CORE}/events")).await?;
+    let failures = events.matches("ProxyListenFailed").count();
+    assert_eq!(failures, 1, "the agents share their addresses: {events}");
 
     cluster.kill("s1").await?;
     for address in [&web, &ingress] {
@@ -95,6 +106,7 @@ async fn create_workloads(client: &Client) -> TestResult<()> {
     let backend = json!({"service": {"name": "web", "port": {"name": "http"}}});
     let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
     let rules = json!([{"host": "web.test", "http": {"paths": paths}}]);
+    let missing = json!({"service": {"name": "missing", "port": {"number": 80}}});
     let task = json!({
         "framework": "batch", "command": server("task")?, "resources": {"cpus": "0.1", "mem": "256Mi"},
         "ports": [{"name": "http", "containerPort": 8080, "hostPort": 0}],
@@ -103,6 +115,7 @@ async fn create_workloads(client: &Client) -> TestResult<()> {
         ("/apis/stoa.dev/v1/resourcepools", "batch", json!({})),
         (DEPLOYMENTS, "web", deployment("v1")?["spec"].take()),
         (INGRESSES, "web", json!({"rules": rules})),
+        (INGRESSES, "broken", json!({"defaultBackend": missing})),
         (
             &format!("{STOA}/frameworks"),
             "batch",
@@ -153,6 +166,14 @@ async fn wait_for_rollout(client: &Client, version: &str) -> TestResult<()> {
         error::ensure(pods.len() == 2 && pods.iter().all(is_done), || {
             list.to_string()
         })
+    })
+    .await
+}
+
+async fn wait_for_event(client: &Client, text: &str) -> TestResult<()> {
+    wait::until(text, TIMEOUT, async || {
+        let events = connect::get_text(client, &format!("{CORE}/events")).await?;
+        error::ensure(events.contains(text), || events)
     })
     .await
 }

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{Api, PostParams};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
 
 use super::ambient::timestamp;
 use super::net::TaskScope;
@@ -64,7 +65,14 @@ async fn write(client: &kube::Client, warning: &RoutingWarning, node: &str) -> b
     let (params, event) = (PostParams::default(), event(warning, node));
     match timeout(WRITE_TIMEOUT, events.create(&params, &event)).await {
         Ok(Ok(_)) => true,
-        Ok(Err(kube::Error::Api(status))) => status.code < 500 && status.code != 429,
+        Ok(Err(kube::Error::Api(status))) => {
+            debug!(
+                warning.message,
+                response = status.message,
+                "event not created"
+            );
+            status.code < 500 && status.code != 429
+        }
         Ok(Err(_)) | Err(_) => false,
     }
 }
