@@ -122,11 +122,8 @@ async fn a_task_is_reached_through_its_agent() {
         Some(running),
     )
     .await;
-    rig.store_directly(
-        keys::object("stoa.dev", "agents", None, "a1"),
-        Some(json!({"metadata": {}})),
-    )
-    .await;
+    let agent = json!({"metadata": {"name": "a1"}, "spec": {}});
+    rig.create("agents", agent).await.unwrap();
     let target = json!({"targetRef": {"kind": "Task", "name": "t"}});
     create_service(&rig, "hook", port_of(&server), target).await;
     let view = rig.engine.store().view();

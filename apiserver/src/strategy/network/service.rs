@@ -73,7 +73,7 @@ impl ServiceSpecExt for ServiceSpec {
 }
 
 impl KindStrategy for Service {
-    const VERBATIM: &[&str] = &["/spec/selector"];
+    const VERBATIM: &[&str] = &["/spec/selector", "/spec/sessionAffinityConfig"];
 
     fn set_defaults(&mut self) {
         set_spec_defaults(self.spec.get_or_insert_default());
