@@ -17,6 +17,8 @@ mod network;
 
 pub mod pod;
 
+mod schema;
+
 mod workloads;
 
 mod autoscaler;
@@ -28,9 +30,9 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
 use manifests::jsonpath::JsonPathExpr;
 use schemars::JsonSchema;
-use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
 
+use self::schema::schema_of;
 use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, SpecialKind, Subresources};
 
 /// API group of CustomResourceDefinitions.
@@ -103,17 +105,6 @@ fn typed<T: Resource + JsonSchema>() -> ResourceDescriptor {
         special: SpecialKind::Typed,
         ..base_descriptor(T::GROUP, T::KIND, T::URL_PATH_SEGMENT, schema_of::<T>())
     }
-}
-
-fn schema_of<T: JsonSchema>() -> Value {
-    let settings = SchemaSettings::openapi3().with(|settings| {
-        settings.inline_subschemas = true;
-        settings.meta_schema = None;
-    });
-    settings
-        .into_generator()
-        .into_root_schema_for::<T>()
-        .to_value()
 }
 
 fn namespace() -> ResourceDescriptor {
