@@ -56,6 +56,7 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
     if old.agent.is_some() {
         // `nodeName` is set now, but the rules that follow from it concern only the placement.
         spec.constraints.clone_from(&old.constraints);
+        (spec.topology_spread_constraints).clone_from(&old.topology_spread_constraints);
         let is_for_placement = |one: &Toleration| one.effect.as_deref() == Some("NoSchedule");
         spec.tolerations
             .retain(|one| !is_for_placement(one) || old.tolerations.contains(one));

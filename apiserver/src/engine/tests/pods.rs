@@ -289,3 +289,26 @@ async fn a_change_of_a_node_is_a_change_of_its_agent() {
         );
     }
 }
+
+#[tokio::test]
+async fn replicas_and_pods_without_requests_are_spread_by_default() {
+    let fixture = EngineFixture::start().await;
+    let (mut replica, mut weightless) = (pod("replica"), pod("weightless"));
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "u"});
+    replica["metadata"]["ownerReferences"] = json!([owner]);
+    weightless["spec"]["containers"][0]["resources"] = json!({});
+    let by_label = json!({"matchLabels": {"app": "a"}});
+    for (pod, selector) in [
+        (replica, by_label),
+        (weightless, json!({})),
+        (pod("p"), Value::Null),
+    ] {
+        let name = pod["metadata"]["name"].as_str().unwrap();
+        fixture.create("pods", pod.clone()).await.unwrap();
+        let task = fixture.get("tasks", name).await.unwrap();
+        assert_eq!(
+            task["spec"]["topologySpreadConstraints"][0]["labelSelector"],
+            selector
+        );
+    }
+}

@@ -1,7 +1,9 @@
 //! Translates a Pod into the spec of its Task.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SELinuxOptions, Toleration};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::core::v1::{
+    Container, Pod, PodSpec, SELinuxOptions, Toleration, TopologySpreadConstraint,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use manifests::duration::Span;
 use manifests::kinds::{
     Constraint, ConstraintOperator, DebugContainer, HOST_TOPOLOGY_KEYS, KillPolicy, Network,
@@ -19,6 +21,16 @@ const CLUSTER_DOMAIN: &str = "cluster.local";
 
 /// The kernel's maximum length of a hostname.
 const HOSTNAME_MAX: usize = 63;
+
+/// The kinds of owners whose Pods are spread by default.
+const REPLICATING_KINDS: [&str; 3] = ["ReplicaSet", "ReplicationController", "StatefulSet"];
+
+/// The labels in which the Pods of one StatefulSet differ.
+const PER_POD_LABELS: [&str; 3] = [
+    "apps.kubernetes.io/pod-index",
+    "controller-revision-hash",
+    "statefulset.kubernetes.io/pod-name",
+];
 
 /// The annotations that give a Pod what only a Task has.
 #[derive(Debug, Default)]
@@ -173,7 +185,8 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
         priority: spec.priority.unwrap_or(0),
         constraints: constraints(&spec),
         affinity: spec.affinity.clone().map(Box::new),
-        topology_spread_constraints: spec.topology_spread_constraints.clone().unwrap_or_default(),
+        topology_spread_constraints: (spec.topology_spread_constraints.clone())
+            .unwrap_or_else(|| default_spread(&pod.metadata, &spec)),
         tolerations: tolerations(&spec),
         unreachable: Some(Unreachable {
             replace_after: None,
@@ -192,6 +205,30 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
     (task.resources, task.limits) =
         sizes::of_pod(&task, spec.resources.as_ref(), spec.overhead.as_ref());
     task
+}
+
+/// As in Kubernetes, the replicas of a workload prefer different nodes. Another Pod without requests
+/// prefers the node with the fewest tasks of its namespace, because it adds to no node's load.
+fn default_spread(metadata: &ObjectMeta, spec: &PodSpec) -> Vec<TopologySpreadConstraint> {
+    let mut owners = metadata.owner_references.iter().flatten();
+    let is_replica = owners.any(|owner| REPLICATING_KINDS.contains(&owner.kind.as_str()));
+    let mut labels = metadata.labels.clone().filter(|_| is_replica);
+    if let Some(labels) = &mut labels {
+        labels.retain(|key, _| !PER_POD_LABELS.contains(&key.as_str()));
+    }
+    let is_free = spec.node_name.is_none() && spec.affinity.is_none();
+    let is_weightless = is_free && super::resources::qos_class(spec) == "BestEffort";
+    let spread = TopologySpreadConstraint {
+        max_skew: 1,
+        topology_key: "kubernetes.io/hostname".to_owned(),
+        when_unsatisfiable: "ScheduleAnyway".to_owned(),
+        label_selector: Some(LabelSelector {
+            match_labels: labels,
+            match_expressions: None,
+        }),
+        ..TopologySpreadConstraint::default()
+    };
+    Vec::from_iter((is_replica || is_weightless).then_some(spread))
 }
 
 fn seconds(count: i64) -> Span {
