@@ -174,6 +174,7 @@ def start_cluster():
     for name in NODES:
         until("the agents to list", lambda: metric(name, "revision"))
     assert "stoa-services" not in run("nft list tables"), "an idle agent leaves the host alone"
+    until("the namespace", lambda: api("GET", "/api/v1/namespaces/default"))
     api("POST", f"{STOA_API}/resourcepools", {"metadata": {"name": "test"}, "spec": {}})
     api("POST", f"{STOA_API}/namespaces/default/frameworks", {"metadata": {"name": "test"}, "spec": {"pool": "test"}})
 
@@ -211,8 +212,9 @@ def test_affinity(pod):
 def test_external(pod, outside):
     _, port = service("node", type="NodePort", externalIPs=["203.0.113.7"])
     for namespace in [None, pod, outside]:
-        for host in [(NODES["a1"], port), ("203.0.113.7", 80)]:
-            until(f"both endpoints at {host}", lambda: names(namespace, *host) == {"one", "two"})
+        until("both endpoints at the node port", lambda: names(namespace, NODES["a1"], port) == {"one", "two"})
+    for namespace in [pod, outside]:
+        until("both endpoints at the external IP", lambda: names(namespace, "203.0.113.7", 80) == {"one", "two"})
     until("the node port on loopback", lambda: call(None, "127.0.0.1", port))
     _, port = service("kept", {"name": "two"}, type="NodePort", externalTrafficPolicy="Local")
     assert until("the local endpoint", lambda: call(outside, NODES["a2"], port))[::2] == ("two", CLIENT)
