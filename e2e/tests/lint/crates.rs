@@ -11,6 +11,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-cron", &[]),
     ("stoa-mesos", &["stoa-manifests", "stoa-proto-codec"]),
     ("stoa-libmesos", &[]),
+    ("stoa-marathon", &["stoa-manifests", "stoa-cron"]),
     ("stoa-log-throttle", &[]),
     ("stoa-store", &["stoa-log-throttle"]),
     ("base2histogram", &[]),
