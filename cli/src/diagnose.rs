@@ -122,7 +122,16 @@ impl<'a> Diagnosis<'a> {
     async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<String> {
         let (example, mut lines) = (group.example, vec![group.headline()]);
         let name = example.metadata.name.as_deref().unwrap_or_default();
-        lines.extend(pod::notes(example, self.warnings(&example.metadata).await));
+        let mut warnings = self.warnings(&example.metadata).await;
+        // An event often repeats the container's message.
+        warnings.retain(|event| {
+            let message = event.message.as_deref().unwrap_or_default();
+            !group
+                .cause
+                .text
+                .contains(message.trim_start_matches("Error: "))
+        });
+        lines.extend(pod::notes(example, warnings));
         match &group.cause.details {
             ObstacleDetails::Scheduler => {
                 let task = self.get::<Task>("apis/stoa.dev/v1", "tasks", name).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::task_stream::parse_task_name;
@@ -16,7 +17,7 @@ use crate::explain::service::format_labels;
 use crate::explain::workload::is_ready;
 use crate::kinds::Kinds;
 use crate::target;
-use crate::workload::{WorkloadPhase, WorkloadView};
+use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -61,7 +62,10 @@ impl TaskArg {
         };
         let kinds = Kinds::discover(cluster).await?;
         let target = target::parse_kind_slash_name(&kinds, &self.task).ok();
-        let target = target.filter(|target| ["", "apps", "batch"].contains(&&*target.kind.group));
+        let target = target.filter(|target| {
+            let kind = Value::from(target.kind.kind.as_str());
+            kind == "Service" || PodOwnerKind::deserialize(kind).is_ok()
+        });
         let target = target.ok_or_else(unsuitable)?;
         let path = target
             .kind

@@ -80,7 +80,18 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     Ok(())
 }
 
+/// A custom resource may have the name of a built-in kind, and a scale of its own.
+fn is_built_in(group: &str) -> bool {
+    !group.contains('.') || ["stoa.dev", "networking.k8s.io"].contains(&group)
+}
+
 async fn scale(cluster: &ClusterConnection, one: &TargetObject, args: &Args) -> CliResult {
+    if WITHOUT_SCALE.contains(&&*one.kind.kind) && is_built_in(&one.kind.group) {
+        return Err(CliError::new(format!(
+            "{} has no replicas to scale",
+            one.label()
+        )));
+    }
     let path = format!("{}/scale", one.path());
     let mut version = args.resource_version.clone();
     if args.current_replicas.is_some() || args.dry_run == DryRun::Client {

@@ -11,7 +11,7 @@ use crate::explain::service;
 use crate::workload::WorkloadView;
 
 /// The endpoints follow a rollout within milliseconds, unless the Service has a fault.
-const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(5);
+const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -36,6 +36,7 @@ pub(crate) fn convert(job: &SourceField<'_>) -> Value {
     job.skip(&STATUS_FIELDS);
     reject_unsupported(job);
     let name = job.get("name").required_text().unwrap_or_default();
+    let name = name.trim().to_owned();
     if !name
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || " _.-#".contains(c))

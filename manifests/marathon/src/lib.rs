@@ -99,7 +99,7 @@ fn format_of(value: &Value) -> Option<SourceFormat> {
     let has = |keys: &[&str]| keys.iter().any(|key| value.get(key).is_some());
     if has(&["apiVersion", "kind", "metadata", "spec"]) {
         None
-    } else if has(&["name"]) && has(&["schedule", "parents", "command"]) {
+    } else if has(&["schedule", "parents"]) || (has(&["name"]) && has(&["command"])) {
         Some(SourceFormat::Chronos)
     } else if has(&["id", "apps", "groups", "cmd"]) {
         Some(SourceFormat::Marathon)

@@ -135,6 +135,10 @@ fn container(
             (Some(_), _) => {}
         }
     }
+    if item.get("labels").is_set() {
+        item.get("labels")
+            .warn("have no effect: a container has no labels of its own");
+    }
     // A Pod has one grace period.
     let grace_s = item
         .get("lifecycle")
@@ -142,11 +146,7 @@ fn container(
         .number(i32::MAX);
     let longest = &mut pod.spec.termination_grace_period_seconds;
     *longest = (*longest).max(grace_s.map(|seconds| seconds.ceil() as i64));
-    for (key, advice) in [
-        ("check", "use healthCheck"),
-        ("linuxInfo", "remove it"),
-        ("labels", "move them to the pod"),
-    ] {
+    for (key, advice) in [("check", "use healthCheck"), ("linuxInfo", "remove it")] {
         item.get(key).unsupported(advice);
     }
     container

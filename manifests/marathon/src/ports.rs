@@ -79,7 +79,16 @@ impl<'a> RequestedPort<'a> {
     pub(crate) fn read(source: SourceField<'a>, number: &'static str) -> Self {
         let (mut name, mut protocols) = (None, Vec::new());
         let number = if source.is_object() {
-            name = source.get("name").text();
+            name = source.get("name").text().map(|name| name.trim().to_owned());
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+            if name
+                .as_ref()
+                .is_some_and(|name| !name.chars().all(is_allowed))
+            {
+                source
+                    .get("name")
+                    .error("may only have letters, digits, '-' and '_'");
+            }
             protocols = read_protocols(&source.get("protocol"));
             source.get(number).port()
         } else {
