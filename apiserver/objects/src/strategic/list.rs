@@ -58,9 +58,33 @@ pub(super) fn merge(
     if key.is_empty() {
         add_primitives(present, entries);
     } else {
+        let stored: Vec<Value> = present.iter().map(|entry| entry[key].clone()).collect();
         merge_by_key(context, present, entries, key, order)?;
+        if order.is_none() {
+            order_as_patched(present, &stored, entries, key);
+        }
     }
     sort(context, present, key, order)
+}
+
+/// Orders a list as upstream does without `$setElementOrder`: the patch's entries keep their order,
+/// and another entry goes before one of them only if it was stored before it. A new entry therefore
+/// comes first. `stored` are the merge keys before the patch.
+fn order_as_patched(present: &mut Vec<Value>, stored: &[Value], entries: &[Value], key: &str) {
+    let in_patch = |entry: &Value| entries.iter().position(|own| own[key] == entry[key]);
+    let in_stored = |entry: &Value| stored.iter().position(|own| *own == entry[key]);
+    let (mut patched, others): (Vec<_>, Vec<_>) =
+        present.drain(..).partition(|it| in_patch(it).is_some());
+    patched.sort_by_cached_key(in_patch);
+    let mut others = others.into_iter().peekable();
+    for entry in patched {
+        let position = in_stored(&entry);
+        present.extend(std::iter::from_fn(|| {
+            others.next_if(|it| in_stored(it) < position)
+        }));
+        present.push(entry);
+    }
+    present.extend(others);
 }
 
 fn strip_directives(value: &Value) -> Value {

@@ -92,7 +92,7 @@ fn entries_are_found_by_key() {
         (
             json!({"conditions": [{"type": "A", "status": "False"}, {"type": "B", "$patch": "delete"},
                                {"type": "C"}]}),
-            json!([{"type": "A", "status": "False", "reason": "r"}, {"type": "S"}, {"type": "C"}]),
+            json!([{"type": "A", "status": "False", "reason": "r"}, {"type": "C"}, {"type": "S"}]),
         ),
         (
             json!({"conditions": [{"$patch": "replace"}, {"type": "C"}]}),
@@ -151,10 +151,10 @@ fn a_pod_spec_has_the_same_rules_in_every_kind() {
     let expected = json!({
         "containers": [
             {"name": "b", "image": "b:1"},
-            {"name": "a", "image": "a:2", "env": [{"name": "X", "value": "1"}, {"name": "Y"}],
+            {"name": "a", "image": "a:2", "env": [{"name": "Y"}, {"name": "X", "value": "1"}],
              "args": ["new"]},
         ],
-        "ephemeralContainers": [{"name": "e", "env": [{"name": "X"}, {"name": "Y"}]}],
+        "ephemeralContainers": [{"name": "e", "env": [{"name": "Y"}, {"name": "X"}]}],
         "volumes": [{"name": "v", "secret": {"secretName": "s"}}, {"name": "w", "emptyDir": {}}],
         "tolerations": [{"key": "new"}],
     });
@@ -381,7 +381,7 @@ fn ports_with_the_same_number_are_distinguished() {
             "80/TCP/c",
             Value::Null,
             json!([{"port": 53, "name": "a", "protocol": "TCP"}, {"port": 53, "name": "b", "protocol": "UDP"}]),
-            "80/TCP/c 53/TCP/a 53/UDP/b",
+            "53/TCP/a 53/UDP/b 80/TCP/c",
             false,
         ),
         (
