@@ -221,6 +221,7 @@ def test_external(pod, outside):
     with socket.create_server(("", 9000)) as own:
         service("taken", port=9000, type="LoadBalancer")
         until("the port to be left to the host", lambda: all(metric(name, "blocked_ports") for name in NODES))
+        until("the event", lambda: "PortInUse" in json.dumps(api("GET", "/api/v1/namespaces/default/events")))
         with socket_in(outside) as connection:
             connection.connect((NODES["a1"], 9000))
             own.settimeout(5)

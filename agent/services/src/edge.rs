@@ -8,7 +8,7 @@ pub(crate) mod handle;
 
 pub(crate) mod watch;
 
-mod events;
+pub(crate) mod events;
 
 pub(crate) mod dns;
 

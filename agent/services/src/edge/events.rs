@@ -9,10 +9,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{Api, PostParams};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::DropGuard;
 use tracing::debug;
 
 use super::ambient::timestamp;
+use super::handle::ServicesHandle;
 use super::net::TaskScope;
+use crate::route::ServiceId;
 use crate::warning::RoutingWarning;
 
 /// Events expire, so a problem that persists is written again after this time.
@@ -33,6 +36,43 @@ const NAME_BYTES_MAX: usize = 230;
 /// The queue of warnings to write.
 #[derive(Clone, Debug)]
 pub(super) struct WarningWriter(pub(super) mpsc::Sender<RoutingWarning>);
+
+/// Records warnings about Services for the agent's nftables rules, until it is dropped.
+#[derive(Debug)]
+pub struct ServiceEventRecorder {
+    handle: ServicesHandle,
+    writer: WarningWriter,
+    _scope: DropGuard,
+}
+
+impl ServiceEventRecorder {
+    /// Starts the task that writes the events.
+    #[must_use]
+    pub fn spawn(handle: ServicesHandle, client: kube::Client) -> Self {
+        let (scope, guard) = TaskScope::new();
+        let node = handle.table().node().to_owned();
+        Self {
+            handle,
+            writer: WarningWriter::spawn(&scope, client, node),
+            _scope: guard,
+        }
+    }
+
+    /// Queues a Warning event, if the Service still exists.
+    pub fn warn(&self, service: &ServiceId, reason: &'static str, message: String) {
+        if let Some(known) = self.handle.table().service(service) {
+            self.writer.report(RoutingWarning {
+                api_version: "v1",
+                kind: "Service",
+                namespace: service.namespace.clone(),
+                name: service.name.clone(),
+                uid: known.record.uid.clone(),
+                reason,
+                message,
+            });
+        }
+    }
+}
 
 impl WarningWriter {
     pub(super) fn spawn(scope: &TaskScope, client: kube::Client, node: String) -> Self {

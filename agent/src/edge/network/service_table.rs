@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use log_throttle::LogThrottle;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
-use services::{ServicePortId, ServicePortRoute, ServiceProtocol};
+use services::{ServiceEventRecorder, ServicePortId, ServicePortRoute, ServiceProtocol};
 use tracing::{info, warn};
 
 use super::NetworkManager;
@@ -44,6 +44,7 @@ pub(crate) struct ServiceTableStats {
 pub(crate) struct ServiceTable {
     rules: ServiceRules,
     networks: NetworkManager,
+    events: ServiceEventRecorder,
     /// The revision of the routes in `rules`.
     revision: u64,
     /// Whether a run has the cluster's DNS or the cluster IP of the API.
@@ -71,13 +72,18 @@ fn has_rules(table: &str) -> io::Result<bool> {
 
 impl ServiceTable {
     /// Does not touch the kernel's table yet.
-    pub(crate) fn new(networks: NetworkManager, host: ServiceHost) -> io::Result<Self> {
+    pub(crate) fn new(
+        networks: NetworkManager,
+        host: ServiceHost,
+        events: ServiceEventRecorder,
+    ) -> io::Result<Self> {
         let [_, _, id @ ..] = bridge_mac(&networks.inner.data_dir.networks())?;
         let name = format!("stoa-services-{:08x}", u32::from_be_bytes(id));
         Ok(Self {
             may_exist: has_rules(&name)?,
             rules: ServiceRules::new(name, host),
             networks,
+            events,
             revision: 0,
             has_clients: false,
             socket: None,
@@ -186,8 +192,11 @@ impl ServiceTable {
         });
         self.stats.blocked_ports = self.rules.blocked_count();
         for (id, at) in &transaction.blocked {
-            let service = &id.service;
-            warn!(%service, port = %at, "the host uses this port, so the Service does not get it here; choose another port");
+            let message = format!(
+                "the host uses {at} itself, so the Service does not get that port there; choose another"
+            );
+            warn!(service = %id.service, "{message}");
+            self.events.warn(&id.service, "PortInUse", message);
         }
         if let Some(batch) = &transaction.batch {
             self.may_exist = true;

@@ -9,7 +9,7 @@ use client::{Backoff, SharedServerList, error_chain};
 use futures::FutureExt;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::Api;
-use services::{IngressOptions, RouteChanges, ServiceProxyOptions};
+use services::{IngressOptions, RouteChanges, ServiceEventRecorder, ServiceProxyOptions};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -83,7 +83,8 @@ impl ServiceNetwork {
                 addresses: Default::default(),
                 dns_port,
             };
-            table = open_table(config.networks, host);
+            let events = ServiceEventRecorder::spawn(routes.clone(), client.clone());
+            table = open_table(config.networks, host, events);
             let (routes, client) = (routes.clone(), client.clone());
             parts.spawn(match table {
                 Some(_) => services::run_health_checks(routes, client, proxy()).boxed(),
@@ -185,11 +186,15 @@ fn publish(revision: Option<u64>, programmed: &watch::Sender<u64>) {
 }
 
 /// Returns `None` if the proxy must serve the range.
-fn open_table(networks: NetworkManager, host: ServiceHost) -> Option<ServiceTable> {
+fn open_table(
+    networks: NetworkManager,
+    host: ServiceHost,
+    events: ServiceEventRecorder,
+) -> Option<ServiceTable> {
     if host.range.network().is_loopback() {
         return None;
     }
-    let opened = ServiceTable::new(networks, host);
+    let opened = ServiceTable::new(networks, host, events);
     opened
         .inspect_err(|error| warn!(%error, "cannot use nftables for Services; using the proxy"))
         .ok()
