@@ -116,7 +116,7 @@ fn entries_are_found_by_key() {
     let accounts = json!({"secrets": [{"name": "a"}], "imagePullSecrets": [{"name": "x"}]});
     let patch = json!({"secrets": [{"name": "b"}], "imagePullSecrets": [{"name": "y"}]});
     let expected =
-        json!({"secrets": [{"name": "a"}, {"name": "b"}], "imagePullSecrets": [{"name": "y"}]});
+        json!({"secrets": [{"name": "b"}, {"name": "a"}], "imagePullSecrets": [{"name": "y"}]});
     assert_eq!(
         merged("ServiceAccount", &accounts, &patch).unwrap(),
         expected
