@@ -41,7 +41,15 @@ pub(super) async fn ensure(engine: &ApiEngine, wanted: &PodNetworkSpec) -> Resul
     let Some(item) = view.get(&keys::object(GROUP, "podnetworks", None, POD_NETWORK_NAME)) else {
         let network = json!(PodNetwork::new(POD_NETWORK_NAME, wanted.clone()));
         let resource = (GROUP, "podnetworks", None);
-        return put(engine, RequestVerb::Create, resource, None, &network).await;
+        return match put(engine, RequestVerb::Create, resource, None, &network).await {
+            // The PodNetwork was deleted, and the flags do not fit the stored blocks or Services.
+            // The leader must start nevertheless.
+            Err(refusal) if refusal.code() == 422 => {
+                tracing::warn!(%refusal, "create the PodNetwork with `stoa apply`");
+                Ok(())
+            }
+            other => other,
+        };
     };
     let stored = object::decode_as::<PodNetwork>(&item.value).map(|network| network.spec);
     if let Some(stored) = stored.filter(|own| own != wanted && *wanted != default_pod_network()) {

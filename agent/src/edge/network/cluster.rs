@@ -157,6 +157,9 @@ impl ClusterNetwork {
     }
 
     async fn remove_unless_needed(self: &Arc<Self>) {
+        if self.bridge().subnet().is_none() {
+            return;
+        }
         let removed = self.blocking(|this| {
             if this.is_needed()? {
                 return Ok(());

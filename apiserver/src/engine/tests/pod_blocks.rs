@@ -69,6 +69,7 @@ async fn the_range_changes_only_if_every_block_stays_valid() {
         (json!({"cidr": "10.192.1.0/24"}), false),
         (json!({"blockPrefix": 25}), false),
         (json!({"cidr": "wide"}), false),
+        (json!({"cidr": "10.0.0.0/8"}), false),
         (json!({"cidr": "10.192.0.0/12"}), true),
     ];
     for (spec, is_accepted) in changes {

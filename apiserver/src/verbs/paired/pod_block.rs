@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{new_metadata, put};
+use crate::service_ranges::ServiceRanges;
 use crate::staged_txn::StagedTxn;
 use crate::strategy::node::host_ip;
 use crate::write::WriteContext;
@@ -66,6 +67,15 @@ fn check_network(staged: &StagedTxn, name: &str, spec: &PodNetworkSpec) -> Resul
     }
     let invalid = |text: &str| StatusCause::invalid("spec.cidr", &json!(spec.cidr), text);
     let range = parse_pod_range(spec).map_err(|text| invalid(&text))?;
+    if let Some(services) = ServiceRanges::stored(staged.view()) {
+        let (network, prefix) = services.cidr.parts();
+        if range.overlaps(network, prefix) {
+            return Err(invalid(&format!(
+                "overlaps the Service range {}",
+                services.cidr
+            )));
+        }
+    }
     for key in staged.keys(&keys::resource_prefix(GROUP, BLOCKS)) {
         let Some(PodBlock { spec: block, .. }) = staged.peek(&key) else {
             continue;
