@@ -188,6 +188,7 @@ impl NodeSimulation {
             let capacity = json!({"cpus": "64", "mem": "256Gi", "disk": "1Ti"});
             let status = json!({"status": {
                 "capacity": capacity, "allocatable": capacity, "address": "127.0.0.1:1", "bootId": "b",
+                "abilities": ["Images", "Mounts", "Pods", "Seccomp", "Users"],
             }});
             let path = format!("{AGENTS}/{name}/status");
             return write_json(client, "PATCH", &path, &status).await.map(drop);
