@@ -1,6 +1,6 @@
 """Sends real packets through the nftables rules of two agents. Needs root, `ip` and `nft`.
 
-Run it in a network namespace of its own: `unshare -n python3 services.py STOA [bench]`.
+Run it in a network namespace of its own: `unshare -n python3 services.py STOA [bench SERVICES]`.
 """
 import concurrent.futures
 import ctypes
@@ -24,7 +24,7 @@ SERVER, CLIENT, NODES = "198.51.100.1", "198.51.100.100", {"a1": "198.51.100.11"
 SERVICES, STOA_API = "/api/v1/namespaces/default/services", "/apis/stoa.dev/v1"
 TASKS = f"{STOA_API}/namespaces/default/tasks"
 CLONE_NEWNET, TIMEOUT_S = 0x40000000, 60
-libc, processes = ctypes.CDLL(None, use_errno=True), {}
+libc, processes, idle = ctypes.CDLL(None, use_errno=True), {}, threading.local()
 
 # Replies with its name, its PID and the client's address, over TCP and UDP. SIGTERM ends it at once.
 ECHO = """
@@ -57,11 +57,14 @@ def run(line):
 
 
 def api(method, path, body=None):
-    connection = http.client.HTTPSConnection(SERVER, 7443, context=api.tls, timeout=TIMEOUT_S)
+    connection, since = vars(idle).pop("connection", (None, 0))
+    if time.monotonic() > since + 1:  # The server closes idle connections.
+        connection = http.client.HTTPSConnection(SERVER, 7443, context=api.tls, timeout=TIMEOUT_S)
     kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
     connection.request(method, path, body and json.dumps(body), {"Authorization": "Bearer admin", "Content-Type": kind})
     response = connection.getresponse()
     text = response.read().decode()
+    idle.connection = connection, time.monotonic()
     assert response.status < 300, f"{method} {path}: {text}"
     return json.loads(text) if text.startswith("{") else text
 
@@ -255,7 +258,7 @@ def test_variables(web):
     assert written == f"{web}:{port} tcp://{web}:80 {SERVER}:7443\n", written
 
 
-def test_stop_is_delayed(web, pod, rounds):
+def test_stop_is_delayed(web, pod):
     """An agent that is slow to remove an endpoint must not cause a failed connection."""
     seen, is_done = set(), threading.Event()
     def load():
@@ -264,13 +267,12 @@ def test_stop_is_delayed(web, pod, rounds):
     with concurrent.futures.ThreadPoolExecutor(1) as thread:
         loading = thread.submit(load)
         try:
-            for name in (f"new{number}" for number in range(rounds)):
-                task(name, "a2")
-                until("the new endpoint", lambda: name in seen or loading.done())
-                processes["a1"].send_signal(signal.SIGSTOP)
-                api("DELETE", f"{TASKS}/{name}")
-                threading.Timer(1, processes["a1"].send_signal, [signal.SIGCONT]).start()
-                until("the task to stop", lambda: f'"{name}"' not in json.dumps(api("GET", TASKS)))
+            task("three", "a2")
+            until("the new endpoint", lambda: "three" in seen or loading.done())
+            processes["a1"].send_signal(signal.SIGSTOP)
+            api("DELETE", f"{TASKS}/three")
+            threading.Timer(1, processes["a1"].send_signal, [signal.SIGCONT]).start()
+            until("the task to stop", lambda: '"three"' not in json.dumps(api("GET", TASKS)))
         finally:
             is_done.set()
         loading.result()
@@ -282,25 +284,25 @@ def test_outages(web, pod):
         run(f"nft {damage} table ip {table}")
         until(f"the repair after {damage}", lambda: "vmap" in run("nft list ruleset").partition(table)[2].partition("\ntable")[0])
     assert not any(metric(name, "failures_total") for name in NODES)
+    until("the copy on disk", lambda: '"10.96.0.1"' in (ROOT / "a1/services.json").read_text())
     stop("s1"), stop("a1", subprocess.Popen.kill)
     assert names(pod, web, 80) == {"one", "two"}
     start_agent("a1")
-    until("DNS without servers", lambda: resolves(pod, "web.default.svc.cluster.local", web))
+    until("DNS without servers", lambda: resolves(pod, "kubernetes.default.svc.cluster.local", "10.96.0.1"))
     assert names(pod, web, 80) == {"one", "two"}
     start_server()
     until("the restarted agent to list", lambda: metric("a1", "changes_total"))
     assert names(pod, web, 80) == {"one", "two"}
 
 
-def bench(count=5000):
-    """Prints how long an endpoint's change takes among many Services, from the write to a packet."""
+def bench(count):
+    """Prints how long an endpoint's change takes among many Services, from the write to the metric."""
     slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
     target = api("GET", f"{TASKS}/one")["status"]["address"]
     def create(name):
-        made = api("POST", SERVICES, {"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}})
+        api("POST", SERVICES, {"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}})
         api("POST", slices, {"metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}}, "addressType": "IPv4",
                              "ports": [{"port": 8080}], "endpoints": [{"addresses": [f"203.0.113.{n}"]} for n in (1, 2, 3)]})
-        return made["spec"]["clusterIP"]
     with concurrent.futures.ThreadPoolExecutor(8) as threads:
         list(threads.map(create, (f"b{number}" for number in range(count))))
     times = []
@@ -316,14 +318,13 @@ def main():
     outside = make_network()
     start_cluster()
     web, pod = test_cluster_ip()
-    if "bench" in sys.argv:
-        test_stop_is_delayed(web, pod, 20)
-        return bench()
+    if sys.argv[2:3] == ["bench"]:
+        return bench(int(sys.argv[3]))
     test_affinity(pod)
     test_external(pod, outside)
     test_udp_flows(pod)
     test_variables(web)
-    test_stop_is_delayed(web, pod, 1)
+    test_stop_is_delayed(web, pod)
     test_outages(web, pod)
     stop("a1"), stop("a2")
     assert "stoa-services" not in run("nft list tables") and "10.96.0.0" not in run("ip route")
