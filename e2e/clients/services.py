@@ -1,6 +1,6 @@
 """Sends real packets through the nftables rules of two agents. Needs root, `ip` and `nft`.
 
-Run it in a network namespace of its own: `unshare -n python3 services.py STOA [bench SERVICES]`.
+Run it in a network namespace of its own: `unshare -n python3 services.py STOA`.
 """
 import concurrent.futures
 import ctypes
@@ -295,31 +295,10 @@ def test_outages(web, pod):
     assert names(pod, web, 80) == {"one", "two"}
 
 
-def bench(count):
-    """Prints how long an endpoint's change takes among many Services, from the write to the metric."""
-    slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
-    target = api("GET", f"{TASKS}/one")["status"]["address"]
-    def create(name):
-        api("POST", SERVICES, {"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}})
-        api("POST", slices, {"metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}}, "addressType": "IPv4",
-                             "ports": [{"port": 8080}], "endpoints": [{"addresses": [f"203.0.113.{n}"]} for n in (1, 2, 3)]})
-    with concurrent.futures.ThreadPoolExecutor(8) as threads:
-        list(threads.map(create, (f"b{number}" for number in range(count))))
-    times = []
-    for number in range(20):
-        changed = api("PATCH", f"{slices}/b{number}", {"endpoints": [{"addresses": [target]}]})
-        began = time.monotonic()
-        until("the change", lambda: metric("a1", "revision") >= int(changed["metadata"]["resourceVersion"]))
-        times.append((round(1000 * (time.monotonic() - began)), round(1000 * metric("a1", "last_change_seconds"), 1)))
-    print("ms until the metric shows it, and ms in the agent:", sorted(times))
-
-
 def main():
     outside = make_network()
     start_cluster()
     web, pod = test_cluster_ip()
-    if sys.argv[2:3] == ["bench"]:
-        return bench(int(sys.argv[3]))
     test_affinity(pod)
     test_external(pod, outside)
     test_udp_flows(pod)
