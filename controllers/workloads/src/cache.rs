@@ -41,7 +41,6 @@ macro_rules! watched_kinds {
 
         /// A change that the cache already shows.
         #[derive(Debug)]
-        #[expect(dead_code, reason = "no controller reacts to some kinds")]
         pub(crate) enum ObjectChange {
             $($kind(ObjectVersions<$kind>),)*
         }

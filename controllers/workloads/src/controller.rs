@@ -57,8 +57,6 @@ pub(crate) struct SyncContext<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct WriteFailure {
     pub verb: TransactionVerb,
-    /// The plural, e.g. `pods`.
-    pub resource: String,
     /// The server's message.
     pub message: String,
 }

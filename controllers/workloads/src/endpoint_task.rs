@@ -27,12 +27,12 @@ pub(crate) struct EndpointTaskSpec {
     /// Set if the Task runs the Pod of the same name.
     pub pod: Option<IgnoredAny>,
     pub ports: Vec<ContainerPort>,
-    mesos: Option<MesosOrigin>,
+    mesos: Option<MesosTaskOrigin>,
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct MesosOrigin {
+struct MesosTaskOrigin {
     task: Option<MesosDiscovery>,
 }
 

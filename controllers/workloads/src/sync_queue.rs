@@ -229,7 +229,6 @@ impl SyncQueue {
             retry.creates_max = 1;
             retry.failure = Some(WriteFailure {
                 verb: failed.verb,
-                resource: failed.resource.clone(),
                 message: without_position(status.message),
             });
             now

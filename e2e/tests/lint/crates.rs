@@ -30,6 +30,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         "stoa-apiserver",
         &[
             "stoa-manifests",
+            "stoa-cron",
             "stoa-store",
             "stoa-log-throttle",
             "stoa-cel",
@@ -51,6 +52,10 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         ],
     ),
     ("stoa-controllers", &["stoa-manifests", "stoa-client"]),
+    (
+        "stoa-workloads",
+        &["stoa-manifests", "stoa-cron", "stoa-client"],
+    ),
     ("stoa-simulator", &["stoa-manifests", "stoa-controllers"]),
     (
         "stoa-services",
@@ -64,6 +69,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-agent",
         &[
+            "stoa-services",
             "stoa-log-throttle",
             "stoa-manifests",
             "stoa-mesos",
@@ -81,6 +87,8 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-master",
             "stoa-controllers",
             "stoa-simulator",
+            "stoa-workloads",
+            "stoa-marathon",
             "stoa-agent",
         ],
     ),

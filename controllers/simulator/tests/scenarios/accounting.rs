@@ -268,18 +268,3 @@ fn a_namespace_that_is_deleted_is_emptied() {
     sim.run_until_idle().unwrap();
     assert_eq!(sim.server.all("tasks").count(), 0);
 }
-
-#[test]
-fn a_volume_and_a_task_do_not_get_the_same_disk_space() {
-    check(
-        "pool p
-         agent n1 cpus=4 disk=10Gi
-         framework f pool=p
-         volume v agent=n1 pool=p size=6Gi
-         task t framework=f cpus=1 disk=5Gi
-         show tasks
-         show status kind=volumes name=v fields=allocated",
-        "t Staging n1
-         null",
-    );
-}

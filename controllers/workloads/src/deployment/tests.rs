@@ -208,7 +208,7 @@ fn conditions_follow_the_rollout() {
 #[test]
 fn failures_become_conditions() {
     let mut fixture = fixture(&json!({}), "");
-    fixture.failure = rejected(TransactionVerb::Create, "replicasets");
+    fixture.failure = rejected(TransactionVerb::Create);
     let plan = fixture.reconcile("web");
     assert_eq!(
         (sizes(&plan), reason(&plan, "Progressing")),

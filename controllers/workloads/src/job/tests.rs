@@ -352,7 +352,6 @@ fn rejected_pods_are_reported_and_foreign_jobs_left_alone() {
     let mut job = JobFixture::new(json!({}));
     job.inner.failure = Some(WriteFailure {
         verb: TransactionVerb::Create,
-        resource: "pods".into(),
         message: "exceeded quota".into(),
     });
     let plan = job.settle();

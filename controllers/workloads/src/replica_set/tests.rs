@@ -77,7 +77,7 @@ fn the_status_counts_the_writes_of_its_plan() {
 fn a_quota_stops_a_million_replicas_until_they_are_scaled_down() {
     let mut fixture = fixture(&json!({"replicas": 1_000_000}), "a");
     assert_eq!(fixture.reconcile("web").operations.len(), BATCH_MAX + 1);
-    fixture.failure = rejected(TransactionVerb::Create, "pods");
+    fixture.failure = rejected(TransactionVerb::Create);
     let plan = fixture.reconcile("web");
     assert_eq!(
         (plan.operations.len(), plan.events[0].reason),

@@ -99,10 +99,9 @@ pub(crate) fn put_revision(
     );
 }
 
-pub(crate) fn rejected(verb: TransactionVerb, resource: &str) -> Option<WriteFailure> {
+pub(crate) fn rejected(verb: TransactionVerb) -> Option<WriteFailure> {
     Some(WriteFailure {
         verb,
-        resource: resource.to_owned(),
         message: "exceeded quota".to_owned(),
     })
 }

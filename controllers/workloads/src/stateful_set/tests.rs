@@ -118,7 +118,7 @@ fn a_million_replicas_cost_one_batch() {
         "",
     );
     assert_eq!(fixture.reconcile("web").operations.len(), BATCH_MAX + 1);
-    fixture.failure = rejected(TransactionVerb::Create, "pods");
+    fixture.failure = rejected(TransactionVerb::Create);
     let plan = fixture.reconcile("web");
     assert_eq!((pod_writes(&plan), plan.events.len()), (String::new(), 1));
 }
