@@ -7,6 +7,7 @@
 //! table ip stoa0 {
 //!   map ports     { type inet_proto . inet_service : ipv4_addr . inet_service }
 //!   map addresses { type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service }
+//!   set hairpins  { type ipv4_addr . ipv4_addr }
 //!   chain guard { type filter hook prerouting priority raw; policy accept;
 //!     iifname "stoa0" ip daddr 127.0.0.0/8 drop }
 //!   chain forward { type filter hook forward priority filter; policy accept;
@@ -264,7 +265,7 @@ mod tests {
 
     use super::*;
 
-    const GOLDEN: [u8; 8] = [0xf2, 0x6a, 0x87, 0x73, 0x55, 0x98, 0x6b, 0xff];
+    const GOLDEN: [u8; 8] = [0x25, 0x12, 0x33, 0xbb, 0x69, 0xec, 0x34, 0xfc];
 
     fn forwards() -> Vec<DnatEntry> {
         let run = Ipv4Addr::new(10, 209, 0, 2);
