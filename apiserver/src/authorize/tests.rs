@@ -88,12 +88,8 @@ fn agents() {
         ("create", "join", "", "", true),
         ("create", "offers/accept", "o", "", false),
     ] {
-        let response = authorize(&a1, &attributes(verb, resource, name, fields));
-        assert_eq!(
-            response.is_ok(),
-            allowed,
-            "{verb} {resource} {name} {fields}"
-        );
+        let is_allowed = authorize(&a1, &attributes(verb, resource, name, fields)).is_ok();
+        assert_eq!(is_allowed, allowed, "{verb} {resource} {name} {fields}");
     }
 }
 
