@@ -26,6 +26,8 @@ struct PodFacts {
     /// Whether it is ready and not being deleted.
     is_available: bool,
     is_deleted: bool,
+    /// Whether it was evicted, for example from an unreachable node.
+    is_disrupted: bool,
     is_placed: bool,
     has_finalizer: bool,
     gang_size: usize,
@@ -80,6 +82,7 @@ impl PodFacts {
             phase: text(&pod["status"]["phase"]),
             is_available: !is_deleted && has_condition(pod, "Ready"),
             is_deleted,
+            is_disrupted: has_condition(pod, "DisruptionTarget"),
             is_placed: pod["status"]["startTime"].is_string(),
             has_finalizer: !is_removed && metadata["finalizers"][0].is_string(),
             gang_size: gang_size.parse().unwrap_or(0),

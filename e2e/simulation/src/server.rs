@@ -127,7 +127,7 @@ impl SimulatedServer {
         let first = definitions.chain([namespace]).collect();
         for (id, operations) in [(0, first), (1, registration.collect())] {
             let request = SentTransaction {
-                client: ApiClient::User,
+                client: ApiClient::Controllers(0),
                 id,
                 transaction: Transaction::new(Vec::new(), operations),
             };

@@ -18,6 +18,15 @@ const JOB: u64 = 2;
 fn started(seed: u64) -> SimulatedWorld {
     let mut world = SimulatedWorld::new(seed, false);
     world.create_workload().unwrap();
+    if seed == DEPLOYMENT {
+        let (target, scale) = (
+            ("apps/v1", "deployments", WORKLOAD),
+            json!({ "replicas": 2 }),
+        );
+        let write = operation(TransactionVerb::Patch, target, json!({ "spec": scale }));
+        world.write(ApiClient::User, write).unwrap();
+        world.advance(10_000).unwrap();
+    }
     world.checker.on_idle(&world.server);
     world
 }

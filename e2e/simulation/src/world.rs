@@ -104,7 +104,7 @@ impl SimulatedWorld {
         let creation = self.kind.create(&mut self.network);
         self.write(ApiClient::User, creation)?;
         // A service is running by then, and a Job has hardly begun.
-        self.advance(if self.kind.is_batch() { 10 } else { 10_000 })
+        self.advance(if self.kind.is_batch() { 10 } else { 15_000 })
     }
 
     /// Changes the workload, or injects a fault.

@@ -42,17 +42,18 @@ impl RolloutBounds {
         }
     }
 
-    /// Widens the bounds by what the user has scaled, and by the Pods that others than the workload
-    /// controllers have made unavailable.
+    /// Widens the bounds by what the user has scaled, and by the Pods that have become unavailable
+    /// for another reason than the rollout.
     pub(super) fn observe(&mut self, client: ApiClient, pods: &[PodTransition], workload: &Value) {
         let replicas = replicas(self.kind, workload);
         let removed = std::mem::replace(&mut self.replicas, replicas).saturating_sub(replicas);
         let lost = pods
             .iter()
             .filter(|it| it.old.is_available && !it.new.is_available);
-        let lost = lost
-            .filter(|_| !matches!(client, ApiClient::Workloads(_)))
-            .count();
+        let is_rolled = |pod: &PodFacts| {
+            matches!(client, ApiClient::Workloads(_)) && pod.is_deleted && !pod.is_disrupted
+        };
+        let lost = lost.filter(|it| !is_rolled(&it.new)).count();
         self.available_min = self.available_min.saturating_sub(removed + lost);
         self.active_max = self.active_max.max(replicas + self.surge);
         // A DaemonSet's surge does not limit the replacement of Pods that are unavailable anyway.
