@@ -1,5 +1,6 @@
 //! Short multi-host test: servers and agents start with the commands from the operations guide, and
-//! the leader is lost twice. `stoa-e2e machines` runs the other scenarios.
+//! the leader is lost twice. Then a Service is updated under load. `stoa-e2e machines` runs the other
+//! scenarios.
 
 use std::ffi::OsString;
 
@@ -13,7 +14,13 @@ pub(crate) fn trial() -> Trial {
     need.trial(
         "multi_host::five_hosts_come_up_and_lose_their_leader",
         |_| {
-            let words = ["machines", "--untimed", "bring-up", "lost-server"];
+            let words = [
+                "machines",
+                "--untimed",
+                "--rollouts=1",
+                "lost-server",
+                "services",
+            ];
             let code = namespaces::enter(&words.map(OsString::from));
             let code = code.expect("stoa-e2e can be started");
             assert_eq!(code, Some(0), "a scenario failed: see above");

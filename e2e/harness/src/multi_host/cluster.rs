@@ -47,6 +47,7 @@ pub(super) struct MultiHostCluster {
     stoa: PathBuf,
     net: TestNetwork,
     nodes: BTreeMap<String, MultiHostNode>,
+    agent_timeout: &'static str,
     startup_time: Duration,
     /// Counter for the names of probe tasks.
     probes: usize,
@@ -60,20 +61,22 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if one of them is not ready in time.
     pub(super) async fn start(options: &Options, stoa: &Path) -> TestResult<Self> {
-        Self::start_with(options, stoa, &[]).await
+        Self::start_with(options, stoa, command_lines::AGENT_TIMEOUT, &[]).await
     }
 
-    /// Like [`Self::start`], with more flags for the agents.
+    /// Like [`Self::start`], with the servers' `--agent-timeout` and more flags for the agents.
     ///
     /// # Errors
     /// Fails if a server or agent is not ready in time.
     pub(super) async fn start_with(
         options: &Options,
         stoa: &Path,
+        agent_timeout: &'static str,
         agent_flags: &[&str],
     ) -> TestResult<Self> {
         let started = Instant::now();
         let mut cluster = Self::create_hosts(options, stoa)?;
+        cluster.agent_timeout = agent_timeout;
         cluster.create_ca().await?;
         for server in SERVERS {
             let args = cluster.initial_member_args(server)?;
@@ -107,6 +110,7 @@ impl MultiHostCluster {
             stoa: stoa.to_owned(),
             net,
             nodes: BTreeMap::new(),
+            agent_timeout: command_lines::AGENT_TIMEOUT,
             startup_time: Duration::ZERO,
             probes: 0,
             keep: options.keep,

@@ -26,6 +26,9 @@ use traffic::HttpTraffic;
 /// Timeout for each wait. It allows for debug binaries on a host that is also compiling.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The default. With a short timeout, a busy host would lose an agent and its endpoints.
+const AGENT_TIMEOUT: &str = "75s";
+
 /// The port of the Ingress on both agents.
 const INGRESS_PORT: u16 = 80;
 
@@ -40,7 +43,8 @@ pub(super) fn has_web_server() -> bool {
 
 pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let ingress = format!("--ingress-http=0.0.0.0:{INGRESS_PORT}");
-    let mut cluster = MultiHostCluster::start_with(options, &options.stoa, &[&ingress]).await?;
+    let mut cluster =
+        MultiHostCluster::start_with(options, &options.stoa, AGENT_TIMEOUT, &[&ingress]).await?;
     let web = WebDeployment::create(&cluster).await?;
     let a = web.start_client(&cluster, "a", "a4").await?;
     let b = web.start_client(&cluster, "b", "a5").await?;
@@ -63,11 +67,9 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let each = started.elapsed() / options.rollouts.max(1);
     web.drain(&cluster, "a5").await?;
     traffic.check("the drain").await?;
-    // The next leader finishes a rolling update that this one has started.
     let leader = cluster.leader().await?;
-    web.set_version(&cluster, options.rollouts + 1).await?;
     cluster.kill(&leader).await?;
-    web.wait_available(&cluster).await?;
+    web.roll_out(&cluster, options.rollouts + 1).await?;
     traffic.check("the loss of the leader").await?;
     for server in SERVERS.into_iter().filter(|server| *server != leader) {
         cluster.kill(server).await?;

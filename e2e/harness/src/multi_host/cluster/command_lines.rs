@@ -9,7 +9,7 @@ use crate::{TestError, TestResult};
 const RESOURCES: &str = "cpus=8;mem=8Gi;disk=8Gi;ports=[31000-32000]";
 
 /// A short agent timeout, so that scenarios need not wait for the default of 75 s.
-const AGENT_TIMEOUT: &str = "5s";
+pub(super) const AGENT_TIMEOUT: &str = "5s";
 
 /// Several heartbeats must fit in the timeout.
 const HEARTBEAT_INTERVAL: &str = "1s";
@@ -50,7 +50,7 @@ impl MultiHostCluster {
             ("--data-dir", path_string(&self.data_dir(name))),
             ("--listen", self.address(name, 7443)?),
             ("--peer-listen", self.address(name, 7444)?),
-            ("--agent-timeout", AGENT_TIMEOUT.to_owned()),
+            ("--agent-timeout", self.agent_timeout.to_owned()),
         ];
         Ok(subcommand_args("server", args))
     }

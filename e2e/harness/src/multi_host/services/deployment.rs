@@ -33,10 +33,11 @@ pub(super) struct WebDeployment {
 }
 
 fn pod_spec(image: &str) -> Value {
+    let get = json!({"port": "http", "path": "/passwd"});
     let container = json!({
         "name": "web", "image": image, "command": ["sh", "-c", SERVER],
         "ports": [{"name": "http", "containerPort": PORT}],
-        "readinessProbe": {"httpGet": {"port": "http", "path": "/passwd"}, "periodSeconds": 1},
+        "readinessProbe": {"httpGet": get, "periodSeconds": 1, "timeoutSeconds": 30},
         "resources": {"requests": {"cpu": "100m", "memory": "32Mi"}},
     });
     json!({"containers": [container]})
@@ -134,11 +135,7 @@ impl WebDeployment {
         .await
     }
 
-    pub(super) async fn set_version(
-        &self,
-        cluster: &MultiHostCluster,
-        version: u32,
-    ) -> TestResult<()> {
+    async fn set_version(&self, cluster: &MultiHostCluster, version: u32) -> TestResult<()> {
         let metadata = json!({"annotations": {"version": version.to_string()}});
         let patch = Patch::Merge(json!({"spec": {"template": {"metadata": metadata}}}));
         let deployments = api::<Deployment>(cluster).await?;
@@ -151,7 +148,8 @@ impl WebDeployment {
         cluster: &MultiHostCluster,
         version: u32,
     ) -> TestResult<()> {
-        self.set_version(cluster, version).await?;
+        let set = async || self.set_version(cluster, version).await;
+        wait::until("a leader to accept the update", STEP_TIMEOUT, set).await?;
         self.wait_available(cluster).await
     }
 

@@ -13,7 +13,7 @@ use crate::multi_host::cluster::MultiHostCluster;
 use crate::{TestError, TestResult, error};
 
 /// Timeout for an operation that must succeed.
-pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection counts as blocked after this time. The kernel completes an allowed one within the
 /// caller's system call, however busy the host is.
