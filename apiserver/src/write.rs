@@ -130,7 +130,7 @@ impl ObjectWrite {
     /// The failure for a verb that this resource does not have.
     #[must_use]
     pub fn not_allowed(&self, verb: &str) -> StatusError {
-        StatusError::method_not_allowed(&self.resource.group_resource(), verb)
+        self.resource.not_allowed(verb)
     }
 }
 

@@ -85,6 +85,10 @@ pub fn v2_document(registry: &ResourceRegistry) -> Value {
     for resource in registry.iter() {
         let mut schema = schema(resource);
         schema["properties"]["metadata"] = json!({"$ref": format!("#/definitions/{OBJECT_META}")});
+        if schema["x-kubernetes-preserve-unknown-fields"] == true {
+            // As in Kubernetes: a client would reject the fields that the schema does not list.
+            schema = json!({"type": "object", "x-kubernetes-group-version-kind": [gvk(resource)]});
+        }
         downgrade_to_v2(&mut schema);
         definitions.insert(schema_name(resource), schema);
     }

@@ -22,7 +22,7 @@ use crate::managed::lists::MergeRules;
 use crate::managed::scope::WriteScope;
 use crate::managed::types::{MergeType, compile};
 use crate::rules::ValidationRules;
-use crate::status::GroupResource;
+use crate::status::{GroupResource, StatusError};
 
 /// Describes one resource in one API version.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +47,8 @@ pub struct ResourceDescriptor {
     pub namespaced: bool,
     /// Verbs served, as discovery lists them.
     pub verbs: Vec<String>,
+    /// For a kind that cannot be written: what to do instead.
+    pub read_only_advice: Option<&'static str>,
     /// Structural schema (JSONSchemaProps as JSON) of the whole object.
     pub schema: Option<Arc<Value>>,
     /// Compiled CEL rules of the schema.
@@ -223,6 +225,16 @@ impl ResourceDescriptor {
     #[must_use]
     pub fn serves(&self, verb: &str) -> bool {
         self.verbs.iter().any(|own| own == verb)
+    }
+
+    /// Returns the failure for a verb that the resource does not support.
+    #[must_use]
+    pub fn not_allowed(&self, verb: &str) -> StatusError {
+        let failure = StatusError::method_not_allowed(&self.group_resource(), verb);
+        match self.read_only_advice {
+            Some(advice) => failure.with_advice(advice),
+            None => failure,
+        }
     }
 
     /// Returns true if the subresource exists.

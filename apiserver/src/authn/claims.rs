@@ -54,6 +54,9 @@ pub struct TokenObjects {
     /// The Pod that the token is bound to. Removing it invalidates the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<TokenObjectRef>,
+    /// The Node of that Pod. It only informs the audience: the token does not depend on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<TokenObjectRef>,
 }
 
 /// A reference to one object, identified by its uid.
@@ -74,6 +77,7 @@ impl TokenClaims {
             serviceaccount,
             secret,
             pod,
+            ..
         } = &self.objects;
         let at = |plural: &str, reference: &TokenObjectRef| {
             keys::object("", plural, Some(namespace), &reference.name)
@@ -95,13 +99,18 @@ impl TokenClaims {
             format!("{GROUP}:{namespace}"),
             super::AUTHENTICATED.to_owned(),
         ];
-        let pod = self
-            .objects
-            .pod
-            .iter()
-            .flat_map(|pod| [("pod-name", pod.name.clone()), ("pod-uid", pod.uid.clone())]);
-        let pod =
-            pod.map(|(key, value)| (format!("authentication.kubernetes.io/{key}"), vec![value]));
+        let bound = [("pod", &self.objects.pod), ("node", &self.objects.node)];
+        let bound = bound
+            .into_iter()
+            .filter_map(|(kind, own)| Some((kind, own.clone()?)));
+        let bound = bound.flat_map(|(kind, own)| {
+            [("name", own.name), ("uid", own.uid)].map(|(field, value)| {
+                (
+                    format!("authentication.kubernetes.io/{kind}-{field}"),
+                    vec![value],
+                )
+            })
+        });
         let credential = (
             CREDENTIAL_ID_KEY.to_owned(),
             vec![format!("JTI={}", self.jti)],
@@ -110,7 +119,7 @@ impl TokenClaims {
             name: user_name(namespace, &self.objects.serviceaccount.name),
             groups: groups.into(),
             uid: self.objects.serviceaccount.uid.clone(),
-            extra: pod.chain([credential]).collect(),
+            extra: bound.chain([credential]).collect(),
         }
     }
 }

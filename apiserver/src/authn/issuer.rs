@@ -231,6 +231,7 @@ mod tests {
                 serviceaccount: reference("robot", "u1"),
                 secret: secret.then(|| reference("s", "u2")),
                 pod: None,
+                node: None,
             },
         }
     }

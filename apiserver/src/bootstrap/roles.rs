@@ -275,6 +275,7 @@ fn view_rules() -> Vec<Value> {
         rule(&[""], VIEWED_CORE, READ),
         rule(&["events.k8s.io"], &["events"], READ),
         rule(&["policy"], BUDGETS, READ),
+        rule(&[""], &["persistentvolumeclaims"], READ),
         rule(
             &[""],
             &["pods", "pods/log", "pods/status", "podtemplates"],

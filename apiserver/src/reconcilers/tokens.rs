@@ -167,6 +167,7 @@ impl TokenReconciler {
                 serviceaccount: reference(account),
                 secret: Some(reference(secret)),
                 pod: None,
+                node: None,
             };
             let issued = self
                 .issuer

@@ -19,6 +19,8 @@ pub mod pod;
 
 mod schema;
 
+mod storage;
+
 mod workloads;
 
 mod autoscaler;
@@ -58,6 +60,7 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
         let all = all.chain(pod::descriptors());
         let all = all.chain(workloads::descriptors());
         let all = all.chain(autoscaler::descriptors());
+        let all = all.chain(storage::descriptors());
         let all = all.chain(rbac::descriptors());
         let all = all.chain(admission::descriptors());
         let all = all.chain(certificates::descriptors());

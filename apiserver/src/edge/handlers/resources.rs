@@ -155,10 +155,7 @@ fn find_resource(
         }
     };
     if !served {
-        return Err(StatusError::method_not_allowed(
-            &resource.group_resource(),
-            verb,
-        ));
+        return Err(resource.not_allowed(verb));
     }
     Ok(resource)
 }

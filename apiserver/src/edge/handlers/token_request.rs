@@ -95,8 +95,18 @@ fn token_objects(
         namespace: namespace.to_owned(),
         serviceaccount,
         secret,
+        node: pod
+            .as_ref()
+            .and_then(|pod| node_of(stored, namespace, &pod.name)),
         pod,
     })
+}
+
+fn node_of(stored: (&StoreView, &Vault), namespace: &str, pod: &str) -> Option<TokenObjectRef> {
+    let task = stored.0.get(&task_key(namespace, pod))?;
+    let name = object::decode_as::<Task>(&task.value)?.spec.agent?;
+    let uid = uid(stored, &keys::object("", "nodes", None, &name))?;
+    Some(TokenObjectRef { name, uid })
 }
 
 /// Checks that a token for a Pod is for the Pod's own account. An agent gets only such tokens, for

@@ -207,6 +207,18 @@ async fn invalid_fields_of_jobs_and_autoscalers_are_named() {
 }
 
 #[tokio::test]
+async fn claims_can_be_listed_but_not_created() {
+    let fixture = EngineFixture::start().await;
+    for plural in ["persistentvolumeclaims", "persistentvolumes"] {
+        let refused = fixture
+            .create(plural, json!({"metadata": {"name": "v"}}))
+            .await;
+        assert!(refused.unwrap_err().message().contains("use an emptyDir"));
+        assert_eq!(fixture.list(plural, "").await.unwrap().names(), [""; 0]);
+    }
+}
+
+#[tokio::test]
 async fn immutable_fields_stay() {
     let fixture = EngineFixture::start().await;
     let narrower =

@@ -50,6 +50,7 @@ impl Resource {
     pub(super) fn has_sample(&self) -> bool {
         self.namespaced
             && self.has_verb("watch")
+            && self.has_verb("create")
             && !["offers", "peersets"].contains(&self.plural.as_str())
     }
 
