@@ -28,7 +28,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long servers may lack a range of cluster IPs before runs start without Services. A new cluster
 /// creates it at once.
-const RANGE_TIMEOUT: Duration = Duration::from_secs(1);
+const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long requests in flight to removed endpoints can hold back the agent's revision.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -100,9 +100,9 @@ impl ServiceNetwork {
     /// Retries until a server has the range of cluster IPs.
     async fn fetch_range(&self, client: &kube::Client) -> Subnet {
         let ranges = Api::<ServiceCIDR>::all(client.clone());
-        let (mut backoff, mut refused_since) = (Backoff::exponential(50, 5_000), None);
+        let (mut backoff, mut missing_since) = (Backoff::exponential(50, 5_000), None);
         loop {
-            let is_refused = match ranges.get("kubernetes").await {
+            let is_unavailable = match ranges.get("kubernetes").await {
                 Ok(found) => {
                     let cidrs = found.spec.and_then(|spec| spec.cidrs).unwrap_or_default();
                     match cidrs.iter().find_map(|cidr| cidr.parse().ok()) {
@@ -110,14 +110,21 @@ impl ServiceNetwork {
                         None => true,
                     }
                 }
+                Err(kube::Error::Api(status)) if matches!(status.code, 403..=405) => {
+                    // Only a server that knows the kind names the missing object.
+                    let is_named = status
+                        .details
+                        .as_ref()
+                        .is_some_and(|it| !it.name.is_empty());
+                    let since = missing_since.get_or_insert_with(Instant::now);
+                    status.code != 404 || !is_named || since.elapsed() > RANGE_TIMEOUT
+                }
                 Err(error) => {
                     debug!(error = %error_chain(&error), "cannot read the range of cluster IPs");
-                    matches!(error, kube::Error::Api(status) if matches!(status.code, 403..=405))
+                    false
                 }
             };
-            if is_refused
-                && refused_since.get_or_insert_with(Instant::now).elapsed() > RANGE_TIMEOUT
-            {
+            if is_unavailable {
                 self.mode.send_replace(ServiceMode::Unavailable);
             }
             backoff.sleep().await;
