@@ -8,8 +8,6 @@ use std::sync::Arc;
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::Transaction;
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use serde_json::Value;
 
 use crate::host::ProcessEvent;
@@ -80,7 +78,8 @@ pub(crate) struct SimulatedNetwork {
     pub now_ms: u64,
     /// The share of messages that are lost, that are late, and that are repeated.
     pub fault_rate: f64,
-    random: StdRng,
+    /// The state of SplitMix64, so that a seed does not depend on a library's version.
+    random: u64,
     queue: BTreeMap<(u64, u64), SimulatedMessage>,
     sequence: u64,
     watches: BTreeMap<WatchId, WatchConnection>,
@@ -95,7 +94,7 @@ impl SimulatedNetwork {
         Self {
             now_ms: START_MS,
             fault_rate: 0.0,
-            random: StdRng::seed_from_u64(seed),
+            random: seed,
             queue: BTreeMap::new(),
             sequence: 0,
             watches: BTreeMap::new(),
@@ -107,15 +106,18 @@ impl SimulatedNetwork {
     }
 
     pub(crate) fn draw(&mut self, range: Range<u64>) -> u64 {
-        self.random.random_range(range)
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        range.start + (mixed ^ (mixed >> 31)) % (range.end - range.start)
     }
 
     pub(crate) fn chance(&mut self, probability: f64) -> bool {
-        self.random.random_bool(probability)
+        (self.draw(0..1_000_000) as f64) < probability * 1e6
     }
 
     pub(crate) fn choose<T: Clone>(&mut self, all: &[T]) -> Option<T> {
-        all.get(self.random.random_range(0..all.len().max(1)))
+        all.get(self.draw(0..all.len().max(1) as u64) as usize)
             .cloned()
     }
 
