@@ -89,7 +89,7 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
 
     /// Creates a Pod. Returns false if it must wait for a later plan.
     pub(crate) fn create(&mut self, pod: impl FnOnce() -> Pod) -> bool {
-        if self.creates_left == 0 || self.is_rejected(TransactionVerb::Create) {
+        if self.creates_left == 0 || self.is_rejected(TransactionVerb::Create, "FailedCreate") {
             self.creates_left = 0;
             return false;
         }
@@ -103,7 +103,7 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
 
     /// Deletes a Pod. Returns false if it must wait for a later plan.
     pub(crate) fn delete(&mut self, pod: &Pod) -> bool {
-        if self.deletes_left == 0 || self.is_rejected(TransactionVerb::Delete) {
+        if self.deletes_left == 0 || self.is_rejected(TransactionVerb::Delete, "FailedDelete") {
             self.deletes_left = 0;
             return false;
         }
