@@ -180,11 +180,16 @@ impl RolloutSizes {
             }
         }
         let free = limits.pods_max() - old.iter().map(|set| set.occupied()).sum::<i64>();
-        new.size = new.size.max(free).min(limits.replicas);
-        shrink(
-            &mut old,
-            limits.available_min() - new.available.min(new.stored),
-        );
+        // A ReplicaSet that is still creating or deleting gains nothing from a further step, and the
+        // write would make the server plan its batch again.
+        if new.active >= new.stored {
+            new.size = new.size.max(free);
+        }
+        new.size = new.size.min(limits.replicas);
+        if old.iter().all(|set| set.active <= set.stored) {
+            let needed = limits.available_min() - new.available.min(new.stored);
+            shrink(&mut old, needed);
+        }
         match current {
             Some(index) => self.sets[index] = new,
             None => {

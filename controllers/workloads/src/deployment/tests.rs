@@ -100,6 +100,8 @@ fn sizes_follow_the_strategy() {
         // Pods that are still to be deleted count as present, but not as available.
         (&rolling, "a:4:8:8 new:5:5:4", ""),
         (&rolling, "a:4:6:6 new:5:5:4", "new=7"),
+        // Neither gets a further step before it has finished the last.
+        (&rolling, "a:4:6:6 new:6:5:5", ""),
         // A broken revision goes first.
         (&rolling, "a:8:8:8 b:5:5:0", "b=0 +=0"),
         (&rolling, "a:10:10:0", "a=8 +=3"),
