@@ -48,18 +48,27 @@ impl WorkloadSnapshot {
         kind: ComparedKind,
         namespace: &str,
     ) -> TestResult<Self> {
-        let all = ListParams::default();
+        let (all, path) = (
+            ListParams::default(),
+            format!("{}/{NAME}", kind.path(namespace)),
+        );
+        let (mut replica_sets, mut revisions) = (Vec::new(), Vec::new());
+        if kind == ComparedKind::Deployment {
+            replica_sets = Api::namespaced(client.clone(), namespace)
+                .list(&all)
+                .await?
+                .items;
+        } else if kind != ComparedKind::Job {
+            revisions = Api::namespaced(client.clone(), namespace)
+                .list(&all)
+                .await?
+                .items;
+        }
         Ok(Self {
             kind,
-            owner: connect::get_json(client, &format!("{}/{NAME}", kind.path(namespace))).await?,
-            replica_sets: Api::namespaced(client.clone(), namespace)
-                .list(&all)
-                .await?
-                .items,
-            revisions: Api::namespaced(client.clone(), namespace)
-                .list(&all)
-                .await?
-                .items,
+            owner: connect::get_json(client, &path).await?,
+            replica_sets,
+            revisions,
             pods: Api::namespaced(client.clone(), namespace)
                 .list(&all)
                 .await?
@@ -255,4 +264,39 @@ fn is_ready(pod: &Pod) -> bool {
         .flat_map(|status| &status.conditions)
         .flatten();
     conditions.any(|one| one.type_ == "Ready" && one.status == "True")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compare::differing_values;
+
+    fn stateful_set(hash: &str, version: &str, ready: &str) -> TestResult<WorkloadSnapshot> {
+        let name = format!("app-{hash}");
+        let data =
+            json!({"spec": {"template": {"metadata": {"labels": {VERSION_LABEL: version}}}}});
+        let revision = json!({"metadata": {"name": name}, "revision": 1, "data": data});
+        let pod = json!({
+            "metadata": {"uid": hash, "labels": {"controller-revision-hash": name}},
+            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]},
+        });
+        Ok(WorkloadSnapshot {
+            kind: ComparedKind::StatefulSet,
+            owner: json!({"status": {"updateRevision": name}}),
+            replica_sets: Vec::new(),
+            revisions: vec![serde_json::from_value(revision)?],
+            pods: vec![serde_json::from_value(pod)?],
+        })
+    }
+
+    #[test]
+    fn the_normal_form_hides_hashes_but_not_what_they_stand_for() -> TestResult<()> {
+        let stoa = stateful_set("x", "v1", "True")?.normal_form();
+        let differences = |peer: WorkloadSnapshot| differing_values(&stoa, &peer.normal_form());
+        assert_eq!(differences(stateful_set("y", "v1", "True")?), [""; 0]);
+        assert_eq!(differences(stateful_set("x", "v1", "False")?).len(), 2);
+        let line = r#"status.updateRevision: Stoa "v1", peer "v2""#.to_owned();
+        assert!(differences(stateful_set("x", "v2", "True")?).contains(&line));
+        Ok(())
+    }
 }
