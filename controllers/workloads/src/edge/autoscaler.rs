@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::now;
+use super::service::now;
 use crate::autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget, ScalingProblem};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::PlannedEvent;

@@ -1,0 +1,130 @@
+//! The loop that runs `WorkloadCore` against an API server.
+
+use std::collections::BTreeSet;
+
+use client::transaction::PATH;
+use client::{Backoff, FailureStatus, ListWatchUpdate, ListWatcher, TransactionOutcome};
+use jiff::Timestamp;
+use kube::Client;
+use manifests::bundle::Transaction;
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::source::KindSource;
+use crate::cache::{CachedObject, WATCHED_KINDS, WatchedKind};
+use crate::core::WorkloadCore;
+
+/// Capacity of the loop's channel. When it is full, the watches wait.
+const INBOX_CAPACITY: usize = 4_096;
+
+/// Why the workload controllers stopped on their own.
+#[derive(Debug, thiserror::Error)]
+pub enum WorkloadsError {
+    /// Another replica is the leader.
+    #[error("the workload controllers were superseded: another replica is the leader")]
+    Deposed,
+    /// A watch or a write panicked. Without it, the cache would go stale.
+    #[error("a background task of the workload controllers panicked")]
+    Panicked(#[from] tokio::task::JoinError),
+}
+
+enum LoopInput {
+    Watch(&'static str, ListWatchUpdate<CachedObject>),
+    Response(u64, Result<Vec<Value>, FailureStatus>),
+}
+
+/// Runs the workload controllers until `shutdown` is cancelled. `epoch` fences every write.
+///
+/// # Errors
+/// The epoch has ended, or a background task has panicked.
+pub async fn run(
+    client: Client,
+    epoch: u64,
+    shutdown: CancellationToken,
+) -> Result<(), WorkloadsError> {
+    let mut core = WorkloadCore::new(epoch, client::random_u64());
+    let (inbox, mut inputs) = mpsc::channel(INBOX_CAPACITY);
+    let (mut tasks, mut watched, mut batch) = (JoinSet::new(), BTreeSet::new(), Vec::new());
+    tasks.spawn(super::autoscaler::run(client.clone(), epoch));
+    loop {
+        for kind in WATCHED_KINDS {
+            if core.needs(kind.plural) && watched.insert(kind.plural) {
+                tasks.spawn(watch(client.clone(), kind, inbox.clone()));
+            }
+        }
+        let step = core.step(now());
+        for (id, transaction) in step.transactions {
+            tasks.spawn(submit(client.clone(), id, transaction, inbox.clone()));
+        }
+        while let Some(joined) = tasks.try_join_next() {
+            joined?;
+        }
+        tokio::select! {
+            () = shutdown.cancelled() => return Ok(()),
+            Some(joined) = tasks.join_next() => joined?,
+            _ = inputs.recv_many(&mut batch, INBOX_CAPACITY) => {}
+            () = sleep_until(step.wake_at) => {}
+        }
+        for input in batch.drain(..) {
+            match input {
+                LoopInput::Watch(plural, update) => core.on_watch(plural, update),
+                LoopInput::Response(_, Err(status)) if is_deposed(&status) => {
+                    return Err(WorkloadsError::Deposed);
+                }
+                LoopInput::Response(id, outcome) => core.on_response(id, outcome, now()),
+            }
+        }
+    }
+}
+
+/// Whether the first guard of a transaction, its epoch, has failed.
+fn is_deposed(status: &FailureStatus) -> bool {
+    let mut fields = status.fields.iter();
+    fields.any(|field| field.starts_with("guards[0]"))
+}
+
+async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<LoopInput>) {
+    let source = KindSource::new(client, kind);
+    let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
+    loop {
+        // The watcher has logged a failure, and the next call retries.
+        let Ok(update) = watcher.next().await else {
+            continue;
+        };
+        let input = LoopInput::Watch(kind.plural, update);
+        if inbox.send(input).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn submit(client: Client, id: u64, transaction: Transaction, inbox: mpsc::Sender<LoopInput>) {
+    let backoff = Backoff::exponential(20, 1_000);
+    let outcome = match client::submit(&client, PATH, transaction, backoff, |_| true).await {
+        TransactionOutcome::Applied(result) => Ok(result.results),
+        TransactionOutcome::Rejected(status) => Err(status),
+        TransactionOutcome::Unknown(_) => {
+            unreachable!("the transaction is retried without a limit")
+        }
+    };
+    // If the channel is closed, the loop has ended.
+    inbox.send(LoopInput::Response(id, outcome)).await.ok();
+}
+
+/// Sleeps until a time, but at most a minute, so that a step of the clock delays a timer little.
+async fn sleep_until(at: Option<Timestamp>) {
+    let Some(at) = at else {
+        return std::future::pending().await;
+    };
+    match std::time::Duration::try_from(at.duration_since(now())) {
+        Ok(delay) => tokio::time::sleep(delay.min(std::time::Duration::from_secs(60))).await,
+        Err(_) => tokio::task::yield_now().await,
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the edge is where time is read")]
+pub(crate) fn now() -> Timestamp {
+    Timestamp::now()
+}
