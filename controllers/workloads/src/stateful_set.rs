@@ -276,7 +276,14 @@ impl<'a> StatefulSetSync<'a> {
         } else if let Some((ordinal, pod)) = outdated.next()
             && (ordinal + 1..end).all(|above| self.is_available(above))
         {
-            batch.delete(pod);
+            // With `Parallel`, a lower Pod can be unavailable, for example after a rollback. It is
+            // replaced first or waited for, so that the update never takes two Pods at once.
+            let mut lower = start..*ordinal;
+            if !self.is_available(*ordinal) || lower.all(|below| self.is_available(below)) {
+                batch.delete(pod);
+            } else if let Some((_, pod)) = outdated.find(|(below, _)| !self.is_available(**below)) {
+                batch.delete(pod);
+            }
         }
     }
 
