@@ -88,6 +88,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-controllers",
             "stoa-simulator",
             "stoa-workloads",
+            "stoa-cron",
             "stoa-marathon",
             "stoa-agent",
         ],
