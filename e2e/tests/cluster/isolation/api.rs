@@ -1,9 +1,10 @@
 //! B's requests to the API: every resource with every verb and selector, in B, in A and in all namespaces.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use harness::{TestResult, connect, error};
+use harness::{TestResult, connect, error, wait};
 use objects::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 use serde_json::{Value, json};
 
@@ -322,8 +323,24 @@ pub(super) async fn send_all(
         .buffer_unordered(CONCURRENCY);
     let live: Vec<_> = sent.try_collect().await?;
     let live: BTreeSet<_> = live.into_iter().flatten().collect();
-    error::ensure(
-        live.len() == TRANSPORTS.len() * REPRESENTATIONS.len(),
-        || format!("B saw its own changes only through {live:?}"),
-    )
+    // On a busy host, no change may fall into any of the short watches of one form.
+    for transport in TRANSPORTS {
+        let missing = |accept: &&str| !live.contains(&(transport, *accept));
+        for accept in REPRESENTATIONS.into_iter().filter(missing) {
+            let query = "watch=true&timeoutSeconds=4&includeObject=Object";
+            let mut request =
+                IsolationRequest::get(format!("/api/v1/namespaces/{B}/configmaps?{query}"));
+            (request.transport, request.accept) = (transport, accept);
+            wait::until(
+                "B to see its own changes",
+                Duration::from_secs(60),
+                async || {
+                    let seen = send(&request).await?;
+                    error::ensure(seen.is_some(), || format!("none through {request:?}"))
+                },
+            )
+            .await?;
+        }
+    }
+    Ok(())
 }

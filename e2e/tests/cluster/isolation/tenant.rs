@@ -134,7 +134,7 @@ impl IsolationTenant {
 
     /// Updates every object `x` in a loop.
     pub(super) async fn update_forever(&self, admin: &Client) -> TestResult<Infallible> {
-        let mut rounds = tokio::time::interval(Duration::from_millis(500));
+        let mut rounds = tokio::time::interval(Duration::from_millis(1_500));
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let round = format!("{:?}", rounds.tick().await);
