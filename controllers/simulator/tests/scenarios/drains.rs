@@ -154,14 +154,14 @@ fn a_budget_blocks_a_drain_until_the_deadline() {
 }
 
 #[test]
-fn only_a_task_that_tolerates_the_cordon_is_placed_on_a_cordoned_agent() {
+fn a_cordoned_agent_takes_only_tasks_that_name_it_and_tolerate_the_cordon() {
     check(
         "pool p
          agent n1 cpus=1 cordoned
          framework f pool=p
-         task a framework=f cpus=1
-         task b framework=f cpus=1 tolerates=node.kubernetes.io/unschedulable
-         task c framework=f cpus=1 tolerates=node.kubernetes.io/unschedulable
+         task a framework=f cpus=1 constraint=agent:n1
+         task b framework=f cpus=1 constraint=agent:n1 tolerates=node.kubernetes.io/unschedulable
+         task c framework=f cpus=1 constraint=agent:n1 tolerates=node.kubernetes.io/unschedulable
          show tasks
          finish b
          pass 1000
