@@ -56,8 +56,8 @@ const MUTANTS: [AllocatorMutant; 10] = [
     (
         "cordoned agents are used",
         "offers/observe.rs",
-        "ready && !agent.unschedulable && !agent.meta.deleting",
-        "ready && !agent.meta.deleting",
+        "set_open(agent, is_cordoned == Some(false))",
+        "set_open(agent, is_cordoned.is_some())",
     ),
     (
         "reserved resources are available to any pool",
