@@ -10,7 +10,7 @@ use super::wait::{self, WaitGoal, WaitTimeout};
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output;
 use crate::target::TargetObject;
 
@@ -87,10 +87,8 @@ fn is_built_in(group: &str) -> bool {
 
 async fn scale(cluster: &ClusterConnection, one: &TargetObject, args: &Args) -> CliResult {
     if WITHOUT_SCALE.contains(&&*one.kind.kind) && is_built_in(&one.kind.group) {
-        return Err(CliError::new(format!(
-            "{} has no replicas to scale",
-            one.label()
-        )));
+        let text = format!("{} has no replicas to scale", one.label());
+        return Err(CliError::new(text).with_code(CliExitCode::NotFound));
     }
     let path = format!("{}/scale", one.path());
     let mut version = args.resource_version.clone();
