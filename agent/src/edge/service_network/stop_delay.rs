@@ -10,8 +10,11 @@ use crate::edge::kernel::clock;
 use crate::network::local_endpoints::LocalEndpointState;
 use crate::task::{Kill, POD_KILL_MARGIN_MS, RunId, RunSpec, StopReason};
 
-/// The longest delay. An agent that is down or slow must not hold up every rollout for longer.
-const DELAY_MAX_MS: u64 = 5_000;
+/// The longest delay. Only the leader removes an endpoint, so this allows for its replacement.
+const DELAY_MAX_MS: u64 = 30_000;
+
+/// The longest wait for the other agents. One that is down or slow must not hold up every rollout.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The time that the last connections get to send their requests and to receive the responses.
 const LINGER: Duration = Duration::from_millis(500);
@@ -34,21 +37,24 @@ impl ServiceNetwork {
         let grace_ms = kill.deadline_ms.saturating_sub(clock::now_ms() + margin_ms);
         let delay_ms = (grace_ms / 2).min(DELAY_MAX_MS);
         let removed = timeout(Duration::from_millis(delay_ms), self.removed(uid));
-        if removed.await.is_err() && delay_ms == DELAY_MAX_MS {
-            info!(run = %id, delay_ms, "not all agents have confirmed the endpoint's removal; stopping it anyway");
+        if removed.await != Ok(true) && delay_ms > 0 {
+            info!(run = %id, "not all agents have confirmed the endpoint's removal; stopping it anyway");
         }
     }
 
-    async fn removed(&self, uid: &str) {
+    /// Returns false if an agent has not confirmed the removal in time.
+    async fn removed(&self, uid: &str) -> bool {
         let mut endpoints = self.endpoints.subscribe();
         loop {
             let state = endpoints.borrow_and_update().state(uid, clock::now_ms());
             match state {
-                LocalEndpointState::Absent => return,
+                LocalEndpointState::Absent => return true,
                 LocalEndpointState::Ready => _ = endpoints.changed().await,
                 LocalEndpointState::RemovedAt(revision) => {
-                    self.exchange.wait_for_all(revision).await;
-                    return sleep(LINGER).await;
+                    let all = self.exchange.wait_for_all(revision);
+                    let is_confirmed = timeout(CONFIRMATION_TIMEOUT, all).await.is_ok();
+                    sleep(LINGER).await;
+                    return is_confirmed;
                 }
             }
         }

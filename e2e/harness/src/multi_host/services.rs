@@ -67,9 +67,11 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let each = started.elapsed() / options.rollouts.max(1);
     web.drain(&cluster, "a5").await?;
     traffic.check("the drain").await?;
+    // The next leader finishes a rolling update that this one has started.
     let leader = cluster.leader().await?;
+    web.set_version(&cluster, options.rollouts + 1).await?;
     cluster.kill(&leader).await?;
-    web.roll_out(&cluster, options.rollouts + 1).await?;
+    web.wait_available(&cluster).await?;
     traffic.check("the loss of the leader").await?;
     for server in SERVERS.into_iter().filter(|server| *server != leader) {
         cluster.kill(server).await?;

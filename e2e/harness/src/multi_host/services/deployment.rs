@@ -135,7 +135,11 @@ impl WebDeployment {
         .await
     }
 
-    async fn set_version(&self, cluster: &MultiHostCluster, version: u32) -> TestResult<()> {
+    pub(super) async fn set_version(
+        &self,
+        cluster: &MultiHostCluster,
+        version: u32,
+    ) -> TestResult<()> {
         let metadata = json!({"annotations": {"version": version.to_string()}});
         let patch = Patch::Merge(json!({"spec": {"template": {"metadata": metadata}}}));
         let deployments = api::<Deployment>(cluster).await?;
