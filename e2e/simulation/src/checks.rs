@@ -128,6 +128,9 @@ impl InvariantChecker {
         let workload = workload.filter(|it| it["metadata"]["deletionTimestamp"].is_null());
         match self.rollout.as_mut().zip(workload) {
             Some((bounds, workload)) => {
+                let agents = changes.iter().filter(|it| it.object.plural == "agents");
+                let phases = agents.map(|it| &it.object.value()["status"]["phase"]);
+                bounds.observe_lost_agents(phases.filter(|it| *it == "Unreachable").count());
                 bounds.observe(client, &transitions, workload);
                 bounds.check(&self.pods)
             }

@@ -62,6 +62,14 @@ impl RolloutBounds {
         }
     }
 
+    /// A DaemonSet wants no Pod on an agent that has become unreachable. As in Kubernetes, it may
+    /// delete an outdated one there, which still counts as available.
+    pub(super) fn observe_lost_agents(&mut self, count: usize) {
+        if self.kind == ScenarioKind::DaemonSet && self.surge > 0 {
+            self.available_min = self.available_min.saturating_sub(count);
+        }
+    }
+
     pub(super) fn check(&self, pods: &BTreeMap<String, PodFacts>) -> Result<(), String> {
         let active = pods.values().filter(|pod| pod.is_active()).count();
         let available = pods.values().filter(|pod| pod.is_available).count();
