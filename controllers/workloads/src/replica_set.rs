@@ -30,6 +30,10 @@ pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
 const EARLY_END: SignedDuration = SignedDuration::from_secs(10);
 const EARLY_ENDS_EXTRA: usize = 10;
 
+/// Twice as many may end at this age, which is the longest backoff of a container. Older ones beyond
+/// that number are deleted.
+const REPEATED_END: SignedDuration = SignedDuration::from_mins(5);
+
 /// The controller of ReplicaSets.
 #[derive(Debug)]
 pub(crate) struct ReplicaSetController;
@@ -147,16 +151,17 @@ impl ReplicatedPods<'_> {
         };
         let (mut active, inactive): (Vec<_>, Vec<_>) =
             owned.into_iter().partition(|pod| pods::is_active(pod));
-        let (ended, mut terminating): (Vec<_>, Vec<_>) =
+        let (mut ended, mut terminating): (Vec<_>, Vec<_>) =
             inactive.into_iter().partition(|pod| pods::is_finished(pod));
         let wanted = usize::try_from(self.replicas.unwrap_or(1)).unwrap_or(0);
         let availability = PodAvailability::new(self.min_ready_s, context.now);
         let mut batch = PodBatch::new(WritePlan::default(), owner, context);
 
         let mut created = 0;
-        let early_ends = ended
-            .iter()
-            .filter(|pod| context.now.duration_since(pod.created()) < EARLY_END);
+        let ends_max = wanted + EARLY_ENDS_EXTRA;
+        let age = |pod: &Pod| context.now.duration_since(pod.created());
+        ended.sort_by_key(|pod| age(pod));
+        let exceeds = |count: usize, window| ended.get(count).is_some_and(|pod| age(pod) < window);
         if active.len() > wanted {
             deletion_order::sort(&mut active, availability);
             while active.len() > wanted
@@ -164,7 +169,11 @@ impl ReplicatedPods<'_> {
             {
                 terminating.push(pod);
             }
-        } else if early_ends.count() > wanted + EARLY_ENDS_EXTRA {
+        } else if active.len() < wanted
+            && (exceeds(ends_max, EARLY_END) || exceeds(2 * ends_max, REPEATED_END))
+        {
+            let text = "Back-off replacing Pods that keep ending".to_owned();
+            batch.plan.warn(owner, "BackOff", text);
             batch.plan.requeue(context.now + EARLY_END / 2);
         } else {
             let name = batch.name_generator();
@@ -172,6 +181,12 @@ impl ReplicatedPods<'_> {
             created = (active.len()..wanted)
                 .take_while(|_| batch.create(pod))
                 .count();
+        }
+
+        let surplus = ended.iter().skip(2 * ends_max + 1);
+        let expired = surplus.filter(|pod| age(pod) >= REPEATED_END && !pod.is_terminating());
+        for pod in expired {
+            batch.delete(pod);
         }
 
         let count = |test: &dyn Fn(&Pod) -> bool| active.iter().filter(|pod| test(pod)).count();

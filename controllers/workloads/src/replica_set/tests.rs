@@ -116,6 +116,22 @@ fn pods_that_fail_at_once_are_replaced_slowly() {
 }
 
 #[test]
+fn pods_that_keep_ending_are_replaced_rarely_and_do_not_accumulate() {
+    let pods: Vec<_> = (0..25).map(|n| format!("p{n}:failed:young")).collect();
+    let mut fixture = fixture(&json!({"replicas": 1}), &pods.join(" "));
+    fixture.now += super::EARLY_END;
+    let plan = fixture.reconcile("web");
+    assert_eq!(writes(&plan, "pods", |_| &Value::Null), "");
+    assert_eq!(plan.events[0].reason, "BackOff");
+    fixture.now += super::REPEATED_END;
+    let written = writes(&fixture.reconcile("web"), "pods", |_| &Value::Null);
+    assert_eq!(
+        [written.matches('+').count(), written.matches('-').count()],
+        [1, 2]
+    );
+}
+
+#[test]
 fn only_changes_that_count_wake_the_owner() {
     let mut fixture = fixture(&json!({}), "a:unbound");
     fixture.queued.clear();
