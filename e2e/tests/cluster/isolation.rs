@@ -8,6 +8,7 @@
 mod agent;
 mod api;
 mod mesos;
+mod network;
 mod tenant;
 mod transport;
 mod workloads;
@@ -71,6 +72,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         })?;
         let client = transport::IsolationClient::new(&cluster, &leader, &b.token).await?;
         workloads::check_templates(&admin, &client).await?;
+        Box::pin(network::check(&cluster, &admin, &client)).await?;
         cluster.finish();
         Ok(())
     });

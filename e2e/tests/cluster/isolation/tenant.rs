@@ -53,7 +53,10 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
         (_, "endpointslices") => json!({"addressType": "IPv4"}),
         (_, "ingresses") => json!({"spec": {"rules": [{"host": format!("{marker}.example")}]}}),
         (_, "networkpolicies") => {
-            json!({"spec": {"podSelector": {"matchLabels": {"app": "none"}}}})
+            // The controller copies the selector of the peers into a PeerSet.
+            let from = json!([{"podSelector": {"matchLabels": {"marker": marker}}}]);
+            let selector = json!({"matchLabels": {"app": "none"}});
+            json!({"spec": {"podSelector": selector, "ingress": [{"from": from}]}})
         }
         (_, "limitranges") => json!({"spec": {"limits": []}}),
         (_, "poddisruptionbudgets") => json!({"spec": {"maxUnavailable": 1}}),

@@ -1,0 +1,101 @@
+//! Node ports, endpoints, PeerSets and the agent's DNS port: B cannot take or list what is A's.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use harness::{TestCluster, TestResult, connect, error, wait};
+use serde_json::{Value, json};
+use tokio::net::UdpSocket;
+
+use super::transport::{IsolationClient, IsolationRequest};
+use super::{A, B, MARKER, check_no_marker, tenant};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The record types A, SRV, AXFR and ANY.
+const RECORD_TYPES: [u8; 4] = [1, 33, 252, 255];
+
+fn services(namespace: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/services")
+}
+
+pub(super) async fn check(
+    cluster: &TestCluster,
+    admin: &kube::Client,
+    b: &IsolationClient,
+) -> TestResult<()> {
+    let spec = json!({"type": "NodePort", "selector": {"app": "x"}, "ports": [{"port": 80}]});
+    let service = json!({"metadata": {"name": MARKER}, "spec": spec});
+    let of_a = tenant::create(admin, &services(A), &service).await?["spec"].take();
+    let send = async |method, path: String, body: &Value, expected: u16| {
+        let request = IsolationRequest::new(method, path, body);
+        let (code, response) = b.send(&request).await?;
+        check_no_marker(&request, &response)?;
+        error::ensure(code == expected, || {
+            format!("{request:?}: {code} {response}")
+        })
+    };
+    let ports = &spec["ports"];
+    for (spec, expected) in [
+        (json!({"type": "NodePort", "ports": of_a["ports"]}), 422),
+        (json!({"clusterIP": of_a["clusterIP"], "ports": ports}), 422),
+        (json!({"externalIPs": ["192.0.2.1"], "ports": ports}), 403),
+        (spec.clone(), 201),
+    ] {
+        let service = json!({"metadata": {"name": "same"}, "spec": spec});
+        send("POST", services(B), &service, expected).await?;
+    }
+    // A's Pods and Tasks have the labels that B's node port selects.
+    let path = format!("/apis/discovery.k8s.io/v1/namespaces/{B}/endpointslices");
+    wait::until("the endpoints of B", TIMEOUT, async || {
+        let slices = connect::get_text(admin, &path).await?;
+        let is_own = slices.contains("targetRef") && !slices.contains(A);
+        error::ensure(is_own, || slices)
+    })
+    .await?;
+    let peers = |namespace| format!("/apis/stoa.dev/v1/namespaces/{namespace}/peersets/x");
+    connect::get_json(admin, &peers(A)).await?;
+    for (method, namespace) in [("GET", A), ("DELETE", A), ("DELETE", B)] {
+        send(method, peers(namespace), &Value::Null, 403).await?;
+    }
+    // Only an agent that may change nftables serves DNS.
+    match std::fs::read_to_string(cluster.data_dir("a1").join("dns-port")) {
+        Ok(port) => check_dns(port.parse()?).await,
+        Err(_) => Ok(()),
+    }
+}
+
+/// As in Kubernetes, whoever knows the name of a Service can resolve it. Nobody can list the names.
+async fn check_dns(port: u16) -> TestResult<()> {
+    let own = format!("{MARKER}.{A}.svc.cluster.local");
+    wait::until("the record of A's Service", TIMEOUT, async || {
+        error::ensure(query(port, &own, 1).await?[7] == 1, || "no record".into())
+    })
+    .await?;
+    for prefix in ["", "svc.", "team-a.svc.", "*.team-a.svc.", "any.any.svc."] {
+        for record_type in RECORD_TYPES {
+            let name = format!("{prefix}cluster.local");
+            let response = query(port, &name, record_type).await?;
+            check_no_marker(&name, &String::from_utf8_lossy(&response))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the response. Its eighth byte is the number of records.
+async fn query(port: u16, name: &str, record_type: u8) -> TestResult<Vec<u8>> {
+    let mut message = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in name.split('.') {
+        message.push(u8::try_from(label.len())?);
+        message.extend(label.bytes());
+    }
+    message.extend([0, 0, record_type, 0, 1]);
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    socket
+        .send_to(&message, (Ipv4Addr::LOCALHOST, port))
+        .await?;
+    let mut response = vec![0; 4_096];
+    let length = wait::timeout("a DNS response", TIMEOUT, socket.recv(&mut response)).await??;
+    response.truncate(length);
+    Ok(response)
+}
