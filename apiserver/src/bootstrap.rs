@@ -50,7 +50,9 @@ pub(crate) async fn ensure_system_objects(
     let view = engine.view(ReadRevision::Latest).await?;
     // These come first, because a server is ready once the namespace `default` exists.
     let (stamp, flags) = ((now, !seed), engine.service_flags);
-    let plan = |staged: &mut StagedTxn| network::NetworkObjects::new(staged, stamp).ensure(flags);
+    let others = network::other_servers(engine).await?;
+    let plan =
+        |staged: &mut StagedTxn| network::NetworkObjects::new(staged, stamp).ensure(flags, &others);
     network::write_if_changed(engine, stamp, &plan).await?;
     network::warn_if_range_differs(engine);
     let roles = roles::objects()

@@ -25,7 +25,7 @@ pub(crate) fn service(name: &str, spec: Value) -> Service {
 }
 
 /// A slice `SERVICE-x` with an unnamed TCP port, and the same number as `http` and as UDP `dns`.
-/// A host is an address, and any of `unready`, `terminating`, `remote` and `=HOSTNAME`.
+/// A host is an address, and any of `unready`, `terminating`, `remote`, `@ZONE` and `=HOSTNAME`.
 pub(crate) fn slice(name: &str, port: u16, hosts: &[&str]) -> EndpointSlice {
     let endpoint = |text: &&str| {
         let words: Vec<&str> = text.split(' ').collect();
@@ -36,6 +36,7 @@ pub(crate) fn slice(name: &str, port: u16, hosts: &[&str]) -> EndpointSlice {
                 "ready": serving && !terminating, "serving": serving, "terminating": terminating,
             },
             "nodeName": if words.contains(&"remote") { "a2" } else { NODE },
+            "zone": words.iter().find_map(|word| word.strip_prefix('@')),
             "hostname": words.iter().find_map(|word| word.strip_prefix('=')),
             "targetRef": {"uid": format!("{}:{port}", words[0])},
         })

@@ -44,6 +44,6 @@ pub use edge::proxy::{ServiceProxyOptions, run_health_checks, run_proxy};
 pub use edge::watch::watch_services;
 pub use record::{ServiceLink, ServicePortSpec};
 pub use route::{
-    EndpointHost, EndpointScope, RouteEndpoint, ServiceFrontend, ServiceId, ServicePortId,
-    ServicePortRoute, ServiceProtocol, SourceRange,
+    EndpointHost, EndpointProximity, EndpointScope, RouteEndpoint, ServiceFrontend, ServiceId,
+    ServicePortId, ServicePortRoute, ServiceProtocol, SourceRange,
 };

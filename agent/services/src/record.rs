@@ -9,7 +9,9 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use crate::route::{EndpointHost, EndpointScope, ServiceFrontend, ServiceProtocol, SourceRange};
+use crate::route::{
+    EndpointHost, EndpointProximity, EndpointScope, ServiceFrontend, ServiceProtocol, SourceRange,
+};
 
 /// The label that assigns an EndpointSlice to a Service.
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -19,6 +21,9 @@ const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 
 /// The older form of `spec.loadBalancerSourceRanges`.
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+/// The condition of a Service whose `externalIPs` were stored without a check of permissions.
+const EXTERNAL_IPS_HELD: &str = "ExternalIPsUnapproved";
 
 /// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_TIMEOUT_DEFAULT_S: u32 = 10_800;
@@ -156,7 +161,12 @@ fn frontend(service: &core::Service, spec: &core::ServiceSpec, ip: Ipv4Addr) -> 
         Some("Local") => EndpointScope::Local,
         _ => EndpointScope::Cluster,
     };
-    let external = spec.external_ips.iter().flatten();
+    let mut conditions = service
+        .status
+        .iter()
+        .flat_map(|all| all.conditions.iter().flatten());
+    let is_held = conditions.any(|condition| condition.type_ == EXTERNAL_IPS_HELD);
+    let external = spec.external_ips.iter().flatten().filter(|_| !is_held);
     ServiceFrontend {
         cluster_ip: Some(ip),
         external_ips: external.filter_map(|text| text.parse().ok()).collect(),
@@ -165,6 +175,11 @@ fn frontend(service: &core::Service, spec: &core::ServiceSpec, ip: Ipv4Addr) -> 
         affinity_timeout_s: affinity_timeout_s(spec),
         internal_policy: scope(&spec.internal_traffic_policy),
         external_policy: scope(&spec.external_traffic_policy),
+        preferred: match spec.traffic_distribution.as_deref() {
+            Some("PreferSameNode") => EndpointProximity::Node,
+            Some("PreferSameZone" | "PreferClose") => EndpointProximity::Zone,
+            _ => EndpointProximity::Cluster,
+        },
         health_check_node_port: spec.health_check_node_port.and_then(port_number),
     }
 }
@@ -202,6 +217,7 @@ fn host(endpoint: &Endpoint) -> Option<EndpointHost> {
     Some(EndpointHost {
         ip: endpoint.addresses.first()?.parse().ok()?,
         node: endpoint.node_name.clone(),
+        zone: endpoint.zone.clone(),
         is_ready: conditions.ready.unwrap_or(true),
         is_serving: conditions.serving.unwrap_or(true),
         is_terminating: conditions.terminating.unwrap_or(false),

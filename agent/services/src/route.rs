@@ -47,6 +47,18 @@ pub enum EndpointScope {
     Local,
 }
 
+/// How close an endpoint is to this node, the closest last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum EndpointProximity {
+    /// On any node.
+    #[default]
+    Cluster,
+    /// On a node of the same zone.
+    Zone,
+    /// On this node.
+    Node,
+}
+
 /// A range of IPv4 client addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceRange {
@@ -73,6 +85,9 @@ pub struct ServiceFrontend {
     pub internal_policy: EndpointScope,
     /// `spec.externalTrafficPolicy`: applies to the node port and the other addresses.
     pub external_policy: EndpointScope,
+    /// `spec.trafficDistribution`: the proximity up to which closer endpoints are preferred.
+    #[serde(default)]
+    pub preferred: EndpointProximity,
     /// `spec.healthCheckNodePort`.
     pub health_check_node_port: Option<u16>,
 }
@@ -84,6 +99,8 @@ pub struct EndpointHost {
     pub ip: Ipv4Addr,
     /// The node on which it runs.
     pub node: Option<String>,
+    /// The zone of that node.
+    pub zone: Option<String>,
     /// `conditions.ready`.
     pub is_ready: bool,
     /// `conditions.serving`.
@@ -101,8 +118,8 @@ pub struct EndpointHost {
 pub struct RouteEndpoint {
     /// Where the traffic goes.
     pub address: SocketAddrV4,
-    /// Whether it runs on this agent's node.
-    pub is_local: bool,
+    /// Where it runs, seen from this agent's node.
+    pub proximity: EndpointProximity,
     /// Its conditions and identity.
     pub host: Arc<EndpointHost>,
 }
@@ -177,6 +194,14 @@ impl SourceRange {
     }
 }
 
+impl RouteEndpoint {
+    /// Returns true if it runs on this agent's node.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.proximity == EndpointProximity::Node
+    }
+}
+
 impl ServicePortRoute {
     pub(crate) fn endpoint(&self, address: SocketAddrV4) -> Option<&RouteEndpoint> {
         let found = (self.endpoints).binary_search_by_key(&address, |endpoint| endpoint.address);
@@ -186,26 +211,27 @@ impl ServicePortRoute {
     /// Returns true if this Pod or Task, at this address, still receives new connections.
     pub(crate) fn selects(&self, scope: EndpointScope, endpoint: &RouteEndpoint) -> bool {
         self.endpoint(endpoint.address).is_some_and(|current| {
-            let is_in_scope = scope == EndpointScope::Cluster || current.is_local;
+            let is_in_scope = scope == EndpointScope::Cluster || current.is_local();
             current.host.target_uid == endpoint.host.target_uid
                 && (current.host.is_ready && is_in_scope || self.selected(scope).contains(&current))
         })
     }
 
-    /// Returns the endpoints that receive new connections: the ready ones in `scope`, or if there
-    /// are none, those that still serve while they terminate.
+    /// Returns the endpoints that receive new connections: the ready ones in `scope`, as close as
+    /// the Service prefers, or if there are none, those that still serve while they terminate.
     #[must_use]
     pub fn selected(&self, scope: EndpointScope) -> Vec<&RouteEndpoint> {
         let matching = |is_usable: fn(&EndpointHost) -> bool| -> Vec<&RouteEndpoint> {
             let all = self.endpoints.iter();
-            all.filter(|endpoint| scope == EndpointScope::Cluster || endpoint.is_local)
+            all.filter(|endpoint| scope == EndpointScope::Cluster || endpoint.is_local())
                 .filter(|endpoint| is_usable(&endpoint.host))
                 .collect()
         };
-        let ready = matching(|host| host.is_ready);
-        if ready.is_empty() {
+        let mut ready = matching(|host| host.is_ready);
+        let Some(closest) = ready.iter().map(|endpoint| endpoint.proximity).max() else {
             return matching(|host| host.is_serving && host.is_terminating);
-        }
+        };
+        ready.retain(|endpoint| endpoint.proximity >= closest.min(self.frontend.preferred));
         ready
     }
 }

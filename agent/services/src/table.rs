@@ -11,13 +11,16 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::{Deserialize, Serialize};
 
 use crate::record::{ServicePortSpec, ServiceRecord, ServiceTarget, SliceRecord};
-use crate::route::{EndpointHost, RouteEndpoint, ServiceId, ServicePortId, ServicePortRoute};
+use crate::route::{
+    EndpointHost, EndpointProximity, RouteEndpoint, ServiceId, ServicePortId, ServicePortRoute,
+};
 use crate::watched::{WatchedChange, WatchedKey, WatchedSet};
 
 /// The Services of the cluster, as one node sees them.
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
     node: String,
+    zone: Option<String>,
     services: WatchedSet<ServiceRecord>,
     slices: WatchedSet<SliceRecord>,
     /// The names of each Service's slices. They may arrive before the Service.
@@ -69,6 +72,16 @@ impl RoutingTable {
         let convert = |slice: &EndpointSlice| Some(SliceRecord::new(slice));
         let changes = self.slices.apply(update, convert);
         self.on_slices(changes)
+    }
+
+    /// Sets the zone of this node, and returns the ports whose routes have changed.
+    pub(crate) fn set_zone(&mut self, zone: Option<String>) -> Vec<ServicePortId> {
+        if self.zone == zone {
+            return Vec::new();
+        }
+        self.zone = zone;
+        let ids: Vec<ServiceId> = self.joined.keys().cloned().collect();
+        ids.iter().flat_map(|id| self.rejoin(id)).collect()
     }
 
     pub(crate) fn snapshot(&self) -> RoutingSnapshot {
@@ -229,6 +242,16 @@ impl RoutingTable {
         })
     }
 
+    fn proximity(&self, host: &EndpointHost) -> EndpointProximity {
+        if host.node.as_ref() == Some(&self.node) {
+            EndpointProximity::Node
+        } else if self.zone.is_some() && host.zone == self.zone {
+            EndpointProximity::Zone
+        } else {
+            EndpointProximity::Cluster
+        }
+    }
+
     fn endpoints(&self, port: &ServicePortSpec, slices: &[&SliceRecord]) -> Vec<RouteEndpoint> {
         let mut endpoints = Vec::new();
         for slice in slices {
@@ -239,7 +262,7 @@ impl RoutingTable {
             };
             endpoints.extend(slice.hosts.iter().map(|host| RouteEndpoint {
                 address: SocketAddrV4::new(host.ip, target.port),
-                is_local: host.node.as_deref() == Some(self.node.as_str()),
+                proximity: self.proximity(host),
                 host: Arc::clone(host),
             }));
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use services::{ServicePortId, ServicePortRoute};
 
 /// How long a removal is remembered. The agent learns of a deletion and of the endpoint's removal on
-/// different watches, in any order, and no stop signal waits longer than this.
+/// different watches, in any order, and no stop signal waits longer than this after a removal.
 const REMOVAL_KEPT_MS: u64 = 5_000;
 
 /// Whether a Pod or Task receives new connections.
@@ -43,7 +43,7 @@ impl LocalEndpoints {
         for (id, route) in ports {
             let all = route.iter().flat_map(|route| &route.endpoints);
             let ready =
-                all.filter(|one| one.is_local && one.host.is_ready && !one.host.is_terminating);
+                all.filter(|one| one.is_local() && one.host.is_ready && !one.host.is_terminating);
             let uids: BTreeSet<_> = ready
                 .filter_map(|one| one.host.target_uid.clone())
                 .collect();

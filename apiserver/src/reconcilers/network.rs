@@ -14,7 +14,7 @@ use store::StoreView;
 use super::queue::ReconcilerQueue;
 use super::{ObservedChange, ReconcileFuture, StoreReconciler};
 use crate::ambient;
-use crate::bootstrap::network::{NetworkObjects, write_if_changed};
+use crate::bootstrap::network::{NetworkObjects, other_servers, write_if_changed};
 use crate::engine::ApiEngine;
 use crate::service_ranges::{API_SERVICE, SYSTEM_SERVICES};
 use crate::staged_txn::StagedTxn;
@@ -55,6 +55,7 @@ impl StoreReconciler for NetworkObjectsReconciler {
     fn reconcile<'a>(&'a self, engine: &'a ApiEngine, _all: &'a str) -> ReconcileFuture<'a> {
         async move {
             let servers = reachable_servers(engine).await?;
+            let others = other_servers(engine).await?;
             let stamp = (ambient::now(), ambient::seed());
             let plan = |staged: &mut StagedTxn| {
                 let mut objects = NetworkObjects::new(staged, stamp);
@@ -62,7 +63,7 @@ impl StoreReconciler for NetworkObjectsReconciler {
                 if !servers.is_empty() {
                     objects.ensure_api_endpoints(&servers);
                 }
-                objects.ensure(engine.service_flags)
+                objects.ensure(engine.service_flags, &others)
             };
             write_if_changed(engine, stamp, &plan).await
         }

@@ -97,6 +97,7 @@ async fn record_named_values(engine: &ApiEngine) -> Result<(), StatusError> {
     let now = ambient::now();
     for (_, key) in services {
         let plan = |staged: &mut StagedTxn| {
+            allocation::hold_external_ips(staged, &key, now);
             if let Some(service) = staged.read(&key) {
                 claims::record(staged, &key, &service, now);
             }

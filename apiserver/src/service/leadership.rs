@@ -11,9 +11,12 @@ use tokio::time::Instant;
 
 use crate::ambient;
 use crate::bootstrap::ensure_system_objects;
+use crate::bootstrap::network::{NetworkObjects, write_if_changed};
 use crate::engine::ApiEngine;
 use crate::pki::TrustState;
+use crate::read::ReadRevision;
 use crate::reconcilers::StoreReconcilers;
+use crate::staged_txn::StagedTxn;
 
 /// Backoff after a failed attempt; usually the leadership ends first.
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -100,7 +103,26 @@ impl LeadershipPublisher {
         loop {
             let members = self.engine.store().members().await.unwrap_or_default();
             if let Some(leader) = members.into_iter().find(|member| member.id == id) {
-                return self.publish(now.epoch, false, Some(leader.name));
+                self.publish(now.epoch, false, Some(leader.name));
+                return self.record_upgrade().await;
+            }
+            tokio::time::sleep(BACKOFF).await;
+        }
+    }
+
+    /// Lets the leader know that this server is not of a release without cluster IPs.
+    async fn record_upgrade(&self) {
+        loop {
+            let stamp = (ambient::now(), ambient::seed());
+            let plan = |staged: &mut StagedTxn| {
+                NetworkObjects::new(staged, stamp).record_upgrade(&self.name);
+                Ok(())
+            };
+            // A server that has just joined may not have received the Service yet.
+            if self.engine.view(ReadRevision::Latest).await.is_ok()
+                && write_if_changed(&self.engine, stamp, &plan).await.is_ok()
+            {
+                return;
             }
             tokio::time::sleep(BACKOFF).await;
         }

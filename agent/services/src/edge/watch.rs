@@ -8,6 +8,7 @@ use std::time::Duration;
 use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
 use kube::{Api, Resource};
 use log_throttle::LogThrottle;
+use manifests::kinds::Agent;
 use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -16,6 +17,8 @@ use tracing::{debug, warn};
 use super::ambient::now;
 use super::handle::ServicesHandle;
 use crate::table::RoutingSnapshot;
+
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The backoff of a watch. Routes are stale while it lasts, so its maximum is short.
 const BACKOFF: Backoff = Backoff::exponential(50, 2_000);
@@ -44,6 +47,14 @@ pub async fn watch_services(
     let services = follow(client.clone(), |update| {
         handle.update(|table| table.apply_service(update));
     });
+    let own = format!("metadata.name={}", handle.table().node());
+    let own = ObjectSource::with_field_selector(Api::<Agent>::all(client.clone()), own);
+    let zone = follow_source(own, |update| {
+        if let ListWatchUpdate::Item(agent) = update {
+            let zone = agent.placement_attributes().remove(ZONE_LABEL);
+            handle.update(|table| table.set_zone(zone));
+        }
+    });
     let slices = follow(client, |update| {
         handle.update(|table| table.apply_slice(update));
     });
@@ -52,15 +63,22 @@ pub async fn watch_services(
             keep_saved(&handle, path).await;
         }
     };
-    tokio::join!(Box::pin(services), Box::pin(slices), saving);
+    tokio::join!(Box::pin(services), Box::pin(slices), Box::pin(zone), saving);
 }
 
 /// Lists and watches all objects of a kind, and never returns.
-pub(super) async fn follow<K>(client: kube::Client, mut apply: impl FnMut(ListWatchUpdate<K>))
+pub(super) async fn follow<K>(client: kube::Client, apply: impl FnMut(ListWatchUpdate<K>))
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    let mut watcher = ListWatcher::new(ObjectSource::all(Api::<K>::all(client)), BACKOFF);
+    follow_source(ObjectSource::all(Api::all(client)), apply).await;
+}
+
+async fn follow_source<K>(source: ObjectSource<K>, mut apply: impl FnMut(ListWatchUpdate<K>))
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+{
+    let mut watcher = ListWatcher::new(source, BACKOFF);
     let mut throttle = LogThrottle::new();
     loop {
         match watcher.next().await {

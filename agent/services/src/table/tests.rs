@@ -40,6 +40,48 @@ fn ready_endpoints_are_chosen_and_else_those_that_still_serve() {
 }
 
 #[test]
+fn a_traffic_distribution_prefers_close_endpoints_while_they_are_ready() {
+    let (a, b, c) = ("10.0.0.1:8", "10.0.0.2:8", "10.0.0.3:8");
+    for (distribution, local, zone, expected) in [
+        ("PreferSameNode", "10.0.0.1", "x", vec![a]),
+        ("PreferSameNode", "10.0.0.1 unready", "x", vec![b]),
+        ("PreferClose", "10.0.0.1", "x", vec![a, b]),
+        ("PreferSameZone", "10.0.0.1 unready", "y", vec![c]),
+        ("PreferSameZone", "10.0.0.1 unready", "z", vec![b, c]),
+    ] {
+        let spec = json!({"clusterIP": "10.96.0.7", "ports": [{"port": 80}], "trafficDistribution": distribution});
+        let hosts = [local, "10.0.0.2 remote @x", "10.0.0.3 remote @y"];
+        let mut table = table([service("web", spec)], [slice("web-1", 8, &hosts)]);
+        table.set_zone(Some(zone.to_owned()));
+        assert_eq!(
+            selected(&table, Cluster),
+            expected.join(" "),
+            "{distribution}"
+        );
+    }
+}
+
+#[test]
+fn unapproved_external_ips_get_no_traffic() {
+    let spec =
+        json!({"clusterIP": "10.96.0.7", "ports": [{"port": 80}], "externalIPs": ["192.0.2.9"]});
+    let mut web = service("web", spec);
+    let count = |web| {
+        table([web], [])
+            .routes()
+            .next()
+            .unwrap()
+            .frontend
+            .external_ips
+            .len()
+    };
+    assert_eq!(count(web.clone()), 1);
+    let held = json!({"type": "ExternalIPsUnapproved", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    web.status = serde_json::from_value(json!({"conditions": [held]})).unwrap();
+    assert_eq!(count(web), 0);
+}
+
+#[test]
 fn an_update_reports_only_the_ports_that_it_changes() {
     let mut table = table([web("db")], [slice("web-1", 8, &["10.0.0.1"])]);
     assert!(!table.is_ready_endpoint("10.0.0.1:8"), "it has no Service");

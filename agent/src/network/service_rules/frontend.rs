@@ -76,7 +76,7 @@ impl ServiceHost {
     }
 
     fn is_local(&self, endpoint: &RouteEndpoint) -> bool {
-        endpoint.is_local || self.node_ip.is_loopback()
+        endpoint.is_local() || self.node_ip.is_loopback()
     }
 
     /// Returns false for an endpoint on the loopback of another host.
@@ -213,7 +213,7 @@ impl FrontendBuilder<'_> {
     ) -> Frontend {
         let selected = self.route.selected(scope).into_iter();
         let usable = selected.filter(|one| self.host.can_reach(one) && is_wanted(one));
-        let local = usable.clone().filter(|endpoint| endpoint.is_local);
+        let local = usable.clone().filter(|endpoint| endpoint.is_local());
         let timeout_s = self.route.frontend.affinity_timeout_s;
         Frontend {
             endpoints: usable.map(|endpoint| endpoint.address).collect(),

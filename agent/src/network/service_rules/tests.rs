@@ -3,7 +3,9 @@
 
 use std::net::Ipv4Addr;
 
-use services::{EndpointHost, EndpointScope, RouteEndpoint, ServiceFrontend, ServiceId};
+use services::{
+    EndpointHost, EndpointProximity, EndpointScope, RouteEndpoint, ServiceFrontend, ServiceId,
+};
 
 use super::*;
 
@@ -19,6 +21,7 @@ pub(crate) fn route(name: &str, number: u32, endpoints: &[&str]) -> ServicePortR
         let host = EndpointHost {
             ip: *address.ip(),
             node: Some("node".to_owned()),
+            zone: None,
             is_ready: true,
             is_serving: true,
             is_terminating: false,
@@ -27,7 +30,10 @@ pub(crate) fn route(name: &str, number: u32, endpoints: &[&str]) -> ServicePortR
         };
         RouteEndpoint {
             address,
-            is_local: text.starts_with("10.192.0."),
+            proximity: match text.starts_with("10.192.0.") {
+                true => EndpointProximity::Node,
+                false => EndpointProximity::Cluster,
+            },
             host: Arc::new(host),
         }
     };

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, now};
 use crate::authorize::policy;
-use crate::bootstrap::network::write_if_changed;
+use crate::bootstrap::network::{NetworkObjects, write_if_changed};
 use crate::engine::ApiEngine;
 use crate::staged_txn::StagedTxn;
 
@@ -180,6 +180,57 @@ async fn services_of_earlier_releases_are_adopted() {
         );
     }
     assert_eq!(rig.node_port_count(), 2);
+}
+
+#[tokio::test]
+async fn external_ips_of_earlier_releases_are_held_until_they_are_added_again() {
+    let rig = EngineFixture::start().await;
+    let external = json!({"externalIPs": ["192.0.2.9"]});
+    rig.create("services", service("new", &external))
+        .await
+        .unwrap();
+    let named = json!({"externalIPs": ["192.0.2.9"], "clusterIP": "10.96.0.7"});
+    for (name, spec) in [("plain", &external), ("named", &named)] {
+        let mut object = service(name, spec);
+        object["metadata"] = json!({"name": name, "namespace": "default", "uid": name});
+        let key = keys::object("", "services", Some("default"), name);
+        rig.store_directly(key, Some(object)).await;
+    }
+    let is_held = async |name| {
+        rig.reconcile().await;
+        let stored = rig.get("services", name).await.unwrap();
+        assert_eq!(stored["spec"]["externalIPs"], external["externalIPs"]);
+        stored["status"]["conditions"][0]["type"] == "ExternalIPsUnapproved"
+    };
+    assert!(is_held("plain").await && is_held("named").await && !is_held("new").await);
+    for spec in [json!({"externalIPs": null}), external.clone()] {
+        rig.merge("services", "plain", "", json!({"spec": spec}))
+            .await
+            .unwrap();
+    }
+    assert!(!is_held("plain").await);
+}
+
+#[tokio::test]
+async fn the_api_service_stays_headless_until_all_servers_are_upgraded() {
+    let rig = EngineFixture::start().await;
+    let mut old = service("kubernetes", &json!({"clusterIP": "None"}));
+    old["metadata"]["namespace"] = "default".into();
+    let key = keys::object("", "services", Some("default"), "kubernetes");
+    rig.store_directly(key, Some(old)).await;
+    let others = ["s2".to_owned(), "s3".to_owned()];
+    for (upgraded, address) in [("s2", "None"), ("s3", "10.96.0.1")] {
+        let plan = |staged: &mut StagedTxn| {
+            let mut objects = NetworkObjects::new(staged, (now(), 1));
+            objects.record_upgrade(upgraded);
+            objects.ensure(rig.engine.service_flags, &others)
+        };
+        write_if_changed(&rig.engine, (now(), 1), &plan)
+            .await
+            .unwrap();
+        let stored = rig.get("services", "kubernetes").await.unwrap();
+        assert_eq!(stored["spec"]["clusterIP"], address);
+    }
 }
 
 #[tokio::test]

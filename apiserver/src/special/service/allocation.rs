@@ -9,6 +9,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::networking::v1::ParentReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
@@ -17,7 +18,7 @@ use crate::ids::IdSequence;
 use crate::service_ranges::ServiceRanges;
 use crate::staged_txn::StagedTxn;
 use crate::strategy;
-use crate::strategy::network::service::{HEADLESS, ServiceSpecExt, normalize};
+use crate::strategy::network::service::{EXTERNAL_IPS_HELD, HEADLESS, ServiceSpecExt, normalize};
 
 /// How many random values are tried before the range is searched in order. Concurrent writers
 /// rarely choose the same random one, and this many fail only in a range that is almost full.
@@ -59,6 +60,7 @@ pub(crate) fn adopt(
     key: &Bytes,
     now: Timestamp,
 ) -> Result<(), StatusError> {
+    hold_external_ips(staged, key, now);
     let Some(stored) = staged.read(key) else {
         return Ok(());
     };
@@ -78,6 +80,41 @@ pub(crate) fn adopt(
         staged.put(key, object);
     }
     Ok(())
+}
+
+/// Marks the `externalIPs` of a stored Service as unapproved, if its cluster IP is not recorded yet.
+/// An earlier release has stored it then, and let every author name any address.
+pub(crate) fn hold_external_ips(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) {
+    let Some(mut service) = staged
+        .read(key)
+        .and_then(|it| strategy::decode::<Service>(&it).ok())
+    else {
+        return;
+    };
+    let spec = service.spec.clone().unwrap_or_default();
+    let is_routed = spec.has_cluster_ip() && spec.cluster_ip.as_deref() != Some(HEADLESS);
+    let has_external = spec.external_ips.is_some_and(|all| !all.is_empty());
+    if !is_routed || !has_external || claims::has_recorded_address(staged, &service) {
+        return;
+    }
+    let conditions = &mut service.status.get_or_insert_default().conditions;
+    let conditions = conditions.get_or_insert_default();
+    if conditions.iter().any(|it| it.type_ == EXTERNAL_IPS_HELD) {
+        return;
+    }
+    conditions.push(Condition {
+        type_: EXTERNAL_IPS_HELD.to_owned(),
+        status: "True".to_owned(),
+        reason: "StoredByEarlierRelease".to_owned(),
+        message: "the externalIPs get no traffic until they are removed and added again, which \
+                  needs the permission to use externalips"
+            .to_owned(),
+        last_transition_time: Time(now),
+        observed_generation: None,
+    });
+    let mut object = staged.read(key).as_deref().cloned().unwrap_or_default();
+    object["status"] = json!(service.status);
+    staged.put(key, object);
 }
 
 /// Finds free values for one Service.

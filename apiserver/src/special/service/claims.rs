@@ -154,6 +154,13 @@ pub(crate) fn ranges(staged: &mut StagedTxn) -> Option<ServiceRanges> {
     ServiceRanges::deserialize(&*staged.read(&keys::service_ranges())?).ok()
 }
 
+/// Returns true if the Service's cluster IP is recorded as its own.
+pub(super) fn has_recorded_address(staged: &mut StagedTxn, service: &Service) -> bool {
+    let text = service.spec.as_ref().and_then(|it| it.cluster_ip.as_ref());
+    let claim = text.and_then(|text| text.parse().ok().map(ServiceClaim::Address));
+    claim.is_some_and(|claim| claim.owner(staged) == Some(parent_of(service)))
+}
+
 /// Records the values of a Service that is about to be stored under `key`, as far as they are
 /// available, and frees those that it no longer has.
 pub(crate) fn record(staged: &mut StagedTxn, key: &Bytes, service: &Value, now: Timestamp) {

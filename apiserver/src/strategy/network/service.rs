@@ -14,6 +14,10 @@ use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy};
 /// The `clusterIP` of a Service without an address.
 pub(crate) const HEADLESS: &str = "None";
 
+/// The condition of a Service whose `externalIPs` were stored without a check of permissions. Agents
+/// ignore those addresses.
+pub(crate) const EXTERNAL_IPS_HELD: &str = "ExternalIPsUnapproved";
+
 /// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_S: i32 = 10_800;
 
@@ -98,8 +102,12 @@ impl KindStrategy for Service {
         drop_by_type(spec, old);
         complete_families(spec);
         check_immutable(causes, spec, old);
+        let status = self.status.get_or_insert_default();
         if !spec.is_load_balancer() {
-            self.status.get_or_insert_default().load_balancer = Some(Default::default());
+            status.load_balancer = Some(Default::default());
+        }
+        if let (Some(conditions), None) = (&mut status.conditions, &spec.external_ips) {
+            conditions.retain(|condition| condition.type_ != EXTERNAL_IPS_HELD);
         }
     }
 

@@ -19,6 +19,8 @@ const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort
 
 const TRAFFIC_POLICIES: [&str; 2] = ["Cluster", "Local"];
 
+const DISTRIBUTIONS: [&str; 3] = ["PreferClose", "PreferSameNode", "PreferSameZone"];
+
 const FAMILY_POLICIES: [&str; 3] = ["PreferDualStack", "RequireDualStack", "SingleStack"];
 
 /// The longest session affinity: one day.
@@ -171,11 +173,8 @@ fn traffic(causes: &mut FieldCauses, spec: &ServiceSpec) {
             TEXT,
         );
     }
-    causes.unsupported(
-        "spec.trafficDistribution",
-        spec.traffic_distribution.is_some(),
-        "remove it, or use internalTrafficPolicy: Local",
-    );
+    let distribution = spec.traffic_distribution.as_deref();
+    causes.one_of("spec.trafficDistribution", distribution, &DISTRIBUTIONS);
 }
 
 fn load_balancer(causes: &mut FieldCauses, spec: &ServiceSpec) {
@@ -195,9 +194,4 @@ fn load_balancer(causes: &mut FieldCauses, spec: &ServiceSpec) {
     for (path, range) in indexed(SOURCES, sources.as_ref()) {
         causes.name(path, Some(range.trim()), cidr);
     }
-    causes.unsupported(
-        "spec.loadBalancerIP",
-        spec.load_balancer_ip.is_some() && spec.is_load_balancer() && class.is_none(),
-        "use externalIPs, or the loadBalancerClass of another load balancer",
-    );
 }

@@ -60,7 +60,9 @@ fn services_are_validated() {
         {"clusterIP": "None", "externalIPs": ["192.0.2.1", "127.0.0.1", "x"]} => externalIPs[1] externalIPs[2]
         {"clusterIP": "None", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30000} => externalTrafficPolicy healthCheckNodePort
         {"clusterIP": "None", "sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 0}}} => sessionAffinityConfig.clientIP.timeoutSeconds
-        {"type": "LoadBalancer", "ports": [{"port": 80}], "loadBalancerIP": "192.0.2.1", "loadBalancerSourceRanges": [" 10.0.0.0/8", "10/8"]} => loadBalancerSourceRanges[1] loadBalancerIP
+        {"type": "LoadBalancer", "ports": [{"port": 80}], "loadBalancerIP": "192.0.2.1", "loadBalancerSourceRanges": [" 10.0.0.0/8", "10/8"]} => loadBalancerSourceRanges[1]
+        {"clusterIP": "None", "trafficDistribution": "PreferClose"} =>
+        {"clusterIP": "None", "trafficDistribution": "Nearest"} => trafficDistribution
     "#;
     assert_invalid_fields("Service", table);
 }

@@ -37,6 +37,11 @@ impl AgentAddresses {
         before != self.listed()
     }
 
+    fn contains(&self, address: Ipv4Addr) -> bool {
+        let next = self.0.range((address, String::new())..).next();
+        next.is_some_and(|(found, _)| *found == address)
+    }
+
     fn listed(&self) -> Vec<String> {
         let lowest = self.0.iter().take(ADDRESSES_MAX);
         let mut listed: Vec<_> = lowest.map(|(address, _)| address.to_string()).collect();
@@ -102,6 +107,11 @@ fn is_builtin_balancer(service: &Service) -> bool {
     })
 }
 
+fn requested_address(service: &Service) -> Option<&str> {
+    let address = service.spec.as_ref()?.load_balancer_ip.as_deref();
+    address.filter(|text| !text.is_empty())
+}
+
 impl WorkloadController for LoadBalancerController {
     fn name(&self) -> &'static str {
         "service-controller"
@@ -113,9 +123,14 @@ impl WorkloadController for LoadBalancerController {
         cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
-        if self.agents.observe(change, ready_address) {
-            let all = cache.services.all().filter(|it| is_builtin_balancer(it));
-            queue.extend(all.map(ApiObject::key));
+        let is_relisted = self.agents.observe(change, ready_address);
+        if let ObjectChange::Agent(agent) = change
+            && (is_relisted || agent.differs(ready_address))
+        {
+            let owners = self.claims.values().filter_map(BTreeSet::first);
+            let owners = owners.filter_map(|(_, key)| cache.services.get(key));
+            let affected = owners.filter(|it| is_relisted || requested_address(it).is_some());
+            queue.extend(affected.map(|service| service.key()));
         } else if let ObjectChange::Service(service) = change
             // A status that another controller has written stays, so that the two do not fight.
             && service.differs(|service| &service.spec)
@@ -141,9 +156,14 @@ impl WorkloadController for LoadBalancerController {
             let oldest = self.claims.get(port).and_then(BTreeSet::first);
             oldest.is_some_and(|(_, oldest)| oldest != key)
         });
-        let wanted = taken
-            .as_ref()
-            .map_or_else(|| self.agents.listed(), |_| Vec::new());
+        let requested = requested_address(service);
+        let missing =
+            requested.filter(|text| !text.parse().is_ok_and(|ip| self.agents.contains(ip)));
+        let wanted = match requested {
+            _ if taken.is_some() || missing.is_some() => Vec::new(),
+            Some(address) => vec![address.to_owned()],
+            None => self.agents.listed(),
+        };
         let status = service.status.as_ref();
         let stored = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         let mut plan = publish(
@@ -156,6 +176,12 @@ impl WorkloadController for LoadBalancerController {
                 "an older LoadBalancer Service has port {number}/{protocol} on the agents' addresses; choose another port, or use an Ingress"
             );
             plan.warn(service, "PortTaken", text);
+        }
+        if let Some(address) = missing {
+            let text = format!(
+                "no Ready agent has the loadBalancerIP {address}; remove the field, or use externalIPs for an address that is routed to the agents"
+            );
+            plan.warn(service, "AddressUnavailable", text);
         }
         plan
     }

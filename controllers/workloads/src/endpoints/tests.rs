@@ -180,3 +180,28 @@ fn a_load_balancer_has_the_addresses_of_the_ready_agents() {
     fixture.remove("services", "web");
     assert!(fixture.queued.contains("late") && !fixture.reconcile("late").is_empty());
 }
+
+#[test]
+fn a_load_balancer_ip_is_listed_while_a_ready_agent_has_it() {
+    let mut fixture = with_service(LoadBalancerController::default(), &json!(9));
+    let spec =
+        json!({ "type": "LoadBalancer", "loadBalancerIP": "192.0.2.2", "ports": [{ "port": 81 }] });
+    fixture.put(
+        "services",
+        json!({ "metadata": { "name": "own" }, "spec": spec }),
+    );
+    let plan = fixture.reconcile("own");
+    assert!(plan.is_empty() && plan.events[0].reason == "AddressUnavailable");
+    fixture.queued.clear();
+    let status = json!({ "phase": "Ready", "address": "192.0.2.2:5051" });
+    fixture.put(
+        "agents",
+        json!({ "metadata": { "name": "n2" }, "spec": {}, "status": status }),
+    );
+    assert!(fixture.queued.contains("own"));
+    let patch = &fixture.reconcile("own").operations[0].body;
+    assert_eq!(
+        patch["status"]["loadBalancer"]["ingress"],
+        json!([{ "ip": "192.0.2.2" }])
+    );
+}
