@@ -43,7 +43,18 @@ pub(super) async fn upgrade(options: &Options) -> TestResult<TestReport> {
     load.take_longest_outage();
     roll_out(&mut cluster, &options.stoa, UPGRADE_ORDER).await?;
     let mut measurements = vec![write_outage(&load, "upgrade")];
-    roll_out(&mut cluster, old, DOWNGRADE_ORDER).await?;
+    for name in DOWNGRADE_ORDER {
+        roll_out(&mut cluster, old, [name]).await?;
+        // The step that the operations guide gives for a release without cluster IPs.
+        let deletion = [
+            "delete",
+            "service",
+            "kubernetes",
+            "--ignore-not-found",
+            "--wait=false",
+        ];
+        cluster.stoa(&deletion).await?;
+    }
     measurements.push(write_outage(&load, "and back"));
     let summary = verify::final_state(&mut cluster, &load.stop().await).await?;
     cluster.finish();
@@ -53,7 +64,11 @@ pub(super) async fn upgrade(options: &Options) -> TestResult<TestReport> {
     })
 }
 
-async fn roll_out(cluster: &mut MultiHostCluster, stoa: &Path, order: [&str; 5]) -> TestResult<()> {
+async fn roll_out(
+    cluster: &mut MultiHostCluster,
+    stoa: &Path,
+    order: impl IntoIterator<Item = &str>,
+) -> TestResult<()> {
     cluster.set_binary(stoa);
     for name in order {
         let step = restart_node(cluster, name).await;
