@@ -165,6 +165,8 @@ pub(crate) enum PlacementObstacle {
     MissingVolume(ObjectName),
     /// The agent lacks a required feature.
     MissingAbility(Ability),
+    /// The agent has no Pod network, for this reason.
+    NetworkUnavailable(String),
     /// No node affinity term matches.
     Affinity,
     /// The agent has an untolerated taint, given as `key=value:effect`.
@@ -198,6 +200,7 @@ impl PlacementObstacle {
             ),
             Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
             Self::MissingVolume(name) => Some(format!("does not have the volume {name}; see `stoa why volume/{name}`")),
+            Self::NetworkUnavailable(reason) => Some(format!("has the condition NetworkUnavailable ({reason})")),
             Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
             Self::Tainted(taint) => {
                 Some(format!("has the taint {taint}, which it does not tolerate"))
@@ -314,6 +317,11 @@ fn check_agent_properties(
     for shape in &request.shapes {
         if let Some(ability) = shape.required_abilities.first_missing_from(agent.abilities) {
             return Err(PlacementObstacle::MissingAbility(ability));
+        }
+        if shape.is_bridged
+            && let Some(reason) = agent.network_problem()
+        {
+            return Err(PlacementObstacle::NetworkUnavailable(reason.to_owned()));
         }
         let terms = shape.rules.as_deref().and_then(required_node_terms);
         if terms.is_some_and(|terms| !terms.iter().any(|term| matches_agent(term, agent))) {

@@ -103,6 +103,7 @@ impl ClosestAgent {
             Obstacle::InterTaskAffinity(_) => AgentRemedy::OtherTasks,
             Obstacle::NotReady
             | Obstacle::DiskPressure
+            | Obstacle::NetworkUnavailable(_)
             | Obstacle::Closed
             | Obstacle::Maintenance(_) => AgentRemedy::Opening,
             Obstacle::TooLarge => AgentRemedy::Size,

@@ -31,6 +31,7 @@ pub(super) fn describe_obstacle(
             (Cause::Cordoned, "is being drained".to_owned())
         }
         PlacementObstacle::Closed => (Cause::Cordoned, "is cordoned".to_owned()),
+        PlacementObstacle::NetworkUnavailable(_) => (Cause::AgentNotReady, text_of()),
         PlacementObstacle::Maintenance(_) => (Cause::Cordoned, text_of()),
         PlacementObstacle::GroupElsewhere => (
             Cause::Group,

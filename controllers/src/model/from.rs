@@ -252,6 +252,7 @@ impl Cacheable for CachedTask {
                 ports: HostPortRequest::from_spec(&spec),
                 constraints: spec.constraints,
                 required_abilities,
+                is_bridged: spec.network.is_some_and(|network| network.mode == "Bridge"),
                 rules,
             }),
             queued_us,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::condition::Condition;
-use manifests::kinds::agent::DISK_PRESSURE;
+use manifests::kinds::agent::{DISK_PRESSURE, NETWORK_UNAVAILABLE};
 use manifests::kinds::{
     AgentPhase, Drain, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption, QueuePolicy,
     ReservationStatus, Strategy, TaskGroupSpec, TaskGroupStatus,
@@ -275,6 +275,15 @@ impl CachedAgent {
     pub fn has_disk_pressure(&self) -> bool {
         let pressed = |c: &Condition| c.kind == DISK_PRESSURE && c.status == "True";
         self.conditions.iter().any(pressed)
+    }
+
+    /// Returns why the agent cannot give a task an address of the Pod network. A missing route to
+    /// another host does not keep it from that.
+    #[must_use]
+    pub(crate) fn network_problem(&self) -> Option<&str> {
+        let is_present = |c: &&Condition| c.kind == NETWORK_UNAVAILABLE && c.status == "True";
+        let reason = self.conditions.iter().find(is_present)?.reason.as_deref();
+        reason.filter(|reason| *reason != "NoRouteCreated")
     }
 
     /// Whether the agent reported that it is shutting down and has not registered again since.

@@ -34,6 +34,8 @@ pub struct TaskShape {
     pub constraints: Vec<Constraint>,
     /// Features that the agent must support.
     pub required_abilities: AbilitySet,
+    /// Whether the task needs an address of the Pod network.
+    pub is_bridged: bool,
     /// Additional placement rules. Most tasks have none.
     pub rules: Option<Box<PlacementRules>>,
 }
@@ -128,6 +130,7 @@ impl TaskShape {
             && self.ports == other.ports
             && self.constraints == other.constraints
             && self.required_abilities == other.required_abilities
+            && self.is_bridged == other.is_bridged
             && self.rules == other.rules
     }
 }
@@ -183,11 +186,12 @@ impl ShapeInterner {
             ports,
             constraints,
             required_abilities,
+            is_bridged,
             rules,
             ..
         } = shape;
         let mut text = format!(
-            "{resources}|{} {}|{constraints:?}|{required_abilities:?}",
+            "{resources}|{} {}|{constraints:?}|{required_abilities:?}|{is_bridged}",
             ports.fixed, ports.dynamic
         );
         if let Some(rules) = rules {

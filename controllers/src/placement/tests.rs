@@ -127,6 +127,7 @@ proptest! {
                 ports: HostPortRequest::default(),
                 constraints: Vec::new(),
                 required_abilities: manifests::kinds::AbilitySet::default(),
+                is_bridged: false,
                 rules: None,
             };
             for (pool, strategy) in [("a.b", Strategy::Spread), ("a", Strategy::Pack), ("c", Strategy::Pack), ("c", Strategy::Spread)] {
@@ -297,5 +298,32 @@ fn a_task_is_not_placed_where_maintenance_starts_before_it_ends() {
             may,
             "{now_s} {expected_s:?}: {refused:?}"
         );
+    }
+}
+
+#[test]
+fn a_bridged_task_avoids_an_agent_without_pod_addresses() {
+    for (mode, reason, expected) in [
+        ("Bridge", "PodRangeFull", false),
+        ("Bridge", "NoRouteCreated", true),
+        ("Host", "PodRangeFull", true),
+    ] {
+        let (mut cache, ledger) = racks();
+        let condition = json!({"type": "NetworkUnavailable", "status": "True", "reason": reason});
+        let agent = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "n1", "uid": "n1"},
+            "spec": {}, "status": {"phase": "Ready", "conditions": [condition]},
+        });
+        observe(&mut cache, "agents", &agent);
+        task(&mut cache, "t", "web", &json!({"network": {"mode": mode}}));
+        let shape = &cache
+            .tasks
+            .get(&ObjectKey::new("default", "t"))
+            .unwrap()
+            .shape;
+        let n1 = cache.agents.get(&ObjectName::from("n1")).unwrap();
+        let query = request(shape, "default", Strategy::Spread);
+        let fits = check_fit(&cache, n1, ledger.account(&n1.name), &query, 0).is_ok();
+        assert_eq!(fits, expected, "{mode} {reason}");
     }
 }
