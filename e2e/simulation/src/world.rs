@@ -266,7 +266,13 @@ impl SimulatedWorld {
         let (response, changes) = self.server.serve(request, self.network.now());
         self.summary.transactions += 1;
         self.trace(|| describe(request, &response, changes.len()));
+        // The server validates a write before it checks the epoch, and a deposed leader's is stale.
+        let is_deposed = matches!(
+            request.client,
+            ApiClient::Controllers(epoch) | ApiClient::Workloads(epoch) if epoch < self.server.api.epoch
+        );
         if let Err(status) = &response
+            && !is_deposed
             && !matches!(status.code, 404 | 409)
         {
             return Err(format!(
