@@ -11,13 +11,16 @@ use crate::{DEPENDS_ON, app, pod};
 
 /// The apps and pods of one document, each with the apps and groups that it depends on.
 #[derive(Debug, Default)]
-pub(crate) struct GroupTree {
-    apps: BTreeMap<MarathonId, (ConvertedApp, Vec<MarathonId>)>,
+pub(crate) struct GroupTree<'a> {
+    apps: BTreeMap<MarathonId, (ConvertedApp, Vec<Dependency<'a>>)>,
 }
 
-impl GroupTree {
+/// The id of an app or group, and the field that names it.
+type Dependency<'a> = (MarathonId, SourceField<'a>);
+
+impl<'a> GroupTree<'a> {
     /// Adds an app, pod or group at the root.
-    pub(crate) fn add(&mut self, source: &SourceField<'_>) {
+    pub(crate) fn add(&mut self, source: &SourceField<'a>) {
         if source.has("apps") || source.has("groups") || source.has("pods") || source.has("scaleBy")
         {
             self.add_group(source, &MarathonId::default(), &[]);
@@ -28,12 +31,12 @@ impl GroupTree {
 
     fn add_group(
         &mut self,
-        group: &SourceField<'_>,
+        group: &SourceField<'a>,
         parent: &MarathonId,
-        inherited: &[MarathonId],
+        inherited: &[Dependency<'a>],
     ) {
         let id = parent.resolve(&group.get("id"));
-        let needs = dependencies(group, &id, inherited);
+        let needs = dependencies(group, (parent, &id), inherited);
         group.skip(&["version"]);
         group.get("scaleBy").unsupported("use `stoa scale`");
         group.get("enforceRole").unsupported("set role in each app");
@@ -45,7 +48,12 @@ impl GroupTree {
         }
     }
 
-    fn add_app(&mut self, source: &SourceField<'_>, group: &MarathonId, inherited: &[MarathonId]) {
+    fn add_app(
+        &mut self,
+        source: &SourceField<'a>,
+        group: &MarathonId,
+        inherited: &[Dependency<'a>],
+    ) {
         if source.has("run") {
             return source.error(
                 "is a Metronome job, which is not converted; write a CronJob (docs/workloads.md)",
@@ -60,7 +68,7 @@ impl GroupTree {
             true => pod::convert(source, &id),
             false => app::convert(source, &id),
         };
-        let needs = dependencies(source, &id, inherited);
+        let needs = dependencies(source, (group, &id), inherited);
         if self.apps.insert(id.clone(), (converted, needs)).is_some() {
             field.error(format!("{id} is defined twice"));
         }
@@ -71,10 +79,14 @@ impl GroupTree {
         let mut manifests = Vec::new();
         for (id, (mut app, needs)) in self.apps {
             let mut names = BTreeSet::new();
-            for needed in needs {
+            for (needed, field) in needs {
                 let mut members = ids.iter().filter(|other| other.is_in(&needed)).peekable();
-                // An id that this document lacks may be an app in another file.
-                names.extend(members.peek().is_none().then(|| needed.name()));
+                if members.peek().is_none() {
+                    field.warn(format!(
+                        "{needed} is not in this document; it is waited for only if the same command applies it"
+                    ));
+                    names.insert(needed.name());
+                }
                 names.extend(members.filter(|other| **other != id).map(MarathonId::name));
             }
             if !names.is_empty() {
@@ -88,13 +100,15 @@ impl GroupTree {
     }
 }
 
-fn dependencies(
-    source: &SourceField<'_>,
-    id: &MarathonId,
-    inherited: &[MarathonId],
-) -> Vec<MarathonId> {
-    let own = source.get("dependencies").items().into_iter();
-    own.map(|item| id.resolve(&item))
-        .chain(inherited.iter().cloned())
-        .collect()
+/// Both `db` and `../db` name a sibling: Marathon's releases differ in what a dependency is relative to.
+fn dependencies<'a>(
+    source: &SourceField<'a>,
+    (group, id): (&MarathonId, &MarathonId),
+    inherited: &[Dependency<'a>],
+) -> Vec<Dependency<'a>> {
+    let own = source.get("dependencies").items().into_iter().map(|item| {
+        let goes_up = item.text().is_some_and(|text| text.starts_with(".."));
+        (if goes_up { id } else { group }.resolve(&item), item)
+    });
+    own.chain(inherited.iter().cloned()).collect()
 }

@@ -79,11 +79,27 @@ pub(super) fn convert(
 ) -> Option<(String, Option<String>)> {
     let zone = zone.text().and_then(|name| {
         let unknown = || zone.invalid(format!("{name:?} is not a time zone such as Europe/Berlin"));
-        cron::time_zone(&name).ok().or_else(unknown)
+        cron::time_zone(&iana_name(&name)).ok().or_else(unknown)
     });
     let converted = parse(&schedule.text()?, zone)
         .and_then(|interval| interval.schedule(schedule, annotations));
     converted.unwrap_or_else(|message| schedule.invalid(message))
+}
+
+/// Translates the names that only Java knows: its common abbreviations, and whole hours from GMT.
+fn iana_name(name: &str) -> String {
+    let hours = name
+        .strip_prefix("GMT")
+        .map(|rest| rest.trim_end_matches(":00"));
+    match (name, hours.and_then(|hours| hours.parse::<i8>().ok())) {
+        ("PST", _) => "America/Los_Angeles".to_owned(),
+        ("CST", _) => "America/Chicago".to_owned(),
+        ("IST", _) => "Asia/Kolkata".to_owned(),
+        ("JST", _) => "Asia/Tokyo".to_owned(),
+        // These zones have the opposite sign.
+        (_, Some(hours)) => format!("Etc/GMT{:+}", -i16::from(hours)),
+        (_, None) => name.to_owned(),
+    }
 }
 
 #[derive(Clone, Debug)]
