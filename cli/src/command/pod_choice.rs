@@ -106,7 +106,7 @@ impl TaskArg {
                     CliExitCode::Timeout
                 };
                 let why = Box::pin(reader.object(&object)).await.unwrap_or_default();
-                let text = format!("{} has no Pod that has started", self.task);
+                let text = format!("{} has no Pod that has started and still exists", self.task);
                 return Err(CliError::new(text).with_code(code).hint(why.join("\n  ")));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

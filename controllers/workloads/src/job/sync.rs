@@ -72,6 +72,22 @@ fn nonzero(count: i32) -> Option<i32> {
     Some(count).filter(|count| *count != 0)
 }
 
+/// Describes how a restarted container has failed, which is lost when its Pod is deleted.
+fn last_failure(pod: &Pod) -> Option<String> {
+    let status = pod.status.as_ref()?;
+    let lists = [&status.init_container_statuses, &status.container_statuses];
+    lists.into_iter().flatten().flatten().find_map(|one| {
+        let states = [&one.state, &one.last_state].into_iter().flatten();
+        let mut ends = states.filter_map(|state| state.terminated.as_ref());
+        let code = ends.next().filter(|end| end.exit_code != 0)?.exit_code;
+        Some(format!(
+            "container {} of pod {} exited with code {code}; the Pod is deleted with its logs, which restartPolicy: Never would keep",
+            one.name,
+            pod.name()
+        ))
+    })
+}
+
 fn as_count(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
@@ -83,6 +99,9 @@ impl<'a> JobSync<'a> {
         if outcome.is_some() {
             let active = self.progress.active.iter().copied();
             self.deleted = active.take(BATCH_MAX).collect();
+            if let Some(text) = self.deleted.iter().find_map(|pod| last_failure(pod)) {
+                self.plan.warn(self.job, "ContainerFailed", text);
+            }
         } else if !self.job.is_terminating() {
             self.plan.requeue_at = deadline;
             self.scale();

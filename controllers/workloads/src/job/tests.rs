@@ -187,7 +187,13 @@ fn restarts_count_against_the_limit() {
     let mut job = JobFixture::new(json!({ "backoffLimit": 2, "template": template }));
     job.settle();
     job.start_all();
-    job.pod("j-")["status"]["initContainerStatuses"] = json!([{ "restartCount": 2 }]);
+    job.pod("j-")["status"]["initContainerStatuses"] = json!([
+        { "name": "init", "restartCount": 2, "lastState": { "terminated": { "exitCode": 3 } } }
+    ]);
+    let pod = job.pod("j-").clone();
+    job.inner.put("pods", pod);
+    let events = job.inner.reconcile("j").events;
+    assert!(events[0].message.contains("exited with code 3"));
     job.settle();
     assert_eq!(job.conditions(), ["FailureTarget=BackoffLimitExceeded"]);
 }
