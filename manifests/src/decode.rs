@@ -36,6 +36,9 @@ use tree::YamlDiagnostic;
 /// work.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
+/// Maximum nodes that alias expansion may add to all documents of a file.
+const FILE_EXPANSION_MAX: usize = 1_000_000;
+
 /// The result of decoding a file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DecodedManifests {
@@ -131,8 +134,19 @@ impl std::error::Error for ManifestProblem {}
 #[must_use]
 pub fn decode(bytes: &[u8]) -> DecodedManifests {
     let mut decoded = DecodedManifests::default();
+    let mut expanded = 0;
     for part in split::split(&encoding::normalize(bytes)) {
-        decoded.add_raw_document(&part);
+        if expanded > FILE_EXPANSION_MAX {
+            decoded.problems.push(part.problem(YamlDiagnostic {
+                line: part.line,
+                message: format!(
+                    "aliases have added more than {FILE_EXPANSION_MAX} values; split the file here"
+                ),
+                ..YamlDiagnostic::default()
+            }));
+            break;
+        }
+        expanded += decoded.add_raw_document(&part);
     }
     decoded.reject_duplicates();
     decoded.problems.sort();
@@ -211,7 +225,8 @@ impl split::RawYamlDocument<'_> {
 }
 
 impl DecodedManifests {
-    fn add_raw_document(&mut self, part: &split::RawYamlDocument<'_>) {
+    /// Returns the number of nodes that aliases added.
+    fn add_raw_document(&mut self, part: &split::RawYamlDocument<'_>) -> usize {
         // The kind of an unparsable document is unknown, so redact values if it mentions a Secret
         // anywhere.
         let redact = part.text.windows(5).any(|word| word == b"ecret");
@@ -225,12 +240,12 @@ impl DecodedManifests {
             .into_iter()
             .map(|diagnostic| part.problem(diagnostic));
         self.problems.extend(problems);
-        if bad {
-            return;
+        if !bad {
+            for root in &read.roots {
+                self.expand_lists(part, root, None);
+            }
         }
-        for root in &read.roots {
-            self.expand_lists(part, root, None);
-        }
+        read.expanded
     }
 
     /// Expands a list into its items. As in the API, items of a typed list (`TaskList`) may omit

@@ -4,12 +4,18 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+/// A string of this length takes about as much memory as a node.
+const NODE_BYTES: usize = 64;
+
+/// Fields below a longer path get its line, because each of them would store a copy of the path.
+const RECORDED_PATH_BYTES_MAX: usize = 256;
+
 /// A value and the line on which it starts.
 #[derive(Clone, Debug)]
 pub(super) struct YamlNode {
     pub(super) line: usize,
     pub(super) kind: YamlNodeKind,
-    /// Number of nodes in the subtree, including this one.
+    /// Number of nodes in the subtree, including this one. A long string counts as several.
     pub(super) size: usize,
     /// Height of the subtree, including this node.
     pub(super) depth: usize,
@@ -37,7 +43,12 @@ impl YamlNode {
             YamlNodeKind::Map(entries) => entries.iter().map(|entry| &entry.node).collect(),
             YamlNodeKind::Scalar(_) => Vec::new(),
         };
-        let size = 1 + inner.iter().map(|node| node.size).sum::<usize>();
+        let text_bytes = match &kind {
+            YamlNodeKind::Seq(_) => 0,
+            YamlNodeKind::Map(entries) => entries.iter().map(|entry| entry.key.len()).sum(),
+            YamlNodeKind::Scalar(value) => value.as_str().map_or(0, str::len),
+        };
+        let size = 1 + text_bytes / NODE_BYTES + inner.iter().map(|node| node.size).sum::<usize>();
         let depth = 1 + inner.iter().map(|node| node.depth).max().unwrap_or(0);
         Self {
             line,
@@ -74,6 +85,9 @@ impl YamlNode {
 
     /// Records the line of every field and list item by its path.
     pub(super) fn record_lines(&self, path: &str, into: &mut BTreeMap<String, usize>) {
+        if path.len() > RECORDED_PATH_BYTES_MAX {
+            return;
+        }
         match &self.kind {
             YamlNodeKind::Scalar(_) => {}
             YamlNodeKind::Seq(items) => {

@@ -453,3 +453,21 @@ proptest! {
         prop_assert_eq!(&decoded.documents[0].object, &object, "{}", text);
     }
 }
+
+#[test]
+fn long_strings_and_many_documents_do_not_multiply_memory() {
+    let long = "x".repeat(64_000);
+    let document = |name: usize, aliases: usize| {
+        let copies = vec!["*a"; aliases].join(",");
+        format!("{}a: &a {long}\nb: [{copies}]\n", pool(&format!("p{name}")))
+    };
+    assert!(problems(&document(0, 50))[0].contains("aliases add more than"));
+    let file: String = (0..23).map(|name| document(name, 49)).collect();
+    let found = problems(&file);
+    assert_eq!(found.len(), 1);
+    assert!(found[0].starts_with("document 22,"), "{found:?}");
+
+    let wide = format!("{}{}: [1, 2, 3]\n", pool("p"), &long[..300]);
+    let lines = &decode(wide.as_bytes()).documents[0].lines;
+    assert_eq!(lines.keys().filter(|path| path.len() >= 300).count(), 1);
+}

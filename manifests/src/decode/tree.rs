@@ -30,6 +30,8 @@ pub(super) struct YamlDiagnostic {
 pub(super) struct ParsedYaml {
     pub(super) roots: Vec<YamlNode>,
     pub(super) diagnostics: Vec<YamlDiagnostic>,
+    /// Number of nodes that aliases added.
+    pub(super) expanded: usize,
 }
 
 /// Parses one document that starts at line `first_line` of its file. With `redact`, messages quote
@@ -75,7 +77,6 @@ struct YamlTreeBuilder<'a> {
     redact: bool,
     stack: Vec<OpenYamlCollection>,
     anchors: BTreeMap<usize, YamlNode>,
-    expanded: usize,
     parsed: ParsedYaml,
 }
 
@@ -357,9 +358,9 @@ impl YamlTreeBuilder<'_> {
             self.add(YamlNode::scalar(line, Value::Null));
             return Ok(());
         };
-        self.expanded += node.size;
+        self.parsed.expanded += node.size;
         let too_deep = self.stack.len() + node.depth > DEPTH_MAX;
-        if too_deep || self.expanded > EXPANSION_MAX {
+        if too_deep || self.parsed.expanded > EXPANSION_MAX {
             let message = format!(
                 "aliases add more than {EXPANSION_MAX} values or nest deeper than {DEPTH_MAX} levels"
             );
