@@ -41,7 +41,8 @@ impl TestCluster {
         .await
     }
 
-    /// Waits until the API reports every started agent as Ready.
+    /// Waits until the API reports every started agent as Ready, with its status. An Agent is Ready
+    /// from its creation, and the agent writes its address and capacity afterwards.
     ///
     /// # Errors
     /// Fails if an agent exits, or on timeout.
@@ -57,9 +58,10 @@ impl TestCluster {
                 READY_TIMEOUT,
                 async || {
                     process.ensure_alive()?;
-                    let phase = api.get(&name).await?.status.unwrap_or_default().phase;
-                    error::ensure(phase == AgentPhase::Ready, || {
-                        format!("{name} is {phase:?}")
+                    let status = api.get(&name).await?.status.unwrap_or_default();
+                    let (phase, address) = (status.phase, status.address);
+                    error::ensure(phase == AgentPhase::Ready && address.is_some(), || {
+                        format!("{name} is {phase:?}, with the address {address:?}")
                     })
                 },
             )
