@@ -62,10 +62,10 @@ impl RolloutBounds {
         }
     }
 
-    /// A DaemonSet wants no Pod on an agent that has become unreachable. As in Kubernetes, it may
-    /// delete an outdated one there, which still counts as available.
+    /// A DaemonSet wants no Pod on an agent that has become unreachable. As in Kubernetes, its
+    /// `desiredNumberScheduled` falls by one, and the unavailability is counted from that number.
     pub(super) fn observe_lost_agents(&mut self, count: usize) {
-        if self.kind == ScenarioKind::DaemonSet && self.surge > 0 {
+        if self.kind == ScenarioKind::DaemonSet {
             self.available_min = self.available_min.saturating_sub(count);
         }
     }
