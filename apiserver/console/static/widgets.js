@@ -1,0 +1,97 @@
+// Small elements that every page uses. style/widgets.css has their rules.
+
+import { h, text } from "./dom.js";
+import { age, dateTime } from "./format.js";
+
+/** @typedef {import("./dom.js").Child} Child */
+/** @typedef {"ok" | "warn" | "bad" | "info" | "neutral"} Tone */
+
+/** @type {[Tone, RegExp][]} */
+const TONES = [
+  ["bad", /Fail|Error|BackOff|Lost|Unreachable|NotReady|OOM|Exceeded|^Err|Invalid|Gone|Evicted/],
+  ["warn", /Pending|Waiting|Warning|Cordon|Drain|Disabled|Terminating|Disconnected|Suspend|Unknown/],
+  ["info", /Bound|Starting|Staging|Creating|Init|Progressing|Succeeded|Complete|Finished/],
+  ["ok", /^(Running|Ready|Active|Available|Connected|Healthy|Reserved)/],
+];
+
+/**
+ * A phase or state, coloured by its meaning unless `tone` is given.
+ * @param {string} label
+ * @param {Tone} [tone]
+ */
+export function badge(label, tone = TONES.find(([, words]) => words.test(label))?.[0]) {
+  return h("span", { class: `badge ${tone ?? "neutral"}` }, text(label));
+}
+
+/**
+ * A titled region of a page.
+ * @param {string} title
+ * @param {Child[]} children
+ */
+export function card(title, ...children) {
+  return h("section", { class: "card", "aria-label": title }, h("h2", null, title), ...children);
+}
+
+/**
+ * A horizontal bar, filled to `fraction` (0 to 1).
+ * @param {number} fraction
+ * @param {string} label its accessible name
+ * @param {Tone} [tone]
+ */
+export function bar(fraction, label, tone = "info") {
+  const value = Math.round(Math.min(Math.max(fraction || 0, 0), 1) * 100);
+  const props = { class: `bar ${tone}`, role: "meter", "aria-label": label, "aria-valuenow": value };
+  return h("div", props, h("div", { style: { width: `${value}%` } }));
+}
+
+/**
+ * A table that scrolls sideways when it is too wide.
+ * @param {string} label its accessible name
+ * @param {string[]} headings
+ * @param {Child[][]} rows
+ */
+export function table(label, headings, rows) {
+  const head = h("tr", null, headings.map((heading) => h("th", { scope: "col" }, heading)));
+  const body = rows.map((cells) => h("tr", null, cells.map((cell) => h("td", null, cell))));
+  return h("div", { class: "table-scroll", tabindex: 0 },
+    h("table", { "aria-label": label }, h("thead", null, head), h("tbody", null, body)));
+}
+
+/**
+ * The time since `timestamp`. {@link refreshAges} keeps it current.
+ * @param {string | null | undefined} timestamp
+ */
+export function since(timestamp) {
+  if (!timestamp) return null;
+  const props = { class: "age", datetime: timestamp, title: dateTime(timestamp) };
+  return h("time", props, age(timestamp));
+}
+
+/** Updates every element that {@link since} made. */
+export function refreshAges() {
+  for (const element of document.querySelectorAll("time.age")) {
+    const current = age(element.getAttribute("datetime"));
+    if (element.textContent !== current) element.textContent = current;
+  }
+}
+
+/**
+ * @param {string} title
+ * @param {Child[]} hint what to do next
+ */
+export function emptyState(title, ...hint) {
+  return h("div", { class: "empty" }, h("strong", null, text(title)), h("p", null, ...hint));
+}
+
+/**
+ * A failure with the server's message.
+ * @param {unknown} error
+ */
+export function errorState(error) {
+  const message = error instanceof Error ? error.message : error;
+  return h("div", { class: "notice bad", role: "alert" }, text(message));
+}
+
+export function loading() {
+  return h("div", { class: "empty loading", role: "status" }, "Loading…");
+}
