@@ -1,0 +1,55 @@
+// The responses of the subresources `why` and `whatif` (docs/api.md).
+
+/**
+ * `GET <object path>/why`, for any kind. It needs the permission to get the object.
+ * @typedef {object} Why
+ * @property {"stoa.dev/v1"} apiVersion
+ * @property {"Why"} kind
+ * @property {string} summary One line, e.g. `task/t is pending: needs 9 cpus`.
+ * @property {string[]} lines The details. Two leading spaces mark each level of nesting.
+ * @property {WhyReference[]} references The other objects that the summary and the lines name.
+ */
+
+/**
+ * @typedef {object} WhyReference
+ * @property {string} text The words that name the object, e.g. `pod/web-1` or `pool eng`.
+ * @property {string} group Empty for the core group.
+ * @property {string} version
+ * @property {string} resource The plural, e.g. `pods`.
+ * @property {string} [namespace]
+ * @property {string} name
+ */
+
+/**
+ * `GET /apis/stoa.dev/v1/resourcepools/NAME/whatif?weight=W`. It changes nothing.
+ * Errors: 400 for a bad weight, 403 with the missing permissions, 413 if the cluster is too large,
+ * 429 while the server is busy with other previews, 504 after the time limit.
+ * @typedef {object} WhatIf
+ * @property {"stoa.dev/v1"} apiVersion
+ * @property {"WhatIf"} kind
+ * @property {WhatIfPool[]} pools Sorted by name.
+ * @property {WhatIfTasks} started Tasks that run only with the new weight.
+ * @property {WhatIfTasks} preempted Tasks that are stopped only with the new weight.
+ */
+
+/**
+ * @typedef {object} WhatIfPool
+ * @property {string} name
+ * @property {WhatIfShare} before With the current weight.
+ * @property {WhatIfShare} after With the new weight.
+ */
+
+/**
+ * @typedef {object} WhatIfShare
+ * @property {number} weight
+ * @property {number} share The dominant share of the cluster, from 0 to 1.
+ * @property {number} entitlement The fair share by weight and demand, from 0 to 1.
+ */
+
+/**
+ * @typedef {object} WhatIfTasks
+ * @property {number} count
+ * @property {{namespace: string, name: string, pool: string, agent: string}[]} tasks The first 100.
+ */
+
+export {};
