@@ -1,0 +1,59 @@
+// The client of the API: requests, streams that reconnect, and the session that they use.
+
+import { ApiError, failure, get, KEY_NAME, noResponse, request, setKey } from "./api/request.js";
+import { retry } from "./api/stream.js";
+
+export { ApiError, get, onSessionChange, request } from "./api/request.js";
+export { onConnection, stream, streamText } from "./api/stream.js";
+
+/**
+ * @typedef {object} Session
+ * @property {string} name its name in `stoa console --list`
+ * @property {string} user
+ * @property {string} [impersonatedBy]
+ * @property {string} creationTimestamp
+ * @property {string} expirationTimestamp
+ */
+
+/**
+ * @typedef {object} SelfNamespaces
+ * @property {string[]} namespaces those in which the user may list something, sorted
+ * @property {boolean} allNamespaces whether the user may list tasks or Pods across namespaces
+ */
+
+const SESSION_PATH = "/console/session";
+
+/**
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<SelfNamespaces>}
+ */
+export function selfNamespaces(signal) {
+  return get("/apis/stoa.dev/v1/selfnamespaces", signal);
+}
+
+/**
+ * Returns this browser's session, or `null` if it has none. Waits while the server is unavailable.
+ * @returns {Promise<Session | null>}
+ */
+export async function session() {
+  if (!localStorage.getItem(KEY_NAME)) return null;
+  return await retry(null, () => get(SESSION_PATH)).catch((error) => {
+    if (error instanceof ApiError && error.code === 401) return null;
+    throw error;
+  });
+}
+
+/** @param {{code: string} | {token: string}} body a link's code, or a bearer token */
+export async function signIn(body) {
+  const init = { method: "POST", headers: { "content-type": "application/json" } };
+  const sent = fetch(SESSION_PATH, { ...init, body: JSON.stringify(body) });
+  const response = await sent.catch(() => noResponse(null));
+  if (!response.ok) throw await failure(response);
+  setKey((await response.json()).key);
+}
+
+/** Ends the session on the server. */
+export async function signOut() {
+  await request("DELETE", SESSION_PATH);
+  setKey(null);
+}

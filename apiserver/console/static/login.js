@@ -1,0 +1,64 @@
+// The sign-in page: redeems the code of a link, or takes a pasted token.
+
+import { session, signIn } from "./api.js";
+import { h, update } from "./dom.js";
+import { currentRoute } from "./router.js";
+import { errorState } from "./widgets.js";
+
+/**
+ * @param {{onSignedIn: () => void}} options when it is called, the URL is no longer `#/login`
+ * @param {AbortSignal} signal
+ */
+export function loginPage({ onSignedIn }, signal) {
+  const { segments, params } = currentRoute();
+  const isLoginRoute = segments[0] === "login";
+  const code = isLoginRoute ? params["code"] : undefined;
+  // The code must not stay in the address bar, or come back with the Back button.
+  if (isLoginRoute) history.replaceState(null, "", "#/");
+  const problem = h("div");
+  const token = h("input", { id: "token", type: "password", autocomplete: "off", required: true });
+
+  /** @param {Parameters<typeof signIn>[0]} credential */
+  async function attempt(credential) {
+    update(problem);
+    try {
+      await signIn(credential);
+    } catch (error) {
+      page.hidden = false;
+      update(problem, errorState(error));
+      // A link that is opened a second time must not look as if it had ended the session.
+      if ("code" in credential && (await session())) {
+        problem.append(h("p", null, h("a", { href: "./" }, "Continue with your current session")));
+      }
+      return;
+    }
+    if (!signal.aborted) onSignedIn();
+  }
+
+  const onsubmit = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    return attempt({ token: token.value.trim() });
+  };
+  const page = h(
+    "div",
+    { class: "login card stack", hidden: Boolean(code) },
+    h("h1", null, h("img", { src: "logo.svg", alt: "" }), "Sign in to Stoa"),
+    problem,
+    h("p", null, "Run ", h("code", null, "stoa console"), " for a link that signs you in."),
+    h(
+      "form",
+      { onsubmit },
+      h("label", { for: "token" }, "Token"),
+      h("div", { class: "row" }, token, h("button", { class: "primary" }, "Sign in")),
+    ),
+    h(
+      "p",
+      { class: "muted" },
+      "Or paste a bearer token, such as one from ",
+      h("code", null, "stoa auth token ACCOUNT"),
+      ".",
+    ),
+  );
+  if (code) void attempt({ code });
+  return page;
+}
