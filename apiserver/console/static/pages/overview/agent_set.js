@@ -1,0 +1,86 @@
+// The agents of the overview, in the order of their tiles, and how much of each is allocated.
+
+import { bytes, number } from "../../format.js";
+
+/** @typedef {"cpus" | "mem" | "gpus"} Resource */
+/** @typedef {{used: number, total: number}} Allocation memory is in bytes */
+/**
+ * @typedef {{name: string, state: import("../../types/views.js").AgentState, tasks: number}
+ *   & Record<Resource, Allocation>} Agent
+ */
+
+/** @type {[Resource, string][]} */
+export const RESOURCES = [
+  ["cpus", "CPU"],
+  ["mem", "Memory"],
+  ["gpus", "GPU"],
+];
+
+const MIB = 2 ** 20;
+
+/** Puts `a2` before `a10`. */
+const NATURAL_ORDER = new Intl.Collator("en", { numeric: true });
+
+export class AgentSet {
+  /** @type {Agent[]} */
+  sorted = [];
+  /** @type {Map<string, Agent>} */
+  #byName = new Map();
+
+  clear() {
+    this.sorted = [];
+    this.#byName.clear();
+  }
+
+  /** @param {import("../../types/views.js").AgentChanges} changes */
+  apply({ changed, removed }) {
+    for (const name of removed) this.#byName.delete(name);
+    for (const agent of changed.map(decode)) {
+      const known = this.#byName.get(agent.name);
+      if (known) Object.assign(known, agent);
+      else this.#byName.set(agent.name, agent);
+    }
+    if (removed.length === 0 && this.#byName.size === this.sorted.length) return;
+    this.sorted = [...this.#byName.values()].sort((a, b) => NATURAL_ORDER.compare(a.name, b.name));
+  }
+
+  /**
+   * Sums a resource over the agents that can be reached.
+   * @param {Resource} resource
+   * @returns {Allocation}
+   */
+  sum(resource) {
+    const sum = { used: 0, total: 0 };
+    for (const agent of this.sorted) {
+      if (agent.state === "Unreachable") continue;
+      sum.used += agent[resource].used;
+      sum.total += agent[resource].total;
+    }
+    return sum;
+  }
+}
+
+/**
+ * `3 of 8`, or `1.5 GiB of 16 GiB`.
+ * @param {Resource} resource
+ * @param {Allocation} allocation
+ */
+export function describeAllocation(resource, { used, total }) {
+  const format = resource === "mem" ? bytes : number;
+  return `${format(used)} of ${format(total)}`;
+}
+
+/**
+ * @param {import("../../types/views.js").AgentTile} tile
+ * @returns {Agent}
+ */
+function decode([name, state, tasks, cpusUsed, cpus, memUsed, mem, gpusUsed, gpus]) {
+  return {
+    name,
+    state,
+    tasks,
+    cpus: { used: cpusUsed, total: cpus },
+    mem: { used: memUsed * MIB, total: mem * MIB },
+    gpus: { used: gpusUsed, total: gpus },
+  };
+}

@@ -1,0 +1,82 @@
+// The overview's headline numbers.
+
+import { h } from "../../dom.js";
+import { number, percent } from "../../format.js";
+import { listLink } from "../../router.js";
+import { bar } from "../../widgets.js";
+import { describeAllocation, RESOURCES } from "./agent_set.js";
+
+/** @typedef {import("./agent_set.js").AgentSet} AgentSet */
+
+/**
+ * The numbers of the sections that are not withheld.
+ * @param {AgentSet | undefined} agents
+ * @param {Record<string, number> | undefined} tasks by state
+ * @param {string} namespace
+ */
+export function headline(agents, tasks, namespace) {
+  return [
+    agents && agentNumbers(agents),
+    tasks && taskNumbers(tasks, namespace),
+    agents && allocationNumbers(agents),
+  ];
+}
+
+/** @param {AgentSet} agents */
+function agentNumbers({ sorted }) {
+  const ready = sorted.filter(({ state }) => state === "Ready").length;
+  const lost = sorted.filter(({ state }) => state === "Unreachable").length;
+  const detail = [
+    `of ${number(sorted.length)}`,
+    lost > 0 && [" · ", h("span", { class: "alarm" }, `${number(lost)} unreachable`)],
+  ];
+  return stat("Agents ready", number(ready), detail, listLink("agents"));
+}
+
+/**
+ * @param {Record<string, number>} tasks
+ * @param {string} namespace
+ */
+function taskNumbers(tasks, namespace) {
+  /** @param {string[]} states */
+  const sum = (...states) => number(states.reduce((sum, state) => sum + (tasks[state] ?? 0), 0));
+  /** @param {string} state */
+  const list = (state) => listLink("tasks", { namespace, fieldSelector: `status.state=${state}` });
+  const ended = `${sum("Finished")} finished · ${sum("Failed")} failed`;
+  return [
+    stat("Tasks running", sum("Running"), ended, list("Running")),
+    stat(
+      "Tasks waiting",
+      sum("Pending"),
+      `${sum("Staging", "Starting")} starting`,
+      list("Pending"),
+    ),
+  ];
+}
+
+/** @param {AgentSet} agents */
+function allocationNumbers(agents) {
+  return RESOURCES.map(([resource, label]) => {
+    const sum = agents.sum(resource);
+    if (sum.total === 0) return null;
+    const [title, fraction] = [`${label} allocated`, sum.used / sum.total];
+    const value = [percent(fraction), bar(fraction, title)];
+    return stat(title, value, describeAllocation(resource, sum));
+  });
+}
+
+/**
+ * @param {string} title
+ * @param {import("../../dom.js").Child} value
+ * @param {import("../../dom.js").Child} detail
+ * @param {string} [href]
+ */
+function stat(title, value, detail, href) {
+  return h(
+    href ? "a" : "div",
+    { class: "card stat", key: title, href },
+    h("div", { class: "muted" }, title),
+    h("div", { class: "stat-value" }, value),
+    h("div", { class: "muted" }, detail),
+  );
+}
