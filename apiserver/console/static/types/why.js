@@ -43,7 +43,7 @@
  * @typedef {object} WhatIfShare
  * @property {number} weight
  * @property {number} share The dominant share of the cluster, from 0 to 1.
- * @property {number} entitlement The fair share by weight and demand, from 0 to 1.
+ * @property {number} fairShare Its part, by weight, of the resources in use, capped by its demand.
  */
 
 /**

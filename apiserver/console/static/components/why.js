@@ -1,0 +1,99 @@
+// The explanation of an object's state, as `stoa why` prints it, with links to what it names.
+
+import { ApiError, get } from "../api.js";
+import { h, text, update } from "../dom.js";
+import { objectLink } from "../router.js";
+import { errorState, loading } from "../widgets.js";
+
+/** @typedef {import("../types/why.js").Why} Why */
+/** @typedef {import("../types/why.js").WhyReference} WhyReference */
+
+/** The causes lie in other objects, which the page does not watch. */
+const INTERVAL_MS = 3000;
+
+/** The least time between two requests, however often the object changes. */
+const GAP_MS = 200;
+
+/** A slow explanation is requested less often: it takes at most a tenth of the time. */
+const IDLE_FACTOR = 9;
+
+/**
+ * @param {{path: string}} options the object's API path
+ * @param {AbortSignal} signal
+ * @returns {HTMLElement & {refresh: () => void}} call `refresh` when the object changes
+ */
+export function whyPanel({ path }, signal) {
+  const panel = h("div", { class: "why" }, loading());
+  /** @type {Why | null} */
+  let why = null;
+  let [timer, notBefore, isLoading, isStale] = [0, 0, false, false];
+
+  async function load() {
+    if (document.hidden) return;
+    [isLoading, isStale] = [true, false];
+    const start = performance.now();
+    let failure = null;
+    try {
+      why = await get(`${path}/why`, signal);
+    } catch (error) {
+      failure = errorState(error);
+      // Through an outage the last explanation is still useful, but not once the object is gone.
+      if (error instanceof ApiError && [403, 404].includes(error.code)) why = null;
+    }
+    if (signal.aborted) return;
+    update(panel, failure, why && explanation(why));
+    const end = performance.now();
+    notBefore = end + (failure ? GAP_MS : Math.max(GAP_MS, IDLE_FACTOR * (end - start)));
+    isLoading = false;
+    schedule(isStale ? 0 : INTERVAL_MS);
+  }
+
+  /** @param {number} delay */
+  function schedule(delay) {
+    clearTimeout(timer);
+    timer = setTimeout(load, Math.max(delay, notBefore - performance.now()));
+  }
+
+  function refresh() {
+    isStale = true;
+    if (!isLoading && !signal.aborted) schedule(0);
+  }
+
+  document.addEventListener("visibilitychange", refresh, { signal });
+  signal.addEventListener("abort", () => clearTimeout(timer));
+  refresh();
+  return Object.assign(panel, { refresh });
+}
+
+/** @param {Why} why */
+function explanation({ summary, lines, references }) {
+  const items = lines.map((line) => {
+    const content = line.trimStart();
+    const style = { "--depth": (line.length - content.length) / 2 };
+    if (content.startsWith("log: ")) return h("li", { class: "mono", style }, text(content));
+    return h("li", { style }, linked(content, references));
+  });
+  return [
+    h("p", { class: "why-summary" }, linked(summary, references)),
+    items.length > 0 && h("ul", null, items),
+  ];
+}
+
+/**
+ * Turns the words that name an object into links, and text in backquotes into code.
+ * @param {string} line
+ * @param {WhyReference[]} references
+ */
+function linked(line, references) {
+  const byText = new Map(references.map((reference) => [reference.text, reference]));
+  const names = [...byText.keys()].map((words) => words.replace(/[^\w ]/g, "\\$&"));
+  const name = `(?<![\\w./-])(?:${names.join("|") || "(?!)"})(?![\\w./-])`;
+  // The captured separators are the odd parts.
+  return line.split(new RegExp(`(\`[^\`]+\`|${name})`)).map((part, index) => {
+    if (index % 2 === 0) return part && text(part);
+    const to = byText.get(part);
+    if (!to) return h("code", null, text(part.slice(1, -1)));
+    const type = to.group ? `${to.resource}.${to.group}` : to.resource;
+    return h("a", { href: objectLink(type, to.namespace, to.name) }, text(part));
+  });
+}
