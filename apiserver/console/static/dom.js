@@ -102,7 +102,10 @@ function fill(element, props, children) {
     } else {
       const setting = value === true ? "" : String(value);
       const isLabel = name === "title" || name === "aria-label";
-      element.setAttribute(name === "key" ? "data-key" : name, isLabel ? visible(setting) : setting);
+      element.setAttribute(
+        name === "key" ? "data-key" : name,
+        isLabel ? visible(setting) : setting,
+      );
     }
   }
   for (const node of nodes(children)) element.append(node);
@@ -166,6 +169,7 @@ function patch(old, wanted) {
     if (name === "style") old.style.cssText = value;
     else old.setAttribute(name, value);
   }
+  if (old instanceof HTMLInputElement) old.checked = old.defaultChecked;
   for (const [type, listener] of listeners.get(old) ?? []) old.removeEventListener(type, listener);
   listeners.delete(old);
   for (const [type, listener] of listeners.get(wanted) ?? []) listen(old, type, listener);

@@ -2,8 +2,21 @@
 
 /** @type {Record<string, number>} */
 const SUFFIXES = {
-  n: 1e-9, u: 1e-6, m: 1e-3, k: 1e3, M: 1e6, G: 1e9, T: 1e12, P: 1e15, E: 1e18,
-  Ki: 2 ** 10, Mi: 2 ** 20, Gi: 2 ** 30, Ti: 2 ** 40, Pi: 2 ** 50, Ei: 2 ** 60,
+  n: 1e-9,
+  u: 1e-6,
+  m: 1e-3,
+  k: 1e3,
+  M: 1e6,
+  G: 1e9,
+  T: 1e12,
+  P: 1e15,
+  E: 1e18,
+  Ki: 2 ** 10,
+  Mi: 2 ** 20,
+  Gi: 2 ** 30,
+  Ti: 2 ** 40,
+  Pi: 2 ** 50,
+  Ei: 2 ** 60,
 };
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 const WHOLE = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
@@ -60,8 +73,8 @@ export function percent(fraction) {
 export function quantity(resource, value) {
   const amount = parseQuantity(value);
   if (Number.isNaN(amount)) return String(value);
-  if (resource === "cpu") return count(amount, "core");
-  return /^(memory|disk|(ephemeral-)?storage|hugepages-.*)$/.test(resource)
+  if (resource === "cpu" || resource === "cpus") return count(amount, "core");
+  return /^(mem|memory|disk|(ephemeral-)?storage|hugepages-.*)$/.test(resource)
     ? bytes(amount)
     : number(amount);
 }
@@ -92,5 +105,8 @@ export function age(timestamp, now = Date.now()) {
  * @param {string | number} timestamp RFC 3339, or milliseconds since the epoch
  */
 export function dateTime(timestamp) {
-  return new Date(timestamp).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+  return new Date(timestamp).toLocaleString(undefined, {
+    dateStyle: "medium",
+    timeStyle: "medium",
+  });
 }

@@ -75,6 +75,25 @@ export function replaceParams(changes) {
   history.replaceState(null, "", linkWith(changes));
 }
 
+/**
+ * Goes to the current page with some parameters changed.
+ * @param {Params} changes
+ */
+export function navigateWith(changes) {
+  location.hash = linkWith(changes);
+}
+
+/**
+ * Calls `listener` with the URL's parameters now, and again when they change.
+ * @param {AbortSignal} signal
+ * @param {(params: Record<string, string>) => void} listener
+ */
+export function followParams(signal, listener) {
+  const notify = () => listener(currentRoute().params);
+  addEventListener("hashchange", notify, { signal });
+  notify();
+}
+
 /** @param {string} segment */
 function decode(segment) {
   try {

@@ -8,10 +8,16 @@ import { age, dateTime } from "./format.js";
 
 /** @type {[Tone, RegExp][]} */
 const TONES = [
-  ["bad", /Fail|Error|BackOff|Lost|Unreachable|NotReady|OOM|Exceeded|^Err|Invalid|Gone|Evicted/],
-  ["warn", /Pending|Waiting|Warning|Cordon|Drain|Disabled|Terminating|Disconnected|Suspend|Unknown/],
-  ["info", /Bound|Starting|Staging|Creating|Init|Progressing|Succeeded|Complete|Finished/],
-  ["ok", /^(Running|Ready|Active|Available|Connected|Healthy|Reserved)/],
+  [
+    "bad",
+    /Fail|Error|BackOff|Lost|Dropped|Unreachable|NotReady|OOM|Exceeded|^Err|Invalid|Gone|Evicted/,
+  ],
+  [
+    "warn",
+    /Pending|Waiting|Warning|Cordon|Drain|Disabled|Terminating|Killing|Disconnected|Suspend|Unknown/,
+  ],
+  ["info", /Starting|Staging|Creating|Init|Progressing|Succeeded|Complete|Finished/],
+  ["ok", /^(Running|Ready|Active|Available|Connected|Bound)/],
 ];
 
 /**
@@ -40,7 +46,12 @@ export function card(title, ...children) {
  */
 export function bar(fraction, label, tone = "info") {
   const value = Math.round(Math.min(Math.max(fraction || 0, 0), 1) * 100);
-  const props = { class: `bar ${tone}`, role: "meter", "aria-label": label, "aria-valuenow": value };
+  const props = {
+    class: `bar ${tone}`,
+    role: "meter",
+    "aria-label": label,
+    "aria-valuenow": value,
+  };
   return h("div", props, h("div", { style: { width: `${value}%` } }));
 }
 
@@ -51,10 +62,23 @@ export function bar(fraction, label, tone = "info") {
  * @param {Child[][]} rows
  */
 export function table(label, headings, rows) {
-  const head = h("tr", null, headings.map((heading) => h("th", { scope: "col" }, heading)));
-  const body = rows.map((cells) => h("tr", null, cells.map((cell) => h("td", null, cell))));
-  return h("div", { class: "table-scroll", tabindex: 0 },
-    h("table", { "aria-label": label }, h("thead", null, head), h("tbody", null, body)));
+  const head = h(
+    "tr",
+    null,
+    headings.map((heading) => h("th", { scope: "col" }, heading)),
+  );
+  const body = rows.map((cells) =>
+    h(
+      "tr",
+      null,
+      cells.map((cell) => h("td", null, cell)),
+    ),
+  );
+  return h(
+    "div",
+    { class: "table-scroll", tabindex: 0 },
+    h("table", { "aria-label": label }, h("thead", null, head), h("tbody", null, body)),
+  );
 }
 
 /**
@@ -94,4 +118,57 @@ export function errorState(error) {
 
 export function loading() {
   return h("div", { class: "empty loading", role: "status" }, "Loading…");
+}
+
+/**
+ * A message in a coloured box.
+ * @param {Tone} tone
+ * @param {Child[]} children
+ */
+export function notice(tone, ...children) {
+  return h("div", { class: `notice ${tone}`, role: "status" }, ...children);
+}
+
+/**
+ * @param {string} label
+ * @param {(event: Event) => unknown} onclick
+ * @param {import("./dom.js").Props} [props]
+ */
+export function button(label, onclick, props) {
+  return h("button", { type: "button", onclick, ...props }, label);
+}
+
+/**
+ * A labelled drop-down list.
+ * @param {string} label
+ * @param {string[][]} options the value of each, and its text if that differs
+ * @param {string} selected
+ * @param {(value: string) => void} onChange
+ */
+export function select(label, options, selected, onChange) {
+  const onchange = (/** @type {Event} */ { target }) => {
+    if (target instanceof HTMLSelectElement) onChange(target.value);
+  };
+  // The key makes `update` replace an option, since the attribute alone does not select it again.
+  const items = options.map(([value, name = value]) =>
+    h(
+      "option",
+      { value, selected: value === selected, key: `${value}:${value === selected}` },
+      name,
+    ),
+  );
+  const list = h("select", { onchange, "aria-label": label }, items);
+  return h("label", { key: label }, h("span", { class: "muted" }, label), list);
+}
+
+/**
+ * @param {string} label
+ * @param {boolean} checked
+ * @param {(checked: boolean) => void} onChange
+ */
+export function checkbox(label, checked, onChange) {
+  const onchange = (/** @type {Event} */ { target }) => {
+    if (target instanceof HTMLInputElement) onChange(target.checked);
+  };
+  return h("label", { key: label }, h("input", { type: "checkbox", checked, onchange }), label);
 }

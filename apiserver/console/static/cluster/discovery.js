@@ -1,0 +1,100 @@
+// The resource types that the server has, and their paths.
+
+import { request } from "../api.js";
+
+/**
+ * @typedef {object} ResourceType
+ * @property {string} id `plural.group`, or the plural alone in the core group
+ * @property {string} group
+ * @property {string} apiVersion
+ * @property {string} plural
+ * @property {string} kind
+ * @property {boolean} namespaced
+ * @property {string[]} verbs
+ * @property {string[]} subresources
+ * @property {string[]} names in lower case, all that the CLI accepts
+ */
+
+const AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+/** Core types come first, then Stoa's, and in each group the preferred version. */
+let known = /** @type {ResourceType[]} */ ([]);
+
+/** Reads the types from the server again. */
+export async function discover() {
+  const read = (/** @type {string} */ path) => request("GET", path, { accept: AGGREGATED });
+  const groups = (await Promise.all([read("/api"), read("/apis")])).flatMap((list) => list.items);
+  const rank = (/** @type {ResourceType} */ { group }) => ["stoa.dev", ""].indexOf(group);
+  known = groups.flatMap(typesOfGroup).sort((a, b) => rank(b) - rank(a));
+  return known;
+}
+
+/**
+ * Finds a type by a name such as `tasks` or `Deployment.apps`.
+ * @param {string} name
+ */
+export function findType(name) {
+  const [first = "", ...rest] = name.toLowerCase().split(".");
+  const group = rest.join(".");
+  return find((type) => type.names.includes(first) && (!group || type.group === group));
+}
+
+/** @param {{apiVersion: string, kind: string}} object */
+export function typeOf({ apiVersion, kind }) {
+  return find((type) => type.apiVersion === apiVersion && type.kind === kind);
+}
+
+/**
+ * The shortest name by which {@link findType} finds this type.
+ * @param {ResourceType} type
+ */
+export function shortName(type) {
+  return known.find(({ names }) => names.includes(type.plural))?.id === type.id
+    ? type.plural
+    : type.id;
+}
+
+/**
+ * The path of a collection or, with a name, of an object.
+ * @param {ResourceType} type
+ * @param {string | undefined} namespace empty for all
+ * @param {string} [name]
+ */
+export function pathOf(type, namespace, name) {
+  const scope = type.namespaced && namespace ? ["namespaces", namespace] : [];
+  const segments = [...scope, type.plural, ...(name ? [name] : [])];
+  // The browser would resolve these, and request another path.
+  if (segments.some((segment) => /^\.\.?$/.test(segment))) {
+    throw new Error('"." and ".." are not valid names');
+  }
+  const prefix = type.group ? "apis" : "api";
+  return `/${prefix}/${type.apiVersion}/${segments.map(encodeURIComponent).join("/")}`;
+}
+
+/** @param {(type: ResourceType) => boolean} matches */
+async function find(matches) {
+  // The type may have been defined since the last discovery.
+  return known.find(matches) ?? (await discover()).find(matches);
+}
+
+/**
+ * @param {{metadata: {name?: string}, versions: {version: string, resources?: any[]}[]}} listed
+ * @returns {ResourceType[]}
+ */
+function typesOfGroup({ metadata: { name: group = "" }, versions }) {
+  return versions.flatMap(({ version, resources = [] }) =>
+    resources.map(
+      ({ resource, responseKind, scope, verbs, shortNames = [], subresources = [] }) => ({
+        id: group ? `${resource}.${group}` : resource,
+        group,
+        apiVersion: group ? `${group}/${version}` : version,
+        plural: resource,
+        kind: responseKind.kind,
+        namespaced: scope === "Namespaced",
+        verbs,
+        subresources: subresources.map((/** @type {any} */ one) => one.subresource),
+        names: [resource, responseKind.kind.toLowerCase(), ...shortNames],
+      }),
+    ),
+  );
+}

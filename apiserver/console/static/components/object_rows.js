@@ -1,0 +1,133 @@
+// The heading and the rows of a view's page.
+
+import { shortName } from "../cluster/discovery.js";
+import { h, text } from "../dom.js";
+import { icon } from "../icons.js";
+import { linkWith, objectLink } from "../router.js";
+import { badge, since } from "../widgets.js";
+
+/** @typedef {import("../types/views.js").ViewRow} ViewRow */
+/** @typedef {{name: string, cell: (row: ViewRow) => import("../dom.js").Child}} ShownColumn */
+
+/**
+ * @typedef {object} RowOptions
+ * @property {import("../cluster/discovery.js").ResourceType} type
+ * @property {boolean} showsNamespace
+ * @property {boolean} isWide whether to show the columns of `-o wide`
+ * @property {string} sortBy
+ * @property {string} order
+ */
+
+/** Columns of Stoa's kinds and of Pods that name another object, and that object's type. */
+const REFERENCES = new Map([
+  ["Agent", "agents"],
+  ["Node", "agents"],
+  ["Framework", "frameworks"],
+  ["Pool", "resourcepools"],
+]);
+
+/**
+ * @param {import("../types/views.js").ViewPage} page
+ * @param {RowOptions} options
+ */
+export function objectRows(page, options) {
+  const columns = shownColumns(page.columnDefinitions, options);
+  const row = (/** @type {ViewRow} */ one) =>
+    h(
+      "tr",
+      { key: one.object.metadata.uid },
+      columns.map(({ name, cell }) => h("td", { "data-column": name }, cell(one))),
+    );
+  return [
+    h(
+      "thead",
+      null,
+      h(
+        "tr",
+        null,
+        columns.map(({ name }) => heading(name, options)),
+      ),
+    ),
+    h("tbody", null, page.rows.map(row)),
+  ];
+}
+
+/**
+ * @param {import("../types/views.js").ViewColumn[]} definitions
+ * @param {RowOptions} options
+ * @returns {ShownColumn[]}
+ */
+function shownColumns(definitions, { type, showsNamespace, isWide }) {
+  const columns = definitions.flatMap((column, at) => {
+    const { name, priority } = column;
+    const isRepeated = definitions.findIndex((other) => other.name === name) < at;
+    // The generated name of an Event says nothing.
+    const isDetail = (priority > 0 && name !== "Node") || (type.kind === "Event" && at === 0);
+    if (isRepeated || (isDetail && !isWide)) return [];
+    return {
+      name,
+      cell: (/** @type {ViewRow} */ row) =>
+        at === 0 ? nameCell(type, row) : cell(type, column, row, at),
+    };
+  });
+  const namespace = (/** @type {ViewRow} */ row) => text(row.object.metadata.namespace);
+  return showsNamespace ? columns.toSpliced(1, 0, { name: "Namespace", cell: namespace }) : columns;
+}
+
+/**
+ * @param {string} name
+ * @param {RowOptions} options
+ */
+function heading(name, { sortBy, order }) {
+  const direction = name === sortBy && (order === "desc" ? "descending" : "ascending");
+  const href = linkWith({
+    sortBy: name,
+    order: direction === "ascending" ? "desc" : null,
+    page: null,
+  });
+  const props = { scope: "col", "aria-sort": direction };
+  return h("th", props, h("a", { href }, text(name), direction && icon(direction)));
+}
+
+/**
+ * @param {RowOptions["type"]} type
+ * @param {ViewRow} row
+ */
+function nameCell(type, { object: { metadata } }) {
+  const href = objectLink(shortName(type), metadata.namespace, metadata.name);
+  return [
+    h("a", { href }, text(metadata.name)),
+    metadata.deletionTimestamp && [" ", badge("Deleting", "warn")],
+  ].flat();
+}
+
+/**
+ * @param {RowOptions["type"]} type
+ * @param {import("../types/views.js").ViewColumn} column
+ * @param {ViewRow} row
+ * @param {number} at
+ */
+function cell(type, column, { cells, object: { metadata } }, at) {
+  const value = String(cells[at] ?? "");
+  if (value === "" || value === "<none>") return h("span", { class: "muted" }, "–");
+  if (column.type === "date" && Date.parse(value)) return since(value);
+  const isEvent = type.kind === "Event";
+  if (/^(State|Status|Phase)$/.test(column.name) || (isEvent && column.name === "Type"))
+    return badge(value);
+  const linked = (/** @type {string} */ target, /** @type {string} */ name) =>
+    h(
+      "a",
+      {
+        href: objectLink(
+          target,
+          target === "agents" || target === "resourcepools" ? null : metadata.namespace,
+          name,
+        ),
+      },
+      text(value),
+    );
+  const [kind = "", name = ""] = value.split("/");
+  if (isEvent && column.name === "Object" && name) return linked(kind, name);
+  const target = (type.group === "stoa.dev" || type.id === "pods") && REFERENCES.get(column.name);
+  return target ? linked(target, value) : text(value);
+}

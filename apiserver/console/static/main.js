@@ -1,0 +1,122 @@
+// Starts the console: signs in, builds the frame, and shows the page of the current URL.
+
+import { onSessionChange, selfNamespaces, session } from "./api.js";
+import { findType } from "./cluster/discovery.js";
+import { h, visible } from "./dom.js";
+import { restartable } from "./lifetime.js";
+import { loginPage } from "./login.js";
+import { applyPage } from "./pages/apply.js";
+import { kindsPage } from "./pages/kinds.js";
+import { listPage } from "./pages/list.js";
+import { objectPage } from "./pages/object.js";
+import { overviewPage } from "./pages/overview.js";
+import { currentRoute, replaceParams } from "./router.js";
+import { frame } from "./shell/frame.js";
+import { applyTheme } from "./shell/theme.js";
+import { button, emptyState, errorState, refreshAges } from "./widgets.js";
+
+/** @typedef {import("./api.js").SelfNamespaces} SelfNamespaces */
+
+const forever = new AbortController().signal;
+const nextSession = restartable(forever);
+
+applyTheme();
+setInterval(refreshAges, 1000);
+onSessionChange(start, forever);
+addEventListener("hashchange", () => currentRoute().segments[0] === "login" && start());
+start();
+
+/** Shows the sign-in page or the console, depending on the session. */
+async function start() {
+  const signal = nextSession();
+  try {
+    const user = currentRoute().segments[0] === "login" ? null : await session();
+    const access = user && (await selfNamespaces(signal));
+    if (signal.aborted) return;
+    if (user && access) return run(user, access, signal);
+    document.title = "Sign in · Stoa";
+    // Signing in changes the session, which calls this function again.
+    document.body.replaceChildren(h("main", null, loginPage({ onSignedIn: start }, signal)));
+  } catch (error) {
+    if (signal.aborted) return;
+    const card = h(
+      "main",
+      { class: "login card stack" },
+      errorState(error),
+      button("Try again", start),
+    );
+    document.body.replaceChildren(card);
+  }
+}
+
+/**
+ * @param {import("./api.js").Session} user
+ * @param {SelfNamespaces} access
+ * @param {AbortSignal} signal
+ */
+function run(user, access, signal) {
+  const { elements, main, setLocation } = frame({ user, access }, signal);
+  document.body.replaceChildren(...elements);
+  const nextPage = restartable(signal);
+  let shown = "";
+  const navigate = async (/** @type {Event | null} */ event) => {
+    const { segments, params } = currentRoute();
+    const namespace =
+      params.namespace || (access.allNamespaces ? "" : (access.namespaces[0] ?? ""));
+    // A page follows its other parameters itself.
+    const page = JSON.stringify([segments, namespace]);
+    if (page === shown) return;
+    shown = page;
+    const pageSignal = nextPage();
+    const built = await buildPage({ segments, namespace, access }, pageSignal).catch((error) =>
+      failedPage(errorState(error), button("Try again", start)),
+    );
+    if (pageSignal.aborted) return;
+    if (built.isScoped && namespace) replaceParams({ namespace });
+    setLocation({ section: built.section, namespace: built.isScoped ? namespace : null });
+    main.replaceChildren(built.element);
+    document.title = visible(`${main.querySelector("h1")?.textContent} · Stoa`);
+    // The namespace picker keeps the focus, so that the arrow keys can step through it.
+    if (event && !(document.activeElement instanceof HTMLSelectElement)) main.focus();
+    scrollTo(0, 0);
+  };
+  addEventListener("hashchange", navigate, { signal });
+  navigate(null);
+}
+
+/**
+ * `section` is the page's entry in the navigation. `isScoped` says that the namespace applies.
+ * @param {{segments: string[], namespace: string, access: SelfNamespaces}} route
+ * @param {AbortSignal} signal
+ * @returns {Promise<{element: HTMLElement, section: string, isScoped?: boolean}>}
+ */
+async function buildPage({ segments: [first = "", ...names], namespace, access }, signal) {
+  const scoped = (/** @type {HTMLElement} */ element) => ({
+    element,
+    section: first,
+    isScoped: true,
+  });
+  if (first === "") return scoped(overviewPage({ namespace }, signal));
+  if (first === "kinds") return scoped(await kindsPage({ namespace }));
+  if (first === "apply") return scoped(applyPage({ namespace }, signal));
+  const type = await findType(first);
+  signal.throwIfAborted();
+  const name = names.at(-1);
+  if (!type || names.length > 2 || (type.namespaced && names.length === 1)) {
+    const hint = h("a", { href: "#/kinds" }, "See the kinds of objects in this cluster");
+    return failedPage(emptyState("There is no such page", hint));
+  }
+  if (name === undefined) {
+    const element = listPage({ type, namespace }, signal);
+    return { element, section: type.id, isScoped: type.namespaced };
+  }
+  const own = (type.namespaced && names[0]) || "";
+  const scope = access.allNamespaces ? "" : namespace;
+  return { element: objectPage({ type, namespace: own, name, scope }, signal), section: type.id };
+}
+
+/** @param {HTMLElement[]} content */
+function failedPage(...content) {
+  const element = h("div", { class: "stack" }, h("h1", null, "Cannot show this page"), content);
+  return { element, section: "none", isScoped: false };
+}

@@ -1,0 +1,187 @@
+// The cards of the summary that only some objects have.
+
+import { watchObjects } from "../cluster/watch.js";
+import { h, text, update } from "../dom.js";
+import { linkWith, objectLink, referenceLink } from "../router.js";
+import { badge, button, card, emptyState, errorState, loading, since, table } from "../widgets.js";
+import { amounts } from "./facts.js";
+
+/** @typedef {import("../types/objects.js").ApiObject} ApiObject */
+/** @typedef {import("../types/objects.js").Condition} Condition */
+
+const ENDPOINTS_MAX = 100;
+
+/** Conditions for which `True` is the bad state. */
+const ADVERSE = /Pressure|Fail|Stalled|Unavailable|Disruption/;
+
+/**
+ * A custom resource may have anything in this field.
+ * @param {ApiObject} object
+ * @returns {Condition[]}
+ */
+export function conditionsOf({ status }) {
+  const all = Array.isArray(status?.conditions) ? status.conditions : [];
+  return all.filter((/** @type {Condition} */ one) => typeof one?.type === "string");
+}
+
+/** @param {ApiObject} object */
+export function conditionsCard(object) {
+  const rows = conditionsOf(object).map(({ type, status, reason, message, lastTransitionTime }) => {
+    const good = ADVERSE.test(type) ? "False" : "True";
+    const state = badge(status, status === good ? "ok" : "warn");
+    return [
+      text(type),
+      state,
+      since(lastTransitionTime),
+      text([reason, message].filter(Boolean).join(": ")),
+    ];
+  });
+  return (
+    rows.length > 0 &&
+    card("Conditions", table("Conditions", ["Type", "Status", "For", "Reason"], rows))
+  );
+}
+
+/**
+ * The containers of a task or a Pod, or those of a workload's template.
+ * @param {import("../cluster/discovery.js").ResourceType} type
+ * @param {ApiObject} object
+ */
+export function containersCard({ group }, { spec, status }) {
+  if (!["", "apps", "batch", "stoa.dev"].includes(group)) return null;
+  const template = (spec?.jobTemplate?.spec ?? spec)?.template?.spec;
+  const { initContainers = [], containers = [] } = template ?? spec ?? {};
+  const statuses = [
+    status?.containers,
+    status?.containerStatuses,
+    status?.initContainerStatuses,
+  ].flat();
+  const rows = [...initContainers, ...containers].map(({ name, image, resources }) => {
+    const cells = [
+      text(name),
+      text(image || "–"),
+      h("div", { class: "row" }, amounts(resources?.requests)),
+    ];
+    if (template) return cells;
+    const { state = {}, restartCount = 0 } = statuses.find((one) => one?.name === name) ?? {};
+    const label = state.running
+      ? "Running"
+      : ((state.waiting ?? state.terminated)?.reason ?? "Waiting");
+    return [...cells, badge(label), restartCount];
+  });
+  const headings = ["Name", "Image", "Requests", ...(template ? [] : ["State", "Restarts"])];
+  return rows.length > 0 && card("Containers", table("Containers", headings, rows));
+}
+
+/** @param {ApiObject} agent */
+export function drainCard(agent) {
+  const { drain, unschedulable } = agent.spec ?? {};
+  if (!drain || !unschedulable) return null;
+  // Until the controller starts this drain, the condition is left over from an earlier one.
+  const condition = drain.since && conditionsOf(agent).find(({ type }) => type === "Drained");
+  const isDone = condition?.status === "True";
+  const progress = isDone
+    ? "No task is left. Uncordon the agent to use it again."
+    : (condition?.message ?? "The drain has not started.");
+  const terms = [
+    drain.reason && `Reason: ${drain.reason}`,
+    `Deadline: ${drain.deadline ?? "none"}`,
+  ];
+  return card(
+    "Drain",
+    h(
+      "p",
+      { class: "state", role: "status" },
+      badge(isDone ? "Drained" : "Draining", isDone ? "ok" : "warn"),
+      " ",
+      text(progress),
+    ),
+    h(
+      "p",
+      { class: "muted" },
+      text(terms.filter(Boolean).join(" · ")),
+      !isDone && [" · ", h("a", { href: linkWith({ tab: "tasks" }) }, "See its tasks")],
+    ),
+  );
+}
+
+/**
+ * @param {ApiObject} service
+ * @param {AbortSignal} signal
+ */
+export function endpointsCard({ metadata: { namespace, name } }, signal) {
+  const content = h("div", null, loading());
+  const row = (
+    /** @type {any} */ { addresses, conditions, targetRef, nodeName },
+    /** @type {any[]} */ ports,
+  ) => [
+    text(addresses.join(", ")),
+    text(ports.map(({ port, protocol }) => `${port}/${protocol}`).join(", ")),
+    badge(conditions?.ready === false ? "NotReady" : "Ready"),
+    targetRef && h("a", { href: referenceLink({ namespace, ...targetRef }) }, text(targetRef.name)),
+    nodeName && h("a", { href: objectLink("agents", null, nodeName) }, text(nodeName)),
+  ];
+  const show = (/** @type {{endpoints?: any[], ports?: any[]}[]} */ slices) => {
+    const all = slices.flatMap(({ endpoints, ports }) =>
+      (endpoints ?? []).map((one) => ({ one, ports })),
+    );
+    const rows = all.slice(0, ENDPOINTS_MAX).map(({ one, ports }) => row(one, ports ?? []));
+    if (rows.length === 0)
+      return update(
+        content,
+        emptyState("No endpoints", "No running Pod or task matches the Service."),
+      );
+    update(
+      content,
+      table("Endpoints", ["Address", "Ports", "State", "Target", "Agent"], rows),
+      all.length > rows.length &&
+        h("p", { class: "muted" }, `The first ${rows.length} of ${all.length}.`),
+    );
+  };
+  const path = `/apis/discovery.k8s.io/v1/namespaces/${namespace}/endpointslices`;
+  const labelSelector = `kubernetes.io/service-name=${name}`;
+  watchObjects(path, { labelSelector }, signal, show, (error) =>
+    update(content, errorState(error)),
+  );
+  return card("Endpoints", content);
+}
+
+/**
+ * The keys and values of a ConfigMap or a Secret.
+ * @param {import("../types/objects.js").LiveObject} live
+ * @param {AbortSignal} signal
+ */
+export function dataCard(live, signal) {
+  const isSecret = live.type.id === "secrets";
+  let isHidden = isSecret;
+  const content = h("div", { class: "stack" });
+  const toggle = () => {
+    isHidden = !isHidden;
+    render();
+  };
+  const shown = (/** @type {string} */ value) => {
+    if (isHidden) return "••••••••";
+    return isSecret
+      ? new TextDecoder().decode(Uint8Array.from(atob(value), (c) => c.charCodeAt(0)))
+      : value;
+  };
+  const render = () => {
+    const entries = Object.entries(/** @type {any} */ (live.object).data ?? {});
+    update(
+      content,
+      entries.length === 0
+        ? emptyState("No keys")
+        : isSecret && h("div", null, button(isHidden ? "Show values" : "Hide values", toggle)),
+      entries.map(([key, value]) =>
+        h(
+          "div",
+          null,
+          h("h3", null, text(key)),
+          h("pre", { class: "code value", tabindex: 0 }, text(shown(value))),
+        ),
+      ),
+    );
+  };
+  live.follow(signal, render);
+  return card("Data", content);
+}

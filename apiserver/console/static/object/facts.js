@@ -1,0 +1,221 @@
+// The state of an object, and the fields that its summary shows.
+
+import { isMap, LAST_APPLIED } from "../cluster/merge.js";
+import { podSelector, ROLLOUT_TYPES, rolloutProgress } from "../cluster/rollout.js";
+import { h, text } from "../dom.js";
+import { dateTime, percent, quantity } from "../format.js";
+import { listLink, objectLink, referenceLink } from "../router.js";
+import { badge, since } from "../widgets.js";
+
+/** @typedef {import("../types/objects.js").ApiObject} ApiObject */
+/** @typedef {import("../cluster/discovery.js").ResourceType} ResourceType */
+/** @typedef {Record<string, import("../dom.js").Child>} Facts an empty one is not shown */
+
+/** What is worth seeing first, by type. @type {Record<string, (object: ApiObject) => Facts>} */
+const FACTS = {
+  "tasks.stoa.dev": ({ metadata: { namespace, name }, spec, status = {} }) => ({
+    Reason: plain([status.reason, status.message].filter(Boolean).join(": ")),
+    Pod: spec.pod && to("pods", namespace, name),
+    Framework: to("frameworks", namespace, spec.framework),
+    Pool: to("resourcepools", null, spec.pool),
+    Agent: to("agents", null, status.agent),
+    Command: spec.command && h("code", null, text(spec.command.map(shellWord).join(" "))),
+    Image: plain(spec.image),
+    Requests: amounts(spec.resources),
+    Limits: amounts(spec.limits),
+    Priority: plain(spec.priority),
+    Attempt: plain(status.attempt),
+    "Exit code": plain(status.exitCode),
+    Address: plain(status.address),
+  }),
+  pods: ({ metadata: { namespace, name }, spec, status = {} }) => ({
+    Reason: plain([status.reason, status.message].filter(Boolean).join(": ")),
+    Task: to("tasks", namespace, name),
+    Agent: to("agents", null, spec.nodeName),
+    Address: plain(status.podIP),
+    "Service account": to("serviceaccounts", namespace, spec.serviceAccountName),
+    "Restart policy": plain(spec.restartPolicy),
+    "QoS class": plain(status.qosClass),
+  }),
+  "agents.stoa.dev": ({ spec = {}, status = {} }) => ({
+    Address: plain(status.address),
+    Allocatable: amounts(status.allocatable),
+    Attributes: pairs(spec.attributes),
+    Host: plain(Object.values(status.host ?? {}).join(", ")),
+    Version: plain(status.version),
+  }),
+  "resourcepools.stoa.dev": ({ spec = {}, status = {} }) => ({
+    ...scalars(spec),
+    Guarantee: amounts(spec.quota?.guarantees),
+    Limit: amounts(spec.quota?.limits),
+    Allocated: amounts(status.allocated),
+    Share: percent(Number(status.dominantShare ?? 0)),
+    Tasks: taskCounts(status),
+  }),
+  "frameworks.stoa.dev": ({ spec = {}, status = {} }) => ({
+    ...scalars(spec),
+    Pool: to("resourcepools", null, spec.pool),
+    Allocated: amounts(status.used),
+    Tasks: taskCounts(status),
+  }),
+  "reservations.stoa.dev": ({ spec, status = {} }) => ({
+    ...scalars(spec),
+    Pool: to("resourcepools", null, spec.pool),
+    Resources: amounts(spec.resources),
+    Agents: status.agents?.map((/** @type {string} */ agent) => to("agents", null, agent)),
+  }),
+  "offers.stoa.dev": ({ metadata, spec }) => ({
+    ...scalars(spec),
+    Framework: to("frameworks", metadata.namespace, spec.framework),
+    Pool: to("resourcepools", null, spec.pool),
+    Agent: to("agents", null, spec.agent),
+    Resources: amounts(spec.resources),
+  }),
+  services: ({ spec }) => ({
+    Type: plain(spec.type),
+    Address: plain(spec.externalName ?? spec.clusterIP),
+    Ports: spec.ports?.map((/** @type {any} */ one) =>
+      chip(`${one.port}/${one.protocol} → ${one.targetPort}`),
+    ),
+    Selector: pairs(spec.selector),
+  }),
+};
+
+/**
+ * @param {ResourceType} type
+ * @param {ApiObject} object
+ */
+export function stateBadges(type, object) {
+  const { metadata, spec, status } = object;
+  /** @type {any[]} */
+  const conditions = Array.isArray(status?.conditions) ? status.conditions : [];
+  const reached = conditions.find(
+    (one) => one?.status === "True" && /^(Complete|Failed|Ready)$/.test(one.type),
+  );
+  const state = ROLLOUT_TYPES.includes(type.id)
+    ? rolloutProgress(object).state
+    : (status?.state ?? status?.phase ?? reached?.type);
+  const states = [
+    state,
+    spec?.unschedulable && "Cordoned",
+    spec?.suspend && "Suspended",
+    metadata.deletionTimestamp && "Terminating",
+  ];
+  return [...new Set(states)].map((one) => typeof one === "string" && badge(one));
+}
+
+/**
+ * The fields of an object as a description list.
+ * @param {ResourceType} type
+ * @param {ApiObject} object
+ */
+export function factList(type, object) {
+  const {
+    namespace,
+    labels = {},
+    annotations = {},
+    ownerReferences,
+    creationTimestamp,
+  } = object.metadata;
+  // The last applied configuration is long, and has a Secret's values.
+  const { [LAST_APPLIED]: _hidden, ...notes } = annotations;
+  const label = (/** @type {string} */ labelSelector) =>
+    h(
+      "a",
+      { class: "chip", href: listLink(type.id, { namespace, labelSelector }) },
+      text(labelSelector),
+    );
+  /** @type {Facts} */
+  const facts = {
+    ...(FACTS[type.id]?.(object) ?? otherFacts(type, object)),
+    Owners: ownerReferences?.map((owner) =>
+      h("a", { href: referenceLink({ ...owner, namespace }) }, text(`${owner.kind} ${owner.name}`)),
+    ),
+    Created: h("span", null, `${dateTime(creationTimestamp)} (`, since(creationTimestamp), " ago)"),
+    Labels: Object.entries(labels).map((pair) => label(pair.join("="))),
+    Annotations: pairs(notes),
+  };
+  const shown = Object.entries(facts).filter(([, value]) =>
+    Array.isArray(value) ? value.length > 0 : value,
+  );
+  return h(
+    "dl",
+    { class: "facts" },
+    shown.map(([name, value]) =>
+      h("div", { key: name }, h("dt", null, name), h("dd", null, value)),
+    ),
+  );
+}
+
+/** @param {Record<string, string> | undefined} resources */
+export function amounts(resources) {
+  return Object.entries(resources ?? {}).map(([name, value]) =>
+    chip(`${name}: ${quantity(name, value)}`),
+  );
+}
+
+/**
+ * @param {ResourceType} type
+ * @param {ApiObject} object
+ * @returns {Facts}
+ */
+function otherFacts(type, object) {
+  const { apiVersion: _version, kind: _kind, spec, status, ...rest } = object;
+  if (!ROLLOUT_TYPES.includes(type.id))
+    return { ...scalars(rest), ...scalars(status), ...scalars(spec) };
+  return {
+    Strategy: plain((spec.strategy ?? spec.updateStrategy)?.type),
+    Selector: chip(podSelector(object)),
+    ...scalars(spec),
+  };
+}
+
+/**
+ * The fields that are neither maps nor lists, with `minReadySeconds` as "Min ready seconds".
+ * @param {unknown} fields
+ * @returns {Facts}
+ */
+function scalars(fields) {
+  const entries = Object.entries(isMap(fields) ? fields : {}).filter(
+    ([, value]) => typeof value !== "object",
+  );
+  const words = (/** @type {string} */ key) =>
+    key
+      .replace(/(?<=[a-z])[A-Z](?=[a-z])/g, (letter) => ` ${letter.toLowerCase()}`)
+      .replace(/^./, (letter) => letter.toUpperCase());
+  return Object.fromEntries(entries.map(([key, value]) => [words(key), plain(value)]));
+}
+
+/**
+ * @param {string} type
+ * @param {string | null | undefined} namespace
+ * @param {string | undefined} name
+ */
+function to(type, namespace, name) {
+  return name && h("a", { href: objectLink(type, namespace, name) }, text(name));
+}
+
+/** @param {unknown} value */
+function plain(value) {
+  return value !== undefined && value !== "" && text(value);
+}
+
+/** @param {string} value */
+function chip(value) {
+  return h("span", { class: "chip" }, text(value));
+}
+
+/** @param {Record<string, string> | undefined} map */
+function pairs(map) {
+  return Object.entries(map ?? {}).map((pair) => chip(pair.join("=")));
+}
+
+/** @param {{running?: number, waiting?: number}} status */
+function taskCounts({ running = 0, waiting = 0 }) {
+  return `${running} running, ${waiting} waiting`;
+}
+
+/** @param {string} word */
+function shellWord(word) {
+  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+}

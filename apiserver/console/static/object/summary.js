@@ -1,0 +1,53 @@
+// The first tab of an object: why it is in its state, its fields, and its timeline.
+
+import { ROLLOUT_TYPES } from "../cluster/rollout.js";
+import { poolWeight } from "../components/pool_weight.js";
+import { whyPanel } from "../components/why.js";
+import { h, update } from "../dom.js";
+import { restartable } from "../lifetime.js";
+import { card } from "../widgets.js";
+import { conditionsCard, containersCard, dataCard, drainCard, endpointsCard } from "./cards.js";
+import { factList } from "./facts.js";
+import { rolloutCard } from "./rollout.js";
+import { timelineCard } from "./timeline.js";
+
+/**
+ * @param {import("../types/objects.js").LiveObject} live
+ * @param {AbortSignal} signal
+ */
+export function summaryTab(live, signal) {
+  const { type, path } = live;
+  const [progress, details] = [h("div", { class: "contents" }), h("div", { class: "contents" })];
+  const nextWhy = restartable(signal);
+  const why = whyPanel({ path }, nextWhy());
+  const whyCard = card("Why", why);
+
+  live.follow(signal, (object) => {
+    update(
+      progress,
+      ROLLOUT_TYPES.includes(type.id) && rolloutCard(object),
+      type.id === "agents.stoa.dev" && drainCard(object),
+    );
+    update(
+      details,
+      card("Details", factList(type, object)),
+      containersCard(type, object),
+      conditionsCard(object),
+    );
+    whyCard.hidden = live.isDeleted;
+    if (live.isDeleted) nextWhy();
+    else why.refresh();
+  });
+  const isPool = type.id === "resourcepools.stoa.dev";
+  const main = h(
+    "div",
+    { class: "stack" },
+    progress,
+    whyCard,
+    isPool && card("Weight", poolWeight({ pool: live.object.metadata.name }, signal)),
+    type.id === "services" && endpointsCard(live.object, signal),
+    (type.id === "secrets" || type.id === "configmaps") && dataCard(live, signal),
+    details,
+  );
+  return h("div", { class: "summary" }, main, timelineCard(live, signal));
+}

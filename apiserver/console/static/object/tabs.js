@@ -1,0 +1,127 @@
+// The tabs that an object's page has, by the object's type.
+
+import { discover, findType, shortName } from "../cluster/discovery.js";
+import { podSelector, ROLLOUT_TYPES } from "../cluster/rollout.js";
+import { fieldEquals } from "../cluster/watch.js";
+import { objectTable } from "../components/object_table.js";
+
+import { h, update } from "../dom.js";
+import { restartable } from "../lifetime.js";
+import { followParams, navigateWith } from "../router.js";
+import { errorState, select } from "../widgets.js";
+import { logsTab } from "./logs.js";
+import { revisionsTab } from "./rollout.js";
+import { summaryTab } from "./summary.js";
+import { eventSource } from "./timeline.js";
+import { yamlTab } from "./yaml.js";
+
+/** @typedef {import("../types/objects.js").LiveObject} LiveObject */
+/** @typedef {import("../components/object_table.js").TableOptions["only"]} Filter */
+/** @typedef {{id: string, title: string, build: (signal: AbortSignal) => HTMLElement | Promise<HTMLElement>}} Tab */
+
+const WITH_LOGS = ["tasks.stoa.dev", "pods"];
+
+/**
+ * @param {LiveObject} live
+ * @param {string} scope the namespace of the lists on the page of a cluster-scoped object
+ * @returns {Tab[]}
+ */
+export function tabsOf(live, scope) {
+  const { type, object } = live;
+  const { namespace } = object.metadata;
+  /** @type {(title: string, build: Tab["build"]) => Tab} */
+  const tab = (title, build) => ({ id: title.toLowerCase(), title, build });
+  /** @type {(title: string, within: string, only: Filter) => Tab} */
+  const list = (title, within, only) =>
+    tab(title, (signal) => tableOf(title, within, only, signal));
+  const events = eventSource(object);
+  const isCustom = type.group.includes(".") && !/(^|\.)(k8s\.io|stoa\.dev)$/.test(type.group);
+
+  return [
+    tab("Summary", (signal) => summaryTab(live, signal)),
+    related(live).map(([title, only]) => list(title, namespace ?? scope, only)),
+    isCustom ? tab("Children", (signal) => childrenTab(live, scope, signal)) : [],
+    ROLLOUT_TYPES.includes(type.id) ? tab("Revisions", (signal) => revisionsTab(live, signal)) : [],
+    WITH_LOGS.includes(type.id) ? tab("Logs", (signal) => logsTab(live, signal)) : [],
+
+    list("Events", events.namespace, events.selectors),
+    tab("YAML", (signal) => yamlTab(live, signal)),
+  ].flat();
+}
+
+/**
+ * The types of the objects that belong to this one, each with the filter that finds them.
+ * @param {LiveObject} live
+ * @returns {[string, Filter][]}
+ */
+function related({ type, object }) {
+  const { name, uid: owner } = object.metadata;
+  const naming = (/** @type {string} */ field) => ({ fieldSelector: fieldEquals(field, name) });
+  /** @type {(filter: Filter, ...titles: string[]) => [string, Filter][]} */
+  const each = (filter, ...titles) => titles.map((title) => [title, filter]);
+  const selected = () => ({ labelSelector: podSelector(object) });
+  switch (type.id) {
+    case "deployments.apps":
+      return [
+        ["Pods", selected()],
+        ["ReplicaSets", { owner }],
+      ];
+    case "statefulsets.apps":
+    case "daemonsets.apps":
+    case "replicasets.apps":
+    case "replicationcontrollers":
+    case "jobs.batch":
+      return [["Pods", { owner }]];
+    case "cronjobs.batch":
+      return [["Jobs", { owner }]];
+    case "services":
+      return podSelector(object) ? each(selected(), "Pods", "Tasks") : [];
+    case "taskgroups.stoa.dev":
+      return [["Tasks", { owner }]];
+    case "agents.stoa.dev":
+    case "nodes":
+      return each(naming("spec.agent"), "Tasks", "Offers", "Volumes");
+    case "frameworks.stoa.dev":
+      return each(naming("spec.framework"), "Tasks", "Offers");
+    case "resourcepools.stoa.dev":
+      return each(naming("spec.pool"), "Frameworks", "Reservations");
+    default:
+      return [];
+  }
+}
+
+/**
+ * @param {string} typeName
+ * @param {string} namespace
+ * @param {Filter} only
+ * @param {AbortSignal} signal
+ */
+async function tableOf(typeName, namespace, only, signal) {
+  const type = await findType(typeName);
+  if (!type) throw new Error(`The server has no type ${typeName}`);
+  return objectTable({ type, namespace, only }, signal);
+}
+
+/**
+ * An operator may create objects of any type, so the user chooses one.
+ * @param {LiveObject} live
+ * @param {string} scope
+ * @param {AbortSignal} signal
+ */
+async function childrenTab({ object: { metadata } }, scope, signal) {
+  const types = (await discover()).filter(({ verbs }) => verbs.includes("watch"));
+  const options = [...new Set(types.map(shortName))].sort().map((name) => [name]);
+  const [picker, table] = [h("div"), h("div")];
+  const nextTable = restartable(signal);
+  let shown = "";
+  followParams(signal, async ({ type = "pods" }) => {
+    if (type === shown) return;
+    shown = type;
+    const choose = (/** @type {string} */ chosen) =>
+      navigateWith({ type: chosen, sortBy: null, page: null });
+    update(picker, select("Type", options, type, choose));
+    const built = tableOf(type, metadata.namespace ?? scope, { owner: metadata.uid }, nextTable());
+    table.replaceChildren(await built.catch(errorState));
+  });
+  return h("div", { class: "stack" }, picker, table);
+}

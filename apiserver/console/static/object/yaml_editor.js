@@ -1,0 +1,103 @@
+// The editor of an object's YAML: edit, review the diff of a dry run, apply.
+
+import { reviewEdit, saveEdit } from "../cluster/edit.js";
+import { h, text, update } from "../dom.js";
+import { button, card, errorState, notice } from "../widgets.js";
+import { diffView } from "./diff.js";
+
+/** @typedef {import("../types/objects.js").LiveObject} LiveObject */
+/** @typedef {import("../cluster/edit.js").EditReview} EditReview */
+
+/**
+ * The latest unsaved edit. It outlives its page, so that following a link does not lose it.
+ * @type {{path: string, original: string, edited: string} | null}
+ */
+let draft = null;
+
+addEventListener("beforeunload", (event) => draft && event.preventDefault());
+
+/** @param {LiveObject} live */
+export function draftOf({ path }) {
+  return draft?.path === path ? draft : null;
+}
+
+/** @param {{live: LiveObject, original: string, onClose: (wasSaved: boolean) => void}} options */
+export function yamlEditor({ live, original, onClose }) {
+  const { path } = live;
+  const input = h("textarea", {
+    class: "code editor",
+    "aria-label": "YAML",
+    spellcheck: "false",
+    wrap: "off",
+    dir: "ltr",
+  });
+  input.value = draftOf(live)?.edited ?? original;
+  input.setSelectionRange(0, 0);
+  const result = h("div", { class: "stack", tabindex: -1 });
+  input.addEventListener("input", () => {
+    draft = { path, original, edited: input.value };
+    update(result);
+  });
+  const close = (/** @type {boolean} */ wasSaved) => {
+    if (draftOf(live)) draft = null;
+    onClose(wasSaved);
+  };
+  const show = (/** @type {HTMLElement} */ content) => {
+    result.replaceChildren(content);
+    result.focus();
+    result.scrollIntoView({ block: "nearest" });
+  };
+  const review = async () => {
+    const edited = input.value;
+    const shown = await reviewEdit(path, original, edited).then(
+      (one) => reviewCard(one, () => save(one)),
+      errorState,
+    );
+    // A review of an earlier text must not be applied.
+    if (input.value === edited) show(shown);
+  };
+  const save = (/** @type {EditReview} */ reviewed) =>
+    saveEdit(path, reviewed).then(
+      (isSaved) => (isSaved ? close(true) : review()),
+      (error) => show(errorState(error)),
+    );
+  const toolbar = h(
+    "div",
+    { class: "row pager" },
+    button("Review changes", review, { class: "primary" }),
+    button("Discard", () => close(false)),
+    h("span", { class: "muted" }, "Nothing changes until you have seen the diff."),
+  );
+  return h("div", { class: "stack" }, h("div", { class: "card objects" }, input, toolbar), result);
+}
+
+/**
+ * @param {EditReview} review
+ * @param {() => void} onApply
+ */
+function reviewCard({ before, after, conflicts, warnings }, onApply) {
+  const diff = diffView(before, after);
+  if (!diff) return notice("info", "Your edits change nothing in the stored object.");
+  const conflict = [
+    "Somebody else changed ",
+    text(conflicts.join(", ")),
+    " while you were editing. Your edits are kept. The diff compares them with the object as it is now.",
+  ];
+  const apply =
+    conflicts.length > 0
+      ? button("Overwrite their change", onApply, { class: "primary danger" })
+      : button("Apply changes", onApply, { class: "primary" });
+  return card(
+    "Review",
+    h(
+      "div",
+      { class: "stack" },
+      conflicts.length > 0
+        ? notice("warn", conflict)
+        : notice("ok", "The server accepted this in a dry run."),
+      warnings.map((warning) => notice("warn", text(warning))),
+      diff,
+      h("div", null, apply),
+    ),
+  );
+}

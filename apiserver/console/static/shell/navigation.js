@@ -1,0 +1,85 @@
+// The entries of the sidebar.
+
+import { h } from "../dom.js";
+import { icon } from "../icons.js";
+import { link } from "../router.js";
+
+/** @typedef {[id: string, title: string, icon: import("../icons.js").IconName]} Entry */
+
+/** An id is that of a resource type, or the path of a page. @type {[string, Entry[]][]} */
+const GROUPS = [
+  [
+    "",
+    [
+      ["", "Overview", "overview"],
+      ["events", "Events", "event"],
+    ],
+  ],
+  [
+    "Workloads",
+    [
+      ["tasks.stoa.dev", "Tasks", "task"],
+      ["pods", "Pods", "pod"],
+      ["deployments.apps", "Deployments", "deployment"],
+      ["statefulsets.apps", "StatefulSets", "stateful"],
+      ["daemonsets.apps", "DaemonSets", "daemon"],
+      ["replicasets.apps", "ReplicaSets", "replicas"],
+      ["jobs.batch", "Jobs", "job"],
+      ["cronjobs.batch", "CronJobs", "clock"],
+    ],
+  ],
+  [
+    "Scheduling",
+    [
+      ["agents.stoa.dev", "Agents", "agent"],
+      ["resourcepools.stoa.dev", "Pools", "pool"],
+      ["frameworks.stoa.dev", "Frameworks", "framework"],
+      ["reservations.stoa.dev", "Reservations", "reservation"],
+      ["offers.stoa.dev", "Offers", "offer"],
+    ],
+  ],
+  [
+    "Network",
+    [
+      ["services", "Services", "service"],
+      ["ingresses.networking.k8s.io", "Ingresses", "ingress"],
+    ],
+  ],
+  [
+    "More",
+    [
+      ["configmaps", "ConfigMaps", "file"],
+      ["secrets", "Secrets", "lock"],
+      ["kinds", "All kinds", "list"],
+    ],
+  ],
+];
+
+const TITLES = new Map(GROUPS.flatMap(([, entries]) => entries.map(([id, title]) => [id, title])));
+
+/**
+ * The title of a type's list: its plural, in the case of its kind.
+ * @param {import("../cluster/discovery.js").ResourceType} type
+ */
+export function pluralTitle({ id, plural, kind }) {
+  const letters = [...plural].map((letter, at) =>
+    kind[at]?.toLowerCase() === letter ? kind[at] : letter,
+  );
+  return TITLES.get(id) ?? letters.join("");
+}
+
+/**
+ * @param {string} section the id of the current entry
+ * @param {string} namespace
+ */
+export function navigation(section, namespace) {
+  const item = (/** @type {Entry} */ [id, title, symbol]) => {
+    const href = link([id.split(".")[0]], { namespace });
+    const props = { href, "aria-current": id === section && "page" };
+    return h("li", null, h("a", props, icon(symbol), title));
+  };
+  return GROUPS.map(([title, entries]) => [
+    title && h("p", { "aria-hidden": "true" }, title),
+    h("ul", { "aria-label": title || null }, entries.map(item)),
+  ]);
+}
