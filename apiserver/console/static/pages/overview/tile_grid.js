@@ -7,6 +7,12 @@
 /** A few agents get wide cards, in a map that is only as high as they need. */
 const CARD = { widthMin: 190, widthMax: 300, height: 128 };
 
+/** The smallest tiles that have a mark, a name, and all details. */
+export const SIZE_MIN = { mark: 9, name: 64, details: 120 };
+
+/** A tile without a name shows no more if it is larger than this. */
+const UNNAMED_SIZE_MAX = 26;
+
 /** Zooming stops when a tile is wide enough for all its details. */
 const ZOOMED_WIDTH_MAX = 200;
 
@@ -36,6 +42,9 @@ export class TileGrid {
     if (rows() * CARD.height > heightMax) {
       this.columns = Math.ceil(Math.sqrt((count * width) / heightMax));
       while ((rows() * width) / this.columns > heightMax) this.columns += 1;
+      if (width / this.columns < SIZE_MIN.name) {
+        this.columns = Math.max(this.columns, Math.ceil(width / UNNAMED_SIZE_MAX));
+      }
       this.#cell = { width: width / this.columns, height: width / this.columns };
     }
     this.count = count;
@@ -46,7 +55,7 @@ export class TileGrid {
 
   get zoomMax() {
     const isCard = this.#cell.width !== this.#cell.height;
-    return isCard ? 1 : Math.max(1, ZOOMED_WIDTH_MAX / this.#cell.width);
+    return isCard ? 1 : Math.max(1, Math.min(ZOOMED_WIDTH_MAX, this.height) / this.#cell.width);
   }
 
   /**

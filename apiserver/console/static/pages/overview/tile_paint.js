@@ -3,6 +3,7 @@
 import { visible } from "../../dom.js";
 import { count } from "../../format.js";
 import { describeAllocation, RESOURCES } from "./agent_set.js";
+import { SIZE_MIN } from "./tile_grid.js";
 
 /** @typedef {import("./agent_set.js").Agent} Agent */
 /** @typedef {import("./agent_set.js").Resource} Resource */
@@ -22,9 +23,6 @@ export const SHADES = {
   lost: "Unreachable",
   none: "Has none",
 };
-
-/** The smallest tiles that have a mark, a name, and all details, in CSS pixels. */
-const SIZE_MIN = { mark: 9, name: 64, details: 120 };
 
 /**
  * @param {Agent} agent
@@ -58,7 +56,7 @@ export function paintTile(context, cell, agent, resource, colours) {
   context.strokeStyle = colours.ink;
   if (size >= SIZE_MIN.details) paintDetails(context, tile, agent);
   else if (size >= SIZE_MIN.name) paintName(context, tile, agent, resource);
-  else if (agent.state !== "Ready") paintMark(context, tile, agent);
+  if (size < SIZE_MIN.details && agent.state !== "Ready") paintMark(context, tile, agent);
 }
 
 /**
@@ -82,12 +80,12 @@ export function tileIn({ x, y, width, height }) {
  * @param {Agent} agent
  */
 function paintMark(context, { x, y, width, height }, agent) {
-  const slope = agent.state === "Unreachable" ? 0.2 : 0;
+  const slope = agent.state === "Unreachable" ? 0.17 : 0;
   context.lineWidth = Math.max(1, width / 16);
   context.beginPath();
   for (const rise of [slope, -slope]) {
-    context.moveTo(x + width * 0.3, y + height * (0.5 - rise));
-    context.lineTo(x + width * 0.7, y + height * (0.5 + rise));
+    context.moveTo(x + width * 0.33, y + height * (0.5 - rise));
+    context.lineTo(x + width * 0.67, y + height * (0.5 + rise));
   }
   context.stroke();
 }
@@ -100,10 +98,10 @@ function paintMark(context, { x, y, width, height }, agent) {
  */
 function paintName(context, { x, y, width, height }, agent, resource) {
   const { used, total } = agent[resource];
-  const share = total > 0 ? `${Math.round((used / total) * 100)}%` : "";
   const line = { x: x + 6, width: width - 12, size: 11 };
   write(context, agent.name, { ...line, y: y + 17, weight: 600 });
-  write(context, agent.state === "Ready" ? share : agent.state, { ...line, y: y + height - 8 });
+  if (total === 0) return;
+  write(context, `${Math.round((used / total) * 100)}%`, { ...line, y: y + height - 8 });
 }
 
 /**

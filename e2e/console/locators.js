@@ -1,0 +1,78 @@
+// Finds what is on a page as a user does: by role and by visible name.
+
+/** @typedef {import("playwright-core").Page} Page */
+
+/**
+ * Follows a URL of the console, as a link does.
+ * @param {Page} page
+ * @param {string} fragment
+ */
+export async function go(page, fragment) {
+  await page.goto(new URL(fragment, page.url()).href);
+}
+
+/**
+ * @param {Page} page
+ * @param {string} url
+ * @param {string} token
+ */
+export async function signInWithToken(page, url, token) {
+  await page.goto(url);
+  await page.getByLabel("Token").fill(token);
+  await button(page, "Sign in").click();
+}
+
+/** @typedef {Page | import("playwright-core").Locator} Scope */
+/** @typedef {(scope: Scope, name: string | RegExp) => import("playwright-core").Locator} Finder */
+
+/** @type {(role: Parameters<Page["getByRole"]>[0]) => Finder} */
+const byRole = (role) => (scope, name) => scope.getByRole(role, { name, exact: true });
+
+export const button = byRole("button");
+export const heading = byRole("heading");
+export const link = byRole("link");
+export const region = byRole("region");
+
+/**
+ * Waits until an element shows a text.
+ * @param {import("playwright-core").Locator} locator
+ * @param {string | RegExp} hasText
+ */
+export function shows(locator, hasText) {
+  return locator.filter({ hasText, visible: true }).first().waitFor();
+}
+
+/**
+ * Opens a page, and waits until it shows a text and nothing on it is loading.
+ * @param {Page} page
+ * @param {string} fragment
+ * @param {string | RegExp} text
+ */
+export async function open(page, fragment, text) {
+  await go(page, fragment);
+  await shows(page.getByRole("main"), text);
+  await page.locator(".loading:not([hidden] *)").first().waitFor({ state: "detached" });
+}
+
+/**
+ * Starts an action on an object's page, and confirms it.
+ * @param {Page} page
+ * @param {string} label
+ * @param {Record<string, string>} [fields]
+ */
+export async function act(page, label, fields = {}) {
+  await button(page.getByRole("group", { name: "Actions" }), label).click();
+  const dialog = page.getByRole("dialog");
+  for (const [name, value] of Object.entries(fields)) await dialog.getByLabel(name).fill(value);
+  await button(dialog, label).click();
+  await dialog.waitFor({ state: "detached" });
+}
+
+/**
+ * The row of a table that has a link with this name.
+ * @param {Page} page
+ * @param {string} name
+ */
+export function row(page, name) {
+  return page.getByRole("row").filter({ has: link(page, name) });
+}

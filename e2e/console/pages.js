@@ -1,0 +1,32 @@
+// One example of each kind of page, in a cluster to which {@link applyExamples} was applied.
+
+import { example } from "./cluster.js";
+
+/** The name and URL of each page, and a text that it shows once it has its data. */
+export const PAGES = /** @type {[name: string, fragment: string, text: string | RegExp][]} */ ([
+  ["overview", "#/", "TooLarge"],
+  ["tasks", "#/tasks?namespace=default", "too-large"],
+  ["task", "#/tasks/default/too-large", "can never start"],
+  ["task-logs", "#/tasks/default/show-environment?tab=logs", "good morning"],
+  ["agents", "#/agents", /Agents.*a1/],
+  ["agent", "#/agents/a1", "Conditions"],
+  ["pools", "#/resourcepools", "waits.narrow"],
+  ["pool", "#/resourcepools/quickstart", "Apply weight"],
+  ["agent-usage", "#/agents/a1?tab=usage", /CPU.*Memory/],
+  ["deployment", "#/deployments/default/web", "Up to date"],
+  ["deployment-revisions", "#/deployments/default/web?tab=revisions", "Change cause"],
+  ["deployment-yaml", "#/deployments/default/web?tab=yaml", "apiVersion: apps/v1"],
+  ["service", "#/services/default/web", "Endpoints"],
+  ["framework", "#/frameworks/default/quickstart?tab=tasks", "count-words"],
+  ["events", "#/events?namespace=default", "Last Seen"],
+  ["offers", "#/offers", "No Offers"],
+  ["kinds", "#/kinds", "ClusterRoles"],
+  ["apply", "#/apply", "Dry run"],
+  ["missing", "#/tasks/default/missing", "not found"],
+]);
+
+/** @param {import("./cluster.js").LocalCluster} cluster */
+export async function applyExamples(cluster) {
+  await cluster.stoa(["apply", "-f", example("waits.yaml")]);
+  await cluster.stoa(["apply", "--wait", "-f", example("quickstart.yaml")]);
+}

@@ -1,0 +1,149 @@
+// Who may do what: signing in and out, viewers, tenants, and the pages of other sites.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { becomes, FRAMEWORK, startFixture, task } from "../fixture.js";
+import { button, go, heading, link, open, region, shows, signInWithToken } from "../locators.js";
+
+const { cluster, pageTest, adminTest } = await startFixture();
+
+const unplaceable = { resources: { cpus: "1000", mem: "16Mi" } };
+await cluster.apply(...FRAMEWORK, task("internal", "true", unplaceable));
+
+pageTest(
+  "the link of `stoa up` signs in once, and scripts cannot read the cookie",
+  async (page) => {
+    await page.goto(cluster.link);
+    await shows(region(page, "Replicas"), "Leader");
+    assert.doesNotMatch(page.url(), /code=/);
+    const cookies = await page.context().cookies();
+    const flags = cookies.map(({ httpOnly, sameSite }) => ({ httpOnly, sameSite }));
+    assert.deepEqual(flags, [{ httpOnly: true, sameSite: "Strict" }]);
+    await page.reload();
+    await shows(region(page, "Replicas"), "Leader");
+
+    await page.context().clearCookies();
+    await page.goto("about:blank");
+    await page.goto(cluster.link);
+    await shows(page.getByRole("alert"), /link/);
+    await page.getByLabel("Token").waitFor();
+  },
+);
+
+adminTest("signing out ends the session in every tab", async (page) => {
+  const other = await page.context().newPage();
+  await other.goto(`${cluster.url}#/tasks`);
+  await link(other, "internal").waitFor();
+  await button(page, /^Account/).click();
+  await button(page, "Sign out").click();
+  for (const tab of [page, other]) await heading(tab, "Sign in to Stoa").waitFor();
+});
+
+pageTest("a viewer signs in with a token, and is refused with the reason", async (page) => {
+  await signInWithToken(page, `${cluster.url}#/tasks/default/internal`, "not-a-token");
+  await page.getByRole("alert").waitFor();
+  await page.getByLabel("Token").fill(await cluster.newToken("viewer", "view"));
+  await page.keyboard.press("Enter");
+  await shows(region(page, "Why"), "can never start");
+
+  await button(page, "Delete").click();
+  const dialog = page.getByRole("dialog");
+  await shows(dialog.getByRole("alert"), /cannot delete tasks/);
+  assert.ok(await button(dialog, "Delete").isDisabled());
+  await button(dialog, "Cancel").click();
+
+  await link(page, "Apply a file").click();
+  await page.getByLabel("Manifests").fill(JSON.stringify(task("by-viewer", "true")));
+  await button(page, "Dry run").click();
+  await shows(region(page, "Dry run"), /viewer.*cannot (create|patch)/);
+
+  await link(page, "Secrets").click();
+  await shows(page.getByRole("alert"), /viewer.*cannot (list|watch)/);
+
+  await cluster.stoa(["auth", "revoke", "--user", "system:serviceaccount:default:viewer"]);
+  await go(page, "#/tasks");
+  await heading(page, "Sign in to Stoa").waitFor();
+});
+
+pageTest("a tenant sees its own namespace only", async (page) => {
+  await cluster.stoa(["create", "tenant", "team-a", "--user", "jane"]);
+  const own = task("own", "true", { ...unplaceable, framework: "missing" });
+  await cluster.apply({ ...own, metadata: { name: "own", namespace: "team-a" } });
+  await signInWithToken(page, cluster.url, await cluster.newToken("member", "admin", "team-a"));
+
+  await link(region(page, "Waiting tasks"), "own").waitFor();
+  for (const title of ["Agents", "Pools", "Replicas"]) {
+    await shows(region(page, title), /Not shown: .*cannot/);
+  }
+  assert.doesNotMatch(await page.getByRole("main").innerText(), /internal|batch|a1/);
+  const namespaces = page.getByRole("combobox", { name: "Namespace" }).getByRole("option");
+  assert.deepEqual(await namespaces.allTextContents(), ["team-a"]);
+
+  await open(page, "#/tasks", "1–1 of 1");
+  await link(page, "own").waitFor();
+  for (const foreign of ["#/tasks?namespace=default", "#/tasks/default/internal", "#/agents"]) {
+    await open(page, "#/kinds", "All kinds");
+    await go(page, foreign);
+    await shows(page.getByRole("alert"), /member.*cannot/);
+  }
+  await open(page, "#/?namespace=default", "Not shown");
+  await shows(region(page, "Waiting tasks"), /Not shown: .*cannot/);
+});
+
+adminTest("another site's page can neither read, write nor frame the console", async (page) => {
+  const site = createServer((_, response) => response.end()).listen(0, "127.0.0.1");
+  site.unref();
+  await once(site, "listening");
+  const { port } = /** @type {import("node:net").AddressInfo} */ (site.address());
+  const configMaps = new URL("/api/v1/namespaces/default/configmaps", cluster.url).href;
+  // Cookies do not separate ports, so the browser sends the session's along from the first host.
+  for (const host of ["127.0.0.1", "localhost"]) {
+    const other = await page.context().newPage();
+    await other.goto(`http://${host}:${port}/`);
+    const outcomes = await other.evaluate(sendRequests, configMaps);
+    assert.deepEqual(outcomes, { read: "refused", write: "refused", watch: "refused" });
+    await other.evaluate(addFrame, cluster.url);
+    await becomes(async () => other.frames()[1].url(), "chrome-error://chromewebdata/");
+    await other.close();
+  }
+  assert.doesNotMatch(await cluster.stoa(["get", "configmaps"]), /foreign/);
+  await open(page, "#/tasks", "internal");
+});
+
+/**
+ * Runs in the other site's page.
+ * @param {string} url of a list of ConfigMaps
+ */
+async function sendRequests(url) {
+  const body = JSON.stringify({
+    apiVersion: "v1",
+    kind: "ConfigMap",
+    metadata: { name: "foreign" },
+  });
+  const post = { method: "POST", body };
+  /** @param {RequestInit} init */
+  const send = (init) =>
+    fetch(url, { ...init, credentials: "include" }).then(
+      () => "accepted",
+      () => "refused",
+    );
+  // The browser sends these without a preflight, as it does a form. Only their effect would show.
+  await send({ ...post, mode: "no-cors" });
+  await send({ ...post, mode: "no-cors", body: new Blob([body]) });
+  const watch = await new Promise((resolve) => {
+    const socket = new WebSocket(`${url.replace("http", "ws")}?watch=true`, "fetch.stoa.dev");
+    socket.onclose = () => resolve("refused");
+    socket.onmessage = async ({ data }) =>
+      resolve((await new Response(data).text()) === "200" ? "accepted" : "refused");
+  });
+  const write = await send({ ...post, headers: { "content-type": "application/json" } });
+  return { read: await send({}), write, watch };
+}
+
+/** @param {string} src */
+function addFrame(src) {
+  const frame = Object.assign(document.createElement("iframe"), { src });
+  document.body.append(frame);
+  return new Promise((resolve) => frame.addEventListener("load", () => resolve(null)));
+}

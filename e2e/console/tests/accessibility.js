@@ -1,0 +1,130 @@
+// Every page with axe-core, in both themes, and with the keyboard alone.
+
+import assert from "node:assert/strict";
+import axe from "axe-core";
+import { becomes, startFixture } from "../fixture.js";
+import { button, heading, open, region, shows } from "../locators.js";
+import { applyExamples, PAGES } from "../pages.js";
+
+/** @typedef {import("playwright-core").Page} Page */
+
+const { cluster, pageTest, adminTest } = await startFixture("--agents", "2");
+await applyExamples(cluster);
+
+pageTest(
+  "axe-core finds nothing serious on any page, and Tab reaches every control",
+  async (page) => {
+    await page.addInitScript(markClickTargets);
+    await page.goto(cluster.url);
+    await heading(page, "Sign in to Stoa").waitFor();
+    await page.evaluate(axe.source);
+    const problems = await seriousProblems(page);
+    await page.goto(await cluster.newLink());
+    await heading(page, "Overview").waitFor();
+    await becomes(() => unreachedControls(page, "body"), []);
+    for (const [, fragment, text] of PAGES) {
+      await open(page, fragment, text);
+      problems.push(...(await seriousProblems(page)));
+      // A live update can move a control behind the focus, so the walk may need a second pass.
+      await becomes(() => unreachedControls(page, "main"), []);
+    }
+    await open(page, "#/agents/a1", "Conditions");
+    await button(page, "Drain").click();
+    await page.getByRole("dialog").waitFor();
+    problems.push(...(await seriousProblems(page)));
+    assert.deepEqual(problems, []);
+  },
+);
+
+adminTest("an agent is found and cordoned without a pointer", async (page) => {
+  const map = page.getByRole("application");
+  await map.waitFor();
+  await tabTo(page, button(page, "Skip to content"));
+  await page.keyboard.press("Enter");
+  await tabTo(page, map);
+  await shows(region(page, "Agents").getByRole("status"), "a1");
+  await page.keyboard.press("ArrowRight");
+  await shows(region(page, "Agents").getByRole("status"), "a2");
+  await page.keyboard.press("Enter");
+  await heading(page, "a2").waitFor();
+
+  const dialog = page.getByRole("dialog");
+  await tabTo(page, button(page, "Cordon"));
+  await page.keyboard.press("Enter");
+  await dialog.waitFor();
+  await page.keyboard.press("Escape");
+  await dialog.waitFor({ state: "detached" });
+  // The focus is back on the button.
+  await page.keyboard.press("Enter");
+  await tabTo(page, button(dialog, "Cordon"));
+  await page.keyboard.press("Enter");
+  await button(page, "Uncordon").waitFor();
+});
+
+/** @param {Page} page */
+async function seriousProblems(page) {
+  const problems = [];
+  for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
+    await page.emulateMedia({ colorScheme });
+    // The themes differ only in colour.
+    const runOnly = colorScheme === "dark" ? ["color-contrast"] : undefined;
+    const options = JSON.stringify({ runOnly, preload: false, resultTypes: ["violations"] });
+    /** @type {axe.Result[]} */
+    const violations = await page.evaluate(`axe.run(${options}).then((all) => all.violations)`);
+    for (const { id, impact, nodes } of violations) {
+      if (impact !== "serious" && impact !== "critical") continue;
+      problems.push(`${page.url()}, ${colorScheme}: ${id}: ${nodes[0].html}`);
+    }
+  }
+  return problems;
+}
+
+/** Marks the elements that react to a click, whatever their tag. Runs in the page. */
+function markClickTargets() {
+  const listen = EventTarget.prototype.addEventListener;
+  /** @type {typeof listen} */
+  Element.prototype.addEventListener = function (type, ...rest) {
+    if (type === "click") Object.assign(this, { isClickTarget: true });
+    listen.call(this, type, ...rest);
+  };
+}
+
+/**
+ * Presses Tab once for each control, and returns those that never showed the focus.
+ * @param {Page} page
+ * @param {string} selector of the part of the page
+ */
+async function unreachedControls(page, selector) {
+  const walk = await page.locator(selector).evaluateHandle((part) => {
+    const native = "a[href], button, input, select, textarea, summary, [tabindex='0']";
+    // A container may listen for the clicks on its links.
+    const controls = [...part.querySelectorAll("*")].filter(
+      (one) => one.matches(native) || ("isClickTarget" in one && !one.querySelector(native)),
+    );
+    const left = new Set(
+      controls.filter((one) => one.checkVisibility() && !one.matches(":disabled")),
+    );
+    addEventListener("keyup", () => left.delete(/** @type {Element} */ (document.activeElement)));
+    part.focus();
+    return left;
+  });
+  // Leaving the page and entering it again takes two presses.
+  const presses = (await walk.evaluate((left) => left.size)) + 2;
+  await Promise.all(Array.from({ length: presses }, () => page.keyboard.press("Tab")));
+  return walk.evaluate((left) =>
+    [...left].filter((one) => one.isConnected).map((one) => one.outerHTML),
+  );
+}
+
+/**
+ * @param {Page} page
+ * @param {import("playwright-core").Locator} target
+ */
+async function tabTo(page, target) {
+  await target.waitFor({ state: "attached" });
+  for (let presses = 0; presses < 200; presses++) {
+    if (await target.evaluate((element) => element === document.activeElement)) return;
+    await page.keyboard.press("Tab");
+  }
+  assert.fail(`Tab does not reach ${target}`);
+}

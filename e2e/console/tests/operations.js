@@ -1,0 +1,153 @@
+// A day's work in the console, from the quickstart to a drain and the loss of the server.
+
+import assert from "node:assert/strict";
+import { example } from "../cluster.js";
+import { becomes, FRAMEWORK, startFixture, task } from "../fixture.js";
+import { act, button, go, heading, link, open, region, row, shows } from "../locators.js";
+
+const { cluster, adminTest } = await startFixture("--agents", "2");
+
+/** @type {(object: string, path: string) => Promise<string>} */
+const field = (object, path) => cluster.stoa(["get", object, "-o", `jsonpath={${path}}`]);
+
+/** The argument of the quickstart's web server. */
+const command = () => field("deployment/web", ".spec.template.spec.containers[0].command[2]");
+
+await cluster.apply(...FRAMEWORK);
+
+adminTest(
+  "the quickstart is applied, and its tasks finish in a list that is open",
+  async (page) => {
+    const list = await page.context().newPage();
+    await list.goto(`${cluster.url}#/tasks`);
+    await shows(list.getByRole("main"), "No Tasks");
+
+    await link(page, "Apply a file").click();
+    await page.getByLabel("Choose a file").setInputFiles(example("quickstart.yaml"));
+    await shows(region(page, "Dry run"), "The dry run of 9 objects succeeded");
+    assert.equal(await cluster.stoa(["get", "tasks", "-o", "name"]), "");
+    await button(page, "Apply").click();
+    await shows(region(page, "Results"), "Applied 9 objects");
+
+    for (const name of [
+      "hello",
+      "count-words",
+      "show-environment",
+      "write-files",
+      "take-a-breath",
+    ]) {
+      await shows(row(list, name), "Finished");
+    }
+    await list.getByLabel("Search").fill("count-");
+    await shows(list.getByRole("main"), "1–1 of 1");
+    await list.reload();
+    await shows(list.getByRole("main"), "1–1 of 1");
+  },
+);
+
+adminTest("a log is followed as it grows", async (page) => {
+  const script = "echo first; until [ -e go ]; do sleep 0.1; done; echo second";
+  await cluster.apply(task("talker", script));
+  await go(page, "#/tasks/default/talker");
+  await link(page, "Logs").click();
+  await shows(page.getByRole("log"), /^first$/);
+  await cluster.stoa(["exec", "talker", "--", "touch", "go"]);
+  await shows(page.getByRole("log"), /^firstsecond$/);
+  await shows(page.getByRole("status"), "End of the log");
+});
+
+adminTest("the overview leads to why a task waits, in the words of `stoa why`", async (page) => {
+  await cluster.stoa(["apply", "-f", example("waits.yaml")]);
+  const group = region(page, "Waiting tasks")
+    .getByRole("listitem")
+    .filter({ hasText: "QuotaLimit" });
+  await link(group, "over-quota").click();
+  await shows(region(page, "Why"), "pool waits.narrow may use at most 0.25");
+  const [summary] = (await cluster.stoa(["why", "task/over-quota"])).split("\n");
+  await shows(region(page, "Why"), summary);
+  await link(region(page, "Why"), "pool waits.narrow").first().click();
+  await heading(page, "waits.narrow").waitFor();
+});
+
+adminTest("a pool's weight is previewed, and then changed", async (page) => {
+  await open(page, "#/resourcepools/batch", "Apply weight");
+  await page.getByRole("spinbutton", { name: "Weight" }).fill("3");
+  await shows(region(page, "Weight"), "1 → 3");
+  assert.equal(Number(await field("pool/batch", ".spec.weight")), 1);
+  await button(page, "Apply weight").click();
+  await becomes(async () => Number(await field("pool/batch", ".spec.weight")), 3);
+});
+
+adminTest("a Deployment is rolled forward by an edit, rolled back and scaled", async (page) => {
+  /** @param {number} revision */
+  const rolledOut = async (revision) => {
+    await link(page, "Revisions").click();
+    const rows = page.getByRole("row").filter({ hasText: "Current" });
+    await shows(rows.getByRole("cell").first(), new RegExp(`^${revision}$`));
+    await cluster.stoa(["rollout", "status", "deployment/web"]);
+    await shows(region(page, "Rollout"), /Up to date3 of 3.*Available3 of 3/);
+  };
+  await open(page, "#/deployments/default/web?tab=yaml", "version 1");
+  await button(page, "Edit").click();
+  const editor = page.getByRole("textbox", { name: "YAML" });
+  await editor.fill((await editor.inputValue()).replaceAll("version 1", "version 2"));
+  await button(page, "Review changes").click();
+  await shows(region(page, "Review"), /version 1.*version 2/);
+  assert.match(await command(), /^version 1/);
+  await button(page, "Apply changes").click();
+  await shows(page.getByRole("main"), "Your changes have been applied");
+  await rolledOut(2);
+  assert.match(await command(), /^version 2/);
+
+  await act(page, "Roll back");
+  await rolledOut(3);
+  assert.match(await command(), /^version 1/);
+
+  await act(page, "Scale", { Replicas: "2" });
+  await shows(region(page, "Rollout"), /Available2 of 2/);
+});
+
+adminTest("an agent is opened from the map, drained and uncordoned", async (page) => {
+  await cluster.apply(task("mover", "sleep 600", { restartPolicy: "Always" }));
+  await becomes(() => field("task/mover", ".status.state"), "Running");
+  const [drained, other] = (await field("task/mover", ".spec.agent")) === "a1" ? [1, 2] : [2, 1];
+  const map = page.getByRole("application");
+  const position = { x: drained * 300 - 150, y: 60 };
+  await map.hover({ position });
+  await shows(region(page, "Agents").getByRole("status"), `a${drained}Ready`);
+  await map.click({ position });
+  await heading(page, `a${drained}`).waitFor();
+
+  await act(page, "Drain", { Reason: "new kernel" });
+  await shows(region(page, "Drain"), /Drained.*new kernel/);
+  await open(page, `#/agents/a${other}?tab=tasks`, "mover");
+  await shows(row(page, "mover"), "Running");
+  await open(page, "#/", "Not schedulable 1");
+
+  await go(page, `#/agents/a${drained}`);
+  await act(page, "Uncordon");
+  await open(page, "#/", "Agents ready2of 2");
+});
+
+adminTest("the page recovers when its server is killed and comes back", async (page) => {
+  await shows(page.getByRole("main"), "Agents ready2of 2");
+  const list = await page.context().newPage();
+  await list.goto(`${cluster.url}#/tasks`);
+  await link(list, "hello").waitFor();
+  const banner = page.getByText("Connection lost");
+  // The banner is up only until the restart, so the page itself notes it.
+  const watcher = await page.evaluateHandle(() => ({
+    wasLost: new Promise((resolve) => {
+      const check = () => document.body.textContent?.includes("Connection lost") && resolve(true);
+      new MutationObserver(check).observe(document.body, { childList: true, subtree: true });
+    }),
+  }));
+  await cluster.killServer();
+  await watcher.evaluate(({ wasLost }) => wasLost);
+  await banner.waitFor({ state: "hidden" });
+
+  await becomes(() => cluster.apply(task("afterwards", "true")).then(Boolean), true);
+  await shows(row(list, "afterwards"), "Finished");
+  await cluster.stoa(["cordon", "a1"]);
+  await shows(page.getByRole("main"), "Agents ready1of 2");
+});
