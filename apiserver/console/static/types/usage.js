@@ -1,5 +1,5 @@
 // The usage history: `GET /apis/stoa.dev/v1/usage/{tasks|agents|pools}` and
-// `GET /apis/stoa.dev/v1/namespaces/NS/usage/tasks`, with `?name=&since=1h&until=&step=&continue=`.
+// `GET /apis/stoa.dev/v1/namespaces/NS/usage/tasks`, with `?name=&since=1h&until=&points=&continue=`.
 // A Pod is recorded as the task of the same name, and a Node as the agent. See docs/usage.md.
 
 /**
