@@ -1,5 +1,8 @@
 // Helpers for work that stops when an AbortSignal aborts.
 
+/** A signal that never aborts. */
+export const FOREVER = new AbortController().signal;
+
 /**
  * Returns a function that aborts the signal that it last returned, and returns a new one.
  * @param {AbortSignal} parent aborts all of them

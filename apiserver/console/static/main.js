@@ -3,7 +3,7 @@
 import { onSessionChange, selfNamespaces, session } from "./api.js";
 import { findType } from "./cluster/discovery.js";
 import { h, visible } from "./dom.js";
-import { restartable } from "./lifetime.js";
+import { FOREVER, restartable } from "./lifetime.js";
 import { loginPage } from "./login.js";
 import { applyPage } from "./pages/apply.js";
 import { kindsPage } from "./pages/kinds.js";
@@ -17,12 +17,11 @@ import { button, emptyState, errorState, refreshAges } from "./widgets.js";
 
 /** @typedef {import("./api.js").SelfNamespaces} SelfNamespaces */
 
-const forever = new AbortController().signal;
-const nextSession = restartable(forever);
+const nextSession = restartable(FOREVER);
 
 applyTheme();
 setInterval(refreshAges, 1000);
-onSessionChange(start, forever);
+onSessionChange(start, FOREVER);
 addEventListener("hashchange", () => currentRoute().segments[0] === "login" && start());
 start();
 
@@ -35,7 +34,7 @@ async function start() {
     if (signal.aborted) return;
     if (user && access) return run(user, access, signal);
     document.title = "Sign in · Stoa";
-    // Signing in changes the session, which calls this function again.
+
     document.body.replaceChildren(h("main", null, loginPage({ onSignedIn: start }, signal)));
   } catch (error) {
     if (signal.aborted) return;

@@ -3,6 +3,7 @@
 import { ApiError, get, request } from "../api.js";
 import { query } from "../router.js";
 import { pathOf, typeOf } from "./discovery.js";
+import { rejectRoundedIntegers } from "./manifests.js";
 import { isEqual, LAST_APPLIED, MERGE_PATCH, threeWayPatch } from "./merge.js";
 
 /** @typedef {import("./manifests.js").ManifestDocument} ManifestDocument */
@@ -48,6 +49,7 @@ export async function applyObject(manifest, { namespace: fallback, dryRun, onWar
   }
   const { name, namespace: given } = manifest.metadata ?? {};
   if (!name) throw new Error("metadata.name is missing");
+  rejectRoundedIntegers(manifest);
   const namespace = type.namespaced ? given || fallback : "";
   const object = {
     ...manifest,

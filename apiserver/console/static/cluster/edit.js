@@ -3,7 +3,7 @@
 
 import { ApiError, get, request } from "../api.js";
 import { query } from "../router.js";
-import { decodeManifests, describeProblem } from "./manifests.js";
+import { decodeManifests, describeProblem, rejectRoundedIntegers } from "./manifests.js";
 import { conflicts, MERGE_PATCH, threeWayPatch } from "./merge.js";
 
 /**
@@ -73,6 +73,7 @@ export async function reviewEdit(path, original, edited) {
   const [base, wanted] = [was.documents[0]?.object, is.documents[0]?.object];
   if (!base || is.documents.length !== 1) throw new Error("The text must have exactly one object.");
   const patch = threeWayPatch(base, base, wanted);
+  rejectRoundedIntegers(patch);
   return untilCurrent(async () => {
     const before = await readYaml(path);
     const live = (await decodeManifests(before)).documents[0]?.object;

@@ -23,6 +23,17 @@ export function describeProblem({ line, path, message }) {
 }
 
 /**
+ * Throws if a value has an integer that JavaScript has rounded, so that it is not stored that way.
+ * @param {unknown} value
+ */
+export function rejectRoundedIntegers(value) {
+  JSON.stringify(value, (key, inner) => {
+    if (!Number.isInteger(inner) || Number.isSafeInteger(inner)) return inner;
+    throw new Error(`${key}: a browser cannot keep an integer of this size exact; use the CLI`);
+  });
+}
+
+/**
  * Returns the text of a file in UTF-8 or UTF-16, with or without a byte order mark.
  * @param {File} file
  */

@@ -1,5 +1,6 @@
 // The progress and the revisions of a workload, as `stoa rollout` computes them.
 
+import { count } from "../format.js";
 import { isEqual, LAST_APPLIED } from "./merge.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
@@ -40,7 +41,7 @@ export function rolloutProgress({ kind, metadata, spec, status = {} }) {
     [spec.paused, "Paused", "Changes of the template are not rolled out until it is resumed."],
     [failure, "Failed", "The rollout exceeded its progress deadline."],
     [updated < wanted, "Progressing", `${updated} of ${wanted} Pods have been updated.`],
-    [old > 0, "Progressing", `${old} old Pods are pending termination.`],
+    [old > 0, "Progressing", `Waiting for ${count(old, "old Pod")} to terminate.`],
     [available < desired, "Progressing", `${available} of ${desired} Pods are available.`],
   ];
   const [, state = "Available", detail = "Successfully rolled out."] =

@@ -94,8 +94,10 @@ export function objectTable(options, signal) {
     spellcheck: "false",
   });
   for (const event of ["change", "search"]) {
-    labels.addEventListener(event, () =>
-      navigateWith({ labelSelector: labels.value.trim(), page: null }),
+    labels.addEventListener(
+      event,
+      () => navigateWith({ labelSelector: labels.value.trim(), page: null }),
+      { signal },
     );
   }
   followParams(signal, (params) => {

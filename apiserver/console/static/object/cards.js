@@ -5,24 +5,14 @@ import { h, text, update } from "../dom.js";
 import { linkWith, objectLink, referenceLink } from "../router.js";
 import { badge, button, card, emptyState, errorState, loading, since, table } from "../widgets.js";
 import { amounts } from "./facts.js";
+import { conditionsOf } from "./state.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
-/** @typedef {import("../types/objects.js").Condition} Condition */
 
 const ENDPOINTS_MAX = 100;
 
 /** Conditions for which `True` is the bad state. */
-const ADVERSE = /Pressure|Fail|Stalled|Unavailable|Disruption/;
-
-/**
- * A custom resource may have anything in this field.
- * @param {ApiObject} object
- * @returns {Condition[]}
- */
-export function conditionsOf({ status }) {
-  const all = Array.isArray(status?.conditions) ? status.conditions : [];
-  return all.filter((/** @type {Condition} */ one) => typeof one?.type === "string");
-}
+const ADVERSE = /Pressure|Fail|Stalled|Unavailable|Disruption|Suspended|Reconciling/;
 
 /** @param {ApiObject} object */
 export function conditionsCard(object) {

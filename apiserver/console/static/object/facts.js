@@ -1,11 +1,11 @@
-// The state of an object, and the fields that its summary shows.
+// The fields that the summary of an object shows.
 
 import { isMap, LAST_APPLIED } from "../cluster/merge.js";
-import { podSelector, ROLLOUT_TYPES, rolloutProgress } from "../cluster/rollout.js";
+import { podSelector, ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { h, text } from "../dom.js";
 import { dateTime, percent, quantity } from "../format.js";
 import { listLink, objectLink, referenceLink } from "../router.js";
-import { badge, since } from "../widgets.js";
+import { since } from "../widgets.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 /** @typedef {import("../cluster/discovery.js").ResourceType} ResourceType */
@@ -80,29 +80,6 @@ const FACTS = {
     Selector: pairs(spec.selector),
   }),
 };
-
-/**
- * @param {ResourceType} type
- * @param {ApiObject} object
- */
-export function stateBadges(type, object) {
-  const { metadata, spec, status } = object;
-  /** @type {any[]} */
-  const conditions = Array.isArray(status?.conditions) ? status.conditions : [];
-  const reached = conditions.find(
-    (one) => one?.status === "True" && /^(Complete|Failed|Ready)$/.test(one.type),
-  );
-  const state = ROLLOUT_TYPES.includes(type.id)
-    ? rolloutProgress(object).state
-    : (status?.state ?? status?.phase ?? reached?.type);
-  const states = [
-    state,
-    spec?.unschedulable && "Cordoned",
-    spec?.suspend && "Suspended",
-    metadata.deletionTimestamp && "Terminating",
-  ];
-  return [...new Set(states)].map((one) => typeof one === "string" && badge(one));
-}
 
 /**
  * The fields of an object as a description list.

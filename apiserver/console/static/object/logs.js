@@ -25,7 +25,7 @@ export function logsTab(live, signal) {
   const state = h("div", { class: "pager muted", role: "status" });
   let shown = "";
   const refresh = async () => {
-    if (live.isDeleted) return;
+    if (live.isDeleted) return update(state, "It has been deleted.");
     const { params } = currentRoute();
     const containers = containersOf(live.object);
     const container = containers.find(({ name }) => name === params.container) ?? containers[0];
@@ -54,8 +54,9 @@ export function logsTab(live, signal) {
     update(state, isFollowed ? "Following…" : "Loading…");
     const onError = (/** @type {unknown} */ error) => update(problem, errorState(error));
     await streamText(path, streamSignal, view.append, onError, { onOpen: view.clear });
+    const end = `End of the log. At most the last ${number(LINES_MAX)} lines are shown.`;
     if (!streamSignal.aborted)
-      update(state, `End of the log. At most the last ${number(LINES_MAX)} lines are shown.`);
+      update(state, problem.hasChildNodes() ? "The log cannot be read." : end);
   };
   followParams(signal, refresh);
   live.follow(signal, refresh);
@@ -88,13 +89,11 @@ function containersOf({ spec, status = {} }) {
  * @param {any} container
  */
 function runOf({ status = {} }, container) {
+  if (status.state === "Pending") return null;
   const { running, terminated } = container?.state ?? {};
   if (running || terminated || container?.lastState?.terminated)
     return `${status.attempt}/${container.restartCount}`;
-  const hasEnded = status.finishedAt && status.state !== "Pending";
-  return hasEnded || (!container && status.state !== "Pending" && status.startedAt)
-    ? `${status.attempt}`
-    : null;
+  return status.finishedAt || (!container && status.startedAt) ? `${status.attempt}` : null;
 }
 
 /**

@@ -3,10 +3,10 @@
 import { watchObjects } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
 import { card, since } from "../widgets.js";
-import { conditionsOf } from "./cards.js";
+import { conditionsOf } from "./state.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
-/** @typedef {{time: string | undefined, title: string, detail?: string, tone: import("../widgets.js").Tone}} Entry */
+/** @typedef {{time: string | undefined, title: string, detail?: string, count?: number, tone: import("../widgets.js").Tone}} Entry */
 
 const ENTRIES_MAX = 40;
 
@@ -54,7 +54,7 @@ export function timelineCard(live, signal) {
 }
 
 /** @param {Entry} entry */
-function item({ time, title, detail, tone }) {
+function item({ time, title, detail, count = 1, tone }) {
   return h(
     "li",
     { class: tone },
@@ -62,6 +62,7 @@ function item({ time, title, detail, tone }) {
       "div",
       { class: "row" },
       h("strong", null, text(title)),
+      count > 1 && h("span", { class: "muted" }, `×${count}`),
       h("span", { class: "muted push" }, since(time), " ago"),
     ),
     detail && h("p", { class: "muted" }, text(detail)),
@@ -76,7 +77,8 @@ function eventEntry({ type, reason, message = "", count, lastTimestamp, eventTim
   return {
     time: lastTimestamp ?? eventTime ?? metadata.creationTimestamp,
     title: reason,
-    detail: count > 1 ? `${message} (${count} times)` : message,
+    detail: message,
+    count,
     tone: type === "Warning" ? "warn" : "info",
   };
 }

@@ -1,7 +1,9 @@
 // The editor of an object's YAML: edit, review the diff of a dry run, apply.
 
+import { onSessionChange } from "../api.js";
 import { reviewEdit, saveEdit } from "../cluster/edit.js";
 import { h, text, update } from "../dom.js";
+import { FOREVER } from "../lifetime.js";
 import { button, card, errorState, notice } from "../widgets.js";
 import { diffView } from "./diff.js";
 
@@ -14,6 +16,10 @@ import { diffView } from "./diff.js";
  */
 let draft = null;
 
+// The next user of this tab must not see it.
+onSessionChange(() => {
+  draft = null;
+}, FOREVER);
 addEventListener("beforeunload", (event) => draft && event.preventDefault());
 
 /** @param {LiveObject} live */

@@ -1,11 +1,11 @@
 // Applies manifests that are chosen, dropped or pasted, after a dry run.
 
-import { ApiError } from "../api.js";
+import { ApiError, onSessionChange } from "../api.js";
 import { applyObject, inApplyOrder } from "../cluster/apply.js";
 import { decodeManifests, describeProblem, readManifestFile } from "../cluster/manifests.js";
 import { h, text, update } from "../dom.js";
 import { count } from "../format.js";
-import { restartable, throttled } from "../lifetime.js";
+import { FOREVER, restartable, throttled } from "../lifetime.js";
 import { referenceLink } from "../router.js";
 import { badge, button, card, errorState, notice, table } from "../widgets.js";
 
@@ -17,6 +17,11 @@ const TONES = { created: "ok", configured: "info", failed: "bad", "not checked":
 
 /** The text outlives the page, so that it survives a change of the namespace or a visit to a result. */
 let manifests = "";
+
+// The next user of this tab must not see it.
+onSessionChange(() => {
+  manifests = "";
+}, FOREVER);
 
 /**
  * @param {{namespace: string}} options

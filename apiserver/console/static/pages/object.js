@@ -6,7 +6,7 @@ import { shortName } from "../cluster/discovery.js";
 import { watchObject } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
 import { restartable } from "../lifetime.js";
-import { stateBadges } from "../object/facts.js";
+import { stateBadges } from "../object/state.js";
 import { tabsOf } from "../object/tabs.js";
 import { followParams, listLink, objectLink } from "../router.js";
 import { pluralTitle } from "../shell/navigation.js";
@@ -84,7 +84,7 @@ function tabbed(live, scope, signal) {
       }),
     );
     const tabSignal = nextTab();
-    const content = await Promise.resolve(current.build(tabSignal)).catch(errorState);
+    const content = await Promise.resolve(tabSignal).then(current.build).catch(errorState);
     if (!tabSignal.aborted) panel.replaceChildren(content);
   });
   return [bar, panel];

@@ -98,13 +98,14 @@ export function frame({ user, access }, signal) {
 }
 
 /** @param {import("../api.js").Session} session */
-function userMenu({ user, expirationTimestamp }) {
+function userMenu({ user, impersonatedBy, expirationTimestamp }) {
   const problem = h("div");
   const leave = () => signOut().catch((error) => update(problem, errorState(error)));
   const panel = h(
     "div",
     { id: "account", class: "card account", popover: true },
     h("p", null, "Signed in as ", h("strong", null, text(user))),
+    impersonatedBy && h("p", null, "Impersonated by ", text(impersonatedBy)),
     h("p", { class: "muted" }, `Until ${dateTime(expirationTimestamp)}`),
     themePicker(),
     button("Sign out", leave),
