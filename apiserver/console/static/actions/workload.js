@@ -2,8 +2,9 @@
 
 import { get } from "../api.js";
 import { revisionSource, revisionsOf, rollbackPatch } from "../cluster/rollout.js";
-import { h } from "../dom.js";
+import { h, update } from "../dom.js";
 import { age } from "../format.js";
+import { diffView } from "../object/diff.js";
 import { query } from "../router.js";
 import { field, patching } from "./dialog.js";
 
@@ -83,9 +84,18 @@ export function rollBack(proposed) {
           return h("option", { value: number, selected: number === proposed }, label);
         }),
       );
+      const changes = h("div");
+      const json = (/** @type {object} */ template) => JSON.stringify(template, null, 2);
+      const showChanges = () =>
+        update(
+          changes,
+          diffView(json(live.object.spec.template), json(revisions[choice.selectedIndex].template)),
+        );
+      choice.addEventListener("change", showChanges);
+      showChanges();
       return {
         effect: "Its Pods are replaced with those of the chosen revision, by its update strategy.",
-        fields: [field("Revision", choice)],
+        fields: [field("Revision", choice), changes],
         run: patching(live.path, "stoa-rollout", () =>
           rollbackPatch(live.object, revisions[choice.selectedIndex]),
         ),

@@ -5,6 +5,7 @@ import { podSelector, ROLLOUT_TYPES } from "../cluster/rollout.js";
 import { fieldEquals } from "../cluster/watch.js";
 import { objectTable } from "../components/object_table.js";
 
+import { usageCharts } from "../components/usage_chart.js";
 import { h, update } from "../dom.js";
 import { restartable } from "../lifetime.js";
 import { followParams, navigateWith } from "../router.js";
@@ -20,6 +21,7 @@ import { yamlTab } from "./yaml.js";
 /** @typedef {{id: string, title: string, build: (signal: AbortSignal) => HTMLElement | Promise<HTMLElement>}} Tab */
 
 const WITH_LOGS = ["tasks.stoa.dev", "pods"];
+const WITH_USAGE = [...WITH_LOGS, "agents.stoa.dev", "nodes", "resourcepools.stoa.dev"];
 
 /**
  * @param {LiveObject} live
@@ -28,7 +30,7 @@ const WITH_LOGS = ["tasks.stoa.dev", "pods"];
  */
 export function tabsOf(live, scope) {
   const { type, object } = live;
-  const { namespace } = object.metadata;
+  const { namespace, name, uid } = object.metadata;
   /** @type {(title: string, build: Tab["build"]) => Tab} */
   const tab = (title, build) => ({ id: title.toLowerCase(), title, build });
   /** @type {(title: string, within: string, only: Filter) => Tab} */
@@ -37,6 +39,7 @@ export function tabsOf(live, scope) {
   const events = eventSource(object);
   const isCustom = type.group.includes(".") && !/(^|\.)(k8s\.io|stoa\.dev)$/.test(type.group);
 
+  const usage = { kind: type.kind, namespace, name, ...(type.kind === "Task" && { uid }) };
   return [
     tab("Summary", (signal) => summaryTab(live, signal)),
     related(live).map(([title, only]) => list(title, namespace ?? scope, only)),
@@ -44,6 +47,7 @@ export function tabsOf(live, scope) {
     ROLLOUT_TYPES.includes(type.id) ? tab("Revisions", (signal) => revisionsTab(live, signal)) : [],
     WITH_LOGS.includes(type.id) ? tab("Logs", (signal) => logsTab(live, signal)) : [],
 
+    WITH_USAGE.includes(type.id) ? tab("Usage", (signal) => usageCharts(usage, signal)) : [],
     list("Events", events.namespace, events.selectors),
     tab("YAML", (signal) => yamlTab(live, signal)),
   ].flat();

@@ -1,7 +1,7 @@
 // The editor of an object's YAML: edit, review the diff of a dry run, apply.
 
 import { onSessionChange } from "../api.js";
-import { reviewEdit, saveEdit } from "../cluster/edit.js";
+import { replaceField, reviewEdit, saveEdit } from "../cluster/edit.js";
 import { h, text, update } from "../dom.js";
 import { FOREVER } from "../lifetime.js";
 import { button, card, errorState, notice } from "../widgets.js";
@@ -82,7 +82,9 @@ export function yamlEditor({ live, original, onClose }) {
  * @param {() => void} onApply
  */
 function reviewCard({ before, after, conflicts, warnings }, onApply) {
-  const diff = diffView(before, after);
+  // The generation changes with every edit of the spec, and would only distract.
+  const shown = (/** @type {string} */ yaml) => replaceField(yaml, ["metadata", "generation"]);
+  const diff = diffView(shown(before), shown(after));
   if (!diff) return notice("info", "Your edits change nothing in the stored object.");
   const conflict = [
     "Somebody else changed ",

@@ -228,7 +228,7 @@ function resultCard(results, total, onApply) {
         state,
         isReady && button(failed > 0 ? "Apply anyway" : "Apply", onApply, { class: "primary" }),
       ),
-      table(title, ["Kind", "Name", "Namespace", "Result", "Details"], rows),
+      table(title, ["Kind", "Name", "Namespace", onApply ? "Would be" : "Result", "Details"], rows),
     ),
   );
 }
