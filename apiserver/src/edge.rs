@@ -16,4 +16,6 @@ pub(crate) mod audit;
 
 pub(crate) mod handlers;
 
+pub(crate) mod live;
+
 pub(crate) mod context;

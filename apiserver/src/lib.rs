@@ -25,6 +25,12 @@ mod vault;
 
 mod table;
 
+mod object_index;
+
+mod view;
+
+mod overview;
+
 mod render;
 
 mod engine;

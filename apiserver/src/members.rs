@@ -1,6 +1,7 @@
 //! The list of replicas as the API shows it.
 
 use objects::status::{GroupResource, StatusError};
+use serde::Serialize;
 use serde_json::{Value, json};
 use store::{RaftMember, RaftRole};
 
@@ -19,6 +20,32 @@ fn member(member: &RaftMember) -> Value {
         "appliedIndex": member.applied_index, "revision": member.revision,
         "digest": member.digest,
     })
+}
+
+/// A replica, as the overview shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct ReplicaLag {
+    name: String,
+    role: &'static str,
+    votes: bool,
+    address: String,
+    /// Log entries behind the most advanced replica; none if it did not respond.
+    lag: Option<u64>,
+}
+
+/// The replicas of the overview.
+pub(crate) fn lags(members: &[RaftMember]) -> Vec<ReplicaLag> {
+    let latest = members.iter().filter_map(|one| one.applied_index).max();
+    let lags = members.iter().map(|member| ReplicaLag {
+        name: member.name.clone(),
+        role: role(member.role),
+        votes: member.is_voter,
+        address: member.api_addr.clone(),
+        lag: latest
+            .zip(member.applied_index)
+            .map(|(latest, own)| latest - own),
+    });
+    lags.collect()
 }
 
 fn role(role: RaftRole) -> &'static str {

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::call::ListPage;
 use crate::render::human_duration;
 use crate::special::{csr, rbac};
+use crate::strategy::AgeFormatter;
 use crate::{render, strategy};
 
 /// How much of each object a row contains.
@@ -68,7 +69,8 @@ pub(crate) fn single(
     table(&metadata, with_columns.then_some(resource), &rows)
 }
 
-fn table(
+/// A Table with these rows.
+pub(crate) fn table(
     metadata: &Map<String, Value>,
     columns: Option<&ResourceDescriptor>,
     rows: &[Value],
@@ -99,16 +101,13 @@ fn row(
     include: IncludeObject,
     now: Timestamp,
 ) -> Value {
-    let name = object
-        .pointer("/metadata/name")
-        .cloned()
-        .unwrap_or_default();
     let since = |then: Timestamp| human_duration(now.as_second() - then.as_second());
-    let computed = strategy::find(resource).map(|own| own.cells(&object, &since));
-    let mut computed = computed.into_iter().flatten();
-    let others = resource.columns.iter();
-    let others = others.map(|column| cell(column, &object, &mut computed, now));
-    let cells: Vec<Value> = std::iter::once(name).chain(others).collect();
+    let mut cells = cells(resource, &object, &since);
+    for (column, cell) in resource.columns.iter().zip(&mut cells[1..]) {
+        if let Some(time) = cell.as_str().filter(|_| column.type_ == "date") {
+            *cell = age(time, now).into();
+        }
+    }
     let shown = match include {
         IncludeObject::None => return json!({ "cells": cells }),
         IncludeObject::Metadata => render::partial_value(&object),
@@ -121,19 +120,30 @@ fn row(
     json!({"cells": cells, "object": shown})
 }
 
-fn cell(
-    column: &Column,
+/// The name and the other cells of an object. Those of a date column are times, not ages.
+pub(crate) fn cells(
+    resource: &ResourceDescriptor,
     object: &Value,
-    computed: &mut impl Iterator<Item = Value>,
-    now: Timestamp,
-) -> Value {
+    since: AgeFormatter<'_>,
+) -> Vec<Value> {
+    let name = object.pointer("/metadata/name").cloned();
+    let computed = strategy::find(resource).map(|own| own.cells(object, since));
+    let mut computed = computed.into_iter().flatten();
+    let others = resource.columns.iter();
+    let others = others.map(|column| cell(column, object, &mut computed));
+    std::iter::once(name.unwrap_or_default())
+        .chain(others)
+        .collect()
+}
+
+fn cell(column: &Column, object: &Value, computed: &mut impl Iterator<Item = Value>) -> Value {
     match &column.source {
         ColumnSource::Strategy => computed.next().unwrap_or_default(),
         ColumnSource::First(paths) => {
             let mut found = paths.iter().filter_map(|path| path.first(object));
             found
                 .find(|value| !value.is_null())
-                .map_or(Value::Null, |value| typed(column, value, now))
+                .map_or(Value::Null, |value| typed(column, value))
         }
         ColumnSource::Count(path) => count(path, object).into(),
         ColumnSource::Reference(path) => path.first(object).map(reference).into(),
@@ -186,9 +196,9 @@ fn reference(reference: &Value) -> String {
 
 /// The value in the column's type. A value of another type gives an empty cell, as in Kubernetes,
 /// except that string columns accept anything.
-fn typed(column: &Column, value: &Value, now: Timestamp) -> Value {
+fn typed(column: &Column, value: &Value) -> Value {
     match column.type_.as_str() {
-        "date" => value.as_str().map(|text| age(text, now)).into(),
+        "date" => value.as_str().into(),
         "integer" => value
             .as_i64()
             .or_else(|| value.as_f64().map(|f| f as i64))

@@ -45,6 +45,8 @@ enum E2eCommand {
     /// Benchmark the API server with one and three replicas against recorded kube-apiserver
     /// results.
     BenchApi(cli::bench_api::Args),
+    /// Benchmark the console in a browser on a large cluster, and its effect on writes.
+    BenchConsole(cli::bench_console::Args),
     /// Benchmark task launches through the Mesos API, and GET_STATE on a large cluster.
     BenchMesos(cli::bench_mesos::Args),
     /// Benchmark starting and deleting Pods on one node against Kubernetes. Needs root.
@@ -99,6 +101,7 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::BenchAllocator(args) => run_exclusive(cli::bench_allocator::run(&args)),
         E2eCommand::BenchStore(args) => cli::bench_store::run(&args),
         E2eCommand::BenchApi(args) => cli::bench_api::run(&args),
+        E2eCommand::BenchConsole(args) => run_exclusive(cli::bench_console::run(&args)),
         E2eCommand::BenchMesos(args) => run_exclusive(cli::bench_mesos::run(&args)),
         E2eCommand::BenchPods(args) => run_exclusive(cli::bench_pods::run(&args)),
         E2eCommand::BenchWorkloads(args) => cli::bench_workloads::run(&args),

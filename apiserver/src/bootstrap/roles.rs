@@ -221,6 +221,8 @@ fn system_roles() -> [Value; 5] {
                 rule(&[authentication], &["selfsubjectreviews"], &["create"]),
                 // Each operation of a transaction is authorised separately.
                 rule(&["stoa.dev"], &["transactions"], &["create"]),
+                // So is each section of the overview.
+                rule(&["stoa.dev"], &["overview"], &["list", "watch"]),
             ],
         ),
         role(

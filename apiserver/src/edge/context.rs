@@ -23,6 +23,7 @@ use super::flow_control::RequestLimiter;
 use super::handlers::agent_proxy::AgentProxy;
 use super::handlers::mesos_access::MesosAccessFn;
 use super::handlers::metrics::ApiMetrics;
+use super::live::LiveState;
 use super::transport::request_body::BodyReader;
 use crate::engine::ApiEngine;
 use crate::fair::FairQueueLimits;
@@ -127,6 +128,7 @@ pub(crate) struct ApiContext {
     pub(crate) requests: Arc<RequestLimiter>,
     pub(crate) watches: Arc<RequestLimiter>,
     pub(crate) reauthorizer: Reauthorizer,
+    pub(crate) live: LiveState,
     pub(crate) body_reader: BodyReader,
     pub(crate) agents: AgentProxy,
     pub(crate) shutdown: CancellationToken,
@@ -183,6 +185,7 @@ impl ApiContext {
             requests: RequestLimiter::new(limits.requests, limits.rate, limits.queue_timeout),
             watches: RequestLimiter::new(watch_limits(&limits), limits.rate, Duration::ZERO),
             reauthorizer: Reauthorizer::default(),
+            live: LiveState::default(),
             body_reader: BodyReader::new(&limits),
             limits,
             agents,

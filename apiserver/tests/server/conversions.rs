@@ -452,6 +452,8 @@ async fn field_selectors_see_the_requested_version() {
         send(&client, "POST", V1, JSON, body).await;
     }
     assert_eq!(names(get(&client, &selected).await), ["a"]);
+    let view = get(&client, &format!("{selected}&view=true")).await;
+    assert_eq!(crate::views::summary(&view), "1: a");
 
     let mut watch = WatchLineReader::open(&client, &format!("{selected}&watch=true")).await;
     let mut expect = async |kind: &str, name: &str| {

@@ -35,6 +35,7 @@ mod tokens;
 mod tricks;
 mod tunnels;
 mod vault;
+mod views;
 mod watch_property;
 mod watches;
 mod websockets;

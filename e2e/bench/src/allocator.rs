@@ -12,7 +12,7 @@ mod fixtures;
 mod leader;
 mod rounds;
 mod server;
-mod simulated_agents;
+pub(crate) mod simulated_agents;
 mod waiting;
 
 use std::fmt;

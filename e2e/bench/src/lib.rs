@@ -11,6 +11,7 @@ pub mod agent;
 pub mod allocator;
 pub mod api;
 mod binding;
+pub mod console;
 pub mod etcd;
 mod failover;
 mod latency;

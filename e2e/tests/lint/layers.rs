@@ -56,6 +56,7 @@ const TABLES: &[LayerTable] = &[
                 "backup",
                 "service_ranges",
                 "call",
+                "object_index",
             ],
             &["pki", "vault", "rbac"],
             &[
@@ -73,7 +74,7 @@ const TABLES: &[LayerTable] = &[
             &["write"],
             &["special"],
             &["verbs", "table"],
-            &["engine"],
+            &["engine", "view", "overview"],
             &["memory_server"],
             &["bootstrap", "edge", "reconcilers"],
             &["service"],

@@ -106,6 +106,11 @@ impl AccessGrant {
         }
     }
 
+    /// A grant of another permission to the same credential.
+    pub(crate) fn with_attributes(&self, attributes: RequestAttributes) -> Self {
+        Self::new(self.authentication.clone(), attributes)
+    }
+
     /// What the request was authorised for.
     pub(crate) fn attributes(&self) -> &RequestAttributes {
         &self.attributes

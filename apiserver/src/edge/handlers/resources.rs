@@ -15,7 +15,7 @@ use objects::selector::field;
 use objects::status::{GroupResource, StatusError};
 use objects::user::{CONTROLLERS, RequestAttributes, User};
 
-use super::{exec, reviews, stoa_routes, watch};
+use super::{exec, overview, reviews, stoa_routes, view, watch};
 use crate::ambient;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
 use crate::edge::audit::AuditRecord;
@@ -56,6 +56,13 @@ pub(crate) async fn handle(
         verb,
         grant: AccessGrant::new(authentication, attributes),
     };
+    if view::is_requested(&info)? {
+        let resource = find_resource(context, &info)?;
+        return Box::pin(view::handle(context, info, resource, request)).await;
+    }
+    if overview::serves(&info) {
+        return Box::pin(overview::handle(context, info, request)).await;
+    }
     if stoa_routes::serves(&info.path) {
         let _permit = acquire_permit(context, &info.user).await?;
         return Box::pin(stoa_routes::handle(context, info, request)).await;
@@ -86,7 +93,7 @@ pub(crate) struct RequestInfo {
 
 /// Waits for a concurrency permit. The cluster's controllers are exempt: they limit themselves, and
 /// everything depends on them.
-async fn acquire_permit(
+pub(crate) async fn acquire_permit(
     context: &ApiContext,
     user: &User,
 ) -> Result<Option<RequestPermit>, StatusError> {

@@ -36,13 +36,14 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 14] = [
+pub const CLUSTER_ROUTES: [&str; 15] = [
     "transactions",
     "join",
     "jointokens",
     "authorities",
     "heartbeats",
     "members",
+    "overview",
     "datakeys",
     "agents/heartbeat",
     "agents/inventory",

@@ -5,7 +5,7 @@
 //! event in a 200 response, because only that makes clients relist.
 
 mod converted;
-mod encoder;
+pub(crate) mod encoder;
 mod starting_point;
 mod stream;
 
@@ -48,6 +48,18 @@ pub(crate) struct WatchRequest {
     pub(crate) guard: ReauthorizationGuard,
 }
 
+/// How long a watch lasts.
+pub(crate) fn duration(params: &Params) -> Duration {
+    let spread =
+        || TIMEOUT_S_MIN + u64::try_from(ambient::seed() % u128::from(TIMEOUT_S_MIN)).unwrap_or(0);
+    let timeout_s = params
+        .timeout_seconds
+        .filter(|&seconds| seconds > 0)
+        .unwrap_or_else(spread);
+    // No connection lives longer than a day, and the limit prevents an overflow of the clock.
+    Duration::from_secs(timeout_s.min(24 * 60 * 60))
+}
+
 /// Starts a watch. Its body ends only with the watch, or when the hub closes.
 ///
 /// # Errors
@@ -75,15 +87,8 @@ pub(crate) fn start(
         namespace: namespace.filter(|_| resource.namespaced),
         selector,
     };
-    let spread =
-        || TIMEOUT_S_MIN + u64::try_from(ambient::seed() % u128::from(TIMEOUT_S_MIN)).unwrap_or(0);
-    let timeout_s = params
-        .timeout_seconds
-        .filter(|&seconds| seconds > 0)
-        .unwrap_or_else(spread);
     let now = Instant::now();
-    // No connection lives longer than a day, and the limit prevents an overflow of the clock.
-    let deadline = now + Duration::from_secs(timeout_s.min(24 * 60 * 60));
+    let deadline = now + duration(&params);
     let store = engine.store().clone();
     let include = IncludeObject::from_param(&params.include_object);
     // If a webhook converts the resource, stored objects pass through it.

@@ -47,7 +47,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The simulated agents. Dropping this stops their reports.
 #[derive(Debug)]
-pub(super) struct SimulatedAgents {
+pub(crate) struct SimulatedAgents {
     count: usize,
     bindings: Arc<Mutex<BindingTracker>>,
     workers: JoinSet<TestResult<()>>,
@@ -55,7 +55,7 @@ pub(super) struct SimulatedAgents {
 
 impl SimulatedAgents {
     /// Registers `count` cordoned agents with `cpus` CPUs each, and starts reporting for them.
-    pub(super) async fn start(client: &Client, count: usize, cpus: usize) -> TestResult<Self> {
+    pub(crate) async fn start(client: &Client, count: usize, cpus: usize) -> TestResult<Self> {
         register(client, count, cpus).await?;
         let bindings = Arc::<Mutex<BindingTracker>>::default();
         let (send, bound) = mpsc::channel(REPORT_QUEUE_CAPACITY);
@@ -71,7 +71,7 @@ impl SimulatedAgents {
     }
 
     /// Uncordons all agents.
-    pub(super) async fn uncordon(&self, client: &Client) -> TestResult<()> {
+    pub(crate) async fn uncordon(&self, client: &Client) -> TestResult<()> {
         let open = |name: &String| TransactionOperation {
             verb: TransactionVerb::Patch,
             ..operation(
@@ -95,7 +95,7 @@ impl SimulatedAgents {
     }
 
     /// Waits until the watch has shown `count` tasks as bound.
-    pub(super) async fn wait_all_bound(&mut self, count: usize, limit: Duration) -> TestResult<()> {
+    pub(crate) async fn wait_all_bound(&mut self, count: usize, limit: Duration) -> TestResult<()> {
         wait::until("the tasks to be bound", limit, async || {
             // Stop waiting if the simulated agents have failed.
             if let Err(error) = self.check_workers() {
@@ -124,7 +124,7 @@ fn names(count: usize) -> Vec<String> {
 }
 
 /// Sends transactions concurrently.
-pub(super) async fn write_all(
+pub(crate) async fn write_all(
     client: &Client,
     batches: Vec<Vec<TransactionOperation>>,
 ) -> TestResult<()> {

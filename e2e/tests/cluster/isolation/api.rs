@@ -167,6 +167,11 @@ async fn read_requests(
                 "{collection}{form}&{selector}&includeObject=Object"
             )));
         }
+        let views = selectors.iter().map(|one| format!("sortBy=Name&{one}"));
+        let views = views.chain(["search=marker&order=desc".to_owned(), watch.to_owned()]);
+        all.extend(
+            views.map(|query| IsolationRequest::get(format!("{collection}?view=true&{query}"))),
+        );
         let root = root(&resource.group_version);
         let legacy = collection.replacen(&root, &format!("{root}/watch"), 1);
         all.extend(
@@ -286,6 +291,10 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
     let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
     let routes = of_tasks.chain(of_cluster).chain(["usage".to_owned()]);
     let mut paths = vec!["/metrics".to_owned(), "/stoa/v1/snapshot".to_owned()];
+    for namespace in [B, A, ""] {
+        let path = format!("/apis/stoa.dev/v1/overview?namespace={namespace}");
+        paths.extend([format!("{path}&watch=true&timeoutSeconds=2"), path]);
+    }
     for route in routes {
         let places = [
             format!("/namespaces/{B}"),

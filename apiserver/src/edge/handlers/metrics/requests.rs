@@ -25,11 +25,12 @@ const BUCKETS_S: [f64; 14] = [
 ];
 
 /// Resources that are served without a descriptor.
-const STOA_ENDPOINTS: [&str; 6] = [
+const STOA_ENDPOINTS: [&str; 7] = [
     "transactions",
     "join",
     "heartbeats",
     "members",
+    "overview",
     "datakeys",
     "usage",
 ];

@@ -150,6 +150,6 @@ impl WatchEncoder {
 }
 
 /// The line for a failure.
-pub(super) fn error(failure: &StatusError) -> Bytes {
+pub(crate) fn error(failure: &StatusError) -> Bytes {
     frame("ERROR", |out| order::append(out, &failure.to_status()))
 }

@@ -1,0 +1,140 @@
+//! Serves `?view=true` on a list route.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
+use store::{Revision, StoreView};
+
+use super::resources::RequestInfo;
+use crate::edge::context::ApiContext;
+use crate::edge::live::{self, KeyFeed, LiveSource, SharedIndex};
+use crate::object_index::ObjectIndex;
+use crate::read::{self, ReadRevision};
+use crate::scope::ReadScope;
+use crate::view::index::ViewIndex;
+use crate::view::{self, ViewRequest};
+use crate::{ambient, strategy};
+
+/// How often a page is computed without a change, for the ages inside cells such as `2 (5m ago)`.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns true if the request is for a view.
+///
+/// # Errors
+/// 400 if its route has none.
+pub(super) fn is_requested(info: &RequestInfo) -> Result<bool, StatusError> {
+    let is_list = matches!(info.verb, "list" | "watch")
+        && info.path.name.is_none()
+        && !super::stoa_routes::serves(&info.path);
+    match info.params.flag("view") {
+        true if !is_list => Err(StatusError::bad_request(
+            "view: only a list of stored objects has views",
+        )),
+        is_requested => Ok(is_requested),
+    }
+}
+
+/// Responds with one page, and for a watch with each change of it.
+pub(super) async fn handle(
+    context: &Arc<ApiContext>,
+    info: RequestInfo,
+    resource: Arc<ResourceDescriptor>,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let wanted = Arc::new(ViewRequest::parse(&info.params, &resource)?);
+    let at = read::read_revision(&info.params)?;
+    let scope = ReadScope::new(&resource, info.grant.attributes());
+    let namespace = info.path.namespace.clone();
+    let open = || {
+        let (list, query) = ((&resource, namespace.as_deref()), &wanted.query);
+        let empty = || ViewIndex::new(Arc::clone(&resource), query.clone());
+        ViewSource {
+            context: Arc::clone(context),
+            feed: KeyFeed::new(&context.hub, &resource, namespace.as_deref()),
+            index: context.live.views.open(list, &format!("{query:?}"), empty),
+            wanted: Arc::clone(&wanted),
+            scope,
+            first_read: Some(at),
+            sent: Arc::default(),
+        }
+    };
+    live::respond(context, (info, request), Vec::new(), open).await
+}
+
+struct ViewSource {
+    context: Arc<ApiContext>,
+    wanted: Arc<ViewRequest>,
+    scope: ReadScope,
+    feed: KeyFeed,
+    index: Arc<SharedIndex<ViewIndex>>,
+    /// The state that the first page must show.
+    first_read: Option<ReadRevision>,
+    sent: Arc<SentPage>,
+}
+
+#[derive(Default)]
+struct SentPage {
+    /// The total, and the revision of each row. A revision identifies one state of one object.
+    content: Option<(usize, Vec<Revision>)>,
+    line: Bytes,
+}
+
+impl ViewSource {
+    /// The columns of a custom resource can change, and the resource can be removed.
+    fn check_definition(&self) -> Result<(), StatusError> {
+        let (own, registry) = (&self.index.resource, self.context.engine.registry());
+        match registry.lookup(&own.group, &own.version, &own.plural) {
+            Some(now) if now.crd_revision == own.crd_revision => Ok(()),
+            Some(_) => Err(StatusError::unavailable(
+                "the resource's definition has changed; request the view again",
+            )),
+            None => Err(StatusError::no_such_resource()),
+        }
+    }
+}
+
+impl LiveSource for ViewSource {
+    async fn next_line(&mut self) -> Result<Option<Bytes>, StatusError> {
+        match self.first_read.take() {
+            Some(at) => drop(self.context.engine.view(at).await?),
+            None => self.check_definition()?,
+        }
+        let changed = self.feed.take();
+        let (engine, resource) = (
+            self.context.engine.clone(),
+            Arc::clone(&self.index.resource),
+        );
+        let (wanted, scope) = (Arc::clone(&self.wanted), self.scope.clone());
+        let (sent, has_ages) = (Arc::clone(&self.sent), strategy::find(&resource).is_some());
+        let may_be_same = changed.is_some() || !has_ages;
+        let encode = move |index: &ViewIndex, view: &StoreView| {
+            let (mut keys, total) = (index.page(wanted.window), index.keys().len());
+            keys.retain(|key| scope.contains(key));
+            let revisions = keys.iter().filter_map(|key| view.revision_of(key));
+            let content = Some((total, revisions.collect()));
+            if may_be_same && content == sent.content {
+                return Ok::<_, StatusError>(sent);
+            }
+            let items = keys.iter().filter_map(|key| view.get(key)).collect();
+            let mut items = live::served_items(&engine, &resource, items)?;
+            // The objects can be newer than the index, and a permission can rest on the selector.
+            items.retain(|item| read::matches(item, &wanted.query.selector));
+            let line = view::encode_page(&resource, &items, (wanted.window, total), ambient::now());
+            Ok(Arc::new(SentPage { content, line }))
+        };
+        let page = self.index.read(&self.context, changed, encode).await??;
+        let before = std::mem::replace(&mut self.sent, page);
+        Ok((before.line != self.sent.line).then(|| self.sent.line.clone()))
+    }
+
+    async fn changed(&mut self) {
+        let changed = poll_fn(|cx| self.feed.poll_changed(cx));
+        let _or_elapsed = tokio::time::timeout(REFRESH_INTERVAL, changed).await;
+    }
+}

@@ -1,0 +1,163 @@
+//! The agents of the overview: one short array for each, and the difference between two lists.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use manifests::condition::Condition;
+use manifests::kinds::AgentPhase;
+use manifests::kinds::agent::DISK_PRESSURE;
+use manifests::resources::{ResourceList, Resources};
+use objects::{keys, object};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize, Serializer};
+use store::KvItem;
+
+use super::tasks::{TaskSums, TileAmounts, tile_amounts};
+use crate::object_index::ObjectIndex;
+
+/// All agents.
+#[derive(Debug, Default)]
+pub(crate) struct AgentIndex {
+    /// Each tile is without its tasks.
+    agents: BTreeMap<Box<[u8]>, (AgentTile, Resources)>,
+    total: Resources,
+}
+
+/// An agent, and what its tasks request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AgentTile {
+    name: Arc<str>,
+    state: &'static str,
+    tasks: usize,
+    used: TileAmounts,
+    allocatable: TileAmounts,
+}
+
+/// The difference between two lists of tiles.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct AgentChanges {
+    changed: Vec<AgentTile>,
+    removed: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct TileAgent {
+    spec: TileAgentSpec,
+    status: TileAgentStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct TileAgentSpec {
+    unschedulable: bool,
+    drain: Option<IgnoredAny>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct TileAgentStatus {
+    phase: AgentPhase,
+    allocatable: ResourceList,
+    conditions: Vec<Condition>,
+}
+
+impl AgentIndex {
+    /// The tiles in the order of their names, without their tasks.
+    pub(crate) fn tiles(&self) -> Vec<AgentTile> {
+        self.agents.values().map(|(tile, _)| tile.clone()).collect()
+    }
+
+    /// What all agents can allocate together.
+    pub(crate) fn total(&self) -> &Resources {
+        &self.total
+    }
+}
+
+impl ObjectIndex for AgentIndex {
+    fn set(&mut self, key: &[u8], item: Option<&KvItem>) {
+        if let Some((_, counted)) = self.agents.remove(key) {
+            self.total = self.total.saturating_sub(&counted);
+        }
+        let Some((item, parts)) = item.zip(keys::parse(key)) else {
+            return;
+        };
+        let agent: TileAgent = object::decode_as(&item.value).unwrap_or_default();
+        let allocatable = agent.status.allocatable.exact().unwrap_or_default();
+        let tile = AgentTile {
+            name: parts.name.into(),
+            state: state(&agent),
+            tasks: 0,
+            used: TileAmounts::default(),
+            allocatable: tile_amounts(&allocatable),
+        };
+        let mut counted = allocatable.without_ports();
+        match self.total.checked_add(&counted) {
+            Ok(total) => self.total = total,
+            Err(_overflow) => counted = Resources::default(),
+        }
+        self.agents.insert(key.into(), (tile, counted));
+    }
+
+    fn keys(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.agents.keys().map(|key| &**key)
+    }
+}
+
+fn state(TileAgent { spec, status }: &TileAgent) -> &'static str {
+    let is_pressed = |one: &Condition| one.kind == DISK_PRESSURE && one.status == "True";
+    match status.phase {
+        AgentPhase::Unreachable => "Unreachable",
+        AgentPhase::Registering => "Registering",
+        AgentPhase::Ready if spec.drain.is_some() => "Draining",
+        AgentPhase::Ready if spec.unschedulable => "Cordoned",
+        AgentPhase::Ready if status.conditions.iter().any(is_pressed) => DISK_PRESSURE,
+        AgentPhase::Ready => "Ready",
+    }
+}
+
+impl AgentChanges {
+    /// Compares two lists that are in the order of names.
+    pub(crate) fn between(before: &[AgentTile], now: &[AgentTile]) -> Self {
+        let mut changes = Self::default();
+        let mut before = before.iter().peekable();
+        for tile in now {
+            while let Some(gone) = before.next_if(|old| old.name < tile.name) {
+                changes.removed.push(gone.name.to_string());
+            }
+            if before.next_if(|old| old.name == tile.name) != Some(tile) {
+                changes.changed.push(tile.clone());
+            }
+        }
+        changes
+            .removed
+            .extend(before.map(|gone| gone.name.to_string()));
+        changes
+    }
+}
+
+impl AgentTile {
+    /// Sets what the agent's tasks request.
+    pub(crate) fn set_load(&mut self, sums: &TaskSums) {
+        let load = sums.load(&self.name);
+        (self.tasks, self.used) = (load.tasks, load.requests);
+    }
+}
+
+impl Serialize for AgentTile {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let in_units = |[cpus, mem, gpus]: TileAmounts| {
+            (
+                cpus as f64 / 1_000.0,
+                (mem / 1_000).div_ceil(1 << 20),
+                gpus / 1_000,
+            )
+        };
+        let (used, all) = (in_units(self.used), in_units(self.allocatable));
+        let (name, state, tasks) = (&*self.name, self.state, self.tasks);
+        (
+            name, state, tasks, used.0, all.0, used.1, all.1, used.2, all.2,
+        )
+            .serialize(serializer)
+    }
+}

@@ -1,0 +1,125 @@
+//! The pool tree of the overview: each pool's share beside its entitlement, guarantee and limit.
+
+use std::collections::BTreeMap;
+
+use manifests::kinds::ResourcePool;
+use manifests::resources::{Milli, Ratio, ResourceList, Resources};
+use objects::object;
+use serde::Serialize;
+use store::KvItem;
+
+use crate::object_index::ObjectIndex;
+
+/// All pools.
+#[derive(Debug, Default)]
+pub(crate) struct PoolIndex(BTreeMap<Box<[u8]>, PoolShare>);
+
+/// A pool. Shares are fractions of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct PoolShare {
+    name: String,
+    weight: f64,
+    share: f64,
+    entitlement: f64,
+    guarantee: f64,
+    limit: Option<f64>,
+    allocated: ResourceList,
+    guarantees: ResourceList,
+    limits: ResourceList,
+    running: i64,
+    waiting: i64,
+}
+
+impl ObjectIndex for PoolIndex {
+    fn set(&mut self, key: &[u8], item: Option<&KvItem>) {
+        match item.and_then(|item| object::decode_as(&item.value)) {
+            Some(pool) => self.0.insert(key.into(), PoolShare::new(pool)),
+            None => self.0.remove(key),
+        };
+    }
+
+    fn keys(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.0.keys().map(|key| &**key)
+    }
+}
+
+impl PoolIndex {
+    /// The pools in a cluster with this total, each parent before its descendants.
+    pub(crate) fn shares(&self, total: &Resources) -> Vec<PoolShare> {
+        let mut pools: Vec<PoolShare> = self.0.values().cloned().collect();
+        pools.sort_by(|a, b| a.name.split('.').cmp(b.name.split('.')));
+        let entitlements = entitlements(&pools);
+        for (pool, entitlement) in pools.iter_mut().zip(entitlements) {
+            pool.entitlement = entitlement;
+            pool.guarantee = fractions(&pool.guarantees, total).fold(0.0, f64::max);
+            pool.limit = fractions(&pool.limits, total).reduce(f64::min);
+        }
+        pools
+    }
+}
+
+impl PoolShare {
+    fn new(pool: ResourcePool) -> Self {
+        let (status, quota) = (
+            pool.status.unwrap_or_default(),
+            pool.spec.quota.unwrap_or_default(),
+        );
+        let share = status.dominant_share.and_then(|text| text.parse().ok());
+        Self {
+            name: pool.metadata.name.unwrap_or_default(),
+            weight: pool.spec.weight,
+            share: share.filter(|share: &f64| share.is_finite()).unwrap_or(0.0),
+            allocated: status.allocated,
+            guarantees: quota.guarantees,
+            limits: quota.limits,
+            running: status.running,
+            waiting: status.waiting,
+            ..Self::default()
+        }
+    }
+
+    /// Includes those of its descendants.
+    fn tasks(&self) -> i64 {
+        self.running.saturating_add(self.waiting)
+    }
+
+    /// Empty for a pool at the top.
+    fn parent(&self) -> &str {
+        self.name.rsplit_once('.').map_or("", |(parent, _)| parent)
+    }
+}
+
+/// Divides each parent's entitlement by weight among its children that have tasks. As in the
+/// allocator, a parent's own tasks count as one more child of weight 1.
+fn entitlements(pools: &[PoolShare]) -> Vec<f64> {
+    let mut busy_children: BTreeMap<&str, (f64, i64)> = BTreeMap::new();
+    for pool in pools.iter().filter(|pool| pool.tasks() > 0) {
+        let (weight, tasks) = busy_children.entry(pool.parent()).or_default();
+        (*weight, *tasks) = (*weight + pool.weight, tasks.saturating_add(pool.tasks()));
+    }
+    let mut parents: BTreeMap<&str, (f64, i64)> = BTreeMap::new();
+    let entitlements = pools.iter().map(|pool| {
+        let (whole, tasks) = parents.get(pool.parent()).copied().unwrap_or((1.0, 0));
+        let children = busy_children.get(pool.parent());
+        let (busy_weight, child_tasks) = children.copied().unwrap_or_default();
+        let idle_weight = if pool.tasks() > 0 { 0.0 } else { pool.weight };
+        let weights = busy_weight + idle_weight + f64::from(tasks > child_tasks);
+        let entitlement = whole * pool.weight / weights;
+        parents.insert(&pool.name, (entitlement, pool.tasks()));
+        entitlement
+    });
+    entitlements.collect()
+}
+
+/// The fraction of the cluster that each amount is, up to 1. A limit of 0 is a limit too.
+fn fractions(amounts: &ResourceList, total: &Resources) -> impl Iterator<Item = f64> {
+    amounts.iter().filter_map(|(name, amount)| {
+        let all = total.get(manifests::resources::canonical(name));
+        let amount: Milli = amount.to_string().parse().ok()?;
+        Some(
+            Ratio::new(amount.as_u128(), all.as_u128())?
+                .to_f64()
+                .min(1.0),
+        )
+    })
+}

@@ -1,0 +1,99 @@
+//! Fills a cluster with pools, simulated agents and tasks of several sizes, which the real scheduler
+//! places.
+
+use std::time::Duration;
+
+use harness::{TestError, TestResult, connect, objects};
+use kube::Client;
+use serde_json::json;
+
+use crate::allocator::simulated_agents::{SimulatedAgents, write_all};
+use crate::mesos_api::operation;
+
+/// Tasks per transaction.
+const BATCH: usize = 500;
+
+const BINDING_TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// One task in this many is larger than any agent.
+const WAITING_ONE_IN: usize = 50;
+
+/// Each framework, its pool and the CPUs of its tasks.
+const FRAMEWORKS: [(&str, &str, usize); 4] = [
+    ("api", "eng.web", 1),
+    ("build", "eng.batch", 2),
+    ("etl", "data", 4),
+    ("train", "research", 8),
+];
+
+/// Returns once all tasks that fit are bound.
+pub(super) async fn fill(
+    client: &Client,
+    agents: usize,
+    tasks: usize,
+) -> TestResult<SimulatedAgents> {
+    // A task takes 3.75 CPUs on average, so the cluster is 60 % full.
+    let cpus = (tasks.div_ceil(agents) * 6).max(16);
+    let mut simulated = SimulatedAgents::start(client, agents, cpus).await?;
+    simulated.uncordon(client).await?;
+    let guarantee = json!({"guarantees": {"cpus": agents * cpus / 10}, "lend": true});
+    for (name, spec) in [
+        ("eng", json!({"weight": 3})),
+        ("eng.web", json!({"weight": 2})),
+        ("eng.batch", json!({"weight": 1})),
+        ("data", json!({"weight": 2, "quota": guarantee})),
+        // Packing makes some agents fuller than others.
+        ("research", json!({"weight": 4, "placement": "Pack"})),
+    ] {
+        let pool = json!({"apiVersion": "stoa.dev/v1", "kind": "ResourcePool", "metadata": {"name": name}, "spec": spec});
+        connect::write_json(client, "POST", "/apis/stoa.dev/v1/resourcepools", &pool).await?;
+    }
+    for (name, pool, _) in FRAMEWORKS {
+        objects::create(client, &objects::framework(name, pool)).await?;
+    }
+    let task = |number: usize| {
+        let (framework, _, size) = FRAMEWORKS[number % FRAMEWORKS.len()];
+        let is_waiting = (number + 1).is_multiple_of(WAITING_ONE_IN);
+        // An agent has 1000Gi.
+        let resources = json!({
+            "cpus": if is_waiting { cpus + 1 } else { size },
+            "mem": format!("{}Mi", size * 700_000 / cpus),
+        });
+        let name = format!("{framework}-{number}");
+        let spec =
+            json!({"framework": framework, "command": ["sleep", "1d"], "resources": resources});
+        operation(
+            "tasks",
+            &name,
+            None,
+            json!({"metadata": {"name": name}, "spec": spec}),
+        )
+    };
+    let batch = |first: usize| (first..tasks.min(first + BATCH)).map(task).collect();
+    write_all(client, (0..tasks).step_by(BATCH).map(batch).collect()).await?;
+    let fitting = tasks - tasks / WAITING_ONE_IN;
+    simulated.wait_all_bound(fitting, BINDING_TIMEOUT).await?;
+    Ok(simulated)
+}
+
+/// Returns the token of a new service account that may do everything.
+pub(super) async fn administrator_token(client: &Client) -> TestResult<String> {
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    connect::write_json(
+        client,
+        "POST",
+        accounts,
+        &json!({"metadata": {"name": "bench"}}),
+    )
+    .await?;
+    let binding = json!({
+        "metadata": {"name": "bench"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "bench"}],
+    });
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    connect::write_json(client, "POST", bindings, &binding).await?;
+    let path = format!("{accounts}/bench/token");
+    let issued = connect::write_json(client, "POST", &path, &json!({})).await?;
+    let token = issued["status"]["token"].as_str().map(str::to_owned);
+    token.ok_or_else(|| TestError::new(format!("no token in {issued}")))
+}
