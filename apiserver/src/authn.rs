@@ -18,6 +18,8 @@ pub(crate) mod request;
 
 pub(crate) mod revoked;
 
+pub mod session;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

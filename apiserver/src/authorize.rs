@@ -180,6 +180,9 @@ impl Authorizer {
         if user.is_in(JOINERS) {
             return joiner_may(request).then_some(AllowReason::HardWired);
         }
+        if user.is_in(AUTHENTICATED) && is_self_service(request) {
+            return Some(AllowReason::HardWired);
+        }
         self.roles()
             .allow(user, request)
             .cloned()
@@ -323,6 +326,20 @@ pub(crate) fn is_superuser(user: &User) -> bool {
     [MASTERS, SERVERS, CONTROLLERS]
         .into_iter()
         .any(|group| user.is_in(group))
+}
+
+/// True for the requests that the console needs of every user. Their handlers return only what is
+/// the user's own.
+fn is_self_service(request: &RequestAttributes) -> bool {
+    request.group == GROUP
+        && request.namespace.is_empty()
+        && request.subresource.is_empty()
+        && matches!(
+            (&*request.verb, &*request.resource),
+            ("create", "consolelinks" | "manifestreviews")
+                | ("list" | "delete", "consolesessions")
+                | ("list", "selfnamespaces")
+        )
 }
 
 fn joiner_may(attributes: &RequestAttributes) -> bool {

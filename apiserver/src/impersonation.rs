@@ -8,6 +8,7 @@ use objects::status::StatusError;
 use objects::user::{
     ANONYMOUS, AUTHENTICATED, RequestAttributes, SERVICE_ACCOUNTS, UNAUTHENTICATED, User,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::rbac::as_service_account;
 
@@ -16,7 +17,7 @@ const EXTRA: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// A requested impersonation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Impersonation {
     /// The user to act as.
     pub user: User,

@@ -93,11 +93,12 @@ mod service;
 
 pub mod backup;
 
+pub use edge::handlers::console::ConsoleFileFn;
 pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use memory_server::MemoryApiServer;
 pub use service::{
-    ApiLimits, AuditOptions, Handle, Options, ServerBootstrap, ServerLeadership, ServerRunError,
-    ServerStartError, Service, default_pod_network,
+    ApiLimits, AuditOptions, ConsoleOptions, Handle, Options, ServerBootstrap, ServerLeadership,
+    ServerRunError, ServerStartError, Service, default_pod_network,
 };
 pub use service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};

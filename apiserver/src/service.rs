@@ -22,8 +22,10 @@ use crate::ambient;
 use crate::edge::audit::Audit;
 pub use crate::edge::audit::Options as AuditOptions;
 use crate::edge::auth::cert_rotation::CertRotator;
+use crate::edge::auth::console_sessions;
 pub use crate::edge::context::ApiLimits;
 use crate::edge::context::{ApiContext, leader_handler};
+pub use crate::edge::handlers::console::ConsoleOptions;
 use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
 pub(crate) use crate::edge::transport::join_client::ServerJoinError;
@@ -81,6 +83,8 @@ pub struct Options {
     pub pod_network: PodNetworkSpec,
     /// The ranges of cluster IPs and node ports.
     pub service_flags: ServiceRangeFlags,
+    /// The web console.
+    pub console: ConsoleOptions,
     /// The audit log; `None` disables it.
     pub audit: Option<AuditOptions>,
     /// Plurals of the core kinds that are encrypted at rest.
@@ -108,6 +112,7 @@ impl Default for Options {
             service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
             encrypted_kinds: vec!["secrets".to_owned()],
             service_flags: ServiceRangeFlags::default(),
+            console: ConsoleOptions::default(),
             audit: None,
             pod_network: default_pod_network(),
             limits: ApiLimits::default(),
@@ -255,15 +260,11 @@ impl Service {
             agents,
             audit,
         );
+        let context = context.with_console(bound.console_options);
         let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
         let api = ApiHandler::new(Arc::clone(&context));
         let (leadership_publisher, leadership) =
             leadership::LeadershipPublisher::new(engine, &options);
-        let address = bound.api.local_addr();
-        let address = address.map_err(|source| ServerStartError::Listen {
-            address: options.listen,
-            source,
-        })?;
         let tls = Arc::new(identity.tls.api_server()?);
         let cert_rotator = CertRotator::new(
             Arc::clone(&context),
@@ -273,6 +274,7 @@ impl Service {
         );
         let listener = ApiListener {
             tcp: bound.api,
+            console: bound.console,
             tls: Arc::clone(&tls),
             api: api.clone(),
             limits: options.limits,
@@ -280,7 +282,7 @@ impl Service {
         let handle = Handle {
             api,
             leadership: leadership.clone(),
-            address,
+            address: bound.api_socket,
             url: format!("https://{}", bound.api_address),
             kubeconfig: options.data_dir.join("kubeconfig"),
             cas: context.cas.clone(),
@@ -325,6 +327,7 @@ impl Service {
         let reauthorizer = tokio::spawn(reauthorizer.run(Arc::clone(&self.context)));
         let cluster_metrics = self.context.metrics.cluster.clone();
         let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
+        let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
         let mut listener = tokio::spawn(self.listener.run(stop.clone()));
         let mut store = tokio::spawn(self.store.run(store_stop.clone()));
         let early = tokio::select! {
@@ -340,6 +343,7 @@ impl Service {
         cert_rotator.abort();
         expiry_events.abort();
         reauthorizer.abort();
+        sessions.abort();
         cluster_metrics.abort();
         if let Some(audit) = &self.context.audit {
             audit.flush().await;
@@ -406,6 +410,12 @@ impl Handle {
     #[must_use]
     pub fn url(&self) -> String {
         self.url.clone()
+    }
+
+    /// Where the console is served over plain HTTP.
+    #[must_use]
+    pub fn console_address(&self) -> Option<SocketAddr> {
+        self.api.context().console.listen
     }
 
     /// The administrator's kubeconfig.

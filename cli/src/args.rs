@@ -3,10 +3,10 @@
 use clap::{Parser, Subcommand};
 
 use crate::command::{
-    apply, attach, auth, completion, convert, cordon, cp, create, defrag, delete, describe, diff,
-    drain, edit, events, exec, explain, forward, get, hello_server, label, logs, man, member,
-    patch, replace, resources, rollout, run, scale, secrets, simulate, snapshot, token, top,
-    version, wait, why,
+    apply, attach, auth, completion, console, convert, cordon, cp, create, defrag, delete,
+    describe, diff, drain, edit, events, exec, explain, forward, get, hello_server, label, logs,
+    man, member, patch, replace, resources, rollout, run, scale, secrets, simulate, snapshot,
+    token, top, version, wait, why,
 };
 use crate::connect::ConnectionFlags;
 use crate::{agent, server, up};
@@ -52,6 +52,8 @@ pub(crate) enum CliCommand {
     Describe(describe::Args),
     /// Explain the state of an object, e.g. why a task is pending
     Why(why::Args),
+    /// Open the web console, with a link that signs you in
+    Console(console::Args),
     /// Print the logs of a task
     Logs(logs::Args),
     /// Run a command in a task's container, e.g. `stoa exec -it TASK -- sh`

@@ -46,7 +46,7 @@ pub(crate) struct ClusterConnection {
     /// The kubeconfig's default namespace, used without `--namespace`.
     pub(crate) default_namespace: String,
     /// The server that is tried first.
-    server: String,
+    pub(crate) server: String,
     origin: String,
     proxy: Option<Proxy>,
     /// Validity period of the user's client certificate.

@@ -14,6 +14,8 @@ pub(crate) mod describe;
 
 pub(crate) mod why;
 
+pub(crate) mod console;
+
 pub(crate) mod logs;
 
 mod task_stream;
@@ -98,6 +100,7 @@ pub(crate) async fn run(cli: Cli) -> CliResult {
         CliCommand::Get(args) => Box::pin(get::run(args, &outer)).await,
         CliCommand::Describe(args) => Box::pin(describe::run(args, &outer)).await,
         CliCommand::Why(args) => Box::pin(why::run(args, &outer)).await,
+        CliCommand::Console(args) => Box::pin(console::run(args, &outer)).await,
         CliCommand::Logs(args) => Box::pin(logs::run(args, &outer)).await,
         CliCommand::Exec(args) => Box::pin(exec::run(args, &outer)).await,
         CliCommand::Attach(args) => Box::pin(attach::run(args, &outer)).await,

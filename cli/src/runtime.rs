@@ -120,6 +120,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Get(_)
         | CliCommand::Describe(_)
         | CliCommand::Why(_)
+        | CliCommand::Console(_)
         | CliCommand::Logs(_)
         | CliCommand::Exec(_)
         | CliCommand::Attach(_)

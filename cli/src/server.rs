@@ -54,6 +54,10 @@ pub(crate) struct Args {
         value_name = "HOST:PORT"
     )]
     peer_listen: String,
+    /// Loopback address at which the web console is also served over plain HTTP, without a
+    /// certificate warning [default: disabled]
+    #[arg(long, env = "STOA_CONSOLE_LISTEN", value_name = "HOST:PORT")]
+    console_listen: Option<String>,
     /// Listen address for Apache Mesos frameworks and tools, in plain HTTP [default: disabled]
     #[arg(long, env = "STOA_MESOS_LISTEN", value_name = "HOST:PORT")]
     mesos_listen: Option<String>,
@@ -309,6 +313,8 @@ fn join_command(args: &Args, api: &str) -> String {
 }
 
 fn options(args: &Args) -> CliResult<apiserver::Options> {
+    let console_listen = args.console_listen.as_ref();
+    let console_listen = console_listen.map(|text| resolve_address("--console-listen", text));
     let mut options = apiserver::Options {
         name: args.name.clone(),
         data_dir: args.data_dir.clone(),
@@ -329,6 +335,10 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         service_flags: apiserver::ServiceRangeFlags {
             cidr: args.service_cidr,
             node_ports: args.service_node_port_range,
+        },
+        console: apiserver::ConsoleOptions {
+            files: Some(console::file_response),
+            listen: console_listen.transpose()?,
         },
         audit: args.audit.options(&args.data_dir)?,
         ..apiserver::Options::default()

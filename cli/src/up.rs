@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::command::apply::check_manifests;
+use crate::command::console;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::explain::count;
@@ -228,6 +229,10 @@ impl UpSession<'_> {
         };
         output::line(&format!("ready at {}", self.plan.url(0)))?;
         output::line(&format!("  mesos       {}", self.plan.mesos_addresses()))?;
+        match console::create_link(&clusters[0]).await {
+            Ok(link) => output::line(&format!("  console     {link}"))?,
+            Err(failure) => eprintln!("warning: no link to the console: {}", failure.text()),
+        }
         if let Some(library) = libmesos_path() {
             let library = quoted(&library);
             output::line(&format!(

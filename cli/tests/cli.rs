@@ -32,6 +32,7 @@ const COMMANDS: &[&str] = &[
     "get",
     "describe",
     "why",
+    "console",
     "logs",
     "events",
     "wait",
@@ -237,7 +238,13 @@ fn up_runs_the_quickstart_and_exits() {
     );
     let said = run(dir.path(), &line);
     assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    for word in ["Pending", "Finished", "kubeconfig", "logs"] {
+    for word in [
+        "Pending",
+        "Finished",
+        "kubeconfig",
+        "logs",
+        "/console/#/login?code=",
+    ] {
         assert!(said.out.contains(word), "{word} is not in: {}", said.out);
     }
     assert!(dir.path().join("data/kubeconfig").is_file());

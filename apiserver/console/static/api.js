@@ -37,7 +37,7 @@ export function selfNamespaces(signal) {
  */
 export async function session() {
   if (!localStorage.getItem(KEY_NAME)) return null;
-  return await retry(null, () => get(SESSION_PATH)).catch((error) => {
+  return await retry(() => get(SESSION_PATH)).catch((error) => {
     if (error instanceof ApiError && error.code === 401) return null;
     throw error;
   });

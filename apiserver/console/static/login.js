@@ -12,7 +12,7 @@ import { errorState } from "./widgets.js";
 export function loginPage({ onSignedIn }, signal) {
   const { segments, params } = currentRoute();
   const isLoginRoute = segments[0] === "login";
-  const code = isLoginRoute ? params["code"] : undefined;
+  const code = isLoginRoute ? params.code : undefined;
   // The code must not stay in the address bar, or come back with the Back button.
   if (isLoginRoute) history.replaceState(null, "", "#/");
   const problem = h("div");

@@ -8,6 +8,8 @@ mod agent_watch;
 
 pub(crate) mod calls;
 
+pub(crate) mod console;
+
 pub(crate) mod launch;
 
 pub(crate) mod framework_stream;

@@ -27,6 +27,7 @@ pub mod edge;
 
 pub use context::{FaultDomain, MasterContext};
 pub use edge::agent_access::AgentAccessReviewer;
+pub use edge::console::ConsoleLocation;
 pub use edge::service::{Options, paths, serve};
 pub use operator::operator_calls;
 pub use scheduler::legacy_pools::LegacyPools;

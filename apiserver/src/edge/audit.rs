@@ -22,7 +22,7 @@ use objects::user::{RequestAttributes, User};
 use objects::{keys, metadata};
 use tokio::sync::{mpsc, oneshot};
 
-use super::transport::request_info;
+use super::transport::{request_info, response};
 use crate::ambient;
 use crate::audit::policy::{AuditDecision, AuditStage, AuditedRequest};
 use crate::audit::{AuditData, AuditLevel, AuditPolicy, Event};
@@ -286,7 +286,8 @@ impl AuditRecord {
                 .exact()
                 .is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX)
         };
-        if level < AuditLevel::RequestResponse || !short(response.body()) {
+        let is_secret = response::is_confidential(&response);
+        if level < AuditLevel::RequestResponse || is_secret || !short(response.body()) {
             return response;
         }
         let (head, body) = response.into_parts();

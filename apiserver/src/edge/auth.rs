@@ -2,7 +2,9 @@
 //! server.
 
 pub(crate) mod access_grant;
+pub(crate) mod browser_checks;
 pub(crate) mod cert_rotation;
+pub(crate) mod console_sessions;
 pub(crate) mod header_checks;
 pub(crate) mod join_tokens;
 pub(crate) mod reauthorizer;

@@ -21,6 +21,7 @@ use super::auth::reauthorizer::Reauthorizer;
 use super::auth::token_auth::TokenAuthenticator;
 use super::flow_control::RequestLimiter;
 use super::handlers::agent_proxy::AgentProxy;
+use super::handlers::console::ConsoleOptions;
 use super::handlers::mesos_access::MesosAccessFn;
 use super::handlers::metrics::ApiMetrics;
 use super::live::LiveState;
@@ -133,6 +134,8 @@ pub(crate) struct ApiContext {
     pub(crate) agents: AgentProxy,
     pub(crate) shutdown: CancellationToken,
     pub(crate) metrics: ApiMetrics,
+    /// Its `listen` is the bound address.
+    pub(crate) console: ConsoleOptions,
     /// Weak, because the function holds a client of this server.
     pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
     documents: Mutex<Option<Arc<Documents>>>,
@@ -191,6 +194,7 @@ impl ApiContext {
             agents,
             shutdown: CancellationToken::new(),
             metrics: ApiMetrics::default(),
+            console: ConsoleOptions::default(),
             mesos_access: OnceLock::new(),
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
@@ -200,6 +204,11 @@ impl ApiContext {
     /// Sets the data directory whose disk usage and certificates the metrics report.
     pub(crate) fn with_data_dir(mut self, data_dir: PathBuf) -> Self {
         self.metrics.data_dir = data_dir;
+        self
+    }
+
+    pub(crate) fn with_console(mut self, console: ConsoleOptions) -> Self {
+        self.console = console;
         self
     }
 

@@ -18,10 +18,12 @@ use tokio::time::Instant;
 
 use super::audit::AuditRecord;
 use super::auth::access_grant::{self, Authentication, Credential};
-use super::auth::{header_checks, token_auth};
+use super::auth::{browser_checks, console_sessions, header_checks, token_auth};
 use super::context::ApiContext;
 use super::handlers::metrics::RequestLabels;
-use super::handlers::{discovery_docs, health, join, metrics, resources, snapshot, token_request};
+use super::handlers::{
+    console, discovery_docs, health, join, metrics, resources, snapshot, token_request,
+};
 use super::transport::connection_limits::UnauthenticatedSlot;
 use super::transport::request_info::{self, PathTarget};
 use super::transport::response;
@@ -47,6 +49,8 @@ pub(crate) struct ClientConnection {
     certificate: Option<Arc<CertIdentity>>,
     /// Without a certificate, the connection counts as unauthenticated until it presents a token.
     slot: UnauthenticatedSlot,
+    /// False on the console's loopback listener.
+    is_tls: bool,
 }
 
 impl RequestOrigin {
@@ -67,7 +71,22 @@ impl RequestOrigin {
             address,
             certificate: known.map(Arc::new),
             slot,
+            is_tls: true,
         })
+    }
+
+    /// A connection to the console's loopback listener.
+    pub(crate) fn plain_http(address: SocketAddr, slot: UnauthenticatedSlot) -> Self {
+        Self::Network(ClientConnection {
+            address,
+            certificate: None,
+            slot,
+            is_tls: false,
+        })
+    }
+
+    fn is_tls(&self) -> bool {
+        matches!(self, Self::Network(network) if network.is_tls)
     }
 
     fn address(&self) -> Option<SocketAddr> {
@@ -218,7 +237,7 @@ async fn authenticate_and_dispatch(
         summary.user = user.as_ref().map(|user| user.name.clone());
     }
     let request = Request::from_parts(head, body);
-    let result = dispatch(context, (user, authentication), target, request).await;
+    let result = dispatch(context, origin, (user, authentication), target, request).await;
     result.unwrap_or_else(|failure| response::failure(&failure))
 }
 
@@ -234,6 +253,15 @@ async fn identify(
         RequestOrigin::Network(network) => {
             header_checks::check_host(request.version, &request.headers)?;
             let token = header_checks::credentials(&request.headers)?;
+            if !network.is_tls {
+                check_plain_http(request, token)?;
+            }
+            if request.headers.contains_key(console_sessions::KEY_HEADER) {
+                let session = Box::pin(console_sessions::authenticate(context, request));
+                let (user, authentication) = session.await?;
+                network.slot.release();
+                return Ok((Some(user), authentication));
+            }
             let shown = authenticate(context, network.certificate.as_ref(), token).await?;
             if shown.0.is_some() {
                 network.slot.release();
@@ -242,6 +270,18 @@ async fn identify(
         }
     };
     impersonate(context, shown, request)
+}
+
+/// The console's loopback listener takes no credential but a session, so that no client is
+/// configured to send its token without TLS.
+fn check_plain_http(request: &Parts, token: Option<&str>) -> Result<(), StatusError> {
+    browser_checks::check_loopback_host(request)?;
+    match token {
+        None => Ok(()),
+        Some(_) => Err(StatusError::unauthorized_text(
+            "this port accepts only console sessions; send tokens to the API's HTTPS port",
+        )),
+    }
 }
 
 /// The effective user: the authenticated one, or one that they may impersonate.
@@ -296,12 +336,18 @@ async fn authenticate(
 
 async fn dispatch(
     context: &Arc<ApiContext>,
+    origin: &RequestOrigin,
     (user, authentication): (Option<User>, Authentication),
     target: PathTarget,
     request: Request,
 ) -> Result<Response, StatusError> {
     if let PathTarget::Resource(path) = target {
         resources::handle(context, (user, authentication), path, request).await
+    } else if let PathTarget::Console(path) = target {
+        let client = (authentication, origin.is_tls());
+        Box::pin(console::handle(context, client, &path, request)).await
+    } else if target == PathTarget::Root && console::is_page_request(&request) {
+        Ok(console::redirect())
     } else {
         let (head, _body) = request.into_parts();
         Box::pin(handle_non_resource(context, user.as_ref(), target, &head)).await
@@ -354,6 +400,8 @@ async fn handle_non_resource(
         PathTarget::OpenApiDocument(group, version) => {
             discovery_docs::openapi(context, &group, &version, query)
         }
-        PathTarget::Resource(_) | PathTarget::Unknown => response::unknown_path(),
+        PathTarget::Resource(_) | PathTarget::Console(_) | PathTarget::Unknown => {
+            response::unknown_path()
+        }
     })
 }

@@ -11,6 +11,7 @@ pub(crate) mod negotiate;
 pub(crate) mod request_body;
 pub(crate) mod request_info;
 pub(crate) mod response;
+pub(crate) mod socket_fetch;
 pub(crate) mod tunnels;
 pub(crate) mod upgrade;
 pub(crate) mod websocket;

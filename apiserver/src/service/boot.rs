@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use store::{PeerTls, ReplicatedStore};
 use tokio::net::TcpListener;
 
-use super::{Options, ServerBootstrap, ServerStartError, promotion};
+use super::{ConsoleOptions, Options, ServerBootstrap, ServerStartError, promotion};
 use crate::ambient;
 use crate::authn::issuer::Issuer;
 use crate::authn::jws::Signer;
@@ -32,6 +32,11 @@ use crate::vault::{self, Vault};
 pub(super) struct BoundListeners {
     pub(super) api: TcpListener,
     peer: Option<TcpListener>,
+    pub(super) console: Option<TcpListener>,
+    /// The console's options, with the port that was bound.
+    pub(super) console_options: ConsoleOptions,
+    /// The address that `api` is bound to.
+    pub(super) api_socket: SocketAddr,
     /// `host:port` of the API.
     pub(super) api_address: String,
     /// `host:port` for other replicas.
@@ -67,6 +72,7 @@ pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStar
     }
     let (api, api_port) = listen(options.listen).await?;
     let (peer, peer_port) = listen(options.peer_listen).await?;
+    let (console, console_options) = bind_console(options.console).await?;
     let (host, port) = match &options.advertise {
         None => (dialable_host(options.listen.ip()), api_port),
         Some(text) => parse_advertise(text, api_port)?,
@@ -92,11 +98,31 @@ pub(super) async fn bind(options: &Options) -> Result<BoundListeners, ServerStar
     let api_address = format!("{}:{port}", bracketed(&host));
     Ok(BoundListeners {
         api,
+        api_socket: SocketAddr::new(options.listen.ip(), api_port),
         peer: Some(peer),
+        console,
+        console_options,
         api_address,
         peer_address,
         host,
     })
+}
+
+async fn bind_console(
+    mut options: ConsoleOptions,
+) -> Result<(Option<TcpListener>, ConsoleOptions), ServerStartError> {
+    let Some(address) = &mut options.listen else {
+        return Ok((None, options));
+    };
+    if !address.ip().is_loopback() {
+        return Err(ServerStartError::Invalid(format!(
+            "--console-listen {address} is not a loopback address, and this listener has no TLS. \
+             Other hosts reach the console on the API's port"
+        )));
+    }
+    let (listener, port) = listen(*address).await?;
+    address.set_port(port);
+    Ok((Some(listener), options))
 }
 
 async fn listen(address: SocketAddr) -> Result<(TcpListener, u16), ServerStartError> {

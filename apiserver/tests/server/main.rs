@@ -9,6 +9,7 @@ mod certificates;
 mod clients;
 mod config;
 mod connection_limits;
+mod console_sessions;
 mod conversions;
 mod events;
 mod exec;

@@ -13,14 +13,14 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MAPS: &str = "/api/v1/namespaces/default/configmaps?watch=true&resourceVersion=0";
 
-async fn create(admin: &kube::Client, path: &str, object: Value) -> Value {
+pub(crate) async fn create(admin: &kube::Client, path: &str, object: Value) -> Value {
     let (code, response) = raw(admin, "POST", path, &[JSON], object.to_string()).await;
     assert!(matches!(code, 200 | 201), "{path} {response}");
     response
 }
 
 /// Lets a user view the namespace.
-async fn grant_view(admin: &kube::Client, user: &str) {
+pub(crate) async fn grant_view(admin: &kube::Client, user: &str) {
     let binding = json!({
         "metadata": {"name": user}, "roleRef": {"kind": "ClusterRole", "name": "view"},
         "subjects": [{"kind": "User", "name": user}],
@@ -30,12 +30,12 @@ async fn grant_view(admin: &kube::Client, user: &str) {
 }
 
 /// Opens a watch with these headers and skips the existing objects.
-async fn watch(client: &kube::Client, headers: &[(&str, &str)]) -> WatchLineReader {
+pub(crate) async fn watch(client: &kube::Client, headers: &[(&str, &str)]) -> WatchLineReader {
     WatchLineReader::open_with(client, MAPS, headers).await
 }
 
 /// Checks that the watch ends with this code.
-async fn assert_ends(mut lines: WatchLineReader, code: u16) -> Value {
+pub(crate) async fn assert_ends(mut lines: WatchLineReader, code: u16) -> Value {
     loop {
         let line = lines.next().await.expect("it says why it ends");
         if line["type"] == "ERROR" {

@@ -29,7 +29,7 @@ enum AuthCommand {
     Whoami(Whoami),
     /// Create a service account token
     Token(AuthTokenArgs),
-    /// Revoke a certificate, a token, or all credentials of a user
+    /// Revoke a certificate, a token, a console session, or all credentials of a user
     Revoke(revoke::Args),
     /// Rotate the cluster's CA without downtime
     RotateCa(rotate::Args),

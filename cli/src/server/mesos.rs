@@ -34,6 +34,10 @@ pub(super) async fn serve(
         advertise: advertised_address(args, &listener),
         domain: args.mesos_domain.clone(),
         zookeeper,
+        console: Some(master::ConsoleLocation {
+            api_url: handle.url(),
+            loopback: handle.console_address(),
+        }),
         tls: args.mesos_tls.then(|| handle.tls()),
     };
     let stop = stop.clone();

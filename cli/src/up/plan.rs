@@ -13,6 +13,9 @@ const API_PORT: u16 = 7443;
 /// Mesos API port of the first replica. The others count down, because agents use the ports above.
 const MESOS_PORT: u16 = 5050;
 
+/// The console's HTTP port of the first replica. The others count down, because the API's are above.
+const CONSOLE_PORT: u16 = 7440;
+
 /// First agent port.
 const AGENT_PORT: u16 = 5051;
 
@@ -50,6 +53,9 @@ pub(crate) struct PlannedReplica {
     /// Port of the Mesos API. 0 in plans saved by releases before 1021828.
     #[serde(default)]
     pub(crate) mesos: u16,
+    /// The console's HTTP port. 0 in plans saved by releases without a console.
+    #[serde(default)]
+    pub(crate) console: u16,
 }
 
 /// An agent.
@@ -91,14 +97,16 @@ impl LocalClusterPlan {
                 api: pick(API_PORT + 2 * number)?,
                 peer: pick(API_PORT + 2 * number + 1)?,
                 mesos: 0,
+                console: 0,
             });
         }
-        let mut preferred = MESOS_PORT;
-        for replica in plan.replicas.iter_mut() {
+        for (number, replica) in (0..).zip(&mut plan.replicas) {
             if replica.mesos == 0 {
-                replica.mesos = pick(preferred)?;
+                replica.mesos = pick(MESOS_PORT - number)?;
             }
-            preferred -= 1;
+            if replica.console == 0 {
+                replica.console = pick(CONSOLE_PORT - number)?;
+            }
         }
         // Keep the directories of dropped agents, because a later start may use them again.
         let known = plan.agents.len();
@@ -131,7 +139,10 @@ impl LocalClusterPlan {
 
     /// Returns every port of the plan.
     pub(crate) fn ports(&self) -> BTreeSet<u16> {
-        let replicas = self.replicas.iter().flat_map(|r| [r.api, r.peer, r.mesos]);
+        let replicas = self
+            .replicas
+            .iter()
+            .flat_map(|r| [r.api, r.peer, r.mesos, r.console]);
         let agents = self.agents.iter().map(|a| a.port);
         let ingress = self.ingress.into_iter().flatten();
         replicas.chain(agents).chain(ingress).collect()

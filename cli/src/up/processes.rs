@@ -165,6 +165,10 @@ fn server_command(
         "--mesos-listen",
         format!("127.0.0.1:{}", replica.mesos).into(),
     );
+    flag(
+        "--console-listen",
+        format!("127.0.0.1:{}", replica.console).into(),
+    );
     flag("--agent-timeout", settings.agent_timeout.clone().into());
     if let Some(range) = plan.service_cidr {
         flag("--service-cidr", range.to_string().into());

@@ -17,6 +17,7 @@ use harness::cluster::{ClusterConfig, TestCluster};
 use harness::{TestResult, error, host};
 
 use self::tenant::IsolationTenant;
+use crate::console_sign_in;
 
 const A: &str = "team-a";
 const B: &str = "team-b";
@@ -32,6 +33,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
     host::run_test(async || {
         let plan = ClusterConfig::new(3, 1)
             .with_mesos()
+            .server_flags(&console_sign_in::FLAGS)
             .resources("cpus=4;mem=4Gi");
         let cluster = TestCluster::start(plan).await?;
         let leader = cluster.leader().await?;
@@ -52,6 +54,11 @@ fn tenant_cannot_read_or_change_another_tenant() {
                 api::send_all(&client, &requests).await?;
                 mesos::send_all(&cluster.mesos_address(server)?, &b, &framework.id).await?;
             }
+            // A session passes the same checks as its token, so a sample of the requests is enough.
+            let client = transport::IsolationClient::new(&cluster, &follower, &b.token).await?;
+            let client = client.with_session(&cluster, &follower).await?;
+            let sample: Vec<_> = requests.iter().step_by(7).cloned().collect();
+            api::send_all(&client, &sample).await?;
             Box::pin(agent::send_all(&admin, &b, &task_of_a)).await
         };
         let changes = futures::future::try_join(a.update_forever(&admin), b.update_forever(&admin));

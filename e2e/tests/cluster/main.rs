@@ -8,6 +8,7 @@
 mod bad_input;
 mod campaign;
 mod changes;
+mod console_sign_in;
 mod deleting;
 mod exec;
 mod external;

@@ -16,6 +16,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-store", &["stoa-log-throttle"]),
     ("base2histogram", &[]),
     ("stoa-cel", &["stoa-manifests"]),
+    ("stoa-console", &[]),
     ("stoa-http2", &[]),
     (
         "stoa-objects",
@@ -84,6 +85,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-manifests",
             "stoa-client",
             "stoa-apiserver",
+            "stoa-console",
             "stoa-master",
             "stoa-controllers",
             "stoa-simulator",

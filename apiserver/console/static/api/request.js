@@ -10,7 +10,7 @@
 
 /**
  * @typedef {object} RequestOptions
- * @property {unknown} [body] a string is sent as it is, everything else as JSON
+ * @property {unknown} [body] a string or a Blob is sent as it is, everything else as JSON
  * @property {string} [contentType] `application/json` by default
  * @property {string} [accept] `application/json` by default
  * @property {AbortSignal} [signal]
@@ -49,7 +49,8 @@ export async function request(method, path, options = {}) {
     fetch(path, {
       method,
       headers: { accept, "content-type": contentType, ...(key && { [KEY_NAME]: key }) },
-      body: typeof body === "string" ? body : (JSON.stringify(body) ?? null),
+      body:
+        typeof body === "string" || body instanceof Blob ? body : (JSON.stringify(body) ?? null),
       signal,
     }),
   );

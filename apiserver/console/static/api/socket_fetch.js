@@ -10,7 +10,7 @@ export function socketFetch(path, { key, accept, signal }) {
   return new Promise((resolve, reject) => {
     // A page cannot set a WebSocket's headers, so these travel as subprotocols.
     const encoded = btoa(accept).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
-    const protocols = ["fetch.stoa.dev", `stoa-session-key.${key}`, `accept.${encoded}`];
+    const protocols = ["binary.k8s.io", `stoa-session-key.${key}`, `accept.${encoded}`];
     const socket = new WebSocket(location.origin.replace("http", "ws") + path, protocols);
     socket.binaryType = "arraybuffer";
     const close = () => socket.close();

@@ -54,7 +54,7 @@ export function stream(path, signal, onMessage, onError, options = {}) {
   };
   const forever = async () => {
     for (;;) {
-      await retry(signal, watch);
+      await retry(watch);
       await backoff(0);
     }
   };
@@ -80,7 +80,7 @@ export function streamText(path, signal, onText, onError, options = {}) {
   };
   // A first 503 says that the task's agent is down, which is no matter of the connection.
   const isRetried = (/** @type {ApiError} */ error) => hasStarted || error.code === 0;
-  return retry(signal, read, isRetried).catch((error) => report(error, signal, onError));
+  return retry(read, isRetried).catch((error) => report(error, signal, onError));
 }
 
 /**
@@ -99,11 +99,10 @@ export function onConnection(listener, signal) {
 /**
  * Repeats `attempt` while it fails because the server is unavailable.
  * @template T
- * @param {AbortSignal | null} signal
  * @param {(onConnected: () => void) => Promise<T>} attempt
  * @param {(error: ApiError) => boolean} [isRetried]
  */
-export async function retry(signal, attempt, isRetried = () => true) {
+export async function retry(attempt, isRetried = () => true) {
   const id = {};
   const onConnected = () => interrupted.delete(id) && events.dispatchEvent(new Event("connection"));
   try {

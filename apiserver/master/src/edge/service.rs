@@ -17,6 +17,7 @@ use mesos_listener::{MesosRequest, MesosResponse, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::console::ConsoleLocation;
 use super::scheduler::{self, SchedulerApiState};
 use super::{lease, storage};
 use crate::auth::MesosAuthenticator;
@@ -51,6 +52,8 @@ pub struct Options {
     pub zookeeper: Option<TcpListener>,
     /// Certificate and key, for TLS.
     pub tls: Option<Arc<rustls::ServerConfig>>,
+    /// Where a browser is sent.
+    pub console: Option<ConsoleLocation>,
 }
 
 impl std::fmt::Debug for Options {
@@ -111,6 +114,7 @@ pub async fn serve(
         tokio::spawn(super::zk::serve(listener, context.clone(), stop.clone()));
     }
     let router = Arc::new(MasterRouter {
+        console: options.console,
         authenticator: MesosAuthenticator::new(&context),
         state: Arc::new(SchedulerApiState::new(context, stop.clone())),
     });
@@ -164,11 +168,15 @@ async fn cluster_id(client: &Client, stop: &CancellationToken) -> Option<String>
 struct MasterRouter {
     state: Arc<SchedulerApiState>,
     authenticator: MesosAuthenticator,
+    console: Option<ConsoleLocation>,
 }
 
 impl Service for MasterRouter {
     fn handle(self: Arc<Self>, request: MesosRequest) -> BoxFuture<'static, MesosResponse> {
         async move {
+            if let Some(redirect) = self.console.as_ref().and_then(|to| to.redirect(&request)) {
+                return redirect;
+            }
             if request.path.trim_end_matches('/') == SCHEDULER_PATH {
                 return scheduler::handle(&self.state, &self.authenticator, &request).await;
             }

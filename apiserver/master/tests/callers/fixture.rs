@@ -86,6 +86,7 @@ impl MesosTenantFixture {
             advertise: None,
             domain: None,
             zookeeper: None,
+            console: None,
             tls: None,
         };
         let listener = TcpListener::bind(loopback).await.unwrap();

@@ -9,7 +9,9 @@ use objects::status::StatusError;
 use objects::user::{RequestAttributes, User};
 use store::StoreView;
 
-use super::token_auth;
+use super::{console_sessions, token_auth};
+use crate::ambient;
+use crate::authn::session::{ConsoleSession, ParentCredential, SessionParent, SessionStage};
 use crate::authorize::Authorizer;
 use crate::edge::context::ApiContext;
 use crate::edge::handlers::join;
@@ -35,6 +37,8 @@ pub(crate) struct Authentication {
     credential: Credential,
     /// The impersonated user.
     impersonation: Option<Arc<Impersonation>>,
+    /// The console session or link that holds the credential.
+    session: Option<Arc<(SessionStage, ConsoleSession)>>,
 }
 
 impl Authentication {
@@ -43,6 +47,7 @@ impl Authentication {
         Self {
             credential,
             impersonation: None,
+            session: None,
         }
     }
 
@@ -51,6 +56,93 @@ impl Authentication {
         Self {
             credential,
             impersonation: Some(Arc::new(wanted)),
+            session: None,
+        }
+    }
+
+    /// A credential that the console presents, through a session or link if there is one.
+    pub(crate) fn console(
+        credential: Credential,
+        impersonation: Option<Impersonation>,
+        session: Option<(SessionStage, ConsoleSession)>,
+    ) -> Self {
+        Self {
+            credential,
+            impersonation: impersonation.map(Arc::new),
+            session: session.map(Arc::new),
+        }
+    }
+
+    pub(crate) fn impersonated(&self) -> Option<&User> {
+        self.impersonation.as_ref().map(|acting| &acting.user)
+    }
+
+    pub(crate) fn session(&self) -> Option<&ConsoleSession> {
+        self.session.as_deref().map(|(_, session)| session)
+    }
+
+    /// Returns what a new session or link holds. Returns `None` for a session, which must not extend
+    /// itself, and for a request without a credential.
+    pub(crate) fn as_parent(&self) -> Option<SessionParent> {
+        if let Some((SessionStage::Session, _)) = self.session.as_deref() {
+            return None;
+        }
+        let credential = match &self.credential {
+            Credential::Anonymous | Credential::InProcess => return None,
+            Credential::Certificate(own) => ParentCredential::Certificate((**own).clone()),
+            Credential::Token(token, _) => ParentCredential::Token(token.to_string()),
+        };
+        Some(SessionParent {
+            credential,
+            impersonation: self.impersonation.as_deref().cloned(),
+        })
+    }
+
+    /// Returns the credential's expiry time in Unix seconds.
+    pub(crate) fn credential_expires_s(&self) -> Option<u64> {
+        match &self.credential {
+            Credential::Anonymous | Credential::InProcess => None,
+            Credential::Certificate(certificate) => Some(certificate.expires_s),
+            Credential::Token(_, expires_s) => *expires_s,
+        }
+    }
+
+    /// Checks the session, the credential and the permission to impersonate. Returns the credential's
+    /// user.
+    ///
+    /// # Errors
+    /// 401 if the session or the credential is no longer valid, 403 if the permission is lost.
+    pub(crate) fn verify(&self, state: &ReauthorizationState<'_>) -> Result<User, StatusError> {
+        if let Some((stage, session)) = self.session.as_deref() {
+            let exists = state.view.revision_of(&stage.key(&session.name)).is_some();
+            // Revoking a user also ends the sessions that impersonate them.
+            let revoked = state.context.engine.revoked();
+            let is_revoked = revoked.revokes_token(None, &session.user, Some(session.created_s()));
+            if !exists || is_revoked || state.now_s >= session.expires_s() {
+                return Err(console_sessions::ended_session());
+            }
+        }
+        let user = self.credential_user(state)?;
+        let impersonation = self.impersonation.iter();
+        for need in impersonation.flat_map(|acting| &acting.required_permissions) {
+            state.authorizer.authorize(&user, need)?;
+        }
+        Ok(user)
+    }
+
+    fn credential_user(&self, state: &ReauthorizationState<'_>) -> Result<User, StatusError> {
+        match &self.credential {
+            Credential::Anonymous => Err(StatusError::unauthorized()),
+            Credential::InProcess => Ok(User::controllers()),
+            Credential::Certificate(certificate) => {
+                check_certificate(state.context, certificate, state.now_s)?;
+                join::recheck_name(&state.view, certificate)?;
+                Ok(certificate.user.clone())
+            }
+            Credential::Token(token, _) => {
+                let verified = token_auth::reverify(state.context, token)?;
+                Ok(verified.user.authenticated())
+            }
         }
     }
 }
@@ -66,6 +158,8 @@ pub(crate) struct AuthChanges {
     pub(crate) agent_names: bool,
     /// Objects that tokens depend on.
     pub(crate) tokens: bool,
+    /// Console sessions, or the Pods that their tokens may be bound to.
+    pub(crate) sessions: bool,
 }
 
 impl AuthChanges {
@@ -75,6 +169,7 @@ impl AuthChanges {
         revoked: true,
         agent_names: true,
         tokens: true,
+        sessions: true,
     };
 
     /// True if nothing has changed.
@@ -89,6 +184,17 @@ pub(crate) struct ReauthorizationState<'a> {
     pub(crate) view: StoreView,
     pub(crate) authorizer: Authorizer,
     pub(crate) now_s: u64,
+}
+
+impl<'a> ReauthorizationState<'a> {
+    pub(crate) fn current(context: &'a ApiContext) -> Self {
+        Self {
+            context,
+            view: context.store().view(),
+            authorizer: context.engine.authorizer(),
+            now_s: ambient::now_s(),
+        }
+    }
 }
 
 /// The credential and attributes that one request was authorized with.
@@ -111,6 +217,10 @@ impl AccessGrant {
         Self::new(self.authentication.clone(), attributes)
     }
 
+    pub(crate) fn authentication(&self) -> &Authentication {
+        &self.authentication
+    }
+
     /// What the request was authorised for.
     pub(crate) fn attributes(&self) -> &RequestAttributes {
         &self.attributes
@@ -123,18 +233,16 @@ impl AccessGrant {
             Authentication {
                 credential: Credential::Certificate(certificate),
                 impersonation: None,
+                session: None,
             } => Some(&certificate.user),
             Authentication { .. } => None,
         }
     }
 
-    /// Returns the credential's expiry time in Unix seconds.
+    /// Returns the expiry time of the session or the credential, in Unix seconds.
     pub(crate) fn expires_s(&self) -> Option<u64> {
-        match &self.authentication.credential {
-            Credential::Anonymous | Credential::InProcess => None,
-            Credential::Certificate(certificate) => Some(certificate.expires_s),
-            Credential::Token(_, expires_s) => *expires_s,
-        }
+        let session = self.authentication.session().map(ConsoleSession::expires_s);
+        session.or(self.authentication.credential_expires_s())
     }
 
     /// Returns false if the changes cannot affect this grant.
@@ -144,7 +252,8 @@ impl AccessGrant {
             Credential::Certificate(_) => changed.agent_names,
             Credential::Token(..) => changed.tokens,
         };
-        by_credential || changed.rbac || changed.revoked
+        let by_session = changed.sessions && self.authentication.session.is_some();
+        by_credential || by_session || changed.rbac || changed.revoked
     }
 
     /// Checks the permission.
@@ -152,30 +261,9 @@ impl AccessGrant {
     /// # Errors
     /// 401 if the credential is no longer valid, 403 if the permission is lost.
     pub(crate) fn check(&self, state: &ReauthorizationState<'_>) -> Result<(), StatusError> {
-        let user = self.user(state)?;
-        let Some(acting) = &self.authentication.impersonation else {
-            return state.authorizer.authorize(&user, &self.attributes);
-        };
-        for need in &acting.required_permissions {
-            state.authorizer.authorize(&user, need)?;
-        }
-        state.authorizer.authorize(&acting.user, &self.attributes)
-    }
-
-    fn user(&self, state: &ReauthorizationState<'_>) -> Result<User, StatusError> {
-        match &self.authentication.credential {
-            Credential::Anonymous => Err(StatusError::unauthorized()),
-            Credential::InProcess => Ok(User::controllers()),
-            Credential::Certificate(certificate) => {
-                check_certificate(state.context, certificate, state.now_s)?;
-                join::recheck_name(&state.view, certificate)?;
-                Ok(certificate.user.clone())
-            }
-            Credential::Token(token, _) => {
-                let verified = token_auth::reverify(state.context, token)?;
-                Ok(verified.user.authenticated())
-            }
-        }
+        let user = self.authentication.verify(state)?;
+        let user = self.authentication.impersonated().unwrap_or(&user);
+        state.authorizer.authorize(user, &self.attributes)
     }
 }
 

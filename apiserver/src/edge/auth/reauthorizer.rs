@@ -24,6 +24,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::access_grant::{AccessGrant, AuthChanges, ReauthorizationState};
 use crate::authn::revoked;
+use crate::authn::session::SessionStage;
 use crate::edge::context::ApiContext;
 use crate::{ambient, rbac};
 
@@ -118,17 +119,11 @@ impl Reauthorizer {
     }
 
     async fn check_due(&self, context: &ApiContext, changed: AuthChanges) {
-        let now_s = ambient::now_s();
-        let due = self.due(changed, now_s);
+        let due = self.due(changed, ambient::now_s());
         if due.is_empty() {
             return;
         }
-        let state = ReauthorizationState {
-            context,
-            view: context.store().view(),
-            authorizer: context.engine.authorizer(),
-            now_s,
-        };
+        let state = ReauthorizationState::current(context);
         let mut ended = 0;
         for some in due.chunks(BATCH) {
             for entry in some {
@@ -273,6 +268,7 @@ fn record_change(changed: &mut AuthChanges, key: &[u8]) {
     if key.starts_with(keys::AGENT_IDENTITIES) {
         changed.agent_names = true;
     }
+    changed.sessions |= key.starts_with(SessionStage::Session.prefix().as_bytes());
     let Some(parts) = keys::parse(key) else {
         return;
     };
@@ -280,6 +276,7 @@ fn record_change(changed: &mut AuthChanges, key: &[u8]) {
         (rbac::GROUP, _) => changed.rbac = true,
         (manifests::kinds::GROUP, revoked::PLURAL) => changed.revoked = true,
         ("", "serviceaccounts" | "secrets") => changed.tokens = true,
+        ("", "pods") => changed.sessions = true,
         _ => {}
     }
 }
@@ -295,6 +292,14 @@ mod tests {
             ("/core/configmaps/a/x", none),
             ("/stoa.dev/tasks/a/x", none),
             ("/vault/data-keys", none),
+            ("/console-links/x", none),
+            (
+                "/console-sessions/x",
+                AuthChanges {
+                    sessions: true,
+                    ..none
+                },
+            ),
             (
                 "/core/secrets/a/x",
                 AuthChanges {

@@ -26,6 +26,7 @@ use tokio_util::either::Either;
 use super::agent_proxy;
 use super::resources::RequestInfo;
 use crate::ambient;
+use crate::edge::auth::console_sessions;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 use crate::engine::connect::ConnectRequest;
@@ -35,9 +36,11 @@ use crate::read::ReadRevision;
 /// The number of segments in `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
 const PREFIX_SEGMENTS: usize = 7;
 
-/// Headers that belong to the connection to the API server or that carry its credentials. The Pod
-/// neither receives nor sets them.
-const DROPPED: [HeaderName; 7] = [
+/// Headers that belong to the connection to the API server, or that carry or erase its credentials.
+/// The Pod neither receives nor sets them.
+const DROPPED: [HeaderName; 9] = [
+    HeaderName::from_static("clear-site-data"),
+    console_sessions::KEY_HEADER,
     header::AUTHORIZATION,
     header::CONNECTION,
     header::COOKIE,
@@ -211,7 +214,13 @@ mod tests {
             let found = split_path(&format!("/{prefix}{path}"));
             assert_eq!(found, (prefix.to_owned(), path.to_owned()));
         }
-        let names = ["authorization", "cookie", "impersonate-user", "accept"];
+        let names = [
+            "authorization",
+            "cookie",
+            "stoa-session-key",
+            "impersonate-user",
+            "accept",
+        ];
         let header = |name| (HeaderName::from_static(name), HeaderValue::from_static("x"));
         let mut headers = HeaderMap::from_iter(names.map(header));
         strip(&mut headers);

@@ -20,8 +20,8 @@ use serde_json::json;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
-    agent_config, agent_proxy, ca_rotation, ingress_secrets, inventory, join, mesos_access,
-    pod_proxy, token_request, top,
+    agent_config, agent_proxy, ca_rotation, ingress_secrets, inventory, join, manifest_review,
+    mesos_access, pod_proxy, self_service, token_request, top,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -36,10 +36,14 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 15] = [
+pub const CLUSTER_ROUTES: [&str; 19] = [
     "transactions",
     "join",
     "jointokens",
+    "consolelinks",
+    "consolesessions",
+    "selfnamespaces",
+    "manifestreviews",
     "authorities",
     "heartbeats",
     "members",
@@ -118,11 +122,27 @@ pub(crate) async fn handle(
     if exec::required_verb(path).is_some() {
         return exec::handle(context, info, request).await;
     }
+    handle_cluster_route(context, info, request).await
+}
+
+/// Handles one of [`CLUSTER_ROUTES`].
+async fn handle_cluster_route(
+    context: &Arc<ApiContext>,
+    info: RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let path = &info.path;
     let (name, sub) = (path.name.as_deref(), path.subresource.as_deref());
     match (info.verb, path.resource.as_str(), name, sub) {
         ("create", "transactions", None, None) => transaction(context, info, request).await,
         ("create", "join", None, None) => join::handle(context, &info.user, request).await,
         ("create", "jointokens", None, None) => join_tokens::create(context, request).await,
+        (_, "consolelinks" | "consolesessions" | "selfnamespaces", _, _) => {
+            self_service::handle(context, &info, request).await
+        }
+        ("create", "manifestreviews", None, None) => {
+            manifest_review::handle(context, request).await
+        }
         (_, "authorities", _, _) => ca_rotation::handle(context, &info, request).await,
         ("create", "agents", Some(agent), Some("heartbeat")) => {
             heartbeat(context, agent, request).await

@@ -2,7 +2,7 @@
 //! connections, handshakes and headers that apply before authentication.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,12 +23,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connection_limits::{UnauthenticatedConnections, UnauthenticatedSlot};
 use super::http2::{self, ConnectionHandler, ConnectionTimeouts};
-use super::upgrade::{ConnectionLease, UpgradableConnection};
+use super::socket_fetch;
+use super::upgrade::{ClientStream, ConnectionLease, UpgradableConnection};
 use super::write_coalescing::CoalescingStream;
 use crate::edge::context::ApiLimits;
 use crate::edge::pipeline::{ApiHandler, RequestOrigin};
@@ -43,6 +45,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct ApiListener {
     pub(crate) tcp: TcpListener,
+    /// The console's loopback listener, which has no TLS.
+    pub(crate) console: Option<TcpListener>,
     pub(crate) tls: Arc<rustls::ServerConfig>,
     pub(crate) api: ApiHandler,
     pub(crate) limits: ApiLimits,
@@ -53,6 +57,7 @@ impl ApiListener {
     pub(crate) async fn run(self, shutdown: CancellationToken) {
         let Self {
             tcp,
+            console,
             tls,
             api,
             limits,
@@ -67,24 +72,31 @@ impl ApiListener {
             tasks: TaskTracker::new(),
             last_logged: Mutex::new(None),
         });
-        let mut failure_log = LogThrottle::new();
-        while let Some((stream, peer, permit)) =
-            accept(&tcp, &permits, &acceptor.shutdown, &mut failure_log).await
-        {
-            let Some(slot) = unauthenticated.try_acquire(peer.ip()) else {
-                tracing::debug!(%peer, "connection closed: too many unauthenticated connections from this address");
-                continue;
-            };
-            let lease = ConnectionLease {
-                permit: Arc::new(permit),
-                tasks: acceptor.tasks.clone(),
-            };
-            let own = Arc::clone(&acceptor);
-            acceptor
-                .tasks
-                .spawn(own.handshake(stream, (peer, slot), lease));
-        }
-        drop(tcp);
+        let (acceptor, permits, unauthenticated) = (&acceptor, &permits, &unauthenticated);
+        let listeners = [(tcp, true)].into_iter().chain(console.zip(Some(false)));
+        let loops = listeners.map(|(tcp, is_tls)| async move {
+            let mut failure_log = LogThrottle::new();
+            while let Some((stream, peer, permit)) =
+                accept(&tcp, permits, &acceptor.shutdown, &mut failure_log).await
+            {
+                let Some(slot) = unauthenticated.try_acquire(peer.ip()) else {
+                    tracing::debug!(%peer, "connection closed: too many unauthenticated connections from this address");
+                    continue;
+                };
+                // Without `TCP_NODELAY`, small responses would wait for a full packet.
+                let _best_effort = stream.set_nodelay(true);
+                let lease = ConnectionLease {
+                    permit: Arc::new(permit),
+                    tasks: acceptor.tasks.clone(),
+                };
+                let (own, tasks) = (Arc::clone(acceptor), &acceptor.tasks);
+                match is_tls {
+                    true => tasks.spawn(own.handshake(stream, (peer, slot), lease)),
+                    false => tasks.spawn(own.serve_plain_http(stream, (peer, slot), lease)),
+                };
+            }
+        });
+        futures::future::join_all(loops.collect::<Vec<_>>()).await;
         acceptor.tasks.close();
         acceptor.tasks.wait().await;
     }
@@ -145,8 +157,6 @@ impl ConnectionAcceptor {
         from: (SocketAddr, UnauthenticatedSlot),
         lease: ConnectionLease,
     ) {
-        // Without `TCP_NODELAY`, small responses would wait for a full packet.
-        let _best_effort = stream.set_nodelay(true);
         let handshake =
             tokio::time::timeout(self.limits.handshake_timeout, self.acceptor.accept(stream));
         let stream = tokio::select! {
@@ -213,14 +223,28 @@ impl ConnectionAcceptor {
             });
         } else {
             tasks.spawn(async move {
-                self.serve_http1(stream, handler, lease).await;
+                self.serve_http1(Either::Left(stream), handler, lease).await;
             });
         }
     }
 
+    async fn serve_plain_http(
+        self: Arc<Self>,
+        stream: TcpStream,
+        (peer, slot): (SocketAddr, UnauthenticatedSlot),
+        lease: ConnectionLease,
+    ) {
+        let handler = ConnectionHandler {
+            api: self.api.clone(),
+            origin: Arc::new(RequestOrigin::plain_http(peer, slot)),
+        };
+        self.serve_http1(Either::Right(stream), handler, lease)
+            .await;
+    }
+
     async fn serve_http1(
         &self,
-        stream: TlsStream<TcpStream>,
+        stream: ClientStream,
         handler: ConnectionHandler,
         lease: ConnectionLease,
     ) {
@@ -234,8 +258,11 @@ impl ConnectionAcceptor {
                     lease: lease.clone(),
                 });
             }
+            if socket_fetch::is_requested(request.headers()) {
+                return ready(Ok(socket_fetch::accept(&handler, request))).boxed();
+            }
             // Boxed, because hyper moves the future.
-            Box::pin(handler.handle(request).map(Ok::<_, Infallible>))
+            handler.handle(request).map(Ok::<_, Infallible>).boxed()
         });
         let mut builder = http1::Builder::new();
         builder

@@ -8,6 +8,8 @@ use manifests::kinds::{GROUP, VERSION};
 pub(crate) enum PathTarget {
     /// `/`.
     Root,
+    /// `/console/PATH`.
+    Console(String),
     /// `/version`.
     Version,
     /// `/healthz`, `/livez`, `/readyz`, with the name of one check.
@@ -88,6 +90,7 @@ pub(crate) fn target(path: &str) -> PathTarget {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
         [] => PathTarget::Root,
+        ["console", ref rest @ ..] => PathTarget::Console(rest.join("/")),
         ["version"] => PathTarget::Version,
         ["metrics"] => PathTarget::Metrics,
         ["stoa", "v1", "snapshot"] => PathTarget::Snapshot,
@@ -213,6 +216,7 @@ mod tests {
         for (path, expected) in [
             ("/", "Root"),
             ("//", "Root"),
+            ("/console/a//b.js", "Console(\"a/b.js\")"),
             ("/version/", "Version"),
             ("/livez/ping", "Health(\"livez\", Some(\"ping\"))"),
             ("/api", "CoreVersions"),

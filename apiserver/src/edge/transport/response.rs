@@ -40,10 +40,38 @@ pub(crate) fn value(code: u16, value: &Value) -> Response {
     bytes(code, JSON, order::to_json_line(value))
 }
 
-/// Plain text.
+/// Plain text. It may be a task's output, which a browser must not run as a page or a script.
 pub(crate) fn text(code: u16, text: impl Into<Body>) -> Response {
-    bytes(code, "text/plain; charset=utf-8", text)
+    let mut response = bytes(code, "text/plain; charset=utf-8", text);
+    response.headers_mut().extend([
+        (
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        ),
+        (
+            header::CONTENT_SECURITY_POLICY,
+            HeaderValue::from_static("sandbox"),
+        ),
+    ]);
+    response
 }
+
+/// Marks a response that contains a secret, so that neither a cache nor the audit log keeps it.
+pub(crate) fn confidential(mut response: Response) -> Response {
+    let no_store = HeaderValue::from_static("no-store");
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, no_store);
+    response.extensions_mut().insert(ConfidentialMarker);
+    response
+}
+
+pub(crate) fn is_confidential(response: &Response) -> bool {
+    response.extensions().get::<ConfidentialMarker>().is_some()
+}
+
+#[derive(Clone)]
+struct ConfidentialMarker;
 
 /// The response for an unknown path. As in Kubernetes, it is plain text, not a Status.
 pub(crate) fn unknown_path() -> Response {

@@ -14,6 +14,7 @@ use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 
 use super::write_coalescing::UnbufferedStream;
@@ -22,6 +23,9 @@ use super::write_coalescing::UnbufferedStream;
 /// connection ends after this many lost probes, or when data stays unacknowledged for as long.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 3;
+
+/// A client's connection. Only the console's loopback listener has no TLS.
+pub(crate) type ClientStream = Either<TlsStream<TcpStream>, TcpStream>;
 
 /// Values that live as long as the connection, whatever its protocol.
 #[derive(Clone, Debug)]
@@ -33,7 +37,7 @@ pub(crate) struct ConnectionLease {
 /// The underlying connection of a request that may be upgraded.
 #[derive(Clone, Debug)]
 pub(crate) struct UpgradableConnection {
-    pub(crate) stream: UnbufferedStream<TlsStream<TcpStream>>,
+    pub(crate) stream: UnbufferedStream<ClientStream>,
     pub(crate) lease: ConnectionLease,
 }
 
@@ -60,8 +64,11 @@ impl ProtocolUpgrade {
 
     /// Turns on keepalive probes, for a protocol that has no pings.
     pub(crate) fn enable_keepalive(&self) -> io::Result<()> {
-        self.connection.stream.with(|tls| {
-            let (tcp, _) = tls.get_ref();
+        self.connection.stream.with(|stream| {
+            let tcp = match stream {
+                Either::Left(tls) => tls.get_ref().0,
+                Either::Right(tcp) => tcp,
+            };
             sockopt::set_socket_keepalive(tcp, true)?;
             sockopt::set_tcp_keepidle(tcp, KEEPALIVE_INTERVAL)?;
             sockopt::set_tcp_keepintvl(tcp, KEEPALIVE_INTERVAL)?;

@@ -13,7 +13,8 @@ use manifests::kinds::{API_VERSION, RevocationSpec};
 use manifests::token::JoinToken;
 use serde_json::{Value, json};
 
-use crate::cluster::CliRequest;
+use crate::cluster::{CliRequest, path_segment};
+use crate::command::console::SESSIONS_PATH;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::output;
@@ -48,6 +49,9 @@ struct RevokeTarget {
     /// Revoke the join token or service account token in this file; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// End this console session, as listed by `stoa console --list`
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["reason", "issued_before"])]
+    session: Option<String>,
     /// Revoke all credentials issued to this user so far
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
@@ -67,6 +71,12 @@ enum RevokedJoinRole {
 
 /// Runs `auth revoke`.
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    if let Some(name) = &args.what.session {
+        let cluster = args.connect.or(outer).cluster().await?;
+        let path = format!("{SESSIONS_PATH}/{}", path_segment(name));
+        cluster.fetch(CliRequest::delete(path, &json!({}))).await?;
+        return output::line(&format!("console session {name} ended"));
+    }
     let mut spec = revocation_spec(&args.what)?;
     let mut spec_json = serde_json::to_value(&spec).unwrap_or_default();
     if let Some(time) = &args.issued_before {

@@ -290,7 +290,8 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
     let of_tasks = of_tasks.map(|sub| format!("tasks/x/{sub}"));
     let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
     let routes = of_tasks.chain(of_cluster).chain(["usage".to_owned()]);
-    let mut paths = vec!["/metrics".to_owned(), "/stoa/v1/snapshot".to_owned()];
+    let paths = ["/metrics", "/stoa/v1/snapshot", "/console/api.js"];
+    let mut paths = Vec::from(paths.map(str::to_owned));
     for namespace in [B, A, ""] {
         let path = format!("/apis/stoa.dev/v1/overview?namespace={namespace}");
         paths.extend([format!("{path}&watch=true&timeoutSeconds=2"), path]);

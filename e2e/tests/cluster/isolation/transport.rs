@@ -1,8 +1,10 @@
-//! Requests with a bearer token over HTTP/1.1, HTTP/2 and WebSocket.
+//! Requests with a bearer token or a console session over HTTP/1.1, HTTP/2 and WebSocket.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use harness::cluster::TestCluster;
 use harness::{TestResult, wait};
@@ -12,11 +14,13 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+use crate::console_sign_in::{self, SessionHeaders};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -61,6 +65,8 @@ impl IsolationRequest {
 pub(super) struct IsolationClient {
     address: String,
     token: String,
+    /// Replaces the token. HTTP/1.1 and WebSockets then go to the console's port, at this address.
+    session: Option<(String, SessionHeaders)>,
     tls: Arc<ClientConfig>,
     http2: http2::SendRequest<Full<Bytes>>,
 }
@@ -93,8 +99,23 @@ impl IsolationClient {
         Ok(Self {
             address,
             token: token.to_owned(),
+            session: None,
             tls: Arc::new(tls),
             http2,
+        })
+    }
+
+    /// Signs in to the console with the token.
+    pub(super) async fn with_session(
+        self,
+        cluster: &TestCluster,
+        server: &str,
+    ) -> TestResult<Self> {
+        let address = console_sign_in::console_address(cluster, server).await?;
+        let headers = console_sign_in::sign_in(&address, &json!({"token": self.token})).await?;
+        Ok(Self {
+            session: Some((address, headers)),
+            ..self
         })
     }
 
@@ -111,6 +132,11 @@ impl IsolationClient {
                 .clone()
                 .send_request(self.encode(request)?)
                 .await?
+        } else if let Some((address, _)) = &self.session {
+            let stream = TokioIo::new(TcpStream::connect(address).await?);
+            let (mut sender, connection) = http1::handshake(stream).await?;
+            tokio::spawn(connection.with_upgrades());
+            sender.send_request(self.encode(request)?).await?
         } else {
             let stream = dial(&self.address, Arc::clone(&self.tls)).await?;
             let (mut sender, connection) = http1::handshake(stream).await?;
@@ -125,7 +151,13 @@ impl IsolationClient {
             101 => read_messages(TokioIo::new(hyper::upgrade::on(response).await?)).await?,
             _ => response.into_body().collect().await?.to_bytes().to_vec(),
         };
-        Ok((code, headers + &String::from_utf8_lossy(&body)))
+        let body = String::from_utf8_lossy(&body);
+        // The console's WebSocket starts with the status code.
+        let code = match (code, &self.session) {
+            (101, Some(_)) => body[..3].parse()?,
+            _ => code,
+        };
+        Ok((code, headers + &body))
     }
 
     fn encode(&self, request: &IsolationRequest) -> TestResult<http::Request<Full<Bytes>>> {
@@ -135,9 +167,18 @@ impl IsolationClient {
         };
         let head = http::Request::builder()
             .method(request.method)
-            .header("authorization", format!("Bearer {}", self.token))
             .header("accept", request.accept)
             .header("content-type", media);
+        let head = match (&self.session, request.transport) {
+            (None, _) => head.header("authorization", format!("Bearer {}", self.token)),
+            (Some((_, [cookie, key])), IsolationTransport::WebSocket) => {
+                let accept = URL_SAFE_NO_PAD.encode(request.accept);
+                let protocols = format!("binary.k8s.io, {}.{}, accept.{accept}", key.0, key.1);
+                head.header(cookie.0, &cookie.1)
+                    .header("sec-websocket-protocol", protocols)
+            }
+            (Some((_, [cookie, key])), _) => head.header(cookie.0, &cookie.1).header(key.0, &key.1),
+        };
         let head = match request.transport {
             IsolationTransport::Http2 => {
                 head.uri(format!("https://{}{}", self.address, request.path))

@@ -1,0 +1,133 @@
+//! The routes through which every user manages their own access: `consolelinks`, `consolesessions`
+//! and `selfnamespaces`.
+
+use axum::extract::Request;
+use axum::response::Response;
+use manifests::kinds::{API_VERSION, GROUP};
+use objects::keys;
+use objects::status::{self, GroupResource, StatusError};
+use objects::user::{RequestAttributes, User};
+use serde_json::json;
+
+use super::console::attributes;
+use super::resources::RequestInfo;
+use crate::ambient;
+use crate::authn::revoked;
+use crate::authn::session::{self, ConsoleLink, SessionRecord, SessionStage};
+use crate::edge::auth::console_sessions;
+use crate::edge::context::ApiContext;
+use crate::edge::transport::response;
+use crate::rbac::PolicyRule;
+use crate::read::ReadRevision;
+
+/// Handles a request for one of these resources.
+pub(super) async fn handle(
+    context: &ApiContext,
+    info: &RequestInfo,
+    request: Request,
+) -> Result<Response, StatusError> {
+    let resource = info.path.resource.as_str();
+    let has_query = request.uri().query().is_some_and(|query| !query.is_empty());
+    let body = context
+        .body_reader
+        .read(request.into_body(), 1 << 10)
+        .await?;
+    if has_query || !matches!(body.trim_ascii(), b"" | b"{}") {
+        let text = format!("{resource} take no parameters and no body");
+        return Err(StatusError::bad_request(text));
+    }
+    let (name, sub) = (info.path.name.as_deref(), &info.path.subresource);
+    match (info.verb, resource, name, sub) {
+        ("create", "consolelinks", None, None) => create_link(context, info).await,
+        ("list", "consolesessions", None, None) => list_sessions(context, &info.user).await,
+        ("delete", "consolesessions", Some(name), None) => {
+            delete_session(context, &info.user, name).await
+        }
+        ("list", "selfnamespaces", None, None) => self_namespaces(context, &info.user).await,
+        (verb, ..) => Err(StatusError::method_not_allowed(
+            &GroupResource::new(GROUP, resource),
+            verb,
+        )),
+    }
+}
+
+async fn create_link(context: &ApiContext, info: &RequestInfo) -> Result<Response, StatusError> {
+    let (authentication, secret) = (info.grant.authentication(), console_sessions::new_secret());
+    let link =
+        console_sessions::create(context, SessionStage::Link, authentication, &secret).await?;
+    let link = ConsoleLink {
+        code: format!("{}.{secret}", link.name),
+        expiration_timestamp: link.expiration_timestamp,
+        address: context.address.clone(),
+        loopback_address: context.console.listen,
+    };
+    response::object(201, &link).map(response::confidential)
+}
+
+/// A user who may revoke any credential may also see and end any session.
+fn manages_all_sessions(context: &ApiContext, user: &User) -> bool {
+    let revoke = attributes("create", revoked::PLURAL, "");
+    let authorizer = context.engine.authorizer();
+    authorizer.allow_reason(user, &revoke).is_some()
+}
+
+async fn list_sessions(context: &ApiContext, user: &User) -> Result<Response, StatusError> {
+    let view = context.engine.view(ReadRevision::Latest).await?;
+    let prefix = match manages_all_sessions(context, user) {
+        true => SessionStage::Session.key(""),
+        false => SessionStage::Session.key(&session::owner_prefix(&user.name)),
+    };
+    let (stored, now_s) = (view.prefix(&prefix), ambient::now_s());
+    let records = stored.filter_map(|item| SessionRecord::decode(&item.value, now_s));
+    let items: Vec<_> = records.map(|record| record.session).collect();
+    let list = json!({"kind": "ConsoleSessionList", "apiVersion": API_VERSION, "items": items});
+    Ok(response::value(200, &list))
+}
+
+async fn delete_session(
+    context: &ApiContext,
+    user: &User,
+    name: &str,
+) -> Result<Response, StatusError> {
+    let resource = GroupResource::new(GROUP, "consolesessions");
+    let found = console_sessions::find(context.store(), SessionStage::Session, name).await?;
+    found
+        .filter(|found| found.session.owner() == user.name || manages_all_sessions(context, user))
+        .ok_or_else(|| StatusError::not_found(&resource, name))?;
+    console_sessions::remove(context.store(), vec![SessionStage::Session.key(name)]).await?;
+    Ok(response::value(200, &status::deleted(&resource, name, "")))
+}
+
+async fn self_namespaces(context: &ApiContext, user: &User) -> Result<Response, StatusError> {
+    let view = context.engine.view(ReadRevision::Latest).await?;
+    let authorizer = context.engine.authorizer();
+    let may_list = |group: &str, resource| {
+        let list = RequestAttributes {
+            group: group.to_owned(),
+            ..attributes("list", resource, "")
+        };
+        authorizer.allow_reason(user, &list).is_some()
+    };
+    let all_namespaces = may_list(GROUP, "tasks") || may_list("", "pods");
+    let sees_every_name = all_namespaces || may_list("", "namespaces");
+    // The rules of cluster-wide bindings come first. Everybody has some, so they do not count.
+    let cluster_wide = authorizer.rules(user, "").len();
+    let lists = |rule: &PolicyRule| rule.verbs.iter().any(|verb| verb == "list" || verb == "*");
+    let is_bound = |namespace: &str| {
+        let mut local = authorizer
+            .rules(user, namespace)
+            .into_iter()
+            .skip(cluster_wide);
+        local.any(|rules| rules.iter().any(lists))
+    };
+    let namespaces: Vec<_> = view
+        .keys(&keys::resource_prefix("", "namespaces"))
+        .filter_map(|(key, _)| Some(keys::parse(&key)?.name.to_owned()))
+        .filter(|name| sees_every_name || is_bound(name))
+        .collect();
+    let found = json!({
+        "kind": "SelfNamespaces", "apiVersion": API_VERSION,
+        "namespaces": namespaces, "allNamespaces": all_namespaces,
+    });
+    Ok(response::value(200, &found))
+}

@@ -1,0 +1,70 @@
+//! Any GET request of the console over a WebSocket. A browser opens six HTTP/1.1 connections to a
+//! host for all its tabs, which a few watches would use up. WebSockets have no such limit.
+//!
+//! The first message is the status code, the next ones are the body, and an empty one is its end. A
+//! page cannot set a WebSocket's headers, so it sends the session's key and `Accept` as subprotocols.
+
+use std::future::ready;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::{HeaderMap, HeaderValue, Method, header};
+use objects::status::StatusError;
+
+use super::http2::ConnectionHandler;
+use super::upgrade::header_tokens;
+use super::{response, websocket};
+use crate::edge::auth::console_sessions::KEY_HEADER;
+
+const KEY_PREFIX: &str = "stoa-session-key.";
+const ACCEPT_PREFIX: &str = "accept.";
+
+/// Returns true if the request is such a handshake.
+pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
+    subprotocol(headers, KEY_PREFIX).is_some()
+}
+
+/// Completes the handshake, and then handles the request like any other. A browser hides why a
+/// handshake failed, and starts the next one only after this one.
+pub(crate) fn accept(handler: &ConnectionHandler, request: Request) -> Response {
+    try_accept(handler, request).unwrap_or_else(|failure| response::failure(&failure))
+}
+
+fn try_accept(handler: &ConnectionHandler, mut request: Request) -> Result<Response, StatusError> {
+    let malformed = || StatusError::bad_request("this is not a WebSocket handshake of the console");
+    let socket = websocket::upgrade_request(&request)?.filter(|_| request.method() == Method::GET);
+    let socket = socket.ok_or_else(malformed)?;
+    let headers = request.headers_mut();
+    let key = subprotocol(headers, KEY_PREFIX).and_then(|key| HeaderValue::try_from(key).ok());
+    let accept = subprotocol(headers, ACCEPT_PREFIX)
+        .and_then(|text| HeaderValue::try_from(URL_SAFE_NO_PAD.decode(text).ok()?).ok());
+    headers.insert(KEY_HEADER, key.ok_or_else(malformed)?);
+    headers.insert(header::ACCEPT, accept.ok_or_else(malformed)?);
+    headers.remove(header::UPGRADE);
+    headers.remove(header::ACCEPT_ENCODING);
+    let messages = stream::once(handler.handle(request)).flat_map(|response| {
+        let status = Bytes::from(response.status().as_u16().to_string());
+        let body = response.into_body().into_data_stream();
+        stream::iter([Ok(status)])
+            .chain(body.try_filter(|chunk| ready(!chunk.is_empty())))
+            .chain(stream::iter([Ok(Bytes::new())]))
+    });
+    let context = handler.api.context();
+    let messages = messages.take_until(context.shutdown.clone().cancelled_owned());
+    let messages = Response::new(Body::from_stream(messages));
+    Ok(socket
+        .binary()
+        .serve(messages, context.limits.header_timeout))
+}
+
+/// Returns the rest of the subprotocol that starts with `prefix`.
+fn subprotocol(headers: &HeaderMap, prefix: &str) -> Option<String> {
+    let offered = header_tokens(headers, &header::SEC_WEBSOCKET_PROTOCOL);
+    let rest = offered.iter().find_map(|one| one.strip_prefix(prefix));
+    rest.map(str::to_owned)
+}
