@@ -87,7 +87,7 @@ export function watchObject({ type, namespace, name }, signal, onObject, onError
       Object.assign(live, object ? { object } : { isDeleted: true });
       changes.dispatchEvent(new Event("change"));
     } else {
-      onError(new ApiError({ code: 404, message: `${type.kind} "${name}" does not exist` }));
+      onError(new ApiError({ code: 404, message: `${type.kind} "${name}" was not found` }));
     }
   };
   // A user may be allowed to get an object, but not to watch it.

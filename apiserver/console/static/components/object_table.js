@@ -89,7 +89,7 @@ export function objectTable(options, signal) {
   // Half a selector is not valid, so this one applies on Enter.
   const labels = h("input", {
     type: "search",
-    placeholder: "Labels, e.g. app=web",
+    placeholder: "Label=value",
     "aria-label": "Label selector",
     spellcheck: "false",
   });
