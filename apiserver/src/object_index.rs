@@ -31,7 +31,7 @@ pub(crate) trait ObjectIndex: Send + 'static {
 pub(crate) enum ChangedKeys {
     /// Anything: this is its first read, or it has missed changes.
     Unknown,
-    /// These keys at these revisions, in order and without a gap.
+    /// These keys at these revisions, in order and without a gap. Some may be of other lists.
     Listed(Vec<(Bytes, Revision)>),
 }
 
@@ -71,7 +71,6 @@ impl<I: ObjectIndex> SyncedIndex<I> {
         match changed {
             ChangedKeys::Listed(keys) => {
                 for (key, revision) in keys.into_iter().filter(is_new) {
-                    // As in `scope.rs`: a fault of the hub must not disclose another namespace.
                     self.stale
                         .extend(key.starts_with(&self.prefix).then_some(key));
                     self.revision = revision;
@@ -87,6 +86,15 @@ impl<I: ObjectIndex> SyncedIndex<I> {
             }
             ChangedKeys::Unknown => {}
         }
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The number of keys in memory.
+    pub(crate) fn entries(&self) -> usize {
+        self.index.keys().len() + self.stale.len()
     }
 
     pub(crate) fn is_current(&self) -> bool {

@@ -64,6 +64,7 @@ impl LatestEvents {
                 self.keep_latest(view.keys(&self.prefix.clone()));
             }
         }
+        // As in `scope.rs`: a fault of the hub must not disclose another namespace.
         self.keys.retain(|_, key| key.starts_with(&self.prefix));
         let items = self.keys.values().rev().filter_map(|key| view.get(key));
         let events = items.filter_map(|item| object::decode_as(&item.value));
@@ -71,10 +72,14 @@ impl LatestEvents {
     }
 
     fn keep_latest(&mut self, all: impl Iterator<Item = (Bytes, Revision)>) {
+        let mut dropped = 0;
         for (key, revision) in all {
+            if revision < dropped {
+                continue;
+            }
             self.keys.insert(revision, key);
             if self.keys.len() > EVENTS_MAX {
-                self.keys.pop_first();
+                dropped = self.keys.pop_first().map_or(0, |(revision, _)| revision);
             }
         }
     }

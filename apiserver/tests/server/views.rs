@@ -61,7 +61,7 @@ async fn write_maps(admin: &kube::Client, verb: &str, numbers: std::ops::Range<u
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_view_follows_changes_and_catches_up_with_those_it_missed() {
-    let server = TestApiServer::start().await;
+    let server = TestApiServer::with_history(tempfile::tempdir().unwrap(), 64 << 10).await;
     let admin = server.admin().await;
     let view = format!(
         "{MAPS}?view=true&fieldSelector=metadata.name!%3Dkube-root-ca.crt&order=desc&limit=2"
@@ -84,7 +84,7 @@ async fn a_view_follows_changes_and_catches_up_with_those_it_missed() {
     write_maps(&admin, "create", 3..1_300).await;
     write_maps(&admin, "delete", 0..2).await;
     until(&mut pages, |page| summary(page) == "1298: m1299 m1298").await;
-    // Nobody has read this index in the meantime.
+    // Nobody has read this index in the meantime, and the history no longer has its changes.
     let (_, last) = get(&admin, &format!("{view}&offset=1297")).await;
     assert_eq!(
         (summary(&last).as_str(), &last["offset"]),

@@ -18,6 +18,7 @@ mod jobs;
 mod logs;
 mod lost_agent;
 mod lost_majority;
+mod overview;
 mod pods;
 mod quickstart;
 mod reservation;

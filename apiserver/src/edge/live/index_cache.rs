@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use objects::keys;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
-use store::{KvItem, StoreView};
+use store::{KvItem, ReplicatedStore, Revision, StoreView};
 use tokio::runtime::Handle;
 
 use crate::edge::context::ApiContext;
@@ -26,6 +27,9 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 /// An index up to this size is never refused, so that large views cannot block small ones.
 const SMALL_ENTRIES_MAX: usize = 1_000;
+
+/// After more changes than this, an index finds its stale keys by their revisions.
+const HISTORY_CHANGES_MAX: u64 = 20_000;
 
 /// The indexes of one type.
 #[derive(Debug)]
@@ -115,12 +119,18 @@ impl<I: ObjectIndex> SharedIndex<I> {
     ) -> Result<T, StatusError> {
         let mut state = Arc::clone(&self.state).lock_owned().await;
         while changed.is_some() || !state.is_current() {
-            self.check_capacity()?;
+            if !state.is_current() {
+                self.check_capacity(state.index.keys().len())?;
+            }
             let (engine, resource) = (context.engine.clone(), Arc::clone(&self.resource));
             let changed = changed.take();
             let step = move || {
+                let recent = match changed {
+                    Some(ChangedKeys::Unknown) => recent_changes(engine.store(), state.revision()),
+                    Some(ChangedKeys::Listed(_)) | None => None,
+                };
                 let view = engine.store().view();
-                if let Some(changed) = changed {
+                if let Some(changed) = recent.or(changed) {
                     state.invalidate(changed, &view);
                 }
                 let mut batch = state.next_batch(&view);
@@ -131,34 +141,42 @@ impl<I: ObjectIndex> SharedIndex<I> {
                 Ok::<_, StatusError>(state)
             };
             state = context.live.run(&self.resource, step).await??;
-            self.entries
-                .store(state.index.keys().len(), Ordering::Relaxed);
+            self.entries.store(state.entries(), Ordering::Relaxed);
         }
         let view = context.store().view();
         let read = move || read(&state.index, &view);
         context.live.run(&self.resource, read).await
     }
 
-    fn check_capacity(&self) -> Result<(), StatusError> {
-        let entries = |index: &Self| index.entries.load(Ordering::Relaxed);
-        let Some(cache) = self
-            .cache
-            .upgrade()
-            .filter(|_| entries(self) > SMALL_ENTRIES_MAX)
-        else {
-            return Ok(());
-        };
+    /// Evicts unused indexes while the cache is too large. If that is not enough, an index that
+    /// holds `own` objects must not grow.
+    fn check_capacity(&self, own: usize) -> Result<(), StatusError> {
+        let cache = self.cache.upgrade().unwrap_or_default();
         let mut all = lock(&cache);
-        while all.iter().map(|one| entries(&one.index)).sum::<usize>() > ENTRIES_MAX {
-            if !evict(&mut all, |_| true) {
-                return Err(StatusError::too_many_requests(format!(
-                    "the open views of this server have over {ENTRIES_MAX} objects together; \
-                     choose a namespace or a selector, or try again later"
-                )));
-            }
+        let entries = |one: &CachedIndex<I>| one.index.entries.load(Ordering::Relaxed);
+        let is_full = |all: &CachedIndexes<I>| all.iter().map(entries).sum::<usize>() > ENTRIES_MAX;
+        while is_full(&all) && evict(&mut all, |_| true) {}
+        if is_full(&all) && own > SMALL_ENTRIES_MAX {
+            return Err(StatusError::too_many_requests(format!(
+                "the open views of this server have over {ENTRIES_MAX} objects together; \
+                 choose a namespace or a selector, or try again later"
+            )));
         }
         Ok(())
     }
+}
+
+/// Reads the changes after a revision from the store's history, if they are few. That is cheaper
+/// than a pass over all keys.
+fn recent_changes(store: &ReplicatedStore, after: Revision) -> Option<ChangedKeys> {
+    let now = store.view().revision();
+    let is_recent = after > 0 && now.saturating_sub(after) <= HISTORY_CHANGES_MAX;
+    let (mut cursor, mut keys) = (store.changes(after).ok().filter(|_| is_recent)?, Vec::new());
+    while cursor.position() < now {
+        let changes = cursor.next().now_or_never()?.ok()?;
+        keys.extend(changes.iter().map(|one| (one.key.clone(), one.revision)));
+    }
+    Some(ChangedKeys::Listed(keys))
 }
 
 /// Decrypts stored objects, and converts them to the resource's version. Blocks.
@@ -205,4 +223,30 @@ fn evict<I: ObjectIndex>(
 /// Every update is a single call, so the list is consistent after a panic.
 fn lock<I>(all: &Mutex<CachedIndexes<I>>) -> MutexGuard<'_, CachedIndexes<I>> {
     all.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::overview::pools::PoolIndex;
+
+    #[tokio::test]
+    async fn indexes_are_shared_and_only_unused_ones_are_evicted() {
+        let (cache, resource) = (IndexCache::default(), Arc::default());
+        let open = |variant: &str| cache.open((&resource, None), variant, PoolIndex::default);
+        let (used, large) = (open("used"), open("large"));
+        for variant in 0..2 * UNUSED_MAX {
+            open(&variant.to_string());
+        }
+        assert_eq!(lock(&cache.0).len(), UNUSED_MAX + 3);
+        assert!(Arc::ptr_eq(&used, &open("used")));
+
+        large.entries.store(ENTRIES_MAX + 1, Ordering::Relaxed);
+        assert!(used.check_capacity(SMALL_ENTRIES_MAX).is_ok());
+        let refused = used.check_capacity(SMALL_ENTRIES_MAX + 1);
+        assert_eq!(refused.unwrap_err().code(), 429);
+        drop(large);
+        assert!(used.check_capacity(SMALL_ENTRIES_MAX + 1).is_ok());
+        assert_eq!(lock(&cache.0).len(), 1);
+    }
 }
