@@ -44,20 +44,14 @@ export function loginPage({ onSignedIn }, signal) {
     { class: "login card stack", hidden: Boolean(code) },
     h("h1", null, h("img", { src: "logo.svg", alt: "" }), "Sign in to Stoa"),
     problem,
-    h("p", null, "Run ", h("code", null, "stoa console"), " for a link that signs you in."),
+    h("p", null, "Run ", h("code", null, "stoa console"), " for a link, or paste a token."),
     h(
       "form",
       { onsubmit },
       h("label", { for: "token" }, "Token"),
       h("div", { class: "row" }, token, h("button", { class: "primary" }, "Sign in")),
     ),
-    h(
-      "p",
-      { class: "muted" },
-      "Or paste a bearer token, such as one from ",
-      h("code", null, "stoa auth token ACCOUNT"),
-      ".",
-    ),
+    h("p", { class: "muted" }, "To get a token: ", h("code", null, "stoa auth token ACCOUNT")),
   );
   if (code) void attempt({ code });
   return page;

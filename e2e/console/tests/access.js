@@ -40,6 +40,25 @@ adminTest("signing out ends the session in every tab", async (page) => {
   for (const tab of [page, other]) await heading(tab, "Sign in to Stoa").waitFor();
 });
 
+adminTest("revoking a session signs an idle page out", async (page) => {
+  await shows(region(page, "Replicas"), "Leader");
+  const key = await page.evaluate(() => localStorage.getItem("stoa-session-key") ?? "");
+  await cluster.stoa(["auth", "revoke", "--session", key.split(".")[0]]);
+  await heading(page, "Sign in to Stoa").waitFor();
+});
+
+adminTest("a page has more streams than HTTP/1.1 has connections", async (page) => {
+  const received = await page.evaluate(async (module) => {
+    const { stream } = await import(module);
+    const { signal } = new AbortController();
+    const watch = () =>
+      new Promise((...ends) => stream("/api/v1/namespaces?watch=true", signal, ...ends));
+    return (await Promise.all(Array.from({ length: 8 }, watch))).map(({ type }) => type);
+  }, "/console/api.js");
+  assert.deepEqual(received, Array(8).fill("ADDED"));
+  await open(page, "#/tasks", "internal");
+});
+
 pageTest("a viewer signs in with a token, and is refused with the reason", async (page) => {
   await signInWithToken(page, `${cluster.url}#/tasks/default/internal`, "not-a-token");
   await page.getByRole("alert").waitFor();

@@ -47,6 +47,8 @@ export function stream(path, signal, onMessage, onError, options = {}) {
       lines[0] = partial + lines[0];
       partial = lines.pop() ?? "";
       for (const message of lines.filter(Boolean).map((line) => JSON.parse(line))) {
+        // The next connection gets the same 401, which ends the session.
+        if (message.type === "ERROR" && message.object.code === 401) return;
         if (message.type === "ERROR") throw new ApiError(message.object);
         if (!signal.aborted) onMessage(message);
       }
