@@ -18,4 +18,6 @@ pub(crate) mod handlers;
 
 pub(crate) mod live;
 
+pub(crate) mod usage_history;
+
 pub(crate) mod context;

@@ -30,6 +30,7 @@ use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
 pub(crate) use crate::edge::transport::join_client::ServerJoinError;
 use crate::edge::transport::listener::ApiListener;
+use crate::edge::usage_history::{self, UsageHistoryHandle};
 use crate::hub::{WatchHub, WatchHubFeeder};
 use crate::pki::{CaSet, PkiError};
 use crate::reconcilers::StoreReconcilers;
@@ -87,6 +88,8 @@ pub struct Options {
     pub console: ConsoleOptions,
     /// The audit log; `None` disables it.
     pub audit: Option<AuditOptions>,
+    /// The size limit of the usage history; `None` disables it.
+    pub usage_history_bytes: Option<u64>,
     /// Plurals of the core kinds that are encrypted at rest.
     pub encrypted_kinds: Vec<String>,
     /// Size and time limits of the API.
@@ -114,6 +117,7 @@ impl Default for Options {
             service_flags: ServiceRangeFlags::default(),
             console: ConsoleOptions::default(),
             audit: None,
+            usage_history_bytes: None,
             pod_network: default_pod_network(),
             limits: ApiLimits::default(),
             store_limits: store::StoreLimits::default(),
@@ -262,6 +266,7 @@ impl Service {
         );
         let context = context.with_console(bound.console_options);
         let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
+        start_usage_history(&context, &options)?;
         let api = ApiHandler::new(Arc::clone(&context));
         let (leadership_publisher, leadership) =
             leadership::LeadershipPublisher::new(engine, &options);
@@ -328,6 +333,7 @@ impl Service {
         let cluster_metrics = self.context.metrics.cluster.clone();
         let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
         let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
+        usage_history::spawn_collector(&self.context);
         let mut listener = tokio::spawn(self.listener.run(stop.clone()));
         let mut store = tokio::spawn(self.store.run(store_stop.clone()));
         let early = tokio::select! {
@@ -366,6 +372,16 @@ impl Service {
 fn audit(options: AuditOptions) -> Result<Arc<Audit>, ServerStartError> {
     let path = options.path.clone();
     Audit::start(options).map_err(|source| ServerStartError::Io { path, source })
+}
+
+fn start_usage_history(context: &ApiContext, options: &Options) -> Result<(), ServerStartError> {
+    if let Some(bytes_max) = options.usage_history_bytes {
+        let path = options.data_dir.join("usage");
+        let history = UsageHistoryHandle::start(&options.name, &path, bytes_max);
+        let history = history.map_err(|source| ServerStartError::Io { path, source })?;
+        context.usage_history.get_or_init(|| history);
+    }
+    Ok(())
 }
 
 impl Handle {

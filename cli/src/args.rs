@@ -64,7 +64,7 @@ pub(crate) enum CliCommand {
     Cp(cp::Args),
     /// Forward local ports to a task
     PortForward(forward::Args),
-    /// Show CPU, memory and disk I/O usage of agents or tasks
+    /// Show the usage of agents, tasks or pools, now or over time
     Top(top::Args),
     /// Show events, oldest first
     Events(events::Args),

@@ -197,6 +197,15 @@ pub(crate) struct Args {
     /// 67108864]
     #[arg(long, env = "STOA_RESIDENT_BYTES", value_name = "BYTES")]
     resident_bytes: Option<u64>,
+    /// Size limit of the usage history in DATA_DIR/usage; 0 records none
+    #[arg(
+        long,
+        env = "STOA_USAGE_HISTORY_BYTES",
+        default_value_t = usage_history::Options::BYTES_DEFAULT,
+        value_parser = parse_usage_history_bytes,
+        value_name = "BYTES"
+    )]
+    usage_history_bytes: u64,
     /// Do not busy-poll between sequential writes: saves CPU time, but makes those writes slower
     #[arg(long, env = "STOA_NO_IDLE_POLL")]
     no_idle_poll: bool,
@@ -340,6 +349,7 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
             files: Some(console::file_response),
             listen: console_listen.transpose()?,
         },
+        usage_history_bytes: Some(args.usage_history_bytes).filter(|bytes| *bytes > 0),
         audit: args.audit.options(&args.data_dir)?,
         ..apiserver::Options::default()
     };
@@ -360,6 +370,15 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         limits.election_ms = (shortest, shortest + shortest / 2);
     }
     Ok(options)
+}
+
+fn parse_usage_history_bytes(text: &str) -> Result<u64, String> {
+    let least = usage_history::Options::BYTES_MIN;
+    let bytes = text
+        .parse()
+        .ok()
+        .filter(|bytes| *bytes == 0 || *bytes >= least);
+    bytes.ok_or_else(|| format!("must be a number of bytes, at least {least}, or 0"))
 }
 
 fn bootstrap(args: &Args) -> CliResult<ServerBootstrap> {

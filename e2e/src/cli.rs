@@ -18,5 +18,6 @@ pub(crate) mod multi_host;
 pub(crate) mod node;
 pub(crate) mod simulate_workloads;
 pub(crate) mod store;
+pub(crate) mod usage;
 
 mod scenarios;

@@ -75,6 +75,9 @@ enum E2eCommand {
     /// Inject faults into the bare store and check its guarantees.
     #[command(subcommand)]
     Store(cli::store::StoreCommand),
+    /// Measure the usage history's size and memory, kill its writer and damage its files.
+    #[command(subcommand)]
+    Usage(cli::usage::UsageCommand),
     /// Run one bare store replica, for the store's fault tests.
     #[command(hide = true)]
     Node(Box<cli::node::Args>),
@@ -123,6 +126,8 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         E2eCommand::Allocation(args) => cli::allocation::run(&args),
         E2eCommand::SimulateWorkloads(args) => cli::simulate_workloads::run(&args),
         E2eCommand::Store(command) => run_exclusive(cli::store::run(&command)),
+        // Needs no lock: it starts no cluster, and has no target for a time.
+        E2eCommand::Usage(command) => cli::usage::run(&command),
         // The fault test that starts a node already holds the host lock.
         E2eCommand::Node(args) => cli::node::run(*args),
         // So does a test whose agents start executors.

@@ -26,6 +26,7 @@ use super::handlers::mesos_access::MesosAccessFn;
 use super::handlers::metrics::ApiMetrics;
 use super::live::LiveState;
 use super::transport::request_body::BodyReader;
+use super::usage_history::UsageHistoryHandle;
 use crate::engine::ApiEngine;
 use crate::fair::FairQueueLimits;
 use crate::heartbeats::{Heartbeats, LeaderRequest};
@@ -138,6 +139,8 @@ pub(crate) struct ApiContext {
     pub(crate) console: ConsoleOptions,
     /// Weak, because the function holds a client of this server.
     pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
+    /// Unset if the history is disabled.
+    pub(crate) usage_history: OnceLock<UsageHistoryHandle>,
     documents: Mutex<Option<Arc<Documents>>>,
     servers: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
@@ -196,6 +199,7 @@ impl ApiContext {
             metrics: ApiMetrics::default(),
             console: ConsoleOptions::default(),
             mesos_access: OnceLock::new(),
+            usage_history: OnceLock::new(),
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
         }

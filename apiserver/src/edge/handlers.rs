@@ -24,5 +24,6 @@ pub(crate) mod snapshot;
 pub(crate) mod stoa_routes;
 pub(crate) mod token_request;
 mod top;
+mod usage_history;
 mod view;
 pub(crate) mod watch;

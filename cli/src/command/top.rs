@@ -1,5 +1,8 @@
 //! `stoa top`.
 
+mod chart;
+mod history;
+mod report;
 mod shares;
 
 use std::cmp::Reverse;
@@ -26,6 +29,8 @@ pub(crate) struct Args {
     /// Sort order
     #[arg(long, value_name = "ORDER", default_value = "name")]
     sort_by: TopSortOrder,
+    #[command(flatten)]
+    history: history::Args,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -64,6 +69,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs `top`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
+    if args.history.is_requested() {
+        return history::print(&args, &cluster).await;
+    }
     match args.of {
         TopKind::Agents => print_usage(&args, &cluster, true).await,
         TopKind::Tasks => print_usage(&args, &cluster, false).await,

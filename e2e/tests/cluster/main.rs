@@ -28,5 +28,6 @@ mod retry;
 mod service_proxy;
 mod shares;
 mod tunnels;
+mod usage_history;
 mod volumes;
 mod workload_histories;

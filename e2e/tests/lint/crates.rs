@@ -18,6 +18,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-cel", &["stoa-manifests"]),
     ("stoa-console", &[]),
     ("stoa-http2", &[]),
+    ("stoa-usage-history", &[]),
     (
         "stoa-objects",
         &[
@@ -30,6 +31,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-apiserver",
         &[
+            "stoa-usage-history",
             "stoa-manifests",
             "stoa-cron",
             "stoa-store",
@@ -81,6 +83,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa",
         &[
+            "stoa-usage-history",
             "stoa-log-throttle",
             "stoa-manifests",
             "stoa-client",
@@ -134,6 +137,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-e2e",
         &[
+            "stoa-usage-history",
             "stoa-mesos",
             "stoa-simulator",
             "stoa-simulation",
@@ -146,6 +150,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
 /// Libraries that only the listed crates may depend on.
 const OWNED_LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["stoa-store"]),
+    ("sled", &["stoa-usage-history"]),
     ("axum", &["stoa-apiserver", "stoa-agent"]),
     ("clap", &["stoa", "stoa-e2e", "stoa-harness", "stoa-bench"]),
 ];

@@ -4,6 +4,7 @@ import { get } from "../api.js";
 import { h, text, update } from "../dom.js";
 import { bytes, count, duration, percent } from "../format.js";
 import { restartable } from "../lifetime.js";
+import { currentRoute, replaceParams } from "../router.js";
 import { button, emptyState, errorState, loading, notice } from "../widgets.js";
 import { timeChart } from "./time_chart.js";
 
@@ -37,7 +38,8 @@ export function usageCharts(options, signal) {
   const charts = h("div", { class: "usage-charts", hidden: true }, cpu.element, memory.element);
   const footer = h("p", { class: "muted" });
   const nextRequest = restartable(signal);
-  let range = "1h";
+  const { since = "" } = currentRoute().params;
+  let range = Object.hasOwn(RANGES, since) ? since : "1h";
 
   /** @param {UsageHistory} history */
   const show = (history) => {
@@ -55,10 +57,14 @@ export function usageCharts(options, signal) {
     memory.draw({ ...history, used: points.memoryUsed, allocated: points.memoryAllocated });
   };
   /** @param {string} chosen */
-  const load = async (chosen) => {
+  const choose = (chosen) => {
     range = chosen;
+    replaceParams({ since: range });
+    load();
+  };
+  const load = async () => {
     const choices = Object.entries(RANGES).map(([one, title]) =>
-      button(one, () => load(one), { title, "aria-pressed": String(one === range) }),
+      button(one, () => choose(one), { title, "aria-pressed": String(one === range) }),
     );
     update(ranges, choices);
     const request = nextRequest();
@@ -69,8 +75,8 @@ export function usageCharts(options, signal) {
     }
   };
   update(messages, loading());
-  load(range);
-  const timer = setInterval(() => document.hidden || load(range), REFRESH_MS);
+  load();
+  const timer = setInterval(() => document.hidden || load(), REFRESH_MS);
   signal.addEventListener("abort", () => clearInterval(timer));
   const header = h("header", null, h("h2", null, "Usage"), ranges);
   return h(

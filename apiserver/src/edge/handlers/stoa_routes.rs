@@ -21,7 +21,7 @@ use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
     agent_config, agent_proxy, ca_rotation, ingress_secrets, inventory, join, manifest_review,
-    mesos_access, pod_proxy, self_service, token_request, top,
+    mesos_access, pod_proxy, self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -101,6 +101,9 @@ pub(crate) async fn handle(
     let path = &info.path;
     if is_token_request(path) {
         return token_request::handle(context, info, request).await;
+    }
+    if usage::serves(path) && path.name.is_some() {
+        return usage_history::handle(context, &info).await;
     }
     if usage::serves(path) {
         return usage::handle(context, &info).await;

@@ -37,6 +37,10 @@ const WAITING_MAX: usize = 4_096;
 /// disappeared without closing it stays open for longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a used tunnel stays registered, so that requests wait for the agent's next tunnel. A
+/// quick response arrives before that one is open.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(1);
+
 type TunnelResponse = http::Response<Incoming>;
 
 /// The tunnels of all agents. Clones share them.
@@ -170,6 +174,8 @@ impl RegisteredTunnel {
             let carried = Box::pin(forward(queued, tunnel.into_inner())).await;
             if let Err(error) = carried {
                 tracing::debug!(agent = self.name, %error, "tunnel closed");
+            } else {
+                sleep(REPLACEMENT_TIMEOUT).await;
             }
         }
     }

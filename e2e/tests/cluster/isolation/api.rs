@@ -289,7 +289,8 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
         .chain(SESSION_SUBRESOURCES.iter().copied());
     let of_tasks = of_tasks.map(|sub| format!("tasks/x/{sub}"));
     let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
-    let routes = of_tasks.chain(of_cluster).chain(["usage".to_owned()]);
+    let of_usage = ["usage", "usage/tasks", "usage/agents", "usage/pools"].map(str::to_owned);
+    let routes = of_tasks.chain(of_cluster).chain(of_usage);
     let paths = ["/metrics", "/stoa/v1/snapshot", "/console/api.js"];
     let mut paths = Vec::from(paths.map(str::to_owned));
     for namespace in [B, A, ""] {

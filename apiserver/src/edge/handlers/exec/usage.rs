@@ -29,7 +29,7 @@ use crate::edge::transport::response;
 const CONCURRENCY: usize = 256;
 
 /// Timeout per agent. A busy agent measures a thousand tasks in less.
-const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum size of an agent's response, enough for a few thousand tasks.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -133,7 +133,15 @@ async fn query_agent(
     if phase != "Ready" {
         return Err(format!("it is {phase}"));
     }
-    let address = agent_proxy::str_at(agent, "/status/address");
+    fetch(context, name, agent_proxy::str_at(agent, "/status/address")).await
+}
+
+/// Requests an agent's usage through its tunnel, or else at its address.
+pub(crate) async fn fetch(
+    context: &ApiContext,
+    name: &str,
+    address: Option<&str>,
+) -> Result<AgentUsage, String> {
     let headers = HeaderMap::new();
     let response = context.agents.get(name, address, ("/v1/usage", &headers));
     let (head, body) = response.await?.into_parts();

@@ -1,0 +1,155 @@
+//! Passes the stored namespaces, agents and tasks to the meter.
+
+use std::collections::BTreeMap;
+
+use manifests::kinds::GROUP;
+use manifests::lifecycle::TaskState;
+use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList, Resources};
+use objects::{keys, object};
+use serde::Deserialize;
+use store::{KvItem, StoreView};
+use usage_history::{ChargedRun, UsageKind, UsageMeter, UsageQuantities, UsageSubject};
+
+/// The fields of a Namespace, Agent, Framework or Task that the meter needs.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct MeteredObject {
+    metadata: MeteredMetadata,
+    spec: MeteredSpec,
+    status: MeteredStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct MeteredMetadata {
+    uid: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct MeteredSpec {
+    framework: String,
+    agent: Option<String>,
+    pool: Option<String>,
+    resources: ResourceList,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct MeteredStatus {
+    state: TaskState,
+    attempt: u32,
+    process: Option<MeteredSpec>,
+    capacity: ResourceList,
+}
+
+/// A meter, and the uid of each namespace as of the last change that it has seen.
+#[derive(Debug)]
+pub(super) struct ClusterMeter {
+    pub(super) meter: UsageMeter,
+    namespaces: BTreeMap<String, String>,
+}
+
+impl ClusterMeter {
+    /// Starts with all that the view has. Blocks.
+    pub(super) fn new(now_ms: u64, view: &StoreView) -> Self {
+        let mut own = Self {
+            meter: UsageMeter::new(now_ms),
+            namespaces: BTreeMap::new(),
+        };
+        for (group, plural) in [("", "namespaces"), (GROUP, "agents"), (GROUP, "tasks")] {
+            for item in view.prefix(&keys::resource_prefix(group, plural)) {
+                own.apply(now_ms, &item.key, Some(&item), view);
+            }
+        }
+        own
+    }
+
+    /// Notes the new value of a key, or its deletion.
+    pub(super) fn apply(&mut self, at_ms: u64, key: &[u8], new: Option<&KvItem>, view: &StoreView) {
+        let Some(key) = keys::parse(key) else { return };
+        let parsed = || new.and_then(parse);
+        match (key.group, key.plural, key.namespace) {
+            ("", "namespaces", None) => match parsed() {
+                Some(new) => {
+                    _ = self
+                        .namespaces
+                        .insert(key.name.to_owned(), new.metadata.uid)
+                }
+                None => _ = self.namespaces.remove(key.name),
+            },
+            (GROUP, "agents", None) => {
+                let cores = parsed().map(|agent| amount(&exact(&agent.status.capacity), CPUS));
+                self.meter.set_agent(at_ms, key.name, cores);
+            }
+            (GROUP, "tasks", Some(namespace)) => {
+                let run = parsed().and_then(|task| self.run((namespace, key.name), task, view));
+                self.meter
+                    .set_task(at_ms, (namespace.to_owned(), key.name.to_owned()), run);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns a task's run if it holds resources. It is charged as the allocator charges it.
+    fn run(
+        &self,
+        (namespace, name): (&str, &str),
+        task: MeteredObject,
+        view: &StoreView,
+    ) -> Option<ChargedRun> {
+        let MeteredObject {
+            metadata,
+            spec,
+            status,
+        } = task;
+        let agent = spec.agent.filter(|_| status.state.is_active())?;
+        let pool = spec.pool.or_else(|| {
+            let framework = view.get(&keys::object(
+                GROUP,
+                "frameworks",
+                Some(namespace),
+                &spec.framework,
+            ))?;
+            parse(&framework)?.spec.pool
+        });
+        let started = status.process.map(|process| process.resources);
+        let charged = exact(
+            &started
+                .filter(|list| !list.is_empty())
+                .unwrap_or(spec.resources),
+        );
+        let namespace_uid = self.namespaces.get(namespace).map_or("", String::as_str);
+        Some(ChargedRun {
+            task: UsageSubject::task((namespace, namespace_uid), name, &metadata.uid),
+            attempt: status.attempt,
+            agent: UsageSubject::named(UsageKind::Agent, &agent),
+            pool: UsageSubject::named(UsageKind::Pool, &pool.unwrap_or_default()),
+            allocated: UsageQuantities {
+                cpu_allocated: amount(&charged, CPUS),
+                memory_allocated: amount(&charged, MEM),
+                gpu_allocated: amount(&charged, GPUS),
+                disk_allocated: amount(&charged, DISK),
+                ..UsageQuantities::default()
+            },
+        })
+    }
+}
+
+/// Returns the uid of the namespace that has this name now.
+pub(crate) fn namespace_uid(view: &StoreView, name: &str) -> Option<String> {
+    let item = view.get(&keys::object("", "namespaces", None, name))?;
+    Some(parse(&item)?.metadata.uid)
+}
+
+fn parse(item: &KvItem) -> Option<MeteredObject> {
+    serde_json::from_slice(object::stored_json(item)).ok()
+}
+
+fn exact(list: &ResourceList) -> Resources {
+    list.exact().unwrap_or_default()
+}
+
+fn amount(resources: &Resources, name: &str) -> f64 {
+    resources.get(name).get() as f64 / 1e3
+}
