@@ -69,8 +69,7 @@ pub(crate) fn single(
     table(&metadata, with_columns.then_some(resource), &rows)
 }
 
-/// A Table with these rows.
-pub(crate) fn table(
+fn table(
     metadata: &Map<String, Value>,
     columns: Option<&ResourceDescriptor>,
     rows: &[Value],
@@ -81,7 +80,8 @@ pub(crate) fn table(
     })
 }
 
-fn definitions(resource: &ResourceDescriptor) -> Vec<Value> {
+/// The `columnDefinitions` of a Table.
+pub(crate) fn definitions(resource: &ResourceDescriptor) -> Vec<Value> {
     let name = json!({
         "name": "Name", "type": "string", "format": "name", "priority": 0,
         "description": "Name must be unique within a namespace.",

@@ -13,8 +13,8 @@ use objects::params::Params;
 use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::selector::Selector;
 use objects::status::StatusError;
-use serde_json::{Map, Value, json};
-use store::KvItem;
+use serde_json::{Value, json};
+use store::{KvItem, Revision};
 
 use crate::{render, table};
 
@@ -155,20 +155,32 @@ fn parse_sort(wanted: &str, resource: &ResourceDescriptor) -> Result<ViewSort, S
     }
 }
 
-/// Encodes a page as one JSON line.
-pub(crate) fn encode_page(
-    resource: &ResourceDescriptor,
-    items: &[KvItem],
-    (window, total): (ViewWindow, usize),
-    now: Timestamp,
-) -> Bytes {
-    let rows: Vec<Value> = items.iter().map(|item| row(resource, item, now)).collect();
-    let mut page = table::table(&Map::new(), Some(resource), &rows);
-    (page["offset"], page["total"]) = (window.offset.into(), total.into());
-    objects::order::to_json_line(&page)
+/// A page, with each row encoded once for as long as its object does not change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ViewPage {
+    pub(crate) total: usize,
+    /// A revision identifies one state of one object.
+    pub(crate) rows: Vec<(Revision, Bytes)>,
 }
 
-fn row(resource: &ResourceDescriptor, item: &KvItem, now: Timestamp) -> Value {
+impl ViewPage {
+    /// Encodes the page as one JSON line.
+    pub(crate) fn encode(&self, resource: &ResourceDescriptor, window: ViewWindow) -> Bytes {
+        let (offset, total) = (window.offset, self.total);
+        let columns = Value::from(table::definitions(resource));
+        let head = format!(
+            "{{\"kind\":\"Table\",\"apiVersion\":\"meta.k8s.io/v1\",\"metadata\":{{}},\
+             \"offset\":{offset},\"total\":{total},\"columnDefinitions\":{columns},\"rows\":["
+        );
+        let rows: Vec<&[u8]> = self.rows.iter().map(|(_, row)| &row[..]).collect();
+        [head.as_bytes(), &rows.join(&b','), b"]}\n"]
+            .concat()
+            .into()
+    }
+}
+
+/// The row of an object.
+pub(crate) fn row(resource: &ResourceDescriptor, item: &KvItem, now: Timestamp) -> Value {
     let mut object = object::decode(item);
     let age = |then: Timestamp| render::human_duration(now.as_second() - then.as_second());
     let mut cells = table::cells(resource, &object, &age);
@@ -190,7 +202,11 @@ fn row(resource: &ResourceDescriptor, item: &KvItem, now: Timestamp) -> Value {
             annotations.retain(|_, value| value.as_str().is_some_and(is_short));
         }
     }
-    json!({"cells": cells, "object": render::partial_value(&object)})
+    let mut row =
+        json!({"object": {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1"}});
+    row["cells"] = cells.into();
+    row["object"]["metadata"] = object["metadata"].take();
+    row
 }
 
 #[cfg(test)]

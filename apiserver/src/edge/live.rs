@@ -42,8 +42,8 @@ const OPEN_MAX: FairQueueLimits = FairQueueLimits {
     flow_waiting: 0,
 };
 
-/// The threads that all views and overviews share.
-const THREADS_MAX: usize = 2;
+/// Views and overviews share half of the cores, so that writes have the others, up to this many.
+const THREADS_MAX: usize = 4;
 
 /// What all views and overviews of a server share.
 #[derive(Debug)]
@@ -69,13 +69,14 @@ pub(crate) trait LiveSource: Send + 'static {
 
 impl Default for LiveState {
     fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             views: IndexCache::default(),
             tasks: IndexCache::default(),
             agents: IndexCache::default(),
             pools: IndexCache::default(),
             open: RequestLimiter::new(OPEN_MAX, None, Duration::ZERO),
-            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            threads: Arc::new(Semaphore::new((cores / 2).clamp(1, THREADS_MAX))),
             webhook_threads: Arc::new(Semaphore::new(THREADS_MAX)),
         }
     }

@@ -39,12 +39,14 @@ pub(crate) struct TaskSums {
     /// By reason.
     waiting: BTreeMap<String, WaitingKeys>,
     agents: HashMap<String, AgentTaskSum>,
+    /// Grows whenever a sum changes. Most writes to a running task change none.
+    pub(crate) generation: u64,
 }
 
 /// Tasks by the second in which they began to wait.
 type WaitingKeys = BTreeSet<(i64, Arc<[u8]>)>;
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 enum TaskPlace {
     Queue { reason: String, since_s: i64 },
     Agent(String, TileAmounts),
@@ -184,9 +186,13 @@ impl TaskSums {
 
 impl ObjectIndex for TaskSums {
     fn set(&mut self, key: &[u8], item: Option<&KvItem>) {
+        let new = item.map(|item| parse(item).unwrap_or((TaskState::Unknown, TaskPlace::Nowhere)));
+        if self.tasks.get(key) == new.as_ref() {
+            return;
+        }
+        self.generation += 1;
         self.remove(key);
-        if let Some(item) = item {
-            let (state, place) = parse(item).unwrap_or((TaskState::Unknown, TaskPlace::Nowhere));
+        if let Some((state, place)) = new {
             self.add(key.into(), state, place);
         }
     }

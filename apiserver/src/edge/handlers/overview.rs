@@ -130,7 +130,8 @@ struct OverviewSource {
     /// The sections that the next message has, apart from those that are computed for it.
     unsent: Overview,
     sent: Overview,
-    tiles: Arc<Vec<AgentTile>>,
+    /// The tiles that were sent, and the generation of their sums.
+    tiles: (Arc<Vec<AgentTile>>, u64),
     total: Resources,
 }
 
@@ -201,7 +202,7 @@ impl OverviewSource {
             withheld: Some(withheld),
             unsent: Overview::default(),
             sent: Overview::default(),
-            tiles: Arc::default(),
+            tiles: (Arc::default(), 0),
             total: Resources::default(),
         }
     }
@@ -218,14 +219,16 @@ impl OverviewSource {
         let read = move |index: &PoolIndex, _: &StoreView| index.shares(&total);
         self.unsent.pools = WatchedIndex::read(&mut self.pools, (context, is_due), read).await?;
 
-        let (is_due, sent) = (tiles.is_some(), Arc::clone(&self.tiles));
+        let (is_due, (sent, generation)) = (tiles.is_some(), self.tiles.clone());
         let read = move |sums: &TaskSums, _: &StoreView| {
-            let mut tiles = tiles.unwrap_or_else(|| sent.to_vec());
+            let is_outdated = sums.generation != generation;
+            let mut tiles = tiles.or_else(|| is_outdated.then(|| sent.to_vec()))?;
             tiles.iter_mut().for_each(|tile| tile.set_load(sums));
-            (AgentChanges::between(&sent, &tiles), Arc::new(tiles))
+            let changes = AgentChanges::between(&sent, &tiles);
+            Some((changes, (Arc::new(tiles), sums.generation)))
         };
         let tiles = WatchedIndex::read(&mut self.bound_tasks, (context, is_due), read).await?;
-        if let Some((changes, tiles)) = tiles {
+        if let Some((changes, tiles)) = tiles.flatten() {
             let is_sent = self.withheld.is_some() || changes != AgentChanges::default();
             (self.unsent.agents, self.tiles) = (is_sent.then_some(changes), tiles);
         }

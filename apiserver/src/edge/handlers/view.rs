@@ -1,5 +1,6 @@
 //! Serves `?view=true` on a list route.
 
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use bytes::Bytes;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
 use store::{Revision, StoreView};
+use tokio::time::Instant;
 
 use super::resources::RequestInfo;
 use crate::edge::context::ApiContext;
@@ -18,7 +20,7 @@ use crate::object_index::ObjectIndex;
 use crate::read::{self, ReadRevision};
 use crate::scope::ReadScope;
 use crate::view::index::ViewIndex;
-use crate::view::{self, ViewRequest};
+use crate::view::{self, ViewPage, ViewRequest};
 use crate::{ambient, strategy};
 
 /// How often a page is computed without a change, for the ages inside cells such as `2 (5m ago)`.
@@ -61,7 +63,8 @@ pub(super) async fn handle(
             wanted: Arc::clone(&wanted),
             scope,
             first_read: Some(at),
-            sent: Arc::default(),
+            sent: None,
+            refreshed: Instant::now(),
         }
     };
     live::respond(context, (info, request), Vec::new(), open).await
@@ -75,14 +78,9 @@ struct ViewSource {
     index: Arc<SharedIndex<ViewIndex>>,
     /// The state that the first page must show.
     first_read: Option<ReadRevision>,
-    sent: Arc<SentPage>,
-}
-
-#[derive(Default)]
-struct SentPage {
-    /// The total, and the revision of each row. A revision identifies one state of one object.
-    content: Option<(usize, Vec<Revision>)>,
-    line: Bytes,
+    sent: Option<Arc<ViewPage>>,
+    /// When all rows were last encoded.
+    refreshed: Instant,
 }
 
 impl ViewSource {
@@ -111,26 +109,46 @@ impl LiveSource for ViewSource {
             Arc::clone(&self.index.resource),
         );
         let (wanted, scope) = (Arc::clone(&self.wanted), self.scope.clone());
-        let (sent, has_ages) = (Arc::clone(&self.sent), strategy::find(&resource).is_some());
-        let may_be_same = changed.is_some() || !has_ages;
+        let is_aged =
+            self.refreshed.elapsed() >= REFRESH_INTERVAL && strategy::find(&resource).is_some();
+        if is_aged {
+            self.refreshed = Instant::now();
+        }
+        let sent = self.sent.clone();
         let encode = move |index: &ViewIndex, view: &StoreView| {
-            let (mut keys, total) = (index.page(wanted.window), index.keys().len());
-            keys.retain(|key| scope.contains(key));
-            let revisions = keys.iter().filter_map(|key| view.revision_of(key));
-            let content = Some((total, revisions.collect()));
-            if may_be_same && content == sent.content {
-                return Ok::<_, StatusError>(sent);
+            let reusable = sent.iter().filter(|_| !is_aged).flat_map(|page| &page.rows);
+            let mut rows: HashMap<Revision, Bytes> = reusable.cloned().collect();
+            let keys = index
+                .page(wanted.window)
+                .into_iter()
+                .filter(|key| scope.contains(key));
+            let keys: Vec<_> = keys
+                .filter_map(|key| Some((view.revision_of(key)?, key)))
+                .collect();
+            let missing = keys
+                .iter()
+                .filter(|(revision, _)| !rows.contains_key(revision));
+            let missing = missing.filter_map(|(_, key)| view.get(key)).collect();
+            for item in live::served_items(&engine, &resource, missing)? {
+                // The object can be newer than the index, and a permission can rest on the selector.
+                if read::matches(&item, &wanted.query.selector) {
+                    let row = view::row(&resource, &item, ambient::now());
+                    rows.insert(item.mod_revision, row.to_string().into());
+                }
             }
-            let items = keys.iter().filter_map(|key| view.get(key)).collect();
-            let mut items = live::served_items(&engine, &resource, items)?;
-            // The objects can be newer than the index, and a permission can rest on the selector.
-            items.retain(|item| read::matches(item, &wanted.query.selector));
-            let line = view::encode_page(&resource, &items, (wanted.window, total), ambient::now());
-            Ok(Arc::new(SentPage { content, line }))
+            let page = ViewPage {
+                total: index.keys().len(),
+                rows: keys
+                    .iter()
+                    .filter_map(|(at, _)| rows.remove_entry(at))
+                    .collect(),
+            };
+            let is_new = sent.as_deref() != Some(&page);
+            Ok::<_, StatusError>((is_new.then(|| page.encode(&resource, wanted.window)), page))
         };
-        let page = self.index.read(&self.context, changed, encode).await??;
-        let before = std::mem::replace(&mut self.sent, page);
-        Ok((before.line != self.sent.line).then(|| self.sent.line.clone()))
+        let (line, page) = self.index.read(&self.context, changed, encode).await??;
+        self.sent = Some(Arc::new(page));
+        Ok(line)
     }
 
     async fn changed(&mut self) {
