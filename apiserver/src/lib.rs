@@ -94,6 +94,7 @@ mod service;
 pub mod backup;
 
 pub use edge::handlers::console::ConsoleFileFn;
+pub use edge::handlers::explanations::{ExplanationRequest, ExplanationSource};
 pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use memory_server::MemoryApiServer;

@@ -26,6 +26,7 @@ use crate::edge::auth::console_sessions;
 pub use crate::edge::context::ApiLimits;
 use crate::edge::context::{ApiContext, leader_handler};
 pub use crate::edge::handlers::console::ConsoleOptions;
+use crate::edge::handlers::explanations::ExplanationSource;
 use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
 pub(crate) use crate::edge::transport::join_client::ServerJoinError;
@@ -90,6 +91,8 @@ pub struct Options {
     pub audit: Option<AuditOptions>,
     /// The size limit of the usage history; `None` disables it.
     pub usage_history_bytes: Option<u64>,
+    /// Computes the subresources `why` and `whatif`; `None` disables them.
+    pub explanations: Option<Arc<dyn ExplanationSource>>,
     /// Plurals of the core kinds that are encrypted at rest.
     pub encrypted_kinds: Vec<String>,
     /// Size and time limits of the API.
@@ -118,6 +121,7 @@ impl Default for Options {
             console: ConsoleOptions::default(),
             audit: None,
             usage_history_bytes: None,
+            explanations: None,
             pod_network: default_pod_network(),
             limits: ApiLimits::default(),
             store_limits: store::StoreLimits::default(),
@@ -265,6 +269,7 @@ impl Service {
             audit,
         );
         let context = context.with_console(bound.console_options);
+        let context = context.with_explanations(options.explanations.clone());
         let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
         start_usage_history(&context, &options)?;
         let api = ApiHandler::new(Arc::clone(&context));

@@ -15,11 +15,11 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use kube::config::AuthInfo;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+pub(crate) use why::url::{path_segment, with_query};
 
 use crate::ambient;
 use crate::exit::{CliError, CliExitCode, CliResult};
@@ -367,31 +367,6 @@ pub(crate) fn items<K: DeserializeOwned>(mut list: Value) -> Vec<K> {
         .collect()
 }
 
-/// The bytes that are percent-encoded in a query value: all but RFC 3986's unreserved characters.
-const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
-
-/// Percent-encodes a name for use as one segment of a path. Unencoded, `a?b` would address `a`.
-pub(crate) fn path_segment(name: &str) -> impl std::fmt::Display {
-    const ENCODED: &AsciiSet = &QUERY_VALUE.remove(b':');
-    utf8_percent_encode(name, ENCODED)
-}
-
-/// Appends query parameters to a path, percent-encoding the values.
-pub(crate) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
-    let mut out = path.to_owned();
-    for (key, value) in pairs {
-        out.push(if out.contains('?') { '&' } else { '?' });
-        out.push_str(key);
-        out.push('=');
-        out.extend(utf8_percent_encode(value, QUERY_VALUE));
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
@@ -437,15 +412,5 @@ mod tests {
         let text = cluster.to_cli_error(refused).text();
         assert!(text.contains("this host's clock says"), "{text}");
         serve.join().unwrap();
-    }
-
-    #[test]
-    fn queries_are_encoded() {
-        assert_eq!(with_query("/a", &[]), "/a");
-        assert_eq!(
-            with_query("/a", &[("x", "1,2"), ("y", "a=b")]),
-            "/a?x=1%2C2&y=a%3Db"
-        );
-        assert_eq!(with_query("/a?z=1", &[("x", "é")]), "/a?z=1&x=%C3%A9");
     }
 }

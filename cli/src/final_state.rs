@@ -10,14 +10,14 @@
 //!
 //! A task that will be retried is not final. `lifecycle::should_retry` decides that.
 
+use why::explain;
+use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+
 use k8s_openapi::api::core::v1::Pod;
 use manifests::condition::Condition;
 use manifests::kinds::{Task, TaskGroup, TaskGroupStatus, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, is_success, should_retry, terminal_conditions};
 use serde_json::Value;
-
-use crate::explain;
-use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 /// The time passed to `should_retry` affects only when a retry happens, not whether it does.
 const ANY_TIME: u64 = 0;

@@ -6,7 +6,7 @@
 //! Start reading at `args.rs` (the command line), then `command.rs` (the subcommands), then
 //! `up.rs`.
 //!
-//! Tests: the logic (merging, matching, progress, explanations) is pure functions with table tests.
+//! Tests: the logic (merging, matching, progress) is pure functions with table tests.
 //! `tests/cli.rs` runs the binary.
 #![cfg_attr(
     test,
@@ -53,8 +53,6 @@ mod source;
 
 mod merge;
 
-mod workload;
-
 mod final_state;
 
 mod effect;
@@ -62,10 +60,6 @@ mod effect;
 mod text_diff;
 
 mod apply;
-
-mod explain;
-
-mod diagnose;
 
 mod output;
 

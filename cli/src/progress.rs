@@ -20,11 +20,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{Interval, MissedTickBehavior, interval};
+use why::workload::{WorkloadPhase, WorkloadView};
 
 use crate::ambient::now_ms;
 use crate::cluster::ClusterConnection;
 use crate::output::Grid;
-use crate::workload::{WorkloadPhase, WorkloadView};
 
 use feed::ProgressUpdate;
 use screen::Screen;

@@ -2,11 +2,14 @@
 //! while this replica is the leader, and the leadership epoch fences their writes.
 
 mod audit;
+mod explanations;
 mod leader;
 mod mesos;
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use apiserver::ServerBootstrap;
 use apiserver::rate::RateLimit;
@@ -268,11 +271,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let controllers = controllers::Options {
         agent_timeout_ms: args.agent_timeout.ms(),
         offer_timeout_ms: args.offer_timeout.ms(),
-        unshared: args
-            .unshared
-            .iter()
-            .map(|name| canonical(name).to_owned())
-            .collect(),
+        unshared: unshared(&args),
         ..controllers::Options::new(handle.client(), 0)
     };
     let controllers = tokio::spawn(leader::run_controllers(
@@ -351,6 +350,9 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         },
         usage_history_bytes: Some(args.usage_history_bytes).filter(|bytes| *bytes > 0),
         audit: args.audit.options(&args.data_dir)?,
+        explanations: Some(Arc::new(explanations::ServerExplanations {
+            unshared: unshared(args),
+        })),
         ..apiserver::Options::default()
     };
     options.limits.rate = args.max_requests_per_second.map(|per_second| RateLimit {
@@ -379,6 +381,11 @@ fn parse_usage_history_bytes(text: &str) -> Result<u64, String> {
         .ok()
         .filter(|bytes| *bytes == 0 || *bytes >= least);
     bytes.ok_or_else(|| format!("must be a number of bytes, at least {least}, or 0"))
+}
+
+fn unshared(args: &Args) -> BTreeSet<String> {
+    let names = args.unshared.iter();
+    names.map(|name| canonical(name).to_owned()).collect()
 }
 
 fn bootstrap(args: &Args) -> CliResult<ServerBootstrap> {

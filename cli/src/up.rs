@@ -24,13 +24,13 @@ use apiserver::pki::ClusterCa;
 use manifests::duration::Span;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use why::explain::count;
 
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::command::apply::check_manifests;
 use crate::command::console;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::explain::count;
 use crate::quote::quoted;
 use crate::runtime;
 use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags};

@@ -238,7 +238,7 @@ impl Shares {
     }
 
     /// Excludes these resources from shares, like Mesos's `--fair_sharing_excluded_resource_names`.
-    pub(crate) fn exclude(&mut self, resources: BTreeSet<String>) {
+    pub fn exclude(&mut self, resources: BTreeSet<String>) {
         self.basis.exclude(resources);
         self.invalidate_claims();
     }

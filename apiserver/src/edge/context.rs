@@ -22,6 +22,7 @@ use super::auth::token_auth::TokenAuthenticator;
 use super::flow_control::RequestLimiter;
 use super::handlers::agent_proxy::AgentProxy;
 use super::handlers::console::ConsoleOptions;
+use super::handlers::explanations::{ExplanationRoutes, ExplanationSource};
 use super::handlers::mesos_access::MesosAccessFn;
 use super::handlers::metrics::ApiMetrics;
 use super::live::LiveState;
@@ -141,6 +142,7 @@ pub(crate) struct ApiContext {
     pub(crate) mesos_access: OnceLock<Weak<MesosAccessFn>>,
     /// Unset if the history is disabled.
     pub(crate) usage_history: OnceLock<UsageHistoryHandle>,
+    pub(crate) explanations: Option<ExplanationRoutes>,
     documents: Mutex<Option<Arc<Documents>>>,
     servers: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
@@ -200,6 +202,7 @@ impl ApiContext {
             console: ConsoleOptions::default(),
             mesos_access: OnceLock::new(),
             usage_history: OnceLock::new(),
+            explanations: None,
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
         }
@@ -213,6 +216,13 @@ impl ApiContext {
 
     pub(crate) fn with_console(mut self, console: ConsoleOptions) -> Self {
         self.console = console;
+        self
+    }
+
+    /// Serves `why` and `whatif` from this source.
+    pub(crate) fn with_explanations(mut self, source: Option<Arc<dyn ExplanationSource>>) -> Self {
+        let timeout = self.limits.queue_timeout;
+        self.explanations = source.map(|source| ExplanationRoutes::new(source, timeout));
         self
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod ca_rotation;
 pub(crate) mod console;
 pub(crate) mod discovery_docs;
 pub(crate) mod exec;
+pub(crate) mod explanations;
 pub(crate) mod health;
 mod ingress_secrets;
 pub(crate) mod inventory;

@@ -1,7 +1,8 @@
 //! `stoa convert`.
 
+use why::explain::count;
+
 use crate::exit::{CliError, CliResult};
-use crate::explain::count;
 use crate::output::{self, OutputFormat, format};
 use crate::source::{FieldValidationArg, ManifestFlags};
 

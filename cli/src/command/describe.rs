@@ -3,15 +3,16 @@
 use k8s_openapi::api::core::v1::Event;
 use manifests::kinds::Task;
 use serde_json::{Map, Value};
+use why::explain;
 
 use super::events;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
+use crate::merge;
 use crate::output::{self, Grid};
 use crate::target::{self, ResourceArg};
-use crate::{explain, merge};
 
 /// Flags of `describe`.
 #[derive(Debug, clap::Args)]

@@ -8,6 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use manifests::duration::Span;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
+use why::explain;
 
 use super::pod_choice::TaskArg;
 use super::wait::{self, WaitGoal};
@@ -15,9 +16,9 @@ use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
+use crate::output;
 use crate::resume::{self, LogStreamError};
 use crate::target::TargetObject;
-use crate::{explain, output};
 
 /// Flags of `logs`.
 #[derive(Debug, clap::Args)]

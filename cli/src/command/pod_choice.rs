@@ -7,17 +7,18 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
+use why::Diagnosis;
+use why::explain::service::format_labels;
+use why::explain::workload::is_ready;
+use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 use super::task_stream::parse_task_name;
 use super::wait::WaitTimeout;
+use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection};
-use crate::diagnose::Diagnosis;
 use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::explain::service::format_labels;
-use crate::explain::workload::is_ready;
 use crate::kinds::Kinds;
 use crate::target;
-use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -70,7 +71,7 @@ impl TaskArg {
         let path = target
             .kind
             .object_path(&cluster.namespace, &target.name.unwrap_or_default());
-        let reader = Diagnosis::new(cluster, &cluster.namespace);
+        let reader = Diagnosis::new(cluster.client(), &cluster.namespace);
         let deadline = self.pod_running_timeout.deadline();
         loop {
             let object = cluster.fetch(CliRequest::get(&path)).await?;
@@ -82,15 +83,11 @@ impl TaskArg {
                 .as_ref()
                 .and_then(|own| own.spec.as_ref()?.selector.as_ref());
             let pods = match (&workload, selector) {
-                (Some(workload), _) => reader.pods(workload).await?,
-                (None, Some(labels)) => {
-                    reader
-                        .list("api/v1", "pods", &format_labels(labels))
-                        .await?
-                }
+                (Some(workload), _) => reader.pods(workload).await,
+                (None, Some(labels)) => reader.list("api/v1", "pods", &format_labels(labels)).await,
                 (None, None) => return Err(unsuitable()),
             };
-            let pods = by_suitability(pods);
+            let pods = by_suitability(pods.map_err(|e| cluster.to_cli_error(e))?);
             if let Some(name) = pods.first().and_then(|pod| pod.metadata.name.clone()) {
                 return Ok(ChosenTasks {
                     name,
@@ -105,7 +102,8 @@ impl TaskArg {
                 } else {
                     CliExitCode::Timeout
                 };
-                let why = Box::pin(reader.object(&object)).await.unwrap_or_default();
+                let why = Box::pin(reader.object(&object, ambient::now())).await;
+                let why = why.unwrap_or_default();
                 let text = format!("{} has no Pod that has started and still exists", self.task);
                 return Err(CliError::new(text).with_code(code).hint(why.join("\n  ")));
             }

@@ -6,6 +6,8 @@ mod status;
 
 use client::ListWatchUpdate;
 use serde_json::{Value, json};
+use why::Diagnosis;
+use why::workload::{PodOwnerKind, WorkloadView};
 
 use super::apply::DryRun;
 use super::selection::SelectionFlags;
@@ -13,11 +15,9 @@ use super::wait::WaitTimeout;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, JSON, with_query};
 use crate::connect::ConnectionFlags;
-use crate::diagnose::Diagnosis;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
 use crate::target::TargetObject;
-use crate::workload::{PodOwnerKind, WorkloadView};
 use crate::{ambient, output};
 use history::RolloutHistory;
 use status::RolloutReport;
@@ -219,19 +219,18 @@ impl RolloutSubject<'_> {
     }
 
     fn diagnosis(&self) -> Diagnosis<'_> {
-        Diagnosis::new(self.cluster, &self.one.namespace)
+        Diagnosis::new(self.cluster.client(), &self.one.namespace)
     }
 
     async fn history(&self) -> CliResult<RolloutHistory> {
         let (reader, selector) = (self.diagnosis(), self.view.selector());
+        let failed = |error| self.cluster.to_cli_error(error);
         Ok(if self.view.kind == PodOwnerKind::Deployment {
-            let sets = reader
-                .list("apis/apps/v1", "replicasets", &selector)
-                .await?;
-            RolloutHistory::of_replica_sets(&self.view, sets)
+            let sets = reader.list("apis/apps/v1", "replicasets", &selector);
+            RolloutHistory::of_replica_sets(&self.view, sets.await.map_err(failed)?)
         } else {
             let all = reader.list("apis/apps/v1", "controllerrevisions", &selector);
-            RolloutHistory::of_controller_revisions(&self.view, all.await?)
+            RolloutHistory::of_controller_revisions(&self.view, all.await.map_err(failed)?)
         })
     }
 

@@ -10,6 +10,7 @@ use client::ApiRequestError;
 use manifests::kinds::{API_VERSION, Task};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
+use why::explain;
 
 use self::follow::TaskFollower;
 use self::manifest::TaskFlags;
@@ -18,7 +19,7 @@ use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::{explain, output, runtime};
+use crate::{output, runtime};
 
 /// Name of the default framework and of its pool. Both are created on first use.
 const DEFAULT_FRAMEWORK: &str = "default";

@@ -3,16 +3,21 @@
 mod table;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use manifests::decode;
+use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use manifests::duration::Span;
 use serde_json::json;
-use simulator::replay::{self, ReplayPlan, TraceError, TraceFormat, TraceReader};
+use simulator::replay::{
+    self, AllocatorSnapshot, ReplayError, ReplayPlan, TraceError, TraceFormat, TraceReader,
+    WeightChange,
+};
 
+use crate::ambient;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, OutputFormat};
 
@@ -51,10 +56,16 @@ pub(crate) struct Args {
     /// Write the report as an SVG chart to this file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
+    /// Show what this weight would change in the cluster whose objects the files hold
+    #[arg(long, value_name = "POOL=WEIGHT", conflicts_with_all = ["machines", "format", "tasks", "until", "svg"])]
+    weight: Option<WeightChange>,
 }
 
 /// Runs `simulate`.
 pub(crate) fn run(args: &Args) -> CliResult {
+    if let Some(change) = &args.weight {
+        return what_if(args, change);
+    }
     let plan = load(args)?;
     // The notes may explain why a run fails, and a run may take long.
     for note in &plan.notes {
@@ -72,6 +83,26 @@ pub(crate) fn run(args: &Args) -> CliResult {
     }
 }
 
+fn what_if(args: &Args, change: &WeightChange) -> CliResult {
+    let failed = |error: ReplayError| CliError::new(error.to_string());
+    let mut snapshot = AllocatorSnapshot::new(ambient::now_ms(), BTreeSet::new());
+    for file in &args.files {
+        let mut objects = Vec::new();
+        load_manifests(file, open(file)?.1, |document| {
+            objects.push(document.object.clone());
+            Vec::new()
+        })?;
+        for object in objects {
+            snapshot.add(object).map_err(failed)?;
+        }
+    }
+    let effect = snapshot.what_if(change, &|| false).map_err(failed)?;
+    match &args.output {
+        Some(form) => form.print(&json!(effect), "simulation"),
+        None => output::line(&table::render_what_if(&effect)),
+    }
+}
+
 /// Reads all files into a plan.
 fn load(args: &Args) -> CliResult<ReplayPlan> {
     let mut plan = ReplayPlan::default();
@@ -81,7 +112,9 @@ fn load(args: &Args) -> CliResult<ReplayPlan> {
         if TraceReader::is_trace(&start) {
             note_table(&mut plan, file, trace.read_tasks(text))?;
         } else {
-            load_manifests(&mut plan, file, text)?;
+            load_manifests(file, text, |document| {
+                plan.add(document).err().unwrap_or_default()
+            })?;
         }
     }
     for file in &args.machines {
@@ -107,14 +140,17 @@ fn note_table(
     Ok(())
 }
 
-fn load_manifests(plan: &mut ReplayPlan, file: &Path, text: impl Read) -> CliResult {
+/// Passes each document of a file to `add`, which returns its problems.
+fn load_manifests(
+    file: &Path,
+    text: impl Read,
+    add: impl FnMut(&ManifestDocument) -> Vec<ManifestProblem>,
+) -> CliResult {
     let decoded = decode::decode(&read_all(file, text)?);
     let (bad, _remarks): (Vec<_>, Vec<_>) =
         decoded.problems.into_iter().partition(|one| !one.warning);
     let mut problems = bad;
-    for document in &decoded.documents {
-        problems.extend(plan.add(document).err().unwrap_or_default());
-    }
+    problems.extend(decoded.documents.iter().flat_map(add));
     if problems.is_empty() {
         return Ok(());
     }
@@ -199,6 +235,7 @@ mod tests {
             until: None,
             output: None,
             svg: None,
+            weight: None,
         }
     }
 

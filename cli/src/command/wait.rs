@@ -8,18 +8,18 @@ use client::ListWatchUpdate;
 use futures::StreamExt;
 use serde_json::Value;
 use tokio::time::Instant;
+use why::explain::deletion::blockers;
 
 use super::apply::check_manifests;
 use crate::cluster::{ClusterConnection, JSON, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::explain::deletion::blockers;
 use crate::final_state::FinalResult;
 use crate::follow::ChangeFeed;
-use crate::kinds::Kinds;
+use crate::kinds::{DiscoveredKind, Kinds};
+use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
 use crate::target::{self, TargetObject};
-use crate::{explain, output};
 
 pub(crate) use goal::{GoalStatus, WaitGoal};
 pub(crate) use timeout::WaitTimeout;
@@ -212,11 +212,7 @@ impl ObjectWait<'_> {
                     FinalResult::Succeeded => ("it has already succeeded".to_owned(), None),
                     FinalResult::Failed(reason) => (
                         reason,
-                        Some(explain::failure_hint(
-                            &target.kind,
-                            &target.name,
-                            namespace_flag,
-                        )),
+                        Some(failure_hint(&target.kind, &target.name, namespace_flag)),
                     ),
                 };
                 let failure =
@@ -249,6 +245,21 @@ impl ObjectWait<'_> {
         CliError::new(text)
             .with_code(CliExitCode::Timeout)
             .hint(hint)
+    }
+}
+
+/// Returns a hint for an object that has failed. `namespace_flag` is the ` -n NAME` for the
+/// suggested command.
+fn failure_hint(kind: &DiscoveredKind, name: &str, namespace_flag: &str) -> String {
+    if kind.kind == "Task" {
+        format!(
+            "check its output with `stoa logs {name}{namespace_flag}`, then fix it and apply it again"
+        )
+    } else {
+        format!(
+            "see `stoa why {}/{name}{namespace_flag}` for details",
+            kind.singular
+        )
     }
 }
 

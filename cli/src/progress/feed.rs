@@ -8,12 +8,12 @@ use manifests::kinds::{Task, TaskGroup};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::mpsc::{self, Receiver, Sender};
+use why::Diagnosis;
+use why::workload::WorkloadView;
 
 use super::tracker::{Event, TrackedKey};
 use crate::cluster::{ClusterConnection, JSON, path_segment};
-use crate::diagnose::Diagnosis;
 use crate::follow::FailoverCollection;
-use crate::workload::WorkloadView;
 
 /// Updates buffered while the display is busy. When the buffer is full, the watch blocks.
 const BACKLOG: usize = 256;
@@ -113,7 +113,7 @@ pub(crate) fn start_workloads(
 
 /// Looks up what keeps a workload from reaching its spec.
 pub(crate) async fn causes(cluster: &ClusterConnection, view: &WorkloadView) -> Vec<String> {
-    let causes = Box::pin(Diagnosis::new(cluster, view.namespace()).causes(view));
+    let causes = Box::pin(Diagnosis::new(cluster.client(), view.namespace()).causes(view));
     let causes = tokio::time::timeout(CAUSES_TIMEOUT, causes).await;
     causes.unwrap_or_default()
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
 use tokio::time::Instant;
+use why::Diagnosis;
+use why::explain::service;
+use why::workload::WorkloadView;
 
 use crate::cluster::ClusterConnection;
-use crate::diagnose::Diagnosis;
-use crate::explain::service;
-use crate::workload::WorkloadView;
 
 /// The endpoints follow a rollout within milliseconds, unless the Service has a fault.
 const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ pub(super) async fn report(
         let Some(expected) = available.and_then(|count| usize::try_from(count).ok()) else {
             continue;
         };
-        let diagnosis = Diagnosis::new(cluster, namespace);
+        let diagnosis = Diagnosis::new(cluster.client(), namespace);
         // A user who may not list EndpointSlices gets no line.
         while let Ok(ready) = diagnosis.ready_endpoints(own).await {
             if ready >= expected {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated};
+use why::explain;
 
-use crate::explain;
 use crate::final_state::{self, FinalResult};
 use group::TrackedGroup;
 

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use why::explain;
+use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+
 use super::tracker::{FailedWorkload, ProgressLine};
-use crate::explain;
-use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 /// Interval at which the causes of a delay are looked up. Most rollouts on one host take less.
 const EXPLAIN_INTERVAL_MS: u64 = 5_000;
@@ -192,7 +193,7 @@ impl WorkloadTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::tests::view;
+    use why::workload::fixtures::view;
 
     fn at(version: u64, kind: &str, status: &str) -> WorkloadView {
         let mut view = view(kind, "", status);

@@ -4,7 +4,7 @@
 //! A [`ReplayPlan`] lists the hosts, and which tasks arrive when. It is read from manifests and a
 //! `Simulation` document (`plan.rs`), or from a cluster trace (`trace.rs`).
 //! [`run`] executes and measures it (`meter.rs`), and the [`ReplayReport`] can be rendered as a
-//! chart (`chart.rs`).
+//! chart (`chart.rs`). An [`AllocatorSnapshot`] continues from the state of a real cluster instead.
 //!
 //! Unlike a [`ControllerSimulation`](super::ControllerSimulation), it runs no audits, so ten
 //! thousand tasks take seconds. Nothing here uses a clock or random numbers, so the report is
@@ -27,6 +27,9 @@ mod trace;
 mod waits;
 
 pub use driver::run;
+pub use driver::what_if::{
+    AllocatorSnapshot, WeightChange, WhatIf, WhatIfPool, WhatIfShare, WhatIfTask, WhatIfTasks,
+};
 pub use plan::ReplayPlan;
 pub use report::{ReplayReport, WaitStats};
 pub use trace::{TraceError, TraceFormat, TraceReader};
@@ -52,6 +55,9 @@ pub enum ReplayError {
         /// The server's message.
         why: String,
     },
+    /// The caller no longer needs the result.
+    #[error("the simulation was cancelled")]
+    Cancelled,
     /// The controllers never stop writing, which is a bug in them.
     #[error("the controllers do not converge, {after} after the start")]
     NotConverging {

@@ -346,6 +346,10 @@ impl ServerModel {
         if let Some(known) = self.get(resource, key).or_else(group) {
             return known["status"]["queuedAt"].clone();
         }
+        // An object from a real cluster keeps its place in the queue.
+        if object["status"]["queuedAt"].is_string() {
+            return object["status"]["queuedAt"].clone();
+        }
         self.last_queued_us = (self.last_queued_us + 1).max(self.now_ms.saturating_mul(1_000));
         let second = ops::format_time(self.last_queued_us / 1_000);
         let fraction = format!(".{:06}Z", self.last_queued_us % 1_000_000);

@@ -30,4 +30,5 @@ mod shares;
 mod tunnels;
 mod usage_history;
 mod volumes;
+mod why;
 mod workload_histories;

@@ -80,10 +80,12 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-mesos-listener",
         ],
     ),
+    ("stoa-why", &["stoa-manifests", "stoa-cron", "stoa-client"]),
     (
         "stoa",
         &[
             "stoa-usage-history",
+            "stoa-why",
             "stoa-log-throttle",
             "stoa-manifests",
             "stoa-client",
@@ -93,7 +95,6 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-controllers",
             "stoa-simulator",
             "stoa-workloads",
-            "stoa-cron",
             "stoa-marathon",
             "stoa-agent",
         ],

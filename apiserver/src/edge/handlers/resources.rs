@@ -15,7 +15,7 @@ use objects::selector::field;
 use objects::status::{GroupResource, StatusError};
 use objects::user::{CONTROLLERS, RequestAttributes, User};
 
-use super::{exec, overview, reviews, stoa_routes, view, watch};
+use super::{exec, explanations, overview, reviews, stoa_routes, view, watch};
 use crate::ambient;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
 use crate::edge::audit::AuditRecord;
@@ -43,9 +43,13 @@ pub(crate) async fn handle(
     let verb = request_info::verb(request.method(), &path, params.watch)
         .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;
     let verb = exec::required_verb(&path).unwrap_or(verb);
-    let attributes = attributes(verb, &path, &params);
+    let mut attributes = attributes(verb, &path, &params);
     if let Some(record) = request.extensions().get::<AuditRecord>() {
         record.set_resource(&attributes);
+    }
+    // Whoever may get an object may have it explained.
+    if explanations::serves(&path) {
+        attributes.subresource.clear();
     }
     let authorizer = context.engine.authorizer();
     authorizer.authorize(&user, &attributes)?;
@@ -56,6 +60,10 @@ pub(crate) async fn handle(
         verb,
         grant: AccessGrant::new(authentication, attributes),
     };
+    if explanations::serves(&info.path) {
+        let uri = request.uri().clone();
+        return Box::pin(explanations::handle(context, info, &uri)).await;
+    }
     if view::is_requested(&info)? {
         let resource = find_resource(context, &info)?;
         return Box::pin(view::handle(context, info, resource, request)).await;

@@ -127,6 +127,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> PathTarget {
     let (namespace, rest) = match rest {
         // These are subresources of the namespace itself. Any other word is a resource in it.
         ["namespaces", _] | ["namespaces", _, "status" | "finalize"] => (None, rest),
+        ["namespaces", _, "why"] if group.is_empty() => (None, rest),
         ["namespaces", namespace, rest @ ..] => (Some((*namespace).to_owned()), rest),
         rest => (None, rest),
     };

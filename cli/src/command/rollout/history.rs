@@ -7,11 +7,11 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use why::workload::{PodOwnerKind, WorkloadView, is_controlled_by};
 
 use crate::exit::{CliError, CliResult};
 use crate::merge::LAST_APPLIED;
 use crate::output::Grid;
-use crate::workload::{PodOwnerKind, WorkloadView, is_controlled_by};
 
 const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
 
@@ -143,7 +143,7 @@ impl RolloutHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::tests::view;
+    use why::workload::fixtures::view;
 
     fn owned_by(uid: &str, annotations: &Value) -> Value {
         json!({"annotations": annotations, "ownerReferences": [{"uid": uid, "controller": true}]})

@@ -1,7 +1,8 @@
 //! The lines of `rollout status`. Scripts match them, so they are those of kubectl. No I/O.
 
+use why::workload::{PodOwnerKind, WorkloadView};
+
 use super::history::revision_of;
-use crate::workload::{PodOwnerKind, WorkloadView};
 
 /// The state of a rollout, with its line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +76,7 @@ fn stateful_set(view: &WorkloadView) -> RolloutReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::tests::{rows, view};
+    use why::workload::fixtures::{rows, view};
 
     const REPORTS: &str = r#"
         Deployment | replicas: 2 | observedGeneration: 1 | Waiting | deployment spec update to be observed

@@ -1,6 +1,7 @@
 //! Formats a simulation report as text tables, with the worst cases first.
 
-use simulator::replay::{ReplayReport, WaitStats};
+use simulator::replay::{ReplayReport, WaitStats, WhatIf};
+use why::explain::count;
 
 use crate::output::Grid;
 
@@ -117,6 +118,38 @@ fn cells(waits: &WaitStats) -> [String; 5] {
 }
 
 /// Formats a percentage without spaces, so that scripts can split columns.
+/// Formats the effect of a new weight.
+pub(super) fn render_what_if(effect: &WhatIf) -> String {
+    let mut pools = Grid::new(&["POOL", "WEIGHT", "SHARE", "DUE"]);
+    for pool in &effect.pools {
+        let (before, after) = (pool.before, pool.after);
+        pools.add_row(vec![
+            pool.name.clone(),
+            format!("{} -> {}", before.weight, after.weight),
+            format!("{} -> {}", percent(before.share), percent(after.share)),
+            format!(
+                "{} -> {}",
+                percent(before.fair_share),
+                percent(after.fair_share)
+            ),
+        ]);
+    }
+    let mut parts = vec![pools.render()];
+    for (verb, moved) in [
+        ("start", &effect.started),
+        ("be preempted", &effect.preempted),
+    ] {
+        let mut text = format!("{} would {verb}", count(moved.count, "task"));
+        for task in moved.tasks.iter().take(ROWS_MAX) {
+            let (namespace, name, pool, agent) =
+                (&task.namespace, &task.name, &task.pool, &task.agent);
+            text.push_str(&format!("\n  {namespace}/{name} of pool {pool} on {agent}"));
+        }
+        parts.push(text);
+    }
+    parts.join("\n\n")
+}
+
 fn percent(part: f64) -> String {
     format!("{:.1}%", part * 100.0)
 }

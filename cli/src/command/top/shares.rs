@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use manifests::kinds::{Framework, ResourcePool};
 use manifests::resources::{Milli, ResourceList};
+use why::explain::pool::{format_resources, name, with_ancestors};
 
 use super::TopSortOrder;
 use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection, items, path_segment};
 use crate::command::events::format_age;
 use crate::exit::CliResult;
-use crate::explain::pool::{format_resources, name, with_ancestors};
 use crate::output::{self, Grid};
 
 const POOLS_PATH: &str = "/apis/stoa.dev/v1/resourcepools";

@@ -6,10 +6,10 @@ use std::str::FromStr;
 
 use manifests::jsonpath::JsonPathTemplate;
 use serde_json::Value;
+use why::workload::{WorkloadPhase, WorkloadView};
 
 use crate::final_state::{self, FinalResult, StatusFinality};
 use crate::kinds::DiscoveredKind;
-use crate::workload::{WorkloadPhase, WorkloadView};
 
 /// The state to wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -257,7 +257,7 @@ impl ReplayAgents {
 }
 
 /// Returns the pool that is charged for the task.
-fn charged_pool(cache: &ObjectCache, task: &CachedTask) -> ObjectName {
+pub(super) fn charged_pool(cache: &ObjectCache, task: &CachedTask) -> ObjectName {
     let first = || Some(cache.frameworks.get(&task.framework)?.pool.clone());
     let pool = task.pool.clone().or_else(first);
     pool.unwrap_or_default()

@@ -1,6 +1,8 @@
 //! `ReplayDriver`: executes a plan as a discrete-event simulation. Time jumps to the next event: a
 //! task arrives or ends, a host changes, or a controller timer fires.
 
+pub(super) mod what_if;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use controllers::core::{ControllerCore, CoreSettings};
@@ -20,7 +22,7 @@ use super::{ReplayError, ReplayReport};
 use crate::server::{ServerModel, key_of};
 use crate::stream::resources;
 
-/// The start time of every simulation, 2026-01-01 00:00 UTC. Maintenance windows and reservations
+/// The start time of every replay, 2026-01-01 00:00 UTC. Maintenance windows and reservations
 /// may use later times.
 const START_MS: u64 = 1_767_225_600_000;
 
@@ -41,7 +43,7 @@ const ROUNDS_MAX: usize = 100_000;
 /// Fails if the plan has no agents or no tasks, or one of its objects is invalid.
 pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
     plan.complete()?;
-    let mut driver = ReplayDriver::new();
+    let mut driver = ReplayDriver::new(START_MS, &|| false);
     driver.agents.has_end_time = plan.until_ms.is_some();
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object)?;
@@ -53,18 +55,19 @@ pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
 }
 
 /// The controllers, the server model and the simulated agents.
-#[derive(Debug)]
-struct ReplayDriver {
+struct ReplayDriver<'a> {
     core: ControllerCore,
     server: ServerModel,
     agents: ReplayAgents,
+    start_ms: u64,
     now_ms: u64,
     wake_ms: Option<u64>,
     responses: Vec<Event>,
+    is_cancelled: &'a dyn Fn() -> bool,
 }
 
-impl ReplayDriver {
-    fn new() -> Self {
+impl<'a> ReplayDriver<'a> {
+    fn new(start_ms: u64, is_cancelled: &'a dyn Fn() -> bool) -> Self {
         let settings = CoreSettings {
             epoch: 1,
             run: 1,
@@ -72,15 +75,24 @@ impl ReplayDriver {
             offer_timeout_ms: 30_000,
         };
         let mut server = ServerModel::default();
-        server.now_ms = START_MS;
+        server.now_ms = start_ms;
         Self {
             core: ControllerCore::new(settings),
             server,
             agents: ReplayAgents::default(),
-            now_ms: START_MS,
+            start_ms,
+            now_ms: start_ms,
             wake_ms: None,
             responses: Vec::new(),
+            is_cancelled,
         }
+    }
+
+    fn check_cancelled(&self) -> Result<(), ReplayError> {
+        if (self.is_cancelled)() {
+            return Err(ReplayError::Cancelled);
+        }
+        Ok(())
     }
 
     fn run_plan(&mut self, plan: &ReplayPlan) -> Result<(), ReplayError> {
@@ -227,6 +239,7 @@ impl ReplayDriver {
     /// instant.
     fn run_until_idle(&mut self) -> Result<(), ReplayError> {
         for _ in 0..ROUNDS_MAX {
+            self.check_cancelled()?;
             let mut busy = self.deliver_events();
             for response in std::mem::take(&mut self.responses) {
                 busy = true;
@@ -244,7 +257,7 @@ impl ReplayDriver {
             }
         }
         Err(ReplayError::NotConverging {
-            after: Span::from_ms(self.now_ms - START_MS),
+            after: Span::from_ms(self.now_ms - self.start_ms),
         })
     }
 

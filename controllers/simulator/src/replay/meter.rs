@@ -119,7 +119,12 @@ impl ReplayMeter {
         self.snapshot = Some(snapshot);
     }
 
-    fn recompute(&self, cache: &ObjectCache, total: &Resources) -> (ReportSample, Option<f64>) {
+    /// Returns the current sample and Jain's index.
+    pub(super) fn recompute(
+        &self,
+        cache: &ObjectCache,
+        total: &Resources,
+    ) -> (ReportSample, Option<f64>) {
         let totals = self.totals.values();
         let used = totals.fold(Resources::default(), |sum, book| {
             saturating_add(&sum, &book.running)
@@ -225,7 +230,7 @@ fn fraction(part: u128, all: u128) -> f64 {
     Ratio::new(part, all).map_or(0.0, Ratio::to_f64)
 }
 
-fn weight(cache: &ObjectCache, pool: &str) -> f64 {
+pub(super) fn weight(cache: &ObjectCache, pool: &str) -> f64 {
     let milli = cache
         .pools
         .get(pool)

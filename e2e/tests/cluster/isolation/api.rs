@@ -247,6 +247,9 @@ fn object_requests(resource: &Resource) -> Vec<IsolationRequest> {
         let collection = resource.collection(namespace);
         let sub = resource.subresource.as_ref().map(|sub| format!("/{sub}"));
         let object = format!("{collection}/{name}{}", sub.as_deref().unwrap_or_default());
+        if sub.is_none() && resource.has_verb("get") {
+            all.push(IsolationRequest::get(format!("{object}/why")));
+        }
         for verb in &resource.verbs {
             let (method, path, body) = match verb.as_str() {
                 "list" | "watch" => continue,
@@ -291,6 +294,7 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
     let of_cluster = apiserver::CLUSTER_ROUTES.map(|route| route.replace('/', "/a1/"));
     let of_usage = ["usage", "usage/tasks", "usage/agents", "usage/pools"].map(str::to_owned);
     let routes = of_tasks.chain(of_cluster).chain(of_usage);
+    let routes = routes.chain(["resourcepools/default/whatif?weight=2".to_owned()]);
     let paths = ["/metrics", "/stoa/v1/snapshot", "/console/api.js"];
     let mut paths = Vec::from(paths.map(str::to_owned));
     for namespace in [B, A, ""] {

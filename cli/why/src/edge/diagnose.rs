@@ -7,23 +7,23 @@ mod network;
 
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::join_all;
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Client;
 use manifests::kinds::Task;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::ambient;
-use crate::cluster::{CliRequest, ClusterConnection, items, path_segment, with_query};
-use crate::exit::CliResult;
+use super::read::{self, ReadResult, error_text};
 use crate::explain::workload::{self, ObstacleDetails, PodsWithCause};
 use crate::explain::{self, autoscaler, cronjob, pod};
+use crate::url::{path_segment, with_query};
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView, is_controlled_by};
 
 /// Causes that are shown with details. The rest is counted.
@@ -39,30 +39,32 @@ const LOG_LINE_MAX: usize = 200;
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the objects of one namespace that explain another.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Diagnosis<'a> {
-    cluster: &'a ClusterConnection,
+#[derive(Clone, Copy)]
+#[expect(missing_debug_implementations, reason = "`kube::Client` has none")]
+pub struct Diagnosis<'a> {
+    client: &'a Client,
     namespace: &'a str,
 }
 
 impl<'a> Diagnosis<'a> {
-    pub(crate) const fn new(cluster: &'a ClusterConnection, namespace: &'a str) -> Self {
-        Self { cluster, namespace }
+    /// Creates a reader with the permissions of the client's user.
+    pub const fn new(client: &'a Client, namespace: &'a str) -> Self {
+        Self { client, namespace }
     }
 
     /// Explains an object, starting with a one-line summary. Returns `None` for other kinds.
-    pub(crate) async fn object(self, object: &Value) -> Option<Vec<String>> {
+    pub async fn object(self, object: &Value, now: Timestamp) -> Option<Vec<String>> {
         if let Some(workload) = WorkloadView::read(object) {
             return Some(self.workload(&workload).await);
         }
         Some(
             match (object["apiVersion"].as_str()?, object["kind"].as_str()?) {
-                ("batch/v1", "CronJob") => self.cronjob(&read(object)?).await,
+                ("batch/v1", "CronJob") => self.cronjob(&decode(object)?, now).await,
                 ("autoscaling/v2", "HorizontalPodAutoscaler") => {
-                    self.autoscaler(&read(object)?).await
+                    self.autoscaler(&decode(object)?).await
                 }
-                ("v1", "Service") => self.service(&read(object)?).await,
-                ("networking.k8s.io/v1", "Ingress") => self.ingress(&read(object)?).await,
+                ("v1", "Service") => self.service(&decode(object)?).await,
+                ("networking.k8s.io/v1", "Ingress") => self.ingress(&decode(object)?).await,
                 _ => return None,
             },
         )
@@ -75,7 +77,7 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Returns what keeps a workload from reaching its spec.
-    pub(crate) async fn causes(self, workload: &WorkloadView) -> Vec<String> {
+    pub async fn causes(self, workload: &WorkloadView) -> Vec<String> {
         if workload.phase() == WorkloadPhase::Done {
             return workload::controller_notes(workload, Vec::new());
         }
@@ -86,13 +88,13 @@ impl<'a> Diagnosis<'a> {
                 lines.extend(self.pod_causes(&pods).await);
                 lines.extend(workload::blocked_update(workload, &pods));
             }
-            Err(error) => lines.push(format!("cannot list its Pods: {error}")),
+            Err(error) => lines.push(format!("cannot list its Pods: {}", error_text(&error))),
         }
         lines
     }
 
     /// Lists the Pods that a workload owns, directly or through its ReplicaSets.
-    pub(crate) async fn pods(self, workload: &WorkloadView) -> CliResult<Vec<Pod>> {
+    pub async fn pods(self, workload: &WorkloadView) -> ReadResult<Vec<Pod>> {
         let selector = workload.selector();
         let mut pods: Vec<Pod> = self.list("api/v1", "pods", &selector).await?;
         let mut owners = Vec::from_iter(workload.metadata.uid.clone());
@@ -159,12 +161,8 @@ impl<'a> Diagnosis<'a> {
             ("tailLines", LOG_LINES),
             ("previous", &previous),
         ];
-        let mut chunks = self.cluster.stream(&with_query(&path, &pairs)).await.ok()?;
-        let mut bytes = Vec::new();
-        while let Some(Ok(chunk)) = chunks.next().await {
-            bytes.extend_from_slice(&chunk);
-        }
-        let text = String::from_utf8_lossy(&bytes);
+        let path = with_query(&path, &pairs);
+        let text = read::text(self.client, &path).await.ok()?;
         let lines = text.lines().map(|line| {
             let start: String = line.chars().take(LOG_LINE_MAX).collect();
             format!("log: {}", pod::one_line(&start))
@@ -172,8 +170,8 @@ impl<'a> Diagnosis<'a> {
         Some(lines.collect())
     }
 
-    async fn cronjob(self, own: &CronJob) -> Vec<String> {
-        let mut lines = cronjob::describe(own, ambient::now());
+    async fn cronjob(self, own: &CronJob, now: Timestamp) -> Vec<String> {
+        let mut lines = cronjob::describe(own, now);
         let warnings = self.warnings(&own.metadata).await;
         lines.extend(pod::latest_warnings(warnings, |_| true));
         let owner = Vec::from_iter(own.metadata.uid.clone());
@@ -187,12 +185,12 @@ impl<'a> Diagnosis<'a> {
 
     async fn autoscaler(self, own: &HorizontalPodAutoscaler) -> Vec<String> {
         let to = &own.spec.scale_target_ref;
-        let Some(kind) = read::<PodOwnerKind>(&to.kind.as_str().into()) else {
+        let Some(kind) = decode::<PodOwnerKind>(&to.kind.as_str().into()) else {
             return autoscaler::describe(own, None);
         };
         let path = kind.collection_path(self.namespace);
         let path = format!("{path}/{}", path_segment(&to.name));
-        let found = self.cluster.find(&path).await;
+        let found = read::find::<Value>(self.client, &path).await;
         let is_missing = matches!(found, Ok(None));
         let target = found.ok().flatten().as_ref().and_then(WorkloadView::read);
         let mut lines = autoscaler::describe(own, target.as_ref());
@@ -205,43 +203,42 @@ impl<'a> Diagnosis<'a> {
         lines
     }
 
-    async fn warnings(self, about: &ObjectMeta) -> Vec<Event> {
+    /// Returns the object's events of type Warning.
+    pub(super) async fn warnings(self, about: &ObjectMeta) -> Vec<Event> {
         let uid = about.uid.as_deref().unwrap_or_default();
         let fields = format!("involvedObject.uid={uid},type=Warning");
         let path = with_query(
             &self.path("api/v1", "events"),
             &[("fieldSelector", &fields)],
         );
-        let list = self.cluster.fetch(CliRequest::get(path)).await;
-        list.map(items).unwrap_or_default()
+        read::list(self.client, &path).await.unwrap_or_default()
     }
 
     async fn workloads(self, kind: PodOwnerKind) -> Vec<WorkloadView> {
-        let request = CliRequest::get(kind.collection_path(self.namespace));
-        let list = self.cluster.fetch(request).await;
-        list.map(items).unwrap_or_default()
+        let path = kind.collection_path(self.namespace);
+        read::list(self.client, &path).await.unwrap_or_default()
     }
 
     /// Lists objects by label selector. `api` is the path of their group and version.
-    pub(crate) async fn list<K: DeserializeOwned>(
+    pub async fn list<K: DeserializeOwned>(
         self,
         api: &str,
         plural: &str,
         selector: &str,
-    ) -> CliResult<Vec<K>> {
+    ) -> ReadResult<Vec<K>> {
         let path = with_query(&self.path(api, plural), &[("labelSelector", selector)]);
-        Ok(items(self.cluster.fetch(CliRequest::get(path)).await?))
+        read::list(self.client, &path).await
     }
 
     /// Returns an object, or `None` if it does not exist.
-    pub(crate) async fn get<K: DeserializeOwned>(
+    async fn get<K: DeserializeOwned>(
         self,
         api: &str,
         plural: &str,
         name: &str,
-    ) -> CliResult<Option<K>> {
+    ) -> ReadResult<Option<K>> {
         let path = format!("{}/{}", self.path(api, plural), path_segment(name));
-        Ok(self.cluster.find(&path).await?.as_ref().and_then(read))
+        read::find(self.client, &path).await
     }
 
     fn path(self, api: &str, plural: &str) -> String {
@@ -250,7 +247,7 @@ impl<'a> Diagnosis<'a> {
     }
 }
 
-fn read<K: DeserializeOwned>(object: &Value) -> Option<K> {
+fn decode<K: DeserializeOwned>(object: &Value) -> Option<K> {
     <K as Deserialize>::deserialize(object).ok()
 }
 

@@ -2,33 +2,8 @@
 
 use serde_json::json;
 
+use super::fixtures::{rows, view};
 use super::*;
-
-/// Builds the workload `w` at generation 2, from the YAML of its spec and status fields.
-pub(crate) fn view(kind: &str, spec: &str, status: &str) -> WorkloadView {
-    let fields = |text: &str| {
-        manifests::decode::parse_value(format!("{{{}}}", text.trim()).as_bytes()).unwrap()
-    };
-    let mut status = fields(status);
-    if status["observedGeneration"].is_null() {
-        status["observedGeneration"] = json!(2);
-    }
-    let version = PodOwnerKind::deserialize(json!(kind.trim())).unwrap();
-    let object = json!({
-        "apiVersion": version.api_version(), "kind": kind.trim(), "spec": fields(spec), "status": status,
-        "metadata": {"name": "w", "namespace": "default", "uid": "u", "generation": 2},
-    });
-    WorkloadView::read(&object).unwrap()
-}
-
-/// Returns the rows of a table whose columns are separated by `|`.
-pub(crate) fn rows<const N: usize>(table: &str) -> impl Iterator<Item = [&str; N]> {
-    let lines = table.lines().filter(|line| !line.trim().is_empty());
-    lines.map(|line| {
-        let cells: Vec<_> = line.split('|').map(str::trim).collect();
-        cells.try_into().unwrap()
-    })
-}
 
 const STATES: &str = r#"
     Deployment | replicas: 2 | replicas: 2, updatedReplicas: 2, availableReplicas: 2 | is rolled out: 2 of 2 replicas available

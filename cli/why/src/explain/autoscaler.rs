@@ -90,7 +90,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::workload::tests::view;
+    use crate::workload::fixtures::view;
 
     #[test]
     fn a_missing_request_and_the_limiting_conditions_are_shown() {

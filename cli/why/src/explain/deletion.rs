@@ -6,7 +6,7 @@ use serde_json::Value;
 const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Explains what blocks the deletion. Returns nothing if the object is not being deleted.
-pub(crate) fn blockers(object: &Value) -> Vec<String> {
+pub fn blockers(object: &Value) -> Vec<String> {
     let Some(since) = object["metadata"]["deletionTimestamp"].as_str() else {
         return Vec::new();
     };

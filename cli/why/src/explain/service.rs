@@ -25,7 +25,7 @@ pub(crate) fn ready_endpoints(slices: &[EndpointSlice]) -> usize {
 }
 
 /// Returns a line such as `service/web at 10.96.0.5:80 has 3 ready endpoints`.
-pub(crate) fn headline(service: &Service, ready: usize) -> String {
+pub fn headline(service: &Service, ready: usize) -> String {
     let name = service.metadata.name.as_deref().unwrap_or_default();
     let spec = service.spec.clone().unwrap_or_default();
     if let Some(alias) = &spec.external_name {
@@ -43,7 +43,7 @@ pub(crate) fn headline(service: &Service, ready: usize) -> String {
 }
 
 /// Returns true if the labels have every pair of the selector.
-pub(crate) fn selects(
+pub fn selects(
     selector: &BTreeMap<String, String>,
     labels: Option<&BTreeMap<String, String>>,
 ) -> bool {
@@ -53,9 +53,7 @@ pub(crate) fn selects(
 }
 
 /// Formats labels as `a=b,c=d`.
-pub(crate) fn format_labels<'a>(
-    pairs: impl IntoIterator<Item = (&'a String, &'a String)>,
-) -> String {
+pub fn format_labels<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
     let pairs = pairs.into_iter();
     let pairs: Vec<_> = pairs.map(|(key, value)| format!("{key}={value}")).collect();
     pairs.join(",")
@@ -151,7 +149,7 @@ mod tests {
     use serde::de::DeserializeOwned;
 
     use super::*;
-    use crate::workload::tests::rows;
+    use crate::workload::fixtures::rows;
 
     fn read<K: DeserializeOwned>(yaml: &str) -> K {
         serde_json::from_value(manifests::decode::parse_value(yaml.as_bytes()).unwrap()).unwrap()

@@ -7,13 +7,14 @@ use manifests::resources::{Ratio, ResourceList, Resources};
 const EXAMPLES_MAX: usize = 3;
 
 /// Returns the pool and its ancestors, e.g. `eng.batch`, `eng`.
-pub(crate) fn with_ancestors(pool: &str) -> impl Iterator<Item = &str> {
+pub fn with_ancestors(pool: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(pool), |name| {
         name.rsplit_once('.').map(|(parent, _)| parent)
     })
 }
 
-pub(crate) fn name(pool: &ResourcePool) -> &str {
+/// Returns the pool's name.
+pub fn name(pool: &ResourcePool) -> &str {
     pool.metadata.name.as_deref().unwrap_or_default()
 }
 
@@ -55,7 +56,7 @@ pub(crate) fn past_usage_line(pool: &ResourcePool, total: &Resources) -> Option<
 }
 
 /// Formats a resource list. Keeps zero amounts, because 0 is a valid limit.
-pub(crate) fn format_resources(list: &ResourceList) -> String {
+pub fn format_resources(list: &ResourceList) -> String {
     let all = list.iter().map(|(name, amount)| format!("{name} {amount}"));
     let all: Vec<String> = all.collect();
     if all.is_empty() {

@@ -8,9 +8,10 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressServiceBack
 use kube::core::PartialObjectMeta;
 use manifests::kinds::Task;
 
-use super::{Diagnosis, nested, read};
-use crate::exit::CliResult;
+use super::{Diagnosis, nested};
+use crate::edge::read::{self, ReadResult, error_text};
 use crate::explain::{self, pod, service};
+use crate::url::path_segment;
 use crate::workload::PodOwnerKind;
 
 /// The controller of the built-in IngressClass.
@@ -18,7 +19,7 @@ const INGRESS_CONTROLLER: &str = "stoa.dev/ingress";
 
 impl Diagnosis<'_> {
     /// Returns the number of a Service's ready endpoints.
-    pub(crate) async fn ready_endpoints(self, own: &Service) -> CliResult<usize> {
+    pub async fn ready_endpoints(self, own: &Service) -> ReadResult<usize> {
         let name = own.metadata.name.as_deref().unwrap_or_default();
         let selector = format!("kubernetes.io/service-name={name}");
         let slices =
@@ -26,11 +27,15 @@ impl Diagnosis<'_> {
         Ok(service::ready_endpoints(&slices.await?))
     }
 
-    pub(crate) async fn service(self, own: &Service) -> Vec<String> {
+    /// Explains a Service, starting with a one-line summary.
+    pub async fn service(self, own: &Service) -> Vec<String> {
         let spec = own.spec.clone().unwrap_or_default();
         let ready = match self.ready_endpoints(own).await {
             Ok(ready) => ready,
-            Err(error) => return vec![format!("cannot list the Service's endpoints: {error}")],
+            Err(error) => {
+                let error = error_text(&error);
+                return vec![format!("cannot list the Service's endpoints: {error}")];
+            }
         };
         let mut lines = vec![service::headline(own, ready)];
         if spec.external_name.is_some() {
@@ -59,7 +64,7 @@ impl Diagnosis<'_> {
                 lines.extend(service::port_problems(&spec, &pods));
                 lines.extend(self.pod_causes(&pods).await);
             }
-            Err(error) => lines.push(format!("cannot list its Pods: {error}")),
+            Err(error) => lines.push(format!("cannot list its Pods: {}", error_text(&error))),
         }
         lines
     }
@@ -125,7 +130,10 @@ impl Diagnosis<'_> {
                     lines.extend(nested(self.service(&found).await));
                 }
                 Ok(None) => lines.push(format!("service/{name} does not exist")),
-                Err(error) => lines.push(format!("cannot read service/{name}: {error}")),
+                Err(error) => {
+                    let error = error_text(&error);
+                    lines.push(format!("cannot read service/{name}: {error}"));
+                }
             }
         }
         lines
@@ -151,9 +159,12 @@ impl Diagnosis<'_> {
             .as_ref()
             .and_then(|spec| spec.ingress_class_name.as_deref());
         let class = class.unwrap_or("stoa");
-        let path = format!("/apis/networking.k8s.io/v1/ingressclasses/{class}");
-        let found = self.cluster.find(&path).await;
-        let controller = found.map(|found| read::<IngressClass>(&found?)?.spec?.controller);
+        let path = format!(
+            "/apis/networking.k8s.io/v1/ingressclasses/{}",
+            path_segment(class)
+        );
+        let found = read::find::<IngressClass>(self.client, &path).await;
+        let controller = found.map(|found| found?.spec?.controller);
         let cause = match controller {
             Ok(None) => {
                 format!("its IngressClass {class} does not exist; the built-in one is stoa")

@@ -66,7 +66,7 @@ fn runs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::tests::rows;
+    use crate::workload::fixtures::rows;
 
     #[test]
     fn the_next_run_and_its_obstacles_are_shown() {

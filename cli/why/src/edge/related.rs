@@ -1,42 +1,46 @@
-//! Context for `stoa why` from related objects: pools, the queue and the agent. Omits what the user
-//! may not read.
+//! Context from related objects: pools, the queue and the agent. Omits what the user may not read.
 
-use k8s_openapi::api::core::v1::Pod;
+use kube::Client;
 use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 use serde::de::DeserializeOwned;
 
-use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
-use crate::exit::CliResult;
+use super::read::{self, ReadResult};
 use crate::explain::queue::{self, ExplainedQueueOrder, Price};
-use crate::explain::{agent, pod, pool};
-use crate::kinds::Kinds;
+use crate::explain::{agent, pool};
+use crate::response::WhyReference;
+use crate::url::with_query;
 
 /// If a framework has more pending tasks than this, they are not listed to compute a queue
 /// position.
 const TASKS_MAX: i64 = 5_000;
 
 /// Reads the objects related to the one being explained.
-#[derive(Debug)]
 pub(super) struct RelatedObjects<'a> {
-    cluster: &'a ClusterConnection,
-    kinds: &'a Kinds,
+    client: &'a Client,
+    namespace: &'a str,
+    /// The objects that the lines so far may name.
+    pub(super) references: Vec<WhyReference>,
 }
 
 impl<'a> RelatedObjects<'a> {
-    pub(super) fn new(cluster: &'a ClusterConnection, kinds: &'a Kinds) -> Self {
-        Self { cluster, kinds }
+    pub(super) fn new(client: &'a Client, namespace: &'a str) -> Self {
+        Self {
+            client,
+            namespace,
+            references: Vec::new(),
+        }
     }
 
     /// Explains a pending task's queue position, and the usage and quota of its pools.
-    pub(super) async fn explain_task(&self, task: &Task) -> Vec<String> {
+    pub(super) async fn explain_task(&mut self, task: &Task) -> Vec<String> {
         let status = task.status.as_ref();
         if status.is_some_and(|status| status.state != TaskState::Pending) {
             return Vec::new();
         }
-        let framework = self.get::<Framework>("frameworks", &task.spec.framework);
-        let Some(framework) = framework.await else {
+        let path = read::stoa_object(Some(self.namespace), "frameworks", &task.spec.framework);
+        let Ok(framework) = read::get::<Framework>(self.client, &path).await else {
             return Vec::new();
         };
         let levels = self.pool_chain(&framework).await;
@@ -61,21 +65,6 @@ impl<'a> RelatedObjects<'a> {
         lines
     }
 
-    /// Explains what only the Pod and its events show.
-    pub(super) async fn explain_pod(&self, own: &Pod) -> Vec<String> {
-        let uid = own.metadata.uid.as_deref().unwrap_or_default();
-        let fields = format!("involvedObject.uid={uid},type=Warning");
-        let Ok(kind) = self.kinds.resolve("events") else {
-            return Vec::new();
-        };
-        let path = with_query(
-            &kind.collection_path(Some(&self.cluster.namespace)),
-            &[("fieldSelector", &fields)],
-        );
-        let warnings = self.cluster.fetch(CliRequest::get(path)).await;
-        pod::notes(own, warnings.map(items).unwrap_or_default())
-    }
-
     async fn queue_position(
         &self,
         task: &Task,
@@ -89,14 +78,14 @@ impl<'a> RelatedObjects<'a> {
             return Some(format!("one of {count} in the queue of framework {name}"));
         }
         let fields = format!("spec.framework={name},status.state=Pending");
-        let waiting = self.list("tasks", Some(&self.cluster.namespace), &fields);
+        let waiting = self.list("tasks", Some(self.namespace), &fields);
         let waiting = waiting.await.ok()?;
         ExplainedQueueOrder::new(framework, primary_pool, total.clone()).position(task, &waiting)
     }
 
     /// Explains the task's bid, and the capacity and price of each pool that its framework may use.
     async fn explain_bid(
-        &self,
+        &mut self,
         task: &Task,
         framework: &Framework,
         total: &Resources,
@@ -108,17 +97,17 @@ impl<'a> RelatedObjects<'a> {
         };
         let spec = &framework.spec;
         for name in std::iter::once(&spec.pool).chain(&spec.pools) {
-            let found = self.get::<ResourcePool>("resourcepools", name).await;
+            let found = self.pool(name).await;
             lines.extend(found.and_then(|found| pool::price_line(&found, total, resource)));
         }
         lines
     }
 
     /// Explains a pool's share and quota, its ancestors, and which pools are scheduled before it.
-    pub(super) async fn explain_pool(&self, resource_pool: &ResourcePool) -> Vec<String> {
+    pub(super) async fn explain_pool(&mut self, resource_pool: &ResourcePool) -> Vec<String> {
         let mut lines = vec![pool::usage_line(resource_pool)];
         for name in pool::with_ancestors(pool::name(resource_pool)).skip(1) {
-            let above = self.get::<ResourcePool>("resourcepools", name).await;
+            let above = self.pool(name).await;
             lines.extend(above.as_ref().map(pool::usage_line));
         }
         if let Some(status) = resource_pool.status.as_ref() {
@@ -136,7 +125,7 @@ impl<'a> RelatedObjects<'a> {
     }
 
     /// Explains a framework's tasks, and the usage and quota of its pools.
-    pub(super) async fn explain_framework(&self, framework: &Framework) -> Vec<String> {
+    pub(super) async fn explain_framework(&mut self, framework: &Framework) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(status) = framework.status.as_ref() {
             let since = status.waiting_since.as_ref();
@@ -159,7 +148,7 @@ impl<'a> RelatedObjects<'a> {
     }
 
     /// Explains an agent's tasks and reservations, and why it accepts no new tasks.
-    pub(super) async fn explain_agent(&self, agent: &Agent) -> Vec<String> {
+    pub(super) async fn explain_agent(&mut self, agent: &Agent) -> Vec<String> {
         let name = agent.metadata.name.as_deref().unwrap_or_default();
         let fields = format!("spec.agent={name}");
         let tasks = self.list::<Task>("tasks", None, &fields).await;
@@ -174,14 +163,19 @@ impl<'a> RelatedObjects<'a> {
             let status = task.status.as_ref();
             status.is_some_and(|status| status.state.is_active())
         });
+        self.references.extend(tasks.iter().map(|task| {
+            let namespace = task.metadata.namespace.as_deref();
+            let prefix = format!("framework {}/", namespace.unwrap_or_default());
+            WhyReference::new(&prefix, "frameworks", namespace, &task.spec.framework)
+        }));
         agent::describe(agent, &tasks, &reservations)
     }
 
     /// Returns the framework's primary pool and its ancestors.
-    async fn pool_chain(&self, framework: &Framework) -> Vec<ResourcePool> {
+    async fn pool_chain(&mut self, framework: &Framework) -> Vec<ResourcePool> {
         let mut levels = Vec::new();
         for name in pool::with_ancestors(&framework.spec.pool) {
-            levels.extend(self.get::<ResourcePool>("resourcepools", name).await);
+            levels.extend(self.pool(name).await);
         }
         levels
     }
@@ -192,11 +186,10 @@ impl<'a> RelatedObjects<'a> {
         pool::total_allocatable(&agents.unwrap_or_default())
     }
 
-    async fn get<K: DeserializeOwned>(&self, plural: &str, name: &str) -> Option<K> {
-        let kind = self.kinds.resolve(&format!("{plural}.stoa.dev")).ok()?;
-        let path = kind.object_path(&self.cluster.namespace, name);
-        let found = self.cluster.find(&path).await.ok().flatten()?;
-        serde_json::from_value(found).ok()
+    async fn pool(&mut self, name: &str) -> Option<ResourcePool> {
+        self.references.push(WhyReference::pool(name));
+        let path = read::stoa_object(None, "resourcepools", name);
+        read::get(self.client, &path).await.ok()
     }
 
     /// Lists objects by field selector, in all namespaces if `namespace` is `None`.
@@ -205,12 +198,11 @@ impl<'a> RelatedObjects<'a> {
         plural: &str,
         namespace: Option<&str>,
         fields: &str,
-    ) -> CliResult<Vec<K>> {
-        let kind = self.kinds.resolve(&format!("{plural}.stoa.dev"))?;
-        let mut path = kind.collection_path(namespace);
+    ) -> ReadResult<Vec<K>> {
+        let mut path = read::stoa_collection(namespace, plural);
         if !fields.is_empty() {
             path = with_query(&path, &[("fieldSelector", fields)]);
         }
-        Ok(items(self.cluster.fetch(CliRequest::get(path)).await?))
+        read::list(self.client, &path).await
     }
 }

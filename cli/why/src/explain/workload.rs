@@ -71,7 +71,8 @@ fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     conditions.find(|one| one.type_ == kind)
 }
 
-pub(crate) fn is_ready(pod: &Pod) -> bool {
+/// Returns true if the Pod's condition Ready is True.
+pub fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
 }
 
@@ -213,7 +214,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::workload::tests::{rows, view};
+    use crate::workload::fixtures::{rows, view};
 
     fn pod(status: &Value) -> Pod {
         serde_json::from_value(json!({"metadata": {"name": "p"}, "status": status})).unwrap()

@@ -1,5 +1,7 @@
 //! One view of the kinds that own Pods, and how far such an object is from its spec. No I/O.
 
+pub mod fixtures;
+
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -9,11 +11,12 @@ use manifests::condition::Condition;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::cluster::path_segment;
+use crate::url::path_segment;
 
 /// The kinds that run Pods from a template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub(crate) enum PodOwnerKind {
+#[expect(missing_docs, reason = "named as in Kubernetes")]
+pub enum PodOwnerKind {
     Deployment,
     ReplicaSet,
     ReplicationController,
@@ -24,7 +27,7 @@ pub(crate) enum PodOwnerKind {
 
 impl PodOwnerKind {
     /// Returns the name on a command line, e.g. `deployment`.
-    pub(crate) fn singular(self) -> String {
+    pub fn singular(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 
@@ -37,7 +40,7 @@ impl PodOwnerKind {
     }
 
     /// Returns the API path of the kind's objects in a namespace.
-    pub(crate) fn collection_path(self, namespace: &str) -> String {
+    pub fn collection_path(self, namespace: &str) -> String {
         let version = self.api_version();
         let root = if version == "v1" { "api" } else { "apis" };
         let (namespace, singular) = (path_segment(namespace), self.singular());
@@ -45,28 +48,30 @@ impl PodOwnerKind {
     }
 }
 
-/// The fields that the CLI reads of any [`PodOwnerKind`]. Those that a kind lacks are empty.
+/// The fields that explanations and the CLI read of any [`PodOwnerKind`]. Those that a kind lacks are empty.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct WorkloadView {
-    pub(crate) kind: PodOwnerKind,
+#[expect(missing_docs, reason = "named as in Kubernetes")]
+pub struct WorkloadView {
+    pub kind: PodOwnerKind,
     #[serde(default)]
-    pub(crate) metadata: ObjectMeta,
+    pub metadata: ObjectMeta,
     #[serde(default)]
-    pub(crate) spec: WorkloadViewSpec,
+    pub spec: WorkloadViewSpec,
     #[serde(default)]
-    pub(crate) status: WorkloadViewStatus,
+    pub status: WorkloadViewStatus,
 }
 
 /// The spec of a [`WorkloadView`].
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct WorkloadViewSpec {
+#[expect(missing_docs, reason = "named as in Kubernetes")]
+pub struct WorkloadViewSpec {
     replicas: Option<i32>,
     completions: Option<i32>,
-    pub(crate) paused: bool,
+    pub paused: bool,
     pub(crate) suspend: bool,
     selector: Option<EitherSelector>,
-    pub(crate) template: PodTemplateSpec,
+    pub template: PodTemplateSpec,
     update_strategy: UpdateStrategyView,
 }
 
@@ -94,26 +99,27 @@ struct PartitionView {
 /// The status of a [`WorkloadView`]. A DaemonSet has other names for the same counts.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct WorkloadViewStatus {
+#[expect(missing_docs, reason = "named as in Kubernetes")]
+pub struct WorkloadViewStatus {
     observed_generation: i64,
     #[serde(alias = "currentNumberScheduled")]
-    pub(crate) replicas: i32,
+    pub replicas: i32,
     #[serde(alias = "updatedNumberScheduled")]
-    pub(crate) updated_replicas: i32,
+    pub updated_replicas: i32,
     #[serde(alias = "numberAvailable")]
-    pub(crate) available_replicas: i32,
-    pub(crate) ready_replicas: i32,
+    pub available_replicas: i32,
+    pub ready_replicas: i32,
     desired_number_scheduled: i32,
     pub(crate) update_revision: String,
     active: i32,
     succeeded: i32,
     failed: i32,
-    pub(crate) conditions: Vec<Condition>,
+    pub conditions: Vec<Condition>,
 }
 
 /// Where a workload is on the way to its spec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WorkloadPhase {
+pub enum WorkloadPhase {
     /// Its controller has work left.
     Progressing,
     /// All replicas are up to date and available, or the Job is complete.
@@ -126,26 +132,28 @@ pub(crate) enum WorkloadPhase {
 
 impl WorkloadView {
     /// Reads an object. Returns `None` for other kinds, such as a custom resource named `Job`.
-    pub(crate) fn read(object: &Value) -> Option<Self> {
+    pub fn read(object: &Value) -> Option<Self> {
         let kind = PodOwnerKind::deserialize(&object["kind"]).ok()?;
         (object["apiVersion"] == kind.api_version()).then(|| Self::deserialize(object).ok())?
     }
 
-    pub(crate) fn name(&self) -> &str {
+    /// Returns its name.
+    pub fn name(&self) -> &str {
         self.metadata.name.as_deref().unwrap_or_default()
     }
 
-    pub(crate) fn namespace(&self) -> &str {
+    /// Returns its namespace.
+    pub fn namespace(&self) -> &str {
         self.metadata.namespace.as_deref().unwrap_or_default()
     }
 
     /// Returns a label such as `deployment/web`.
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         format!("{}/{}", self.kind.singular(), self.name())
     }
 
     /// Returns the selector of its Pods as the value of a `labelSelector` parameter.
-    pub(crate) fn selector(&self) -> String {
+    pub fn selector(&self) -> String {
         let selector = match self.spec.selector.clone() {
             Some(EitherSelector::Labels(labels)) => Some(Selector::from_iter(labels)),
             Some(EitherSelector::Expressions(selector)) => Selector::try_from(selector).ok(),
@@ -155,12 +163,12 @@ impl WorkloadView {
     }
 
     /// Returns the labels of the Pods that it creates.
-    pub(crate) fn pod_labels(&self) -> Option<&BTreeMap<String, String>> {
+    pub fn pod_labels(&self) -> Option<&BTreeMap<String, String>> {
         self.spec.template.metadata.as_ref()?.labels.as_ref()
     }
 
     /// Returns the number of Pods that should run. It does not apply to a Job.
-    pub(crate) fn desired(&self) -> i32 {
+    pub fn desired(&self) -> i32 {
         if self.kind == PodOwnerKind::DaemonSet {
             return self.status.desired_number_scheduled;
         }
@@ -168,18 +176,18 @@ impl WorkloadView {
     }
 
     /// Returns true if the status describes the current spec. A Job's status does not say.
-    pub(crate) fn is_observed(&self) -> bool {
+    pub fn is_observed(&self) -> bool {
         self.kind == PodOwnerKind::Job
             || self.status.observed_generation >= self.metadata.generation.unwrap_or(0)
     }
 
     /// Returns true if only a deletion brings a Pod up to date.
-    pub(crate) fn updates_on_delete(&self) -> bool {
+    pub fn updates_on_delete(&self) -> bool {
         self.spec.update_strategy.r#type == "OnDelete"
     }
 
     /// Returns the number of Pods that the controller brings up to date.
-    pub(crate) fn desired_updated(&self) -> i32 {
+    pub fn desired_updated(&self) -> i32 {
         let has_revisions = !matches!(
             self.kind,
             PodOwnerKind::ReplicaSet | PodOwnerKind::ReplicationController
@@ -198,7 +206,7 @@ impl WorkloadView {
     }
 
     /// Returns the condition that reports the workload's failure, if it has failed.
-    pub(crate) fn failure(&self) -> Option<&Condition> {
+    pub fn failure(&self) -> Option<&Condition> {
         let mut conditions = self.status.conditions.iter();
         let failure = conditions.find(|one| {
             (one.kind == "Failed" && one.status == "True")
@@ -207,7 +215,8 @@ impl WorkloadView {
         failure.filter(|_| self.is_observed())
     }
 
-    pub(crate) fn phase(&self) -> WorkloadPhase {
+    /// Returns where it is on the way to its spec.
+    pub fn phase(&self) -> WorkloadPhase {
         let status = &self.status;
         let is_done = if self.kind == PodOwnerKind::Job {
             self.has_condition("Complete")
@@ -230,7 +239,7 @@ impl WorkloadView {
     }
 
     /// Describes the state, to follow the label: `is rolled out: 3 of 3 replicas available`.
-    pub(crate) fn state(&self) -> String {
+    pub fn state(&self) -> String {
         if !self.is_observed() {
             return "is waiting for its controller".to_owned();
         }
@@ -274,10 +283,10 @@ impl WorkloadView {
 }
 
 /// Returns true if the controlling owner of an object has one of these uids.
-pub(crate) fn is_controlled_by(object: &ObjectMeta, uids: &[String]) -> bool {
+pub fn is_controlled_by(object: &ObjectMeta, uids: &[String]) -> bool {
     let mut owners = object.owner_references.iter().flatten();
     owners.any(|owner| owner.controller == Some(true) && uids.contains(&owner.uid))
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -6,27 +6,25 @@
 pub(crate) mod agent;
 pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
-pub(crate) mod deletion;
+pub mod deletion;
 pub(crate) mod pod;
-pub(crate) mod pool;
+pub mod pool;
 pub(crate) mod queue;
-pub(crate) mod service;
-pub(crate) mod workload;
+pub mod service;
+pub mod workload;
 
 use manifests::explain::{Explanation, Refused};
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, should_retry};
 use serde_json::Value;
 
-use crate::kinds::DiscoveredKind;
-
 /// Formats a number with its noun: `1 Pod`, `2 Pods`.
-pub(crate) fn count(number: usize, noun: &str) -> String {
+pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Explains a task, starting with a one-line summary.
-pub(crate) fn task(task: &Task) -> Vec<String> {
+pub fn task(task: &Task) -> Vec<String> {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
     let name = task.metadata.name.as_deref().unwrap_or_default();
@@ -147,21 +145,6 @@ fn restart_note(task: &Task, status: &TaskStatus) -> Option<&'static str> {
     })
 }
 
-/// Returns a hint for an object that has failed. `namespace_flag` is the ` -n NAME` for the
-/// suggested command.
-pub(crate) fn failure_hint(kind: &DiscoveredKind, name: &str, namespace_flag: &str) -> String {
-    if kind.kind == "Task" {
-        format!(
-            "check its output with `stoa logs {name}{namespace_flag}`, then fix it and apply it again"
-        )
-    } else {
-        format!(
-            "see `stoa why {}/{name}{namespace_flag}` for details",
-            kind.singular
-        )
-    }
-}
-
 /// Formats the object's conditions whose status is `False`.
 pub(crate) fn false_conditions(object: &Value) -> Vec<String> {
     let conditions = object["status"]["conditions"].as_array();
@@ -184,7 +167,7 @@ pub(crate) fn format_condition(condition: &Value) -> String {
 }
 
 /// Formats the known parts of `: Reason, message, exit code N`.
-pub(crate) fn reason_suffix(status: &TaskStatus) -> String {
+pub fn reason_suffix(status: &TaskStatus) -> String {
     // The message often includes the exit code already.
     let message = status.message.clone().unwrap_or_default();
     let exit = status.exit_code.map(|code| format!("code {code}"));

@@ -1,0 +1,190 @@
+//! The subresources `why` of every object and `whatif` of a pool. Another crate computes them
+//! through a client that acts as the caller, so they show nothing that the caller may not read.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use client::FailureStatus;
+use futures::future::LocalBoxFuture;
+use http::Uri;
+use manifests::kinds::{GROUP, VERSION};
+use objects::params::Params;
+use objects::status::{GroupResource, StatusError};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::resources::RequestInfo;
+use crate::edge::context::ApiContext;
+use crate::edge::flow_control::RequestLimiter;
+use crate::edge::pipeline::ApiHandler;
+use crate::edge::transport::in_process_client::InProcessClient;
+use crate::edge::transport::request_info::ResourcePath;
+use crate::edge::transport::response;
+use crate::fair::FairQueueLimits;
+
+/// Time limit for an explanation, from when it has its permit.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Each `why` takes a thread, and may hold all Pods of a namespace.
+const WHY_LIMITS: FairQueueLimits = FairQueueLimits {
+    permits: 8,
+    flow_permits: 4,
+    waiting: 2_048,
+    flow_waiting: 512,
+};
+
+/// Each `whatif` takes a core, and holds a copy of the cluster.
+const WHAT_IF_LIMITS: FairQueueLimits = FairQueueLimits {
+    permits: 1,
+    flow_permits: 1,
+    waiting: 4,
+    flow_waiting: 2,
+};
+
+/// Long enough for a cancelled `whatif` to end, when a user enters the next weight.
+const WHAT_IF_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a caller wants explained.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExplanationRequest {
+    /// The state of an object.
+    Why {
+        /// The object's API path.
+        path: String,
+        /// The singular name of its kind, if the kind is stored.
+        singular: Option<String>,
+    },
+    /// The effect of a new weight.
+    WhatIf {
+        /// The pool's name.
+        pool: String,
+        /// The parameter `weight`, not yet parsed.
+        weight: String,
+    },
+}
+
+/// Computes explanations.
+pub trait ExplanationSource: std::fmt::Debug + Send + Sync {
+    /// Returns the response body. The future has a thread of its own and may block, but must end
+    /// soon after `cancelled`.
+    fn explain(
+        &self,
+        client: kube::Client,
+        request: ExplanationRequest,
+        cancelled: CancellationToken,
+    ) -> LocalBoxFuture<'_, Result<Value, FailureStatus>>;
+}
+
+/// The source of explanations, and their permits.
+///
+/// An explanation holds no ordinary request permit, since its own reads would wait for those.
+#[derive(Debug)]
+pub(crate) struct ExplanationRoutes {
+    source: Arc<dyn ExplanationSource>,
+    why: Arc<RequestLimiter>,
+    what_if: Arc<RequestLimiter>,
+}
+
+impl ExplanationRoutes {
+    pub(crate) fn new(source: Arc<dyn ExplanationSource>, queue_timeout: Duration) -> Self {
+        Self {
+            source,
+            why: RequestLimiter::new(WHY_LIMITS, None, queue_timeout),
+            what_if: RequestLimiter::new(WHAT_IF_LIMITS, None, WHAT_IF_QUEUE_TIMEOUT),
+        }
+    }
+}
+
+/// Returns true if this module routes the path.
+pub(crate) fn serves(path: &ResourcePath) -> bool {
+    match path.subresource.as_deref() {
+        Some("why") => true,
+        Some("whatif") => {
+            (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, "resourcepools")
+                && path.namespace.is_none()
+        }
+        Some(_) | None => false,
+    }
+}
+
+/// Handles a request that was authorised as one for the object itself.
+pub(crate) async fn handle(
+    context: &Arc<ApiContext>,
+    info: RequestInfo,
+    uri: &Uri,
+) -> Result<Response, StatusError> {
+    let routes = context.explanations.as_ref();
+    let routes = routes.ok_or_else(StatusError::no_such_resource)?;
+    let request = parse(context, &info, uri)?;
+    let limiter = match request {
+        ExplanationRequest::Why { .. } => &routes.why,
+        ExplanationRequest::WhatIf { .. } => &routes.what_if,
+    };
+    let permit = limiter.acquire(&info.user.name).await?;
+    let client = InProcessClient::client(ApiHandler::new(Arc::clone(context)), info.user);
+    let (source, cancelled) = (Arc::clone(&routes.source), context.shutdown.child_token());
+    // Ends the work when the caller disconnects or the time is over.
+    let _cancel_on_drop = cancelled.clone().drop_guard();
+    // Decoding thousands of objects on an async worker would delay other requests.
+    let work = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        let explanation = source.explain(client, request, cancelled.clone());
+        tokio::runtime::Handle::current().block_on(cancelled.run_until_cancelled(explanation))
+    });
+    let outcome = tokio::time::timeout(TIMEOUT, work)
+        .await
+        .map_err(|_elapsed| {
+            let seconds = TIMEOUT.as_secs();
+            StatusError::timeout(format!("the explanation took longer than {seconds} s"))
+        })?;
+    match outcome.map_err(StatusError::internal)? {
+        Some(Ok(body)) => Ok(response::value(200, &body)),
+        Some(Err(failure)) => Ok(failure_response(&failure)),
+        None => Err(StatusError::unavailable("the server is shutting down")),
+    }
+}
+
+fn parse(
+    context: &ApiContext,
+    info: &RequestInfo,
+    uri: &Uri,
+) -> Result<ExplanationRequest, StatusError> {
+    let RequestInfo { path, verb, .. } = info;
+    if *verb != "get" {
+        let resource = GroupResource::new(&path.group, &path.resource);
+        return Err(StatusError::method_not_allowed(&resource, verb));
+    }
+    let mut params = info.params.clone();
+    let others = std::mem::take(&mut params.others);
+    let is_plain = params == Params::default();
+    if path.subresource.as_deref() == Some("whatif") {
+        return match others.as_slice() {
+            [(key, weight)] if is_plain && key == "weight" => Ok(ExplanationRequest::WhatIf {
+                pool: path.name.clone().unwrap_or_default(),
+                weight: weight.clone(),
+            }),
+            _ => Err(StatusError::bad_request(
+                "whatif takes one parameter, such as ?weight=2",
+            )),
+        };
+    }
+    if !is_plain || !others.is_empty() {
+        return Err(StatusError::bad_request("why takes no parameters"));
+    }
+    let own = uri.path().trim_end_matches('/').rsplit_once('/');
+    let registry = context.engine.registry();
+    let resource = registry.lookup(&path.group, &path.version, &path.resource);
+    Ok(ExplanationRequest::Why {
+        path: own.unwrap_or_default().0.to_owned(),
+        singular: resource.map(|resource| resource.singular.clone()),
+    })
+}
+
+fn failure_response(failure: &FailureStatus) -> Response {
+    let status = json!({
+        "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
+        "message": failure.message, "reason": failure.reason, "code": failure.code,
+    });
+    response::value(failure.code, &status)
+}

@@ -1,0 +1,9 @@
+//! Reads the objects that an explanation needs.
+
+pub(crate) mod read;
+
+pub(crate) mod diagnose;
+
+mod related;
+
+pub(crate) mod object;

@@ -1,0 +1,97 @@
+//! GET requests with typed responses.
+
+use client::edge::exchange;
+use client::{ApiRequestError, FailureStatus};
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use kube::Client;
+use kube::client::Body;
+use manifests::kinds::API_VERSION;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use crate::url::path_segment;
+
+/// A few lines of a log have no size limit of their own.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
+/// The result of reading from the API.
+pub(crate) type ReadResult<T> = Result<T, ApiRequestError>;
+
+/// Returns the path of a collection of `stoa.dev`. Without a namespace, it covers the cluster.
+pub(super) fn stoa_collection(namespace: Option<&str>, plural: &str) -> String {
+    let place = namespace.map(|name| format!("/namespaces/{}", path_segment(name)));
+    format!("/apis/{API_VERSION}{}/{plural}", place.unwrap_or_default())
+}
+
+/// Returns the path of an object of `stoa.dev`.
+pub(super) fn stoa_object(namespace: Option<&str>, plural: &str, name: &str) -> String {
+    let collection = stoa_collection(namespace, plural);
+    format!("{collection}/{}", path_segment(name))
+}
+
+/// Returns the JSON at an API path.
+///
+/// # Errors
+/// The request fails, or the response is not a `K`.
+pub async fn get<K: DeserializeOwned>(client: &Client, path: &str) -> ReadResult<K> {
+    let body = exchange::read_body(open(client, path).await?).await?;
+    serde_json::from_slice(&body).map_err(|error| undecodable(&error))
+}
+
+/// Returns an object, or `None` if it does not exist.
+pub(super) async fn find<K: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+) -> ReadResult<Option<K>> {
+    match get(client, path).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Returns the items of a list. Skips those that fail to decode, such as objects from a newer
+/// release.
+pub(super) async fn list<K: DeserializeOwned>(client: &Client, path: &str) -> ReadResult<Vec<K>> {
+    #[derive(Deserialize)]
+    struct UndecodedList {
+        items: Vec<Box<RawValue>>,
+    }
+    let items = get::<UndecodedList>(client, path).await?.items.into_iter();
+    let items = items.filter_map(|item| serde_json::from_str(item.get()).ok());
+    Ok(items.collect())
+}
+
+/// Returns the text that arrives before the response ends, breaks or exceeds [`TEXT_BYTES_MAX`].
+pub(super) async fn text(client: &Client, path: &str) -> ReadResult<String> {
+    let (mut body, mut bytes) = (open(client, path).await?.into_body(), Vec::new());
+    while bytes.len() < TEXT_BYTES_MAX
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        bytes.extend(frame.into_data().unwrap_or_default());
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+async fn open(client: &Client, path: &str) -> ReadResult<Response<Body>> {
+    let request = Request::get(path).body(Body::empty());
+    exchange::open(client, request.map_err(kube::Error::HttpError)?).await
+}
+
+pub(super) fn undecodable(error: &serde_json::Error) -> ApiRequestError {
+    ApiRequestError::from(FailureStatus {
+        code: 500,
+        reason: "InternalError".to_owned(),
+        message: format!("cannot decode the object that the server returned: {error}"),
+        fields: Vec::new(),
+    })
+}
+
+/// Formats an error for a line of an explanation.
+pub(super) fn error_text(error: &ApiRequestError) -> String {
+    match error {
+        ApiRequestError::Status(status) => format!("{} ({})", status.message, status.reason),
+        ApiRequestError::NoResponse(_) => client::error_chain(error),
+    }
+}

@@ -1,0 +1,29 @@
+//! Explains the state of an object: the subresource `why`, and the CLI's text about tasks and
+//! workloads.
+//!
+//! It never writes, and reads only through a `kube::Client`, so an explanation shows nothing that
+//! the client's user may not read.
+//!
+//! Start reading at `edge/object.rs`. `edge/` reads the objects, and `explain/` writes the lines.
+//!
+//! Tests: `explain/`, `workload.rs` and `response.rs` have table tests. `cli/tests` and
+//! `e2e/tests/cluster/why.rs` use a real server.
+#![cfg_attr(
+    test,
+    allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
+)]
+
+pub mod url;
+
+pub mod workload;
+
+pub mod explain;
+
+mod response;
+
+mod edge;
+
+pub use edge::diagnose::Diagnosis;
+pub use edge::object::explain_object;
+pub use edge::read::get;
+pub use response::{Why, WhyReference};
