@@ -86,7 +86,7 @@ export function table(label, headings, rows) {
  * @param {string | null | undefined} timestamp
  */
 export function since(timestamp) {
-  if (!timestamp) return null;
+  if (!timestamp || Number.isNaN(Date.parse(timestamp))) return null;
   const props = { class: "age", datetime: timestamp, title: dateTime(timestamp) };
   return h("time", props, age(timestamp));
 }

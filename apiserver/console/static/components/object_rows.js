@@ -111,6 +111,8 @@ function cell(type, column, { cells, object: { metadata } }, at) {
   const value = String(cells[at] ?? "");
   if (value === "" || value === "<none>") return h("span", { class: "muted" }, "–");
   if (column.type === "date" && Date.parse(value)) return since(value);
+  // The age in "3 (5s ago)" would stand still until the Pod changes.
+  if (type.id === "pods" && column.name === "Restarts") return Number.parseInt(value, 10);
   const isEvent = type.kind === "Event";
   if (/^(State|Status|Phase)$/.test(column.name) || (isEvent && column.name === "Type"))
     return badge(value);

@@ -13,7 +13,10 @@ import { badge } from "../widgets.js";
  */
 export function conditionsOf({ status }) {
   const all = Array.isArray(status?.conditions) ? status.conditions : [];
-  return all.filter((/** @type {Condition} */ one) => typeof one?.type === "string");
+  return all.filter(
+    (/** @type {Condition} */ one) =>
+      typeof one?.type === "string" && typeof one.status === "string",
+  );
 }
 
 /**
