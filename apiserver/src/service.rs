@@ -5,6 +5,7 @@ mod boot;
 mod engine;
 mod expiry_events;
 mod leadership;
+mod listeners;
 mod pod_network;
 mod promotion;
 
@@ -250,7 +251,7 @@ impl Service {
     /// Anything that prevents the server from serving; the message says what to do.
     pub async fn start(options: Options) -> Result<(Service, Handle), ServerStartError> {
         pod_network::check_flags(&options).map_err(ServerStartError::Invalid)?;
-        let mut bound = boot::bind(&options).await?;
+        let mut bound = listeners::bind(&options).await?;
         let identity = boot::identity(&options, &bound).await?;
         let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
         let vault = Arc::new(boot::vault(&options, &identity.trust.serving, &store)?);

@@ -120,7 +120,11 @@ async fn sign_in(
                 credential: ParentCredential::Token(token),
                 impersonation: None,
             };
-            console_sessions::authenticate_parent(context, parent, None, head).await?
+            let found = console_sessions::authenticate_parent(context, parent, None, head).await;
+            found.map_err(|failure| match failure.code() {
+                401 => StatusError::unauthorized_text("this token is invalid, expired or revoked"),
+                _ => failure,
+            })?
         }
     };
     audit(head, &attributes("create", "consolesessions", ""));

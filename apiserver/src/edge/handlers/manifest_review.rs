@@ -6,9 +6,13 @@ use axum::response::Response;
 use manifests::decode;
 use objects::status::StatusError;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
+
+/// A decoded file takes many times its size, so only two are decoded at once.
+static DECODERS: Semaphore = Semaphore::const_new(2);
 
 pub(super) async fn handle(
     context: &ApiContext,
@@ -21,7 +25,12 @@ pub(super) async fn handle(
     }
     let limit = context.limits.body_bytes;
     let file = context.body_reader.read(request.into_body(), limit).await?;
-    let review = tokio::task::spawn_blocking(move || response::value(200, &review(&file))).await;
+    let permit = DECODERS.acquire().await.map_err(StatusError::internal)?;
+    let review = tokio::task::spawn_blocking(move || {
+        let _held = permit;
+        response::value(200, &review(&file))
+    })
+    .await;
     // The file may contain Secrets.
     review
         .map(response::confidential)
