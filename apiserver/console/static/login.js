@@ -6,6 +6,12 @@ import { currentRoute } from "./router.js";
 import { errorState } from "./widgets.js";
 
 /**
+ * Why the last attempt failed. The page is built again when an earlier session turns out to be over.
+ * @type {unknown}
+ */
+let refusal = null;
+
+/**
  * @param {{onSignedIn: () => void}} options when it is called, the URL is no longer `#/login`
  * @param {AbortSignal} signal
  */
@@ -15,15 +21,17 @@ export function loginPage({ onSignedIn }, signal) {
   const code = isLoginRoute ? params.code : undefined;
   // The code must not stay in the address bar, or come back with the Back button.
   if (isLoginRoute) history.replaceState(null, "", "#/");
-  const problem = h("div");
+  const problem = h("div", null, refusal !== null && errorState(refusal));
   const token = h("input", { id: "token", type: "password", autocomplete: "off", required: true });
 
   /** @param {Parameters<typeof signIn>[0]} credential */
   async function attempt(credential) {
+    refusal = null;
     update(problem);
     try {
       await signIn(credential);
     } catch (error) {
+      refusal = error;
       page.hidden = false;
       update(problem, errorState(error));
       // A link that is opened a second time must not look as if it had ended the session.
