@@ -45,6 +45,21 @@ impl Prerequisite {
         }
     }
 
+    /// Requires Chromium, Node and the npm packages of `e2e/console`. Installs those packages once,
+    /// if possible.
+    #[must_use]
+    pub fn browser() -> Self {
+        for name in ["chromium", "node", "npm"] {
+            if let missing @ Self::Missing(_) = Self::program(name) {
+                return missing;
+            }
+        }
+        match run_installer("e2e/console/install.sh") {
+            Ok(()) => Self::none(),
+            Err(error) => Self::missing(&error.to_string()),
+        }
+    }
+
     /// Requires support for network partitions, full disks and simulated power loss.
     #[must_use]
     pub fn nemesis() -> Self {
@@ -85,15 +100,20 @@ impl Prerequisite {
     }
 }
 
-fn ensure_venv() -> TestResult<PathBuf> {
+fn run_installer(script: &str) -> TestResult<()> {
     let root = host::repository_root();
-    let script = root.join("e2e/clients/venv.sh").display().to_string();
+    let script = root.join(script).display().to_string();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let made =
         runtime.block_on(async { command::run("bash".as_ref(), &[&script], &[], &root, "").await });
-    made?.ok()?;
+    made?.ok().map(drop)
+}
+
+fn ensure_venv() -> TestResult<PathBuf> {
+    run_installer("e2e/clients/venv.sh")?;
+    let root = host::repository_root();
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
     Ok(root.join(target).join("e2e-venv/bin"))
 }

@@ -7,6 +7,7 @@
     reason = "a test's unwrap is its assertion; futures of whole proofs are made once"
 )]
 
+mod console;
 mod curl;
 mod kubectl;
 mod kuberust;
@@ -20,10 +21,11 @@ use harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
-    libtest_mimic::run(&Arguments::from_args(), trials()).exit_code()
+    let trials = trials().into_iter().chain(console::trials()).collect();
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
-/// Returns all tests. The list depends on what is installed, so it is built at run time.
+/// Returns the tests of API clients. The list depends on what is installed, so it is built at run time.
 fn trials() -> Vec<Trial> {
     let own = Prerequisite::none();
     let kubectl = Prerequisite::program("kubectl");

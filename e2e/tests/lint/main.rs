@@ -51,15 +51,15 @@ fn sources() -> Vec<PathBuf> {
     found
 }
 
-/// Returns every file below a directory. All paths are relative to the root.
+/// Returns every file below a directory, except npm's. All paths are relative to the root.
 fn files_below(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(root().join(dir)).into_iter().flatten() {
         let path = dir.join(entry.expect("entry").file_name());
-        if root().join(&path).is_dir() {
-            found.extend(files_below(&path));
-        } else {
+        if !root().join(&path).is_dir() {
             found.push(path);
+        } else if !path.ends_with("node_modules") {
+            found.extend(files_below(&path));
         }
     }
     found.sort();
