@@ -29,9 +29,9 @@ export class LocalCluster {
 
   /** @param {string[]} flags of `stoa up` */
   constructor(...flags) {
-    const args = ["up", "--data-dir", this.#dir, ...flags];
-    this.#up = spawn(STOA, args, { stdio: ["ignore", "pipe", "inherit"] });
-    process.on("exit", () => this.#up.kill());
+    // The cluster stops when this process ends, however it does.
+    const args = ["--pdeathsig", "TERM", STOA, "up", "--data-dir", this.#dir, ...flags];
+    this.#up = spawn("setpriv", args, { stdio: ["ignore", "pipe", "inherit"] });
   }
 
   /** Waits until the servers and agents are ready. */
@@ -62,7 +62,7 @@ export class LocalCluster {
    */
   async stoa(args, input) {
     const flags = ["--kubeconfig", join(this.#dir, "kubeconfig")];
-    const running = promisify(execFile)(STOA, [...flags, ...args]);
+    const running = promisify(execFile)(STOA, [...flags, ...args], { timeout: 120_000 });
     running.child.stdin?.end(input);
     return (await running).stdout.trim();
   }

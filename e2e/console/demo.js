@@ -1,9 +1,7 @@
-// Fills a cluster for screenshots: the examples on real agents, and several teams' tasks on
-// simulated ones. The allocator, and so every share and every reason to wait, is the real one.
+// Fills a cluster for screenshots with simulated agents and several teams' tasks. The allocator,
+// and so every share and every reason to wait, is the real one.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { example } from "./cluster.js";
-import { applyExamples } from "./pages.js";
 
 /** @typedef {import("./api_client.js").ApiClient} ApiClient */
 
@@ -31,6 +29,7 @@ const TEAMS = [
   { pool: "shop", name: "storefront", hostClass: "web", count: 230, cpus: 8 },
   { pool: "data.reports", name: "revenue", hostClass: "batch", count: 96, cpus: 12 },
   { pool: "data.etl", name: "clickstream", hostClass: "batch", count: 330, cpus: 20 },
+  { pool: "data.etl", name: "reindex", hostClass: "storage", count: 4, cpus: 4 },
   { pool: "ml.serving", name: "ranker", hostClass: "gpu", count: 22, cpus: 8, gpus: 1 },
   { pool: "ml.training", name: "pretrain", hostClass: "gpu", count: 56, cpus: 20, gpus: 2 },
 ];
@@ -39,8 +38,6 @@ const CORDONED = ["batch-141", "batch-142", "batch-143"];
 
 /** @param {import("./cluster.js").LocalCluster} cluster */
 export async function fillCluster(cluster) {
-  await applyExamples(cluster);
-  await cluster.stoa(["apply", "-f", example("fails.yaml"), "-f", example("broken-service.yaml")]);
   const api = await cluster.newClient();
   const hosts = HOSTS.flatMap(({ hostClass, count, capacity }) =>
     numbered(hostClass, count).map((name) => addAgent(api, name, hostClass, capacity)),
@@ -52,6 +49,7 @@ export async function fillCluster(cluster) {
   for (const team of TEAMS) await addTeam(api, team);
   for (const name of CORDONED) await cluster.stoa(["cordon", name]);
   await startBoundTasks(api);
+  while (!(await poolsAreCurrent(api))) await sleep(500);
 }
 
 /**
@@ -114,6 +112,17 @@ async function startBoundTasks(api) {
     }));
     if (reports.length > 0) await transact(api, reports);
   }
+}
+
+/**
+ * The allocator writes the pools' statuses some seconds after the tasks have changed.
+ * @param {ApiClient} api
+ */
+async function poolsAreCurrent(api) {
+  /** @type {import("../../apiserver/console/static/types/views.js").Overview} */
+  const { pools = [], tasks } = await api("GET", `${API}/overview`);
+  const roots = pools.filter(({ name }) => !name.includes("."));
+  return roots.reduce((sum, { running }) => sum + running, 0) === tasks?.Running;
 }
 
 /** @type {(prefix: string, count: number) => string[]} */

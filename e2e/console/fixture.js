@@ -11,6 +11,7 @@ import { heading } from "./locators.js";
 
 /** No wait measures speed, so each allows for a busy host. */
 const TIMEOUT_MS = 45_000;
+const TEST_TIMEOUT_MS = 300_000;
 
 /** @param {string[]} flags of `stoa up` */
 export async function startFixture(...flags) {
@@ -25,7 +26,7 @@ export async function startFixture(...flags) {
    * @param {(page: Page) => Promise<void>} body
    */
   const pageTest = (name, body) =>
-    test(name, async (t) => {
+    test(name, { timeout: TEST_TIMEOUT_MS }, async (t) => {
       const context = await browser.newContext({ viewport: { width: 1280, height: 800 } });
       context.setDefaultTimeout(TIMEOUT_MS);
       /** @type {string[]} */

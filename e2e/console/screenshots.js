@@ -8,7 +8,7 @@ import { launchBrowser } from "./browser.js";
 import { LocalCluster, REPOSITORY } from "./cluster.js";
 import { fillCluster } from "./demo.js";
 import { heading, open } from "./locators.js";
-import { PAGES } from "./pages.js";
+import { applyExamples, PAGES } from "./pages.js";
 
 const VIEWPORTS = { wide: { width: 1440, height: 900 }, narrow: { width: 390, height: 800 } };
 
@@ -34,7 +34,11 @@ try {
   if (dir) await shootVariants(page, join(dir, "empty-sign-in"));
   await page.goto(await cluster.newLink());
   await heading(page, "Overview").waitFor();
-  if (dir) await shootPages(page, EMPTY_PAGES, join(dir, "empty"));
+  if (dir) {
+    await shootPages(page, EMPTY_PAGES, join(dir, "empty"));
+    // Before the simulated agents exist, so that these tasks run on the real one.
+    await applyExamples(cluster);
+  }
   await fillCluster(cluster);
   if (dir) await shootPages(page, PAGES, join(dir, "full"));
   else await shootOverview(page);
@@ -44,7 +48,7 @@ try {
 
 /** @param {import("playwright-core").Page} page */
 async function shootOverview(page) {
-  await page.setViewportSize({ width: 1400, height: 960 });
+  await page.setViewportSize({ width: 1400, height: 935 });
   await page.reload();
   await open(page, "#/", "Leader");
   await page.screenshot({ path: join(REPOSITORY, "docs/console.png") });

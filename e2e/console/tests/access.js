@@ -151,7 +151,7 @@ async function sendRequests(url) {
   await send({ ...post, mode: "no-cors" });
   await send({ ...post, mode: "no-cors", body: new Blob([body]) });
   const watch = await new Promise((resolve) => {
-    const socket = new WebSocket(`${url.replace("http", "ws")}?watch=true`, "fetch.stoa.dev");
+    const socket = new WebSocket(`${url.replace("http", "ws")}?watch=true`, "binary.k8s.io");
     socket.onclose = () => resolve("refused");
     socket.onmessage = async ({ data }) =>
       resolve((await new Response(data).text()) === "200" ? "accepted" : "refused");

@@ -61,6 +61,44 @@ adminTest("an agent is found and cordoned without a pointer", async (page) => {
   await button(page, "Uncordon").waitFor();
 });
 
+adminTest("the map is zoomed and panned by pointer and by keyboard", async (page) => {
+  const api = await cluster.newClient();
+  const operations = Array.from({ length: 200 }, (_, n) => {
+    const place = { apiVersion: "stoa.dev/v1", resource: "agents", name: `b${n}` };
+    return { ...place, verb: "create", body: { spec: {} } };
+  });
+  await api("POST", "/apis/stoa.dev/v1/transactions", {
+    requestId: crypto.randomUUID(),
+    operations,
+  });
+  await shows(page.getByRole("list", { name: "Legend" }), /Not schedulable 20[01]/);
+  const map = page.getByRole("application");
+  const tooltip = region(page, "Agents").getByRole("status");
+  /** @param {number} x */
+  const pointAt = (x) => map.hover({ position: { x, y: 10 } });
+
+  // The tiles are 26 pixels wide, and then 52.
+  await pointAt(10);
+  await shows(tooltip, /^a1/);
+  await pointAt(115);
+  await shows(tooltip, /^b2\D/);
+  await map.press("Home");
+  await map.press("+");
+  await pointAt(114);
+  await shows(tooltip, /^b0\D/);
+
+  await page.mouse.down();
+  await pointAt(10);
+  await page.mouse.up();
+  await pointAt(11);
+  await shows(tooltip, /^b0\D/);
+  await map.press("End");
+  await shows(tooltip, /^b199/);
+  await button(page, "Fit all agents").click();
+  await map.click({ position: { x: 10, y: 10 } });
+  await heading(page, "a1").waitFor();
+});
+
 /** @param {Page} page */
 async function seriousProblems(page) {
   const problems = [];
@@ -90,7 +128,7 @@ function markClickTargets() {
 }
 
 /**
- * Presses Tab once for each control, and returns those that never showed the focus.
+ * Presses Tab once for each control, and returns those that never had the focus.
  * @param {Page} page
  * @param {string} selector of the part of the page
  */
@@ -104,7 +142,7 @@ async function unreachedControls(page, selector) {
     const left = new Set(
       controls.filter((one) => one.checkVisibility() && !one.matches(":disabled")),
     );
-    addEventListener("keyup", () => left.delete(/** @type {Element} */ (document.activeElement)));
+    addEventListener("focusin", () => left.delete(/** @type {Element} */ (document.activeElement)));
     part.focus();
     return left;
   });

@@ -4,11 +4,14 @@ import assert from "node:assert/strict";
 import { FRAMEWORK, startFixture, task } from "../fixture.js";
 import { act, button, heading, link, open, region, shows } from "../locators.js";
 
-/** It has no slash, so that it is also a valid name for a role. */
 const TEXT = `<img src=x onerror=alert(1)>"'&amp; שלום \u202eevil\u0007.`;
 
 /** How each page must show it. */
 const SHOWN = String.raw`<img src=x onerror=alert(1)>"'&amp; שלום \u202eevil\u0007.`;
+
+/** A role's name may have all of this, except the bell. */
+const NAME = TEXT.replace("\u0007", "");
+const SHOWN_NAME = SHOWN.replace("\\u0007", "");
 
 /** Quoting, as in YAML, changes what follows the markup. */
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -30,7 +33,7 @@ await cluster.apply(
   task("choosy", "true", { constraints }),
   { apiVersion: "v1", kind: "ConfigMap", metadata, data: { key: TEXT } },
   { apiVersion: "v1", kind: "Secret", metadata: { name: "odd" }, stringData: { key: TEXT } },
-  { apiVersion: "rbac.authorization.k8s.io/v1", kind: "ClusterRole", metadata: { name: TEXT } },
+  { apiVersion: "rbac.authorization.k8s.io/v1", kind: "ClusterRole", metadata: { name: NAME } },
 );
 
 /**
@@ -54,7 +57,7 @@ adminTest("in names, annotations, logs, events, reasons and YAML", async (page) 
   const event = { involvedObject: { ...involvedObject, uid }, reason: TEXT, message: TEXT };
   const lastTimestamp = new Date().toISOString().replace(/\.\d+/, "");
   await cluster.apply({ apiVersion: "v1", kind: "Event", metadata, lastTimestamp, ...event });
-  const encoded = encodeURIComponent(TEXT);
+  const encoded = encodeURIComponent(NAME);
   for (const [fragment, title, text] of [
     ["#/", "Overview", SHOWN],
     ["#/tasks/default/odd", "Timeline", SHOWN],
@@ -63,11 +66,11 @@ adminTest("in names, annotations, logs, events, reasons and YAML", async (page) 
     ["#/tasks/default/choosy", "is pending", MARKUP],
     ["#/events", "Last Seen", SHOWN],
     ["#/configmaps/default/odd", "Data", SHOWN],
-    [`#/clusterroles?search=${encodeURIComponent("<img")}`, "1–1 of 1", SHOWN],
-    [`#/clusterroles/${encoded}`, "Details", SHOWN],
+    [`#/clusterroles?search=${encodeURIComponent("<img")}`, "1–1 of 1", SHOWN_NAME],
+    [`#/clusterroles/${encoded}`, "Details", SHOWN_NAME],
     [`#/tasks?labelSelector=${encoded}`, "selector", MARKUP],
-    [`#/tasks?namespace=${encoded}`, "No Tasks", SHOWN],
-    [`#/agents/${encoded}`, "not found", SHOWN],
+    [`#/tasks?namespace=${encoded}`, "No Tasks", SHOWN_NAME],
+    [`#/agents/${encoded}`, "not found", SHOWN_NAME],
   ]) {
     await open(page, fragment, title);
     await showsAsText(page, text);
@@ -86,10 +89,10 @@ adminTest("in a Secret, a dialog, and what is typed into one", async (page) => {
   await showsAsText(page, SHOWN);
 
   await open(page, "#/clusterroles", "cluster-admin");
-  await link(page, SHOWN).click();
-  await heading(page, SHOWN).waitFor();
+  await link(page, SHOWN_NAME).click();
+  await heading(page, SHOWN_NAME).waitFor();
   await act(page, "Delete");
-  await showsAsText(page, `accepted for ClusterRole ${SHOWN}`);
+  await showsAsText(page, `accepted for ClusterRole ${SHOWN_NAME}`);
   assert.doesNotMatch(await cluster.stoa(["get", "clusterroles"]), /onerror/);
 });
 

@@ -51,9 +51,9 @@ export function eventList(events) {
         { class: "row" },
         badge(reason, type === "Warning" ? "warn" : "neutral"),
         h("a", { href }, text(`${object.kind.toLowerCase()}/${object.name}`)),
-        h("span", { class: "muted push" }, times > 1 && `${number(times)}× · `, since(time)),
+        text(message),
       ),
-      h("p", null, text(message)),
+      h("span", { class: "muted" }, times > 1 && `${number(times)}× · `, since(time)),
     );
   });
   return h("ul", { class: "entries", tabindex: 0 }, entries);
