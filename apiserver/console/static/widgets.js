@@ -56,6 +56,20 @@ export function bar(fraction, label, tone = "info") {
 }
 
 /**
+ * A {@link bar} below its label and `value of total`.
+ * @param {string} label
+ * @param {number} value
+ * @param {number} total
+ * @param {(amount: number) => string} format
+ * @param {Tone} [tone]
+ */
+export function meter(label, value, total, format, tone) {
+  const amounts = h("strong", { class: "push" }, `${format(value)} of ${format(total)}`);
+  const caption = h("div", { class: "row" }, h("span", { class: "muted" }, label), amounts);
+  return h("div", null, caption, bar(value / total, label, tone));
+}
+
+/**
  * A table that scrolls sideways when it is too wide.
  * @param {string} label its accessible name
  * @param {string[]} headings

@@ -2,6 +2,7 @@
 
 import { shortName } from "../cluster/discovery.js";
 import { h, text } from "../dom.js";
+import { percent } from "../format.js";
 import { icon } from "../icons.js";
 import { linkWith, objectLink } from "../router.js";
 import { badge, since } from "../widgets.js";
@@ -17,6 +18,9 @@ import { badge, since } from "../widgets.js";
  * @property {string} sortBy
  * @property {string} order
  */
+
+/** Columns of `-o wide` that matter enough to be shown without "More columns". */
+const ALWAYS_SHOWN = ["Pod Node", "Agent Cordoned", "Agent Address"];
 
 /** Columns of Stoa's kinds and of Pods that name another object, and that object's type. */
 const REFERENCES = new Map([
@@ -62,7 +66,9 @@ function shownColumns(definitions, { type, showsNamespace, isWide }) {
     const { name, priority } = column;
     const isRepeated = definitions.findIndex((other) => other.name === name) < at;
     // The generated name of an Event says nothing.
-    const isDetail = (priority > 0 && name !== "Node") || (type.kind === "Event" && at === 0);
+    const isDetail =
+      (priority > 0 && !ALWAYS_SHOWN.includes(`${type.kind} ${name}`)) ||
+      (type.kind === "Event" && at === 0);
     if (isRepeated || (isDetail && !isWide)) return [];
     return {
       name,
@@ -109,7 +115,12 @@ function nameCell(type, { object: { metadata } }) {
  */
 function cell(type, column, { cells, object: { metadata } }, at) {
   const value = String(cells[at] ?? "");
-  if (value === "" || value === "<none>") return h("span", { class: "muted" }, "–");
+  const isUnset =
+    value === "" || value === "<none>" || (column.name === "Cordoned" && value === "false");
+  if (isUnset) return h("span", { class: "muted" }, "–");
+  if (column.name === "Cordoned" && value === "true") return badge("Cordoned");
+  if (type.id === "resourcepools.stoa.dev" && column.name === "Share")
+    return percent(Number(value));
   if (column.type === "date" && Date.parse(value)) return since(value);
   // The age in "3 (5s ago)" would stand still until the Pod changes.
   if (type.id === "pods" && column.name === "Restarts") return Number.parseInt(value, 10);

@@ -16,16 +16,21 @@ const ADVERSE = /Pressure|Fail|Stalled|Unavailable|Disruption|Suspended|Reconcil
 
 /** @param {ApiObject} object */
 export function conditionsCard(object) {
-  const rows = conditionsOf(object).map(({ type, status, reason, message, lastTransitionTime }) => {
-    const good = ADVERSE.test(type) ? "False" : "True";
-    const state = badge(status, status === good ? "ok" : "warn");
-    return [
-      text(type),
-      state,
-      since(lastTransitionTime),
-      text([reason, message].filter(Boolean).join(": ")),
-    ];
-  });
+  // A task has these two only for Helm. They repeat its state.
+  const isShown = (/** @type {{type: string}} */ { type }) =>
+    object.kind !== "Task" || !/^(Reconciling|Stalled)$/.test(type);
+  const rows = conditionsOf(object)
+    .filter(isShown)
+    .map(({ type, status, reason, message, lastTransitionTime }) => {
+      const good = ADVERSE.test(type) ? "False" : "True";
+      const state = badge(status, status === good ? "ok" : "warn");
+      return [
+        text(type),
+        state,
+        since(lastTransitionTime),
+        text([reason, message].filter(Boolean).join(": ")),
+      ];
+    });
   return (
     rows.length > 0 &&
     card("Conditions", table("Conditions", ["Type", "Status", "For", "Reason"], rows))

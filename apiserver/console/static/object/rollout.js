@@ -6,32 +6,19 @@ import { revisionSource, revisionsOf, rolloutProgress } from "../cluster/rollout
 import { watchObjects } from "../cluster/watch.js";
 import { h, text, update } from "../dom.js";
 import { objectLink } from "../router.js";
-import { badge, bar, button, card, errorState, loading, since, table } from "../widgets.js";
+import { badge, button, card, errorState, loading, meter, since, table } from "../widgets.js";
 
 /** @param {import("../types/objects.js").ApiObject} workload */
 export function rolloutCard(workload) {
   const { state, detail, desired, updated, available } = rolloutProgress(workload);
-  /** @type {(label: string, value: number, tone: import("../widgets.js").Tone) => HTMLElement} */
-  const meter = (label, value, tone) =>
-    h(
-      "div",
-      null,
-      h(
-        "div",
-        { class: "row" },
-        h("span", { class: "muted" }, label),
-        h("strong", { class: "push" }, `${value} of ${desired}`),
-      ),
-      bar(value / desired, label, tone),
-    );
   return card(
     "Rollout",
     h("p", { class: "state", role: "status" }, badge(state), " ", detail),
     h(
       "div",
       { class: "meters" },
-      meter("Up to date", updated, "info"),
-      meter("Available", available, "ok"),
+      meter("Up to date", updated, desired, String),
+      meter("Available", available, desired, String, "ok"),
     ),
   );
 }

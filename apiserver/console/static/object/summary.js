@@ -6,6 +6,7 @@ import { whyPanel } from "../components/why.js";
 import { h, update } from "../dom.js";
 import { restartable } from "../lifetime.js";
 import { card } from "../widgets.js";
+import { allocationCard } from "./allocation.js";
 import { conditionsCard, containersCard, dataCard, drainCard, endpointsCard } from "./cards.js";
 import { factList } from "./facts.js";
 import { rolloutCard } from "./rollout.js";
@@ -34,7 +35,9 @@ export function summaryTab(live, signal) {
       containersCard(type, object),
       conditionsCard(object),
     );
-    whyCard.hidden = live.isDeleted;
+    // A ConfigMap or a Role has no state to explain, unless its deletion is held up.
+    const hasState = object.spec || object.status || object.metadata.deletionTimestamp;
+    whyCard.hidden = live.isDeleted || !hasState;
     if (live.isDeleted) nextWhy();
     else why.refresh();
   });
@@ -43,6 +46,7 @@ export function summaryTab(live, signal) {
     "div",
     { class: "stack" },
     progress,
+    type.id === "agents.stoa.dev" && allocationCard(live.object.metadata.name, signal),
     whyCard,
     isPool && card("Weight", poolWeight({ pool: live.object.metadata.name }, signal)),
     type.id === "services" && endpointsCard(live.object, signal),

@@ -37,7 +37,7 @@ export function applyPage(options, signal) {
     spellcheck: "false",
     wrap: "off",
     dir: "ltr",
-    placeholder: "Paste YAML or JSON here, or drop a file. Separate documents with ---",
+    placeholder: "Paste YAML or JSON, or drop a file.",
   });
   const setText = (/** @type {string} */ value) => {
     if (input.value !== value) input.value = value;
