@@ -26,3 +26,12 @@ export function apiClient(server, token, tls) {
     throw new Error(`${method} ${path}: ${JSON.stringify(result)}`);
   };
 }
+
+/** @type {(api: ApiClient, operations: object[]) => Promise<unknown>} */
+export function transact(api, operations) {
+  const transaction = { apiVersion: "stoa.dev/v1", kind: "Transaction", operations };
+  return api("POST", "/apis/stoa.dev/v1/transactions", {
+    ...transaction,
+    requestId: crypto.randomUUID(),
+  });
+}

@@ -2,6 +2,7 @@
 // and so every share and every reason to wait, is the real one.
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { transact } from "./api_client.js";
 
 /** @typedef {import("./api_client.js").ApiClient} ApiClient */
 
@@ -138,10 +139,4 @@ function object(kind, name, spec) {
 /** @type {(verb: string, resource: string, namespace: string | undefined, name: string, body: object) => object} */
 function operation(verb, resource, namespace, name, body) {
   return { apiVersion: "stoa.dev/v1", verb, resource, namespace, name, body };
-}
-
-/** @type {(api: ApiClient, operations: object[]) => Promise<unknown>} */
-function transact(api, operations) {
-  const transaction = { apiVersion: "stoa.dev/v1", kind: "Transaction", operations };
-  return api("POST", `${API}/transactions`, { ...transaction, requestId: crypto.randomUUID() });
 }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import axe from "axe-core";
+import { transact } from "../api_client.js";
 import { becomes, startFixture } from "../fixture.js";
 import { button, heading, open, region, shows } from "../locators.js";
 import { applyExamples, PAGES } from "../pages.js";
@@ -62,15 +63,11 @@ adminTest("an agent is found and cordoned without a pointer", async (page) => {
 });
 
 adminTest("the map is zoomed and panned by pointer and by keyboard", async (page) => {
-  const api = await cluster.newClient();
   const operations = Array.from({ length: 200 }, (_, n) => {
     const place = { apiVersion: "stoa.dev/v1", resource: "agents", name: `b${n}` };
     return { ...place, verb: "create", body: { spec: {} } };
   });
-  await api("POST", "/apis/stoa.dev/v1/transactions", {
-    requestId: crypto.randomUUID(),
-    operations,
-  });
+  await transact(await cluster.newClient(), operations);
   await shows(page.getByRole("list", { name: "Legend" }), /Not schedulable 20[01]/);
   const map = page.getByRole("application");
   const tooltip = region(page, "Agents").getByRole("status");

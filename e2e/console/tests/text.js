@@ -68,7 +68,7 @@ adminTest("in names, annotations, logs, events, reasons and YAML", async (page) 
     ["#/configmaps/default/odd", "Data", SHOWN],
     [`#/clusterroles?search=${encodeURIComponent("<img")}`, "1–1 of 1", SHOWN_NAME],
     [`#/clusterroles/${encoded}`, "Details", SHOWN_NAME],
-    [`#/tasks?labelSelector=${encoded}`, "selector", MARKUP],
+    [`#/tasks?fieldSelector=${encoded}`, "×", SHOWN_NAME],
     [`#/tasks?namespace=${encoded}`, "No Tasks", SHOWN_NAME],
     [`#/agents/${encoded}`, "not found", SHOWN_NAME],
   ]) {
@@ -77,7 +77,18 @@ adminTest("in names, annotations, logs, events, reasons and YAML", async (page) 
   }
 });
 
-adminTest("in a Secret, a dialog, and what is typed into one", async (page) => {
+adminTest("in a label, a Secret, a dialog, and what is typed into one", async (page) => {
+  // The server refuses such a label, and quotes it.
+  const labelled = {
+    apiVersion: "v1",
+    kind: "ConfigMap",
+    metadata: { name: "labelled", labels: { a: TEXT } },
+  };
+  await link(page, "Apply a file").click();
+  await page.getByLabel("Manifests").fill(JSON.stringify(labelled));
+  await button(page, "Dry run").click();
+  await showsAsText(page, MARKUP);
+
   await open(page, "#/secrets/default/odd", "Data");
   assert.doesNotMatch(await page.getByRole("main").innerText(), /onerror/);
   await button(page, "Show values").click();
