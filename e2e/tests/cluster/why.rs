@@ -14,10 +14,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 const POOL: &str = "/apis/stoa.dev/v1/resourcepools/b";
 
-/// The user `ann` may get the task `b-1`, the pool `b` and her namespace, and list agents.
+/// The user `ann` may get the task `b-1`, pools and namespaces, and list agents.
 const MANIFESTS: &str = "
 {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: ann}, rules: [
-  {apiGroups: [stoa.dev, ''], resources: [tasks, resourcepools, namespaces], resourceNames: [b-1, b, default], verbs: [get]},
+  {apiGroups: [stoa.dev], resources: [tasks], resourceNames: [b-1], verbs: [get]},
+  {apiGroups: [stoa.dev, ''], resources: [resourcepools, namespaces], verbs: [get]},
   {apiGroups: [stoa.dev], resources: [agents], verbs: [list]}]}
 ---
 {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRoleBinding, metadata: {name: ann},

@@ -66,7 +66,12 @@ export function whyPanel({ path }, signal) {
 }
 
 /** @param {Why} why */
-function explanation({ summary, lines, references }) {
+function explanation(why) {
+  const { references } = why;
+  // A summary that is only KIND/NAME would repeat the page's title.
+  const [summary = "", ...lines] = why.summary.includes(" ")
+    ? [why.summary, ...why.lines]
+    : why.lines;
   const items = lines.map((line) => {
     const content = line.trimStart();
     const style = { "--depth": (line.length - content.length) / 2 };

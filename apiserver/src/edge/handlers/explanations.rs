@@ -117,9 +117,12 @@ pub(crate) async fn handle(
     let routes = context.explanations.as_ref();
     let routes = routes.ok_or_else(StatusError::no_such_resource)?;
     let request = parse(context, &info, uri)?;
-    let limiter = match request {
-        ExplanationRequest::Why { .. } => &routes.why,
-        ExplanationRequest::WhatIf { .. } => &routes.what_if,
+    let (limiter, advice) = match request {
+        ExplanationRequest::Why { .. } => (&routes.why, "try again"),
+        ExplanationRequest::WhatIf { .. } => (
+            &routes.what_if,
+            "run `stoa simulate --weight` on your own host instead",
+        ),
     };
     let permit = limiter.acquire(&info.user.name).await?;
     let client = InProcessClient::client(ApiHandler::new(Arc::clone(context)), info.user);
@@ -136,7 +139,9 @@ pub(crate) async fn handle(
         .await
         .map_err(|_elapsed| {
             let seconds = TIMEOUT.as_secs();
-            StatusError::timeout(format!("the explanation took longer than {seconds} s"))
+            StatusError::timeout(format!(
+                "the explanation took longer than {seconds} s; {advice}"
+            ))
         })?;
     match outcome.map_err(StatusError::internal)? {
         Some(Ok(body)) => Ok(response::value(200, &body)),

@@ -165,8 +165,8 @@ impl AllocatorSnapshot {
     pub fn add(&mut self, mut object: Value) -> Result<usize, ReplayError> {
         let resource = Self::resource_types().find(|one| object["kind"] == *one.kind);
         let resource = resource.ok_or_else(|| ReplayError::Rejected {
-            what: format!("{} {}", object["kind"], object["metadata"]["name"]),
-            why: "the allocator does not read this kind".to_owned(),
+            what: format!("the kind {}", object["kind"]),
+            why: "the allocator does not read it; leave it out".to_owned(),
         })?;
         let unused: &[_] = match resource.kind.as_str() {
             // Placement would wait for the agent's heartbeat.
@@ -238,9 +238,9 @@ impl AllocatorSnapshot {
                 json!({ "spec": { "weight": weight } }),
             );
             let patched = driver.server.patch("resourcepools", &key, &patch);
-            patched.map_err(|rejection| ReplayError::Rejected {
+            patched.map_err(|_not_found| ReplayError::Rejected {
                 what: format!("ResourcePool {pool}"),
-                why: rejection.message,
+                why: "it is not among the objects".to_owned(),
             })?;
             driver.deliver_events();
         }
