@@ -18,7 +18,7 @@ use std::process::ExitCode;
 /// A server allocates and frees many small objects on many threads
 /// (docs/decisions/013-allocator.md).
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: usage_history::LazyZeroing = usage_history::LazyZeroing;
 
 mod args;
 mod build_info;

@@ -13,7 +13,7 @@ use harness::{TestResult, host};
 
 /// The allocator with which the store is benchmarked (docs/decisions/013-allocator.md).
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: usage_history::LazyZeroing = usage_history::LazyZeroing;
 
 /// Benchmarks and fault tests against real clusters of the `stoa` binary next to this program.
 #[derive(Debug, Parser)]

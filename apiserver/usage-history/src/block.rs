@@ -9,9 +9,11 @@ use std::{array, iter};
 use crate::sample::UsageSample;
 
 const MIB: f64 = 1_048_576.0;
+const MIB_MS: f64 = MIB / 1e3;
 
-/// What 1 means in each of [`UsageSample::columns`]. Sums of stored values are exact.
-const UNITS: [f64; UsageSample::COLUMNS] = [1e-3, MIB, 1e-3, 1e-3, 1e-3, MIB, 1e-3, MIB];
+/// What 1 means in each of [`UsageSample::columns`]. Allocations rarely change, so they can be
+/// exact for a single millisecond at no cost.
+const UNITS: [f64; UsageSample::COLUMNS] = [1e-3, MIB, 1e-3, 1e-3, 1e-6, MIB_MS, 1e-3, MIB_MS];
 
 /// The previous row, which the next one is relative to.
 #[derive(Clone, Copy, Debug, Default)]

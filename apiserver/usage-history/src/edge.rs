@@ -1,5 +1,6 @@
 //! The files of the history.
 
+pub(crate) mod allocator;
 mod database;
 mod directory;
 pub(crate) mod history;

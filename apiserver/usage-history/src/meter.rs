@@ -11,6 +11,9 @@ use std::mem;
 use crate::sample::{UsageQuantities, UsageSample};
 use crate::subject::{UsageKind, UsageSubject};
 
+/// The shortest part of a backlog that is left for the next interval.
+const REMAINDER_S_MIN: f64 = 1.0;
+
 /// One run of a task, while it holds resources.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChargedRun {
@@ -253,7 +256,8 @@ impl UsageCounter {
     fn take(&mut self, length_s: f64) -> UsageSample {
         let backlog_s = self.backlog.measured_seconds;
         let due_s = length_s + (backlog_s - self.period_s).max(0.0);
-        if due_s >= backlog_s {
+        // A remainder of a few milliseconds would be lost to rounding.
+        if due_s + REMAINDER_S_MIN > backlog_s {
             return mem::take(&mut self.backlog);
         }
         let taken = self.backlog.scaled(due_s / backlog_s);

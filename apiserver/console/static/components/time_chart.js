@@ -18,7 +18,11 @@ const MARGIN = { top: 10, right: 8, bottom: 24, left: 76 };
 const MINUTE = 60;
 const HOUR = 3600;
 const DAY = 86_400;
-const TIME_STEPS = [10 * MINUTE, 15 * MINUTE, 30 * MINUTE, 3 * HOUR, 6 * HOUR, 12 * HOUR, 5 * DAY];
+const TIME_STEPS = [
+  ...[1, 2, 5, 10, 15, 30].map((minutes) => minutes * MINUTE),
+  ...[1, 3, 6, 12].map((hours) => hours * HOUR),
+  ...[1, 2, 5].map((days) => days * DAY),
+];
 const TIME_LABEL_WIDTH = 64;
 
 /** @type {Record<string, number>} How far each key moves the cursor. */
@@ -175,7 +179,7 @@ function outline(points, { x, y }, shape) {
  * @param {number} base
  */
 function valueTicks(max, base) {
-  const least = Math.max(max || 1, base === 1024 ? 1024 : 0.004) / 4;
+  const least = Math.max(max || 1, base === 1024 ? 4 * 2 ** 20 : 0.004) / 4;
   const magnitude = 10 ** Math.floor(Math.log10(least));
   const step =
     base === 1024

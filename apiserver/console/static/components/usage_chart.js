@@ -18,6 +18,9 @@ const REFRESH_MS = 10_000;
 /** An hour at the finest step, and about one point for every pixel or two. */
 const POINTS = 361;
 
+/** Five minutes at the finest step. */
+const POINTS_MIN = 30;
+
 /** @type {Record<string, string>} */
 const ROUTES = {
   Task: "tasks",
@@ -53,8 +56,8 @@ export function usageCharts(options, signal) {
     update(footer, points && describe(history));
     charts.hidden = !points;
     if (!points) return;
-    cpu.draw({ ...history, used: points.cpuUsed, allocated: points.cpuAllocated });
-    memory.draw({ ...history, used: points.memoryUsed, allocated: points.memoryAllocated });
+    cpu.draw(chartData(history, points.cpuUsed, points.cpuAllocated));
+    memory.draw(chartData(history, points.memoryUsed, points.memoryAllocated));
   };
   /** @param {string} chosen */
   const choose = (chosen) => {
@@ -111,6 +114,23 @@ function currentSeries({ series }, uid) {
     one.points.cpuAllocated.findLastIndex((value) => value !== null);
   const candidates = series.filter((one) => !uid || one.uid === uid);
   return candidates.sort((one, other) => end(other) - end(one))[0];
+}
+
+/**
+ * Leaves out the time before the first sample, so that a young object fills its chart.
+ * @param {UsageHistory} history
+ * @param {(number | null)[]} used
+ * @param {(number | null)[]} allocated
+ */
+function chartData({ since, step }, used, allocated) {
+  const first = allocated.findIndex((value) => value !== null);
+  const start = Math.max(0, Math.min(first, allocated.length - POINTS_MIN));
+  return {
+    since: since + start * step,
+    step,
+    used: used.slice(start),
+    allocated: allocated.slice(start),
+  };
 }
 
 /** @param {UsageHistory} history */

@@ -18,8 +18,8 @@ use crate::query::{self, QuerySteps, UsageHistory, UsageQuery};
 use crate::sample::UsageInterval;
 use crate::subject::{UsageKind, UsageScope};
 
-/// The size limit divided by the bytes of keys and values that are kept. sled's files are up to three
-/// times as large as their contents, and during a compaction there are two sets of them.
+/// The size limit divided by the bytes of keys and values that are kept. sled's files are compacted at half
+/// the limit, and a fresh copy is about twice as large as its contents.
 const SPACE_AMPLIFICATION: u64 = 8;
 
 /// The kept bytes divided by the number of series in the head, which then takes a sixth of them.
@@ -45,7 +45,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The default size limit. It holds a month of about 2,000 tasks.
+    /// The default size limit. It holds a month of 1,000 tasks, with some to spare.
     pub const BYTES_DEFAULT: u64 = 1 << 30;
 
     /// The smallest size limit. sled allocates its file in segments of 512 KiB.

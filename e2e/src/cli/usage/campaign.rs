@@ -43,7 +43,10 @@ pub(super) fn write(directory: &Path) -> TestResult<ExitCode> {
     let mut all = query(UsageKind::Pool, START_S + RANGE_S, RANGE_S);
     all.points = 1;
     let found = worker.query(&all)?;
-    let active_s: f64 = found.series.iter().map(|one| one.sum.active_seconds).sum();
+    let active_s = found
+        .series
+        .iter()
+        .fold(0.0, |sum, one| sum + one.sum.active_seconds);
     if found.series.is_empty() && found.warnings.iter().any(|one| one.contains("damaged")) {
         println!("discarded");
         return Ok(ExitCode::SUCCESS);

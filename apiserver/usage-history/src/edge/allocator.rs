@@ -1,0 +1,81 @@
+//! An allocator that keeps sled's empty tables out of resident memory.
+//!
+//! sled allocates 22 MB of histograms that it never uses, and 6 MB of page tables of which it uses a
+//! little. mimalloc zeroes them by writing, which makes them resident.
+#![expect(unsafe_code, reason = "an allocator has no safe form")]
+
+use std::alloc::{GlobalAlloc, Layout};
+
+use mimalloc::MiMalloc;
+use rustix::mm::{Advice, madvise};
+
+/// The size of one histogram. Smaller blocks are not worth a system call.
+const LAZY_BYTES_MIN: usize = 512 << 10;
+
+/// A multiple of the page size on all supported hosts.
+const PAGE_BYTES_MAX: usize = 64 << 10;
+
+/// mimalloc, except that the kernel zeroes large blocks, page by page as they are used.
+#[derive(Debug)]
+pub struct LazyZeroing;
+
+// SAFETY: every block is mimalloc's, with the caller's layout.
+unsafe impl GlobalAlloc for LazyZeroing {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        unsafe { MiMalloc.realloc(block, layout, size) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if layout.size() < LAZY_BYTES_MIN {
+            return unsafe { MiMalloc.alloc_zeroed(layout) };
+        }
+        let block = unsafe { MiMalloc.alloc(layout) };
+        if block.is_null() {
+            return block;
+        }
+        let before = block.addr().wrapping_neg() % PAGE_BYTES_MAX;
+        let after = (layout.size() - before) % PAGE_BYTES_MAX;
+        let whole = layout.size() - before - after;
+        // SAFETY: the three ranges make up the new block. mimalloc's memory is private and anonymous,
+        // so the whole pages read as zeros after MADV_DONTNEED.
+        unsafe {
+            block.write_bytes(0, before);
+            if madvise(block.add(before).cast(), whole, Advice::LinuxDontNeed).is_err() {
+                block.add(before).write_bytes(0, whole);
+            }
+            block.add(before + whole).write_bytes(0, after);
+        }
+        block
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reused_blocks_are_zeroed() {
+        for size in [100, LAZY_BYTES_MIN, LAZY_BYTES_MIN + 12_345].repeat(3) {
+            let layout = Layout::from_size_align(size, 8).unwrap();
+            // SAFETY: the block has this layout, and is freed once.
+            unsafe {
+                let block = LazyZeroing.alloc_zeroed(layout);
+                assert!(std::slice::from_raw_parts(block, size) == vec![0; size]);
+                block.write_bytes(0xff, size);
+                LazyZeroing.dealloc(block, layout);
+            }
+        }
+    }
+}
