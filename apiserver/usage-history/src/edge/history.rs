@@ -18,9 +18,10 @@ use crate::query::{self, QuerySteps, UsageHistory, UsageQuery};
 use crate::sample::UsageInterval;
 use crate::subject::{UsageKind, UsageScope};
 
-/// The size limit divided by the bytes of keys and values that are kept. sled's files are compacted at half
-/// the limit, and a fresh copy is about twice as large as its contents.
-const SPACE_AMPLIFICATION: u64 = 8;
+/// The size limit divided by the bytes of keys and values that are kept. sled's files are compacted
+/// at half the limit. The other half is for the commit that crosses it, and for the copy, which is up
+/// to three times as large as its contents.
+const SPACE_AMPLIFICATION: u64 = 12;
 
 /// The kept bytes divided by the number of series in the head, which then takes a sixth of them.
 const BYTES_PER_SERIES: u64 = 4 << 10;
