@@ -107,7 +107,8 @@ fn copy_sources(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> std::io::R
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (name, from) = (entry.file_name(), entry.path());
-        if name == "target" || name.to_string_lossy().starts_with('.') || !wanted(&from) {
+        let is_generated = name == "target" || name == "node_modules";
+        if is_generated || name.to_string_lossy().starts_with('.') || !wanted(&from) {
             continue;
         }
         let to = to.join(name);

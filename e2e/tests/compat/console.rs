@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use harness::host;
 use harness::prerequisite::Prerequisite;
-use harness::{command, host};
 use libtest_mimic::Trial;
+use tokio::process::Command;
 
 pub(crate) fn trials() -> Vec<Trial> {
     let browser = Prerequisite::browser();
@@ -19,12 +20,16 @@ pub(crate) fn trials() -> Vec<Trial> {
     files.into_iter().map(trial).collect()
 }
 
+/// Each test in the file has its own timeout. On a busy host, their sum can exceed that of
+/// `harness::command`.
 fn run_file(file: &Path) {
     host::run_test(async || {
-        let args = ["--test-reporter=spec", file.to_str().unwrap()];
-        let env = [("STOA_BIN", host::stoa_binary()?)];
-        let root = host::repository_root();
-        let output = command::run("node".as_ref(), &args, &env, &root, "").await?;
-        output.ok().map(drop)
+        let mut node = Command::new("node");
+        node.arg("--test-reporter=spec").arg(file);
+        let output = node.env("STOA_BIN", host::stoa_binary()?).output().await?;
+        let report = [output.stdout, output.stderr].concat();
+        let report = String::from_utf8_lossy(&report);
+        assert!(output.status.success(), "{report}");
+        Ok(())
     });
 }

@@ -157,7 +157,8 @@ fn copy_filtered(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> TestResul
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (name, path, kind) = (entry.file_name(), entry.path(), entry.file_type()?);
-        if name == "target" || name.to_string_lossy().starts_with('.') || !wanted(&path) {
+        let is_generated = name == "target" || name == "node_modules";
+        if is_generated || name.to_string_lossy().starts_with('.') || !wanted(&path) {
             continue;
         }
         if kind.is_dir() {
