@@ -130,6 +130,10 @@ impl UsageRecorder {
     /// Adds an interval. It is on disk on return, except that those without tasks wait for the next
     /// full minute.
     pub(super) fn record(&mut self, interval: &UsageInterval) -> HistoryResult {
+        // Nothing is added before a compaction has ended, however often a crash interrupts it.
+        if self.needs_compaction() {
+            self.compact()?;
+        }
         let (start_s, finest) = (interval.start_s, self.options.tiers[0]);
         let window = |at_s| floor(at_s, finest.window_s);
         // Only a clock that keeps jumping back can fill the journal within one window.
@@ -205,9 +209,6 @@ impl UsageRecorder {
             .into_iter()
             .try_for_each(|id| self.database.remove(id..id + 1))?;
         self.committed = listed;
-        if self.needs_compaction() {
-            self.compact()?;
-        }
         Ok(())
     }
 
