@@ -98,7 +98,7 @@ fn durations_are_not_read_as_quantities() {
         let status = json!({"startTime": "2027-01-01T00:00:00Z", "completionTime": end});
         item(
             name,
-            json!({"kind": "Job", "spec": {"template": {}}, "status": status}),
+            json!({"apiVersion": "batch/v1", "kind": "Job", "spec": {}, "status": status}),
         )
     };
     let jobs = [
