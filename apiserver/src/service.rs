@@ -29,6 +29,7 @@ pub use crate::edge::context::ApiLimits;
 use crate::edge::context::{ApiContext, leader_handler};
 pub use crate::edge::handlers::console::ConsoleOptions;
 use crate::edge::handlers::explanations::ExplanationSource;
+use crate::edge::live;
 use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
 use crate::edge::transport::listener::ApiListener;
@@ -251,6 +252,7 @@ impl Service {
         let cluster_metrics = self.context.metrics.cluster.clone();
         let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
         let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
+        let prefetch = tokio::spawn(live::prefetch::run(Arc::clone(&self.context)));
         usage_history::spawn_collector(&self.context);
         let mut listener = tokio::spawn(self.listener.run(stop.clone()));
         let mut store = tokio::spawn(self.store.run(store_stop.clone()));
@@ -268,6 +270,7 @@ impl Service {
         expiry_events.abort();
         reauthorizer.abort();
         sessions.abort();
+        prefetch.abort();
         cluster_metrics.abort();
         if let Some(audit) = &self.context.audit {
             audit.flush().await;

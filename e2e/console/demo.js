@@ -1,8 +1,8 @@
 // Fills a cluster for screenshots with simulated agents and several teams' tasks. The allocator,
 // and so every share and every reason to wait, is the real one.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { transact } from "./api_client.js";
+import { becomes } from "./fixture.js";
 
 /** @typedef {import("./api_client.js").ApiClient} ApiClient */
 
@@ -49,8 +49,8 @@ export async function fillCluster(cluster) {
   }
   for (const team of TEAMS) await addTeam(api, team);
   for (const name of CORDONED) await cluster.stoa(["cordon", name]);
-  await startBoundTasks(api);
-  while (!(await poolsAreCurrent(api))) await sleep(500);
+  await becomes(() => startBoundTasks(api), true);
+  await becomes(() => poolsAreCurrent(api), true);
 }
 
 /**
@@ -95,24 +95,23 @@ async function addTeam(api, { pool, name, hostClass, count, cpus, gpus }) {
 }
 
 /**
- * Reports the simulated agents' tasks as running, until every other task has a reason to wait.
+ * Reports the simulated agents' tasks as running. Returns true if there was none left, and every
+ * other task has a reason to wait.
  * @param {ApiClient} api
  */
 async function startBoundTasks(api) {
-  for (; ; await sleep(500)) {
-    /** @type {{items: any[]}} */
-    const { items } = await api("GET", `${API}/tasks?fieldSelector=metadata.namespace!=default`);
-    const bound = items.filter(({ status }) => status.state === "Staging");
-    const isSettled = items.every(({ status }) => status.state === "Running" || status.waiting);
-    if (isSettled && bound.length === 0) return;
-    const startedAt = new Date().toISOString().replace("Z", "000Z");
-    const body = { status: { state: "Running", source: "Agent", startedAt } };
-    const reports = bound.map(({ metadata: { namespace, name } }) => ({
-      ...operation("patch", "tasks", namespace, name, body),
-      subresource: "status",
-    }));
-    if (reports.length > 0) await transact(api, reports);
-  }
+  /** @type {{items: any[]}} */
+  const { items } = await api("GET", `${API}/tasks?fieldSelector=metadata.namespace!=default`);
+  const bound = items.filter(({ status }) => status.state === "Staging");
+  const startedAt = new Date().toISOString().replace("Z", "000Z");
+  const body = { status: { state: "Running", source: "Agent", startedAt } };
+  const reports = bound.map(({ metadata: { namespace, name } }) => ({
+    ...operation("patch", "tasks", namespace, name, body),
+    subresource: "status",
+  }));
+  if (reports.length > 0) await transact(api, reports);
+  const isSettled = items.every(({ status }) => status.state === "Running" || status.waiting);
+  return isSettled && bound.length === 0;
 }
 
 /**

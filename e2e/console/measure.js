@@ -46,7 +46,7 @@ console.log(JSON.stringify({ ...summary, pages }));
 async function signIn() {
   const context = await browser.newContext(options);
   const page = await context.newPage();
-  // The server's index must still be cold when the first paint is measured.
+  // Signing in must not do the overview's work in advance.
   await context.route("**/apis/stoa.dev/v1/overview*", (route) => route.abort());
   await context.routeWebSocket(/overview/, (socket) => socket.close());
   await page.goto(flags.link);

@@ -5,10 +5,8 @@ import { findType } from "./cluster/discovery.js";
 import { h, visible } from "./dom.js";
 import { FOREVER, restartable } from "./lifetime.js";
 import { loginPage } from "./login.js";
-import { applyPage } from "./pages/apply.js";
 import { kindsPage } from "./pages/kinds.js";
 import { listPage } from "./pages/list.js";
-import { objectPage } from "./pages/object.js";
 import { overviewPage } from "./pages/overview.js";
 import { currentRoute, replaceParams } from "./router.js";
 import { frame } from "./shell/frame.js";
@@ -17,6 +15,13 @@ import { button, emptyState, errorState, refreshAges } from "./widgets.js";
 
 /** @typedef {import("./api.js").SelfNamespaces} SelfNamespaces */
 
+/** These pages are half of all files, so they load when the first page has had time to appear. */
+const LATER_PAGES = {
+  apply: () => import("./pages/apply.js"),
+  object: () => import("./pages/object.js"),
+};
+const LATER_PAGES_DELAY_MS = 1500;
+
 const nextSession = restartable(FOREVER);
 
 applyTheme();
@@ -24,6 +29,9 @@ setInterval(refreshAges, 1000);
 onSessionChange(start, FOREVER);
 addEventListener("hashchange", () => currentRoute().segments[0] === "login" && start());
 start();
+// A failure is reported when the page is opened.
+const loadLaterPages = () => Promise.allSettled(Object.values(LATER_PAGES).map((load) => load()));
+setTimeout(loadLaterPages, LATER_PAGES_DELAY_MS);
 
 /** Shows the sign-in page or the console, depending on the session. */
 async function start() {
@@ -68,7 +76,11 @@ function run(user, access, signal) {
     shown = page;
     const pageSignal = nextPage();
     const built = await buildPage({ segments, namespace, access }, pageSignal).catch((error) =>
-      failedPage(errorState(error), button("Try again", start)),
+      // A browser does not request a module again that has failed to load.
+      failedPage(
+        errorState(error),
+        button("Try again", () => location.reload()),
+      ),
     );
     if (pageSignal.aborted) return;
     if (built.isScoped && namespace) replaceParams({ namespace });
@@ -97,7 +109,11 @@ async function buildPage({ segments: [first = "", ...names], namespace, access }
   });
   if (first === "") return scoped(overviewPage({ namespace }, signal));
   if (first === "kinds") return scoped(await kindsPage({ namespace }));
-  if (first === "apply") return scoped(applyPage({ namespace }, signal));
+  if (first === "apply") {
+    const { applyPage } = await LATER_PAGES.apply();
+    signal.throwIfAborted();
+    return scoped(applyPage({ namespace }, signal));
+  }
   const type = await findType(first);
   signal.throwIfAborted();
   const name = names.at(-1);
@@ -109,6 +125,8 @@ async function buildPage({ segments: [first = "", ...names], namespace, access }
     const element = listPage({ type, namespace }, signal);
     return { element, section: type.id, isScoped: type.namespaced };
   }
+  const { objectPage } = await LATER_PAGES.object();
+  signal.throwIfAborted();
   const own = (type.namespaced && names[0]) || "";
   const scope = access.allNamespaces ? "" : namespace;
   return { element: objectPage({ type, namespace: own, name, scope }, signal), section: type.id };

@@ -3,6 +3,7 @@
 
 mod index_cache;
 mod key_feed;
+pub(crate) mod prefetch;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use crate::fair::FairQueueLimits;
 use crate::overview::agents::AgentIndex;
 use crate::overview::pools::PoolIndex;
 use crate::overview::tasks::TaskSums;
+use crate::view::ViewQuery;
 use crate::view::index::ViewIndex;
 pub(crate) use index_cache::{IndexCache, SharedIndex, served_items};
 pub(crate) use key_feed::KeyFeed;
@@ -48,7 +50,7 @@ const THREADS_MAX: usize = 4;
 /// What all views and overviews of a server share.
 #[derive(Debug)]
 pub(crate) struct LiveState {
-    pub(crate) views: IndexCache<ViewIndex>,
+    views: IndexCache<ViewIndex>,
     pub(crate) tasks: IndexCache<TaskSums>,
     pub(crate) agents: IndexCache<AgentIndex>,
     pub(crate) pools: IndexCache<PoolIndex>,
@@ -83,6 +85,18 @@ impl Default for LiveState {
 }
 
 impl LiveState {
+    /// Returns the index of a view.
+    pub(crate) fn open_view(
+        &self,
+        resource: &Arc<ResourceDescriptor>,
+        namespace: Option<&str>,
+        query: &ViewQuery,
+    ) -> Arc<SharedIndex<ViewIndex>> {
+        let empty = || ViewIndex::new(Arc::clone(resource), query.clone());
+        self.views
+            .open((resource, namespace), &format!("{query:?}"), empty)
+    }
+
     /// Runs a short piece of work on a blocking thread. Pieces run in the order of their arrival, so
     /// a large index that is being built delays others by one batch at most.
     ///

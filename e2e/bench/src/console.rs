@@ -102,7 +102,7 @@ impl FilledCluster {
         Ok(link.to_owned())
     }
 
-    /// Measures the browser. Call it first: the server then has no index yet.
+    /// Measures the browser. Call it first: the server has no index until the link is created.
     ///
     /// # Errors
     /// Fails if the script does.
@@ -172,10 +172,7 @@ impl FilledCluster {
         // The browser has read the overview, and the tasks of all namespaces.
         let tasks = "/apis/stoa.dev/v1/namespaces/default/tasks?view=true";
         for (name, path) in [
-            (
-                "overview, no index unless a browser ran",
-                OVERVIEW.to_owned(),
-            ),
+            ("overview, no index with --no-browser", OVERVIEW.to_owned()),
             ("overview", OVERVIEW.to_owned()),
             ("tasks, no index", tasks.to_owned()),
             ("tasks", tasks.to_owned()),

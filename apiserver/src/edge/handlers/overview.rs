@@ -150,7 +150,7 @@ impl<I: ObjectIndex + Default> WatchedIndex<I> {
         let resource = context.engine.registry().by_plural(GROUP, plural)?;
         Some(Self {
             feed: KeyFeed::new(&context.hub, &resource, namespace),
-            index: cache.open((&resource, namespace), "", I::default),
+            index: cache.open_default(&resource, namespace),
         })
     }
 

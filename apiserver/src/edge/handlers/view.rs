@@ -53,19 +53,17 @@ pub(super) async fn handle(
     let at = read::read_revision(&info.params)?;
     let scope = ReadScope::new(&resource, info.grant.attributes());
     let namespace = info.path.namespace.clone();
-    let open = || {
-        let (list, query) = ((&resource, namespace.as_deref()), &wanted.query);
-        let empty = || ViewIndex::new(Arc::clone(&resource), query.clone());
-        ViewSource {
-            context: Arc::clone(context),
-            feed: KeyFeed::new(&context.hub, &resource, namespace.as_deref()),
-            index: context.live.views.open(list, &format!("{query:?}"), empty),
-            wanted: Arc::clone(&wanted),
-            scope,
-            first_read: Some(at),
-            sent: None,
-            refreshed: Instant::now(),
-        }
+    let open = || ViewSource {
+        context: Arc::clone(context),
+        feed: KeyFeed::new(&context.hub, &resource, namespace.as_deref()),
+        index: context
+            .live
+            .open_view(&resource, namespace.as_deref(), &wanted.query),
+        wanted: Arc::clone(&wanted),
+        scope,
+        first_read: Some(at),
+        sent: None,
+        refreshed: Instant::now(),
     };
     live::respond(context, (info, request), Vec::new(), open).await
 }

@@ -62,8 +62,20 @@ impl<I> Default for IndexCache<I> {
 }
 
 impl<I: ObjectIndex> IndexCache<I> {
+    /// Returns the index of a list, for a type that has only one for each.
+    pub(crate) fn open_default(
+        &self,
+        resource: &Arc<ResourceDescriptor>,
+        namespace: Option<&str>,
+    ) -> Arc<SharedIndex<I>>
+    where
+        I: Default,
+    {
+        self.open((resource, namespace), "", I::default)
+    }
+
     /// Returns the index of a list. `variant` distinguishes the indexes of the same list.
-    pub(crate) fn open(
+    pub(super) fn open(
         &self,
         (resource, namespace): (&Arc<ResourceDescriptor>, Option<&str>),
         variant: &str,

@@ -49,7 +49,7 @@ unsafe impl GlobalAlloc for LazyZeroing {
         let after = (layout.size() - before) % PAGE_BYTES_MAX;
         let whole = layout.size() - before - after;
         // SAFETY: the three ranges make up the new block. mimalloc's memory is private and anonymous,
-        // so the whole pages read as zeros after MADV_DONTNEED.
+        // so the whole pages read as zeros after MADV_DONTNEED. It fails for locked memory.
         unsafe {
             block.write_bytes(0, before);
             if madvise(block.add(before).cast(), whole, Advice::LinuxDontNeed).is_err() {

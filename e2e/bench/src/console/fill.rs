@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use harness::{TestError, TestResult, connect, objects};
+use harness::{TestError, TestResult, connect, error, objects, wait};
 use kube::Client;
 use serde_json::json;
 
@@ -14,6 +14,9 @@ use crate::mesos_api::operation;
 const BATCH: usize = 500;
 
 const BINDING_TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// The writes a second of a cluster that counts as idle.
+const IDLE_WRITES_MAX: u64 = 10;
 
 /// One task in this many is larger than any agent.
 const WAITING_ONE_IN: usize = 50;
@@ -26,7 +29,7 @@ const FRAMEWORKS: [(&str, &str, usize); 4] = [
     ("train", "research", 8),
 ];
 
-/// Returns once all tasks that fit are bound.
+/// Returns once all tasks that fit are bound, and the writes that follow from that have ended.
 pub(super) async fn fill(
     client: &Client,
     agents: usize,
@@ -73,7 +76,26 @@ pub(super) async fn fill(
     write_all(client, (0..tasks).step_by(BATCH).map(batch).collect()).await?;
     let fitting = tasks - tasks / WAITING_ONE_IN;
     simulated.wait_all_bound(fitting, BINDING_TIMEOUT).await?;
+    wait_until_idle(client).await?;
     Ok(simulated)
+}
+
+async fn wait_until_idle(client: &Client) -> TestResult<()> {
+    let revision = async || {
+        let list = connect::get_json(client, "/api/v1/namespaces").await?;
+        let version = list["metadata"]["resourceVersion"].as_str();
+        let parsed = version.and_then(|version| version.parse::<u64>().ok());
+        parsed.ok_or_else(|| TestError::new(format!("no resourceVersion in {list}")))
+    };
+    wait::until("the writes to end", BINDING_TIMEOUT, async || {
+        let before = revision().await?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let writes = revision().await? - before;
+        error::ensure(writes <= IDLE_WRITES_MAX, || {
+            format!("{writes} writes a second")
+        })
+    })
+    .await
 }
 
 /// Returns the token of a new service account that may do everything.

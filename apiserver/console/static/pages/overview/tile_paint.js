@@ -65,8 +65,8 @@ export function paintTile(context, cell, agent, resource, colours) {
  * @returns {Rect}
  */
 export function tileIn({ x, y, width, height }) {
-  const snap = (/** @type {number} */ length) =>
-    Math.round(length * devicePixelRatio) / devicePixelRatio;
+  const ratio = devicePixelRatio;
+  const snap = (/** @type {number} */ length) => Math.round(length * ratio) / ratio;
   const gap = width < 3 ? 0 : Math.min(8, Math.ceil(width / 14));
   const [left, top] = [snap(x), snap(y)];
   const [right, bottom] = [snap(x + width) - gap, snap(y + height) - gap];

@@ -1,0 +1,54 @@
+//! Keeps the indexes of the console's first pages current while the cluster has a console session or
+//! a link to one. Building them takes over a second with 100,000 tasks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use manifests::kinds::GROUP;
+use objects::params::Params;
+use objects::status::StatusError;
+
+use super::SharedIndex;
+use crate::authn::session::SessionStage;
+use crate::edge::context::ApiContext;
+use crate::object_index::{ChangedKeys, ObjectIndex};
+use crate::view::ViewRequest;
+
+/// Shorter than the time that a browser needs to open a link.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs forever.
+pub(crate) async fn run(context: Arc<ApiContext>) {
+    let exists = |stage: SessionStage| {
+        let view = context.store().view();
+        view.keys(stage.prefix().as_bytes()).next().is_some()
+    };
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if (exists(SessionStage::Session) || exists(SessionStage::Link))
+            && let Err(failure) = update_indexes(&context).await
+        {
+            tracing::debug!(%failure, "cannot update the console's indexes; will retry");
+        }
+    }
+}
+
+async fn update_indexes(context: &ApiContext) -> Result<(), StatusError> {
+    let resource = |plural| {
+        let found = context.engine.registry().by_plural(GROUP, plural);
+        found.ok_or_else(StatusError::no_such_resource)
+    };
+    let (live, tasks, agents) = (&context.live, resource("tasks")?, resource("agents")?);
+    update(context, live.agents.open_default(&agents, None)).await?;
+    update(context, live.tasks.open_default(&tasks, None)).await?;
+    let all = ViewRequest::parse(&Params::default(), &tasks)?.query;
+    update(context, live.open_view(&tasks, None, &all)).await
+}
+
+async fn update<I: ObjectIndex>(
+    context: &ApiContext,
+    index: Arc<SharedIndex<I>>,
+) -> Result<(), StatusError> {
+    let changed = Some(ChangedKeys::Unknown);
+    index.read(context, changed, |_, _| ()).await
+}
