@@ -3,7 +3,7 @@
 import { ApiError, failure, get, KEY_NAME, noResponse, request, setKey } from "./api/request.js";
 import { retry } from "./api/stream.js";
 
-export { ApiError, get, onSessionChange, request } from "./api/request.js";
+export { ApiError, get, onSessionChange, request, sessionEnd } from "./api/request.js";
 export { onConnection, stream, streamText } from "./api/stream.js";
 
 /**

@@ -29,7 +29,16 @@ export function visible(value) {
  * @param {unknown} value
  */
 export function text(value) {
-  return h("bdi", null, String(value ?? ""));
+  return h("bdi", null, asString(value));
+}
+
+/**
+ * Marks an integer above 2^53, which `JSON.parse` may have rounded.
+ * @param {unknown} value
+ */
+export function asString(value) {
+  const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value);
+  return isRounded ? `about ${value}` : String(value ?? "");
 }
 
 /**

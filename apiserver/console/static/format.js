@@ -107,6 +107,7 @@ export function age(timestamp, now = Date.now()) {
 export function dateTime(timestamp) {
   return new Date(timestamp).toLocaleString(undefined, {
     dateStyle: "medium",
-    timeStyle: "medium",
+    timeStyle: "long",
+    hourCycle: "h23",
   });
 }

@@ -1,6 +1,6 @@
 // The sign-in page: redeems the code of a link, or takes a pasted token.
 
-import { session, signIn } from "./api.js";
+import { session, sessionEnd, signIn } from "./api.js";
 import { h, update } from "./dom.js";
 import { currentRoute } from "./router.js";
 import { errorState } from "./widgets.js";
@@ -21,7 +21,8 @@ export function loginPage({ onSignedIn }, signal) {
   const code = isLoginRoute ? params.code : undefined;
   // The code must not stay in the address bar, or come back with the Back button.
   if (isLoginRoute) history.replaceState(null, "", "#/");
-  const problem = h("div", null, refusal !== null && errorState(refusal));
+  const reason = refusal ?? sessionEnd;
+  const problem = h("div", null, reason !== null && errorState(reason));
   const token = h("input", { id: "token", type: "password", autocomplete: "off", required: true });
 
   /** @param {Parameters<typeof signIn>[0]} credential */
@@ -45,7 +46,7 @@ export function loginPage({ onSignedIn }, signal) {
 
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    return attempt({ token: token.value.trim() });
+    return attempt({ token: token.value.trim().replace(/^bearer +/i, "") });
   };
   const page = h(
     "div",

@@ -10,7 +10,7 @@ import { age, dateTime } from "./format.js";
 const TONES = [
   [
     "bad",
-    /Fail|Error|BackOff|Lost|Dropped|Unreachable|NotReady|OOM|Exceeded|^Err|Invalid|Gone|Evicted/,
+    /Fail|Error|BackOff|Lost|Dropped|Unreachable|NotReady|OOM|Exceeded|\bErr|Invalid|Gone|Evicted/,
   ],
   [
     "warn",

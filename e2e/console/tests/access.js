@@ -45,6 +45,7 @@ adminTest("revoking a session signs an idle page out", async (page) => {
   const key = await page.evaluate(() => localStorage.getItem("stoa-session-key") ?? "");
   await cluster.stoa(["auth", "revoke", "--session", key.split(".")[0]]);
   await heading(page, "Sign in to Stoa").waitFor();
+  await shows(page.getByRole("alert"), "session has ended");
 });
 
 adminTest("a page has more streams than HTTP/1.1 has connections", async (page) => {
@@ -108,6 +109,17 @@ pageTest("a tenant sees its own namespace only", async (page) => {
   }
   await open(page, "#/?namespace=default", "Not shown");
   await shows(region(page, "Waiting tasks"), /Not shown: .*cannot/);
+});
+
+adminTest("a user who may list but not watch gets a list that is not live", async (page) => {
+  const apiVersion = "rbac.authorization.k8s.io/v1";
+  const rules = [{ apiGroups: ["stoa.dev"], resources: ["tasks"], verbs: ["list"] }];
+  await cluster.apply({ apiVersion, kind: "ClusterRole", metadata: { name: "lister" }, rules });
+  await open(page, "#/clusterroles/lister", "resources: [tasks], verbs: [list]");
+  const token = await cluster.newToken("lister", "lister");
+  await signInWithToken(page, `${cluster.url}#/login`, `Bearer ${token}`);
+  await heading(page, "Overview").waitFor();
+  await open(page, "#/tasks", /This list is not live: .*cannot watch.*internal/);
 });
 
 adminTest("another site's page can neither read, write nor frame the console", async (page) => {

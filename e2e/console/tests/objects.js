@@ -125,15 +125,84 @@ adminTest(
 adminTest(
   "a long log is cut, its escape sequences are dropped, and attempts can be chosen",
   async (page) => {
-    const script = String.raw`seq 5000; printf '\033[31mattempt %s\033[0m\r\n' $STOA_ATTEMPT; [ $STOA_ATTEMPT = 1 ]`;
+    const script = String.raw`seq 5000; printf '\033[31m50%%\rattempt %s\033(B\033[m\r\n' $STOA_ATTEMPT; [ $STOA_ATTEMPT = 1 ]`;
     await cluster.apply(...FRAMEWORK, task("noisy", script, { restartPolicy: "OnFailure" }));
     await open(page, "#/tasks/default/noisy?tab=logs", "Stream");
     const log = page.getByRole("log");
-    await shows(log, /^3002.*5000attempt 1$/);
+    await shows(log, /^3003.*500050%attempt 1$/);
     await page.getByRole("combobox", { name: "Attempt" }).selectOption("0");
-    await shows(log, /5000attempt 0$/);
+    await shows(log, /50%attempt 0$/);
   },
 );
+
+adminTest(
+  "a Pod's log is that of its default container, or of a failing init container",
+  async (page) => {
+    /** @type {(name: string, end?: string) => object} */
+    const container = (name, end = "exec sleep 600") => ({
+      name,
+      command: ["/bin/sh", "-c", `echo from ${name}; ${end}`],
+    });
+    const annotations = { "kubectl.kubernetes.io/default-container": "second" };
+    /** @type {(name: string, initContainers: object[]) => object} */
+    const pod = (name, initContainers) => ({
+      apiVersion: "v1",
+      kind: "Pod",
+      metadata: { name, annotations },
+      spec: {
+        runtimeClassName: "process",
+        initContainers,
+        containers: [container("first"), container("second")],
+      },
+    });
+    await cluster.apply(pod("sound", []), pod("blocked", [container("setup", "exit 1")]));
+    await open(page, "#/pods/default/sound?tab=logs", "from second");
+    await open(page, "#/pods/default/blocked?tab=logs", "from setup");
+    await shows(page.getByRole("main"), /Init:CrashLoopBackOff.*setup \(init\)/);
+
+    await open(page, "#/agents/a1", "Conditions");
+    await button(page, "Drain").click();
+    await shows(page.getByRole("dialog"), "replace these Pods: default/blocked, default/sound");
+  },
+);
+
+adminTest("an integer that JavaScript rounds is not shown as exact", async (page) => {
+  const job = `{apiVersion: batch/v1, kind: Job, metadata: {name: long}, spec: {
+    activeDeadlineSeconds: 9007199254740993, suspend: true,
+    template: {spec: {restartPolicy: Never, containers: [{name: main, image: none}]}}}}`;
+  await cluster.stoa(["apply", "-f", "-"], `# YAML\n${job}`);
+  await open(page, "#/jobs/default/long", "about 9007199254740992");
+});
+
+adminTest("the URL of a custom resource names its group", async (page) => {
+  const schema = {
+    openAPIV3Schema: { type: "object", "x-kubernetes-preserve-unknown-fields": true },
+  };
+  const define = async (/** @type {string} */ group) => {
+    const names = { plural: "widgets", kind: "Widget" };
+    const versions = [{ name: "v1", served: true, storage: true, schema }];
+    await cluster.apply(
+      {
+        apiVersion: "apiextensions.k8s.io/v1",
+        kind: "CustomResourceDefinition",
+        metadata: { name: `widgets.${group}` },
+        spec: { group, names, versions, scope: "Cluster" },
+      },
+      {
+        apiVersion: `${group}/v1`,
+        kind: "Widget",
+        metadata: { name: "w" },
+        spec: { of: { group } },
+      },
+    );
+  };
+  await define("b.example.com");
+  await open(page, "#/widgets", "Widgets (b.example.com)");
+  await link(page, "w").click();
+  await define("a.example.com");
+  await page.reload();
+  await shows(region(page, "Details"), "group: b.example.com");
+});
 
 adminTest("a Secret's values are not in its YAML until they are requested", async (page) => {
   const stringData = { password: "hunter2" };

@@ -24,6 +24,9 @@ export const KEY_NAME = "stoa-session-key";
 
 const events = new EventTarget();
 
+/** Why the server has ended this tab's last session. @type {ApiError | null} */
+export let sessionEnd = null;
+
 /** A failed request. Its `code` is 0 if the server did not respond. */
 export class ApiError extends Error {
   /** @param {Status} status */
@@ -82,8 +85,12 @@ export function onSessionChange(listener, signal) {
   });
 }
 
-/** @param {string | null} key */
-export function setKey(key) {
+/**
+ * @param {string | null} key
+ * @param {ApiError | null} [end]
+ */
+export function setKey(key, end = null) {
+  sessionEnd = end;
   if (key === null) localStorage.removeItem(KEY_NAME);
   else localStorage.setItem(KEY_NAME, key);
   events.dispatchEvent(new Event("session"));
@@ -98,9 +105,10 @@ export async function send(signal, start) {
   const key = localStorage.getItem(KEY_NAME);
   const response = await start(key ?? "").catch(() => noResponse(signal));
   if (response.ok) return response;
+  const error = await failure(response);
   // Another tab may have signed in since the request was sent.
-  if (response.status === 401 && key && key === localStorage.getItem(KEY_NAME)) setKey(null);
-  throw await failure(response);
+  if (error.code === 401 && key && key === localStorage.getItem(KEY_NAME)) setKey(null, error);
+  throw error;
 }
 
 /** @param {Response} response */

@@ -17,14 +17,15 @@ import { request } from "../api.js";
 
 const AGGREGATED = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/** Core types come first, then Stoa's, and in each group the preferred version. */
+/** Core types come first, then Stoa's, then the other built-in ones; in each group, the preferred version. */
 let known = /** @type {ResourceType[]} */ ([]);
 
 /** Reads the types from the server again. */
 export async function discover() {
   const read = (/** @type {string} */ path) => request("GET", path, { accept: AGGREGATED });
   const groups = (await Promise.all([read("/api"), read("/apis")])).flatMap((list) => list.items);
-  const rank = (/** @type {ResourceType} */ { group }) => ["stoa.dev", ""].indexOf(group);
+  const rank = (/** @type {ResourceType} */ type) =>
+    isCustom(type) ? -2 : ["stoa.dev", ""].indexOf(type.group);
   known = groups.flatMap(typesOfGroup).sort((a, b) => rank(b) - rank(a));
   return known;
 }
@@ -45,13 +46,20 @@ export function typeOf({ apiVersion, kind }) {
 }
 
 /**
- * The shortest name by which {@link findType} finds this type.
+ * Returns true unless the type's group is one of Kubernetes' or Stoa's.
+ * @param {ResourceType} type
+ */
+export function isCustom({ group }) {
+  return !/^[^.]*$|^stoa\.dev$|\.k8s\.io$/.test(group);
+}
+
+/**
+ * The shortest name by which {@link findType} finds this type, also when more types are defined.
  * @param {ResourceType} type
  */
 export function shortName(type) {
-  return known.find(({ names }) => names.includes(type.plural))?.id === type.id
-    ? type.plural
-    : type.id;
+  const isFirst = known.find(({ names }) => names.includes(type.plural))?.id === type.id;
+  return isFirst && !isCustom(type) ? type.plural : type.id;
 }
 
 /**

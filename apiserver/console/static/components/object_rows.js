@@ -1,7 +1,7 @@
 // The heading and the rows of a view's page.
 
 import { shortName } from "../cluster/discovery.js";
-import { h, text } from "../dom.js";
+import { asString, h, text } from "../dom.js";
 import { percent } from "../format.js";
 import { icon } from "../icons.js";
 import { linkWith, objectLink } from "../router.js";
@@ -114,7 +114,7 @@ function nameCell(type, { object: { metadata } }) {
  * @param {number} at
  */
 function cell(type, column, { cells, object: { metadata } }, at) {
-  const value = String(cells[at] ?? "");
+  const value = asString(cells[at]);
   const isUnset =
     value === "" || value === "<none>" || (column.name === "Cordoned" && value === "false");
   if (isUnset) return h("span", { class: "muted" }, "–");

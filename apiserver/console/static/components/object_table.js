@@ -1,6 +1,6 @@
 // A live table of objects. The server filters, sorts and pages it, as the URL's parameters say.
 
-import { stream } from "../api.js";
+import { get, stream } from "../api.js";
 import { pathOf } from "../cluster/discovery.js";
 import { h, text, update } from "../dom.js";
 import { number } from "../format.js";
@@ -15,7 +15,7 @@ import {
   replaceParams,
 } from "../router.js";
 import { pluralTitle } from "../shell/navigation.js";
-import { button, checkbox, emptyState, errorState, loading, select } from "../widgets.js";
+import { button, checkbox, emptyState, errorState, loading, notice, select } from "../widgets.js";
 import { objectRows } from "./object_rows.js";
 
 /** @typedef {import("../types/views.js").ViewPage} ViewPage */
@@ -44,6 +44,7 @@ export function objectTable(options, signal) {
   const { type, namespace, only = {} } = options;
   const nextWatch = restartable(signal);
   const filters = h("div", { class: "row filters" });
+  const warning = h("div");
   const content = h("div", { tabindex: -1 }, loading());
   const watch = () => {
     const { params } = currentRoute();
@@ -52,7 +53,6 @@ export function objectTable(options, signal) {
       [only[name], params[name]].filter(Boolean).join(",");
     const view = query({
       view: "true",
-      watch: "true",
       sortBy,
       order,
       search: params.search,
@@ -75,9 +75,17 @@ export function objectTable(options, signal) {
       update(content, h("div", { class: "table-scroll", key: "rows" }, table), pager(page));
     };
     update(filters, otherFilters(type, params));
-    stream(pathOf(type, namespace) + view, nextWatch(), show, (error) =>
-      update(content, errorState(error)),
-    );
+    update(warning);
+    const [path, watchSignal] = [pathOf(type, namespace) + view, nextWatch()];
+    const fail = (/** @type {unknown} */ error) =>
+      watchSignal.aborted || update(content, errorState(error));
+    // A user may be allowed to list objects, but not to watch them.
+    const readOnce = (/** @type {import("../api.js").ApiError} */ refusal) =>
+      get(path, watchSignal).then((page) => {
+        show(page);
+        update(warning, notice("warn", "This list is not live: ", text(refusal.message)));
+      }, fail);
+    stream(`${path}&watch=true`, watchSignal, show, readOnce);
   };
 
   const watchSoon = throttled(TYPING_INTERVAL_MS, signal, watch);
@@ -109,6 +117,7 @@ export function objectTable(options, signal) {
     "div",
     { class: "card objects" },
     h("div", { class: "row toolbar" }, search, labels, filters),
+    warning,
     content,
   );
 }

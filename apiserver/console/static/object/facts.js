@@ -1,8 +1,9 @@
 // The fields that the summary of an object shows.
 
+import { isCustom } from "../cluster/discovery.js";
 import { isMap, LAST_APPLIED } from "../cluster/merge.js";
 import { podSelector, ROLLOUT_TYPES } from "../cluster/rollout.js";
-import { h, text } from "../dom.js";
+import { asString, h, text } from "../dom.js";
 import { dateTime, percent, quantity } from "../format.js";
 import { listLink, objectLink, referenceLink } from "../router.js";
 import { since } from "../widgets.js";
@@ -10,6 +11,10 @@ import { since } from "../widgets.js";
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
 /** @typedef {import("../cluster/discovery.js").ResourceType} ResourceType */
 /** @typedef {Record<string, import("../dom.js").Child>} Facts an empty one is not shown */
+
+/** A nested field is cut at this many entries, and each at this many characters. */
+const ENTRIES_MAX = 50;
+const ENTRY_CHARS_MAX = 300;
 
 /** What is worth seeing first, by type. @type {Record<string, (object: ApiObject) => Facts>} */
 const FACTS = {
@@ -137,7 +142,10 @@ export function amounts(resources) {
  * @returns {Facts}
  */
 function otherFacts(type, object) {
-  const { apiVersion: _version, kind: _kind, spec, status, ...rest } = object;
+  const { apiVersion: _version, kind: _kind, metadata: _metadata, spec, status, ...rest } = object;
+  // The other kinds' nested fields are templates and data, which have cards of their own.
+  if (isCustom(type) || type.group.endsWith(".k8s.io"))
+    return { ...allFields(rest), ...scalars(status), ...allFields(spec) };
   if (!ROLLOUT_TYPES.includes(type.id))
     return { ...scalars(rest), ...scalars(status), ...scalars(spec) };
   return {
@@ -148,19 +156,53 @@ function otherFacts(type, object) {
 }
 
 /**
- * The fields that are neither maps nor lists, with `minReadySeconds` as "Min ready seconds".
+ * The fields that are neither maps nor lists.
+ * @param {unknown} fields
+ */
+function scalars(fields) {
+  const entries = Object.entries(isMap(fields) ? fields : {});
+  return allFields(Object.fromEntries(entries.filter(([, value]) => typeof value !== "object")));
+}
+
+/**
+ * All fields, with `minReadySeconds` as "Min ready seconds".
  * @param {unknown} fields
  * @returns {Facts}
  */
-function scalars(fields) {
-  const entries = Object.entries(isMap(fields) ? fields : {}).filter(
-    ([, value]) => typeof value !== "object",
-  );
+function allFields(fields) {
   const words = (/** @type {string} */ key) =>
     key
       .replace(/(?<=[a-z])[A-Z](?=[a-z])/g, (letter) => ` ${letter.toLowerCase()}`)
       .replace(/^./, (letter) => letter.toUpperCase());
-  return Object.fromEntries(entries.map(([key, value]) => [words(key), plain(value)]));
+  const shown = (/** @type {unknown} */ value) =>
+    value && typeof value === "object" ? nested(value) : plain(value ?? "");
+  const entries = Object.entries(isMap(fields) ? fields : {});
+  return Object.fromEntries(entries.map(([key, value]) => [words(key), shown(value)]));
+}
+
+/** @param {object} value a list or a map */
+function nested(value) {
+  const all = entryTexts(value);
+  const cut = (/** @type {string} */ entry) =>
+    entry.length > ENTRY_CHARS_MAX ? `${entry.slice(0, ENTRY_CHARS_MAX)}…` : entry;
+  const more = all.length > ENTRIES_MAX ? [`and ${all.length - ENTRIES_MAX} more in the YAML`] : [];
+  return [...all.slice(0, ENTRIES_MAX).map((entry) => chip(cut(entry))), ...more];
+}
+
+/**
+ * Each entry of a list or a map on one line, much as in YAML's flow style.
+ * @param {object} value
+ * @returns {string[]}
+ */
+function entryTexts(value) {
+  const flow = (/** @type {unknown} */ inner) => {
+    if (!inner || typeof inner !== "object") return asString(inner) || JSON.stringify(inner);
+    const entries = entryTexts(inner).join(", ");
+    return Array.isArray(inner) ? `[${entries}]` : `{${entries}}`;
+  };
+  return Array.isArray(value)
+    ? value.map(flow)
+    : Object.entries(value).map(([key, inner]) => `${key}: ${flow(inner)}`);
 }
 
 /**

@@ -7,9 +7,15 @@ export const LINES_MAX = 2000;
 const LINE_CHARS_MAX = 4000;
 const RENDER_INTERVAL_MS = 100;
 
-/** A terminal's escape sequences: CSI, which includes colours, and OSC, which sets titles and links. */
+/**
+ * A terminal's escape sequences: CSI, which includes colours; OSC, which sets titles and links; and
+ * the short ones, such as the choice of a character set.
+ */
 // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what it matches
-const ESCAPES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)/g;
+const ESCAPES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)|\x1b[ -/]*[0-~]/g;
+
+/** A progress bar ends each state with a carriage return alone. */
+const LINE_END = /\r?\n|\r(?=[^\n])/;
 
 /** @param {AbortSignal} signal */
 export function logView(signal) {
@@ -40,7 +46,9 @@ export function logView(signal) {
     element,
     append(/** @type {string} */ chunk) {
       // One more character than is shown marks a line as cut.
-      const lines = (partial + chunk).split("\n").map((one) => one.slice(0, LINE_CHARS_MAX + 1));
+      const lines = (partial + chunk)
+        .split(LINE_END)
+        .map((one) => one.slice(0, LINE_CHARS_MAX + 1));
       partial = lines.pop() ?? "";
       pending = pending.concat(lines).slice(-LINES_MAX);
       render();

@@ -28,8 +28,9 @@ export function logsTab(live, signal) {
     if (live.isDeleted) return update(state, "It has been deleted.");
     const { params } = currentRoute();
     const containers = containersOf(live.object);
-    const container = containers.find(({ name }) => name === params.container) ?? containers[0];
-    update(toolbar, controls(live.object, containers, params));
+    const chosen = containers.find(({ name }) => name === params.container);
+    const container = chosen ?? defaultContainer(live.object, containers);
+    update(toolbar, controls(live.object, containers, { ...params, container: container?.name }));
     view.element.classList.toggle("wrap", params.wrap !== "false");
     const isFollowed = params.follow !== "false";
     const { stream, attempt, previous, timestamps } = params;
@@ -64,7 +65,7 @@ export function logsTab(live, signal) {
 }
 
 /**
- * The containers, each with its status. The first is the default.
+ * The containers, each with its status.
  * @param {ApiObject} object
  * @returns {any[]}
  */
@@ -81,6 +82,23 @@ function containersOf({ spec, status = {} }) {
     (some) => some ?? [],
   );
   return all.map(({ name }) => statuses.find((one) => one?.name === name) ?? { name });
+}
+
+/**
+ * The init container for which the others wait, or else the one that kubectl would choose.
+ * @param {ApiObject} object
+ * @param {any[]} containers
+ */
+function defaultContainer(object, containers) {
+  const named = object.metadata.annotations?.["kubectl.kubernetes.io/default-container"];
+  const main = containers.find(({ name }) => name === named) ?? containers[0];
+  if (runOf(object, main) !== null) return main;
+  return containers.findLast((one) => isInit(object, one) && runOf(object, one) !== null) ?? main;
+}
+
+/** @type {(object: ApiObject, container: {name: string}) => boolean} */
+function isInit({ spec }, { name }) {
+  return spec.initContainers?.some((/** @type {any} */ one) => one.name === name) ?? false;
 }
 
 /**
@@ -101,7 +119,7 @@ function runOf({ status = {} }, container) {
  * @param {any[]} containers
  * @param {Record<string, string>} params
  */
-function controls({ status }, containers, params) {
+function controls(object, containers, params) {
   /** @type {(label: string, name: string, options: string[][]) => HTMLElement} */
   const choice = (label, name, options) =>
     select(label, options, params[name] ?? options[0]?.[0] ?? "", (value) =>
@@ -112,7 +130,7 @@ function controls({ status }, containers, params) {
     checkbox(label, (params[name] ?? String(usual)) === "true", (isOn) =>
       navigateWith({ [name]: isOn === usual ? null : String(isOn) }),
     );
-  const latest = status?.attempt ?? 0;
+  const latest = object.status?.attempt ?? 0;
   const earlier = Array.from({ length: Math.min(latest, ATTEMPTS_MAX) }, (_, back) => [
     String(latest - 1 - back),
   ]);
@@ -121,7 +139,7 @@ function controls({ status }, containers, params) {
       choice(
         "Container",
         "container",
-        containers.map(({ name }) => [name]),
+        containers.map((one) => [one.name, isInit(object, one) ? `${one.name} (init)` : one.name]),
       ),
     choice("Stream", "stream", [["", "All"], ["Stdout"], ["Stderr"]]),
     latest > 0 && choice("Attempt", "attempt", [["", "Latest"], ...earlier]),

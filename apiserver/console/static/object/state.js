@@ -25,17 +25,28 @@ export function conditionsOf({ status }) {
  */
 export function stateBadges(type, object) {
   const { metadata, spec, status } = object;
-  const containers = type.id === "pods" ? (status?.containerStatuses ?? []) : [];
   const states = [
     ROLLOUT_TYPES.includes(type.id)
       ? rolloutProgress(object).state
       : (status?.state ?? status?.phase ?? conditionState(object)),
-    ...containers.map((/** @type {any} */ { state }) => state?.waiting?.reason),
+    ...(type.id === "pods" ? waitingReasons(status) : []),
     spec?.unschedulable && "Cordoned",
     spec?.suspend && "Suspended",
     metadata.deletionTimestamp && "Terminating",
   ];
   return [...new Set(states)].map((state) => typeof state === "string" && badge(state));
+}
+
+/**
+ * Why a Pod's containers wait, in the words of `kubectl get pods`.
+ * @param {any} status
+ * @returns {string[]}
+ */
+function waitingReasons(status) {
+  const reasons = (/** @type {any[]} */ statuses = []) =>
+    statuses.flatMap(({ state }) => state?.waiting?.reason ?? []);
+  const init = reasons(status?.initContainerStatuses).filter((one) => one !== "PodInitializing");
+  return init.length > 0 ? [`Init:${init[0]}`] : reasons(status?.containerStatuses);
 }
 
 /** @param {ApiObject} object */

@@ -11,20 +11,18 @@ import { diffView } from "./diff.js";
 /** @typedef {import("../cluster/edit.js").EditReview} EditReview */
 
 /**
- * The latest unsaved edit. It outlives its page, so that following a link does not lose it.
- * @type {{path: string, original: string, edited: string} | null}
+ * The unsaved edits by the object's path. They outlive their pages, so that following a link loses none.
+ * @type {Map<string, {original: string, edited: string}>}
  */
-let draft = null;
+const drafts = new Map();
 
-// The next user of this tab must not see it.
-onSessionChange(() => {
-  draft = null;
-}, FOREVER);
-addEventListener("beforeunload", (event) => draft && event.preventDefault());
+// The next user of this tab must not see them.
+onSessionChange(() => drafts.clear(), FOREVER);
+addEventListener("beforeunload", (event) => drafts.size > 0 && event.preventDefault());
 
 /** @param {LiveObject} live */
 export function draftOf({ path }) {
-  return draft?.path === path ? draft : null;
+  return drafts.get(path);
 }
 
 /** @param {{live: LiveObject, original: string, onClose: (wasSaved: boolean) => void}} options */
@@ -41,11 +39,11 @@ export function yamlEditor({ live, original, onClose }) {
   input.setSelectionRange(0, 0);
   const result = h("div", { class: "stack", tabindex: -1 });
   input.addEventListener("input", () => {
-    draft = { path, original, edited: input.value };
+    drafts.set(path, { original, edited: input.value });
     update(result);
   });
   const close = (/** @type {boolean} */ wasSaved) => {
-    if (draftOf(live)) draft = null;
+    drafts.delete(path);
     onClose(wasSaved);
   };
   const show = (/** @type {HTMLElement} */ content) => {

@@ -9,7 +9,7 @@ import { restartable } from "../lifetime.js";
 import { stateBadges } from "../object/state.js";
 import { tabsOf } from "../object/tabs.js";
 import { followParams, listLink, objectLink } from "../router.js";
-import { pluralTitle } from "../shell/navigation.js";
+import { qualifiedTitle } from "../shell/navigation.js";
 import { emptyState, errorState, loading, notice } from "../widgets.js";
 
 /** @typedef {import("../types/objects.js").LiveObject} LiveObject */
@@ -53,7 +53,7 @@ export function objectPage({ type, namespace, name, scope }, signal) {
   const trail = h(
     "nav",
     { class: "trail", "aria-label": "Breadcrumb" },
-    h("a", { href: listLink(shortName(type)) }, pluralTitle(type)),
+    h("a", { href: listLink(shortName(type)) }, qualifiedTitle(type)),
     namespace && h("a", { href: listLink(shortName(type), { namespace }) }, text(namespace)),
   );
   const heading = h("div", { class: "row heading" }, h("h1", null, text(name)), states, actions);

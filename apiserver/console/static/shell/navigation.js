@@ -1,5 +1,6 @@
 // The entries of the sidebar.
 
+import { isCustom } from "../cluster/discovery.js";
 import { h } from "../dom.js";
 import { icon } from "../icons.js";
 import { link } from "../router.js";
@@ -66,6 +67,14 @@ export function pluralTitle({ id, plural, kind }) {
     kind[at]?.toLowerCase() === letter ? kind[at] : letter,
   );
   return TITLES.get(id) ?? letters.join("");
+}
+
+/**
+ * The same with a custom resource's group, since its plural may also be another type's.
+ * @param {import("../cluster/discovery.js").ResourceType} type
+ */
+export function qualifiedTitle(type) {
+  return isCustom(type) ? `${pluralTitle(type)} (${type.group})` : pluralTitle(type);
 }
 
 /**

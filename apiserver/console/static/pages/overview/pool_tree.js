@@ -25,7 +25,9 @@ export function poolTree(pools) {
     poolName(pool.name, names),
     number(pool.weight),
     h("div", { class: "share" }, shareBar(pool, scale), percent(pool.share)),
-    percent(pool.entitlement),
+    pool.running + pool.waiting > 0
+      ? percent(pool.entitlement)
+      : h("span", { class: "muted", title: "If it had tasks" }, `(${percent(pool.entitlement)})`),
     pool.guarantee > 0 ? percent(pool.guarantee) : "–",
     number(pool.running),
     h("span", { class: pool.waiting > 0 ? "waits" : "muted" }, number(pool.waiting)),
