@@ -69,7 +69,8 @@ impl UsageHistoryHandle {
         let server = self.server.clone();
         match receiver.await.map_err(StatusError::internal)? {
             Ok(history) => Ok(UsageHistory { server, ..history }),
-            Err(error) => Err(StatusError::unavailable(format!(
+            // Clients take 503 for a cluster without a leader.
+            Err(error) => Err(StatusError::internal(format!(
                 "server {server} cannot use its usage history: {error}; try another server"
             ))),
         }

@@ -41,6 +41,8 @@ impl From<sled::Error> for UsageHistoryError {
     fn from(error: sled::Error) -> Self {
         if let sled::Error::Io(error) = error {
             error.into()
+        } else if matches!(error, sled::Error::Corruption { .. }) {
+            Self::Damaged("its database is corrupt".to_owned())
         } else {
             Self::Damaged(error.to_string())
         }

@@ -81,6 +81,8 @@ pub(crate) struct QuerySteps {
     pub(crate) since_s: i64,
     pub(crate) until_s: i64,
     step_s: i64,
+    /// The requested end is in the past, and between two samples.
+    is_end_moved: bool,
 }
 
 impl QuerySteps {
@@ -101,6 +103,7 @@ impl QuerySteps {
         } else {
             ended_s
         };
+        let is_end_moved = query.until_s < ended_s && until_s != query.until_s;
         let until_s = until_s.max(since_s);
         let step_s = (until_s - since_s - 1).max(0) / query.points.clamp(1, SERIES_POINTS_MAX) + 1;
         Self {
@@ -108,6 +111,7 @@ impl QuerySteps {
             since_s,
             until_s,
             step_s: floor(step_s + resolution_s - 1, resolution_s),
+            is_end_moved,
         }
     }
 
@@ -164,6 +168,12 @@ impl QuerySteps {
             warnings.push(format!(
                 "the history before {at} is incomplete, because it has reached the server's \
                  --usage-history-bytes; pools are dropped last"
+            ));
+        }
+        if self.is_end_moved {
+            let end = date(self.until_s);
+            warnings.push(format!(
+                "the range ends at {end}, with the last whole sample; start the next range there"
             ));
         }
         UsageHistory {

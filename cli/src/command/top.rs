@@ -39,10 +39,10 @@ pub(crate) struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum TopKind {
     /// Agents.
-    #[value(alias = "agent", alias = "ag")]
+    #[value(alias = "agent", alias = "ag", alias = "nodes", alias = "node")]
     Agents,
     /// Running tasks.
-    #[value(alias = "task", alias = "tk")]
+    #[value(alias = "task", alias = "tk", alias = "pods", alias = "pod")]
     Tasks,
     /// Pools: share, quota and waiting tasks.
     #[value(alias = "pool", alias = "resourcepools", alias = "resourcepool")]

@@ -214,6 +214,19 @@ fn the_size_limit_drops_tasks_and_keeps_pools() {
 }
 
 #[test]
+fn an_end_between_two_samples_is_reported() {
+    let dir = TempDir::new().unwrap();
+    let mut worker = UsageWorker::new(options(&dir));
+    record(&mut worker, [0, 10, 20]);
+    for (until_s, warnings) in [(10, 0), (15, 1), (35, 0)] {
+        let mut wanted = query(UsageKind::Pool, 0, 35);
+        wanted.until_s = START + until_s;
+        let history = worker.query(&wanted).unwrap();
+        assert_eq!(history.warnings.len(), warnings, "{until_s}");
+    }
+}
+
+#[test]
 fn a_damaged_history_starts_empty_and_says_so() {
     let dir = TempDir::new().unwrap();
     let mut worker = UsageWorker::new(options(&dir));

@@ -60,17 +60,26 @@ pub(super) async fn print(args: &super::Args, cluster: &ClusterConnection) -> Cl
     // Less than a thousandth is no more than a restart of the server.
     if history.coverage < 0.999 && history.until > history.since {
         let (server, percent) = (&history.server, (history.coverage * 1e3).floor() / 10.0);
-        eprintln!("warning: server {server} has recorded {percent}% of this time");
+        let part = match percent == 0.0 && history.coverage > 0.0 {
+            true => "less than 0.1%".to_owned(),
+            false => format!("{percent}%"),
+        };
+        eprintln!("warning: server {server} has recorded {part} of this time");
+    }
+    if let Some(name) = args
+        .history
+        .name
+        .as_ref()
+        .filter(|_| history.series.is_empty())
+    {
+        let error = CliError::new(format!("no usage of {name:?} was recorded in this time"));
+        return Err(error.hint("without the name, this command lists all that was recorded"));
     }
     match (args.history.output, &args.history.name) {
         (Some(HistoryFormat::Json), _) => {
             output::line(&serde_json::to_string_pretty(&history).map_err(decode_error)?)
         }
         (Some(HistoryFormat::Csv), _) => output::raw(report::csv(args.of, &history).as_bytes()),
-        (None, Some(name)) if history.series.is_empty() => {
-            let error = CliError::new(format!("no usage of {name:?} was recorded in this time"));
-            Err(error.hint("without the name, this command lists all that was recorded"))
-        }
         (None, Some(_)) => {
             let charts = history
                 .series
