@@ -15,7 +15,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::auth::reauthorizer::ReauthorizationGuard;
@@ -54,6 +54,8 @@ pub(crate) struct LiveState {
     pub(crate) tasks: IndexCache<TaskSums>,
     pub(crate) agents: IndexCache<AgentIndex>,
     pub(crate) pools: IndexCache<PoolIndex>,
+    /// Starts `prefetch.rs`.
+    pub(crate) console_used: Notify,
     open: Arc<RequestLimiter>,
     threads: Arc<Semaphore>,
     /// For work that may wait for a conversion webhook.
@@ -77,6 +79,7 @@ impl Default for LiveState {
             tasks: IndexCache::default(),
             agents: IndexCache::default(),
             pools: IndexCache::default(),
+            console_used: Notify::new(),
             open: RequestLimiter::new(OPEN_MAX, None, Duration::ZERO),
             threads: Arc::new(Semaphore::new((cores / 2).clamp(1, THREADS_MAX))),
             webhook_threads: Arc::new(Semaphore::new(THREADS_MAX)),

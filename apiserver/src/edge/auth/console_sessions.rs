@@ -72,6 +72,7 @@ pub(crate) async fn authenticate(
     let session = Some((SessionStage::Session, record.session));
     let (user, authentication) = authenticate_parent(context, parent, session, head).await?;
     let user = authentication.impersonated().cloned().unwrap_or(user);
+    context.live.console_used.notify_one();
     Ok((user, authentication))
 }
 
@@ -176,6 +177,7 @@ pub(crate) async fn create(
         return Err(used_link());
     }
     remove_oldest(store, &stage.key(&owner_prefix(&owner.name))).await?;
+    context.live.console_used.notify_one();
     Ok(record.session)
 }
 

@@ -1,5 +1,6 @@
-//! Keeps the indexes of the console's first pages current while the cluster has a console session or
-//! a link to one. Building them takes over a second with 100,000 tasks.
+//! Keeps the indexes of the console's first pages current, from the time that this server creates a
+//! link or serves a session until the cluster has neither. Building them takes over a second with
+//! 100,000 tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +15,7 @@ use crate::edge::context::ApiContext;
 use crate::object_index::{ChangedKeys, ObjectIndex};
 use crate::view::ViewRequest;
 
-/// Shorter than the time that a browser needs to open a link.
-const INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs forever.
 pub(crate) async fn run(context: Arc<ApiContext>) {
@@ -24,11 +24,12 @@ pub(crate) async fn run(context: Arc<ApiContext>) {
         view.keys(stage.prefix().as_bytes()).next().is_some()
     };
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        if (exists(SessionStage::Session) || exists(SessionStage::Link))
-            && let Err(failure) = update_indexes(&context).await
-        {
-            tracing::debug!(%failure, "cannot update the console's indexes; will retry");
+        context.live.console_used.notified().await;
+        while exists(SessionStage::Session) || exists(SessionStage::Link) {
+            if let Err(failure) = update_indexes(&context).await {
+                tracing::debug!(%failure, "cannot update the console's indexes; will retry");
+            }
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 }
