@@ -61,6 +61,16 @@ unsafe impl GlobalAlloc for LazyZeroing {
     }
 }
 
+/// Returns the pages that this thread has freed to the kernel. mimalloc otherwise does that only when
+/// the thread allocates again, so a thread that sleeps would keep 6 MB after a scan.
+pub(super) fn release_free_pages() {
+    // SAFETY: this is its signature in `mimalloc.h`. Any thread may call it at any time.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
