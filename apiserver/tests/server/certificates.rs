@@ -8,7 +8,7 @@ use kube::config::Kubeconfig;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 
-use crate::rig::{TIMEOUT, TestApiServer, raw};
+use crate::rig::{TestApiServer, raw, wait_until};
 
 const PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -40,20 +40,6 @@ async fn post(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
 
 async fn put(client: &kube::Client, path: &str, body: &Value) -> (u16, Value) {
     raw(client, "PUT", path, &[JSON], body.to_string()).await
-}
-
-/// Waits until the object at the path satisfies the predicate.
-async fn wait_until(client: &kube::Client, path: &str, is_done: impl Fn(&Value) -> bool) -> Value {
-    let seen = async {
-        loop {
-            let (_, object) = raw(client, "GET", path, &[], "").await;
-            if is_done(&object) {
-                return object;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, seen).await.expect(path)
 }
 
 fn with_condition(object: &Value, kind: &str) -> Value {

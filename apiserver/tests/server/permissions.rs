@@ -4,7 +4,7 @@
 use apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
-use crate::rig::{TestApiServer, framework, raw, task};
+use crate::rig::{TestApiServer, create_namespace, framework, raw, task};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const TRANSACTIONS: &str = "/apis/stoa.dev/v1/transactions";
@@ -222,8 +222,7 @@ fn binding(name: &str, role: &str, user: &str) -> Value {
 async fn populated_server(server: &TestApiServer) -> kube::Client {
     let admin = server.admin().await;
     for name in ["a", "b"] {
-        let object = json!({"metadata": {"name": name}});
-        create(&admin, "/api/v1/namespaces", &object).await;
+        create_namespace(&admin, name).await;
         let secret = json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}});
         create(
             &admin,

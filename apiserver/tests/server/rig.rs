@@ -179,3 +179,32 @@ pub(crate) async fn raw(
         serde_json::from_slice(&bytes).unwrap_or(Value::String(text)),
     )
 }
+
+/// Waits until the object at the path satisfies the predicate.
+pub(crate) async fn wait_until(
+    client: &kube::Client,
+    path: &str,
+    is_done: impl Fn(&Value) -> bool,
+) -> Value {
+    let seen = async {
+        loop {
+            let (_, object) = raw(client, "GET", path, &[], "").await;
+            if is_done(&object) {
+                return object;
+            }
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, seen).await.expect(path)
+}
+
+/// Creates a namespace, and waits for the objects that the server adds to it.
+pub(crate) async fn create_namespace(admin: &kube::Client, name: &str) {
+    let namespace = json!({"metadata": {"name": name}}).to_string();
+    let (code, response) = raw(admin, "POST", "/api/v1/namespaces", &[], namespace).await;
+    assert_eq!(code, 201, "{response}");
+    for object in ["serviceaccounts/default", "configmaps/kube-root-ca.crt"] {
+        let path = format!("/api/v1/namespaces/{name}/{object}");
+        wait_until(admin, &path, |found| found["metadata"]["uid"].is_string()).await;
+    }
+}

@@ -12,7 +12,7 @@ use apiserver::audit::AuditPolicy;
 use apiserver::pki::CertSubject;
 use serde_json::{Value, json};
 
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{TestApiServer, create_namespace, raw};
 
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/b/tasks";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/b";
@@ -47,9 +47,8 @@ impl TenantFixture {
 
     async fn from_server(server: TestApiServer) -> Self {
         let admin = server.admin().await;
+        create_namespace(&admin, "b").await;
         let tenant = Self { server, admin };
-        let namespace = json!({"metadata": {"name": "b"}});
-        tenant.create(ADMIN, "/api/v1/namespaces", &namespace).await;
         tenant.bind(JANE, "ClusterRole", "edit").await;
         tenant
     }

@@ -14,7 +14,7 @@ use apiserver::{Options, pki::CertSubject};
 use serde_json::{Value, json};
 
 use crate::raw_client::{RawDialer, RawResponses};
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{TestApiServer, create_namespace, raw};
 
 /// A value that only an administrator may see.
 const PROTECTED_VALUE: &str = "value-of-b-5f3a";
@@ -44,12 +44,7 @@ async fn populated_server(change: impl FnOnce(&mut Options)) -> (TestApiServer, 
     .await;
     let admin = server.admin().await;
     for name in ["a", "b"] {
-        create(
-            &admin,
-            "/api/v1/namespaces",
-            json!({"metadata": {"name": name}}),
-        )
-        .await;
+        create_namespace(&admin, name).await;
     }
     for (place, name, value) in [
         ("a", "own", "ours"),

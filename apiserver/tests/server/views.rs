@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::revocations::certificate;
-use crate::rig::{TestApiServer, framework, raw, task};
+use crate::rig::{TestApiServer, create_namespace, framework, raw, task};
 use crate::watches::WatchLineReader;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -150,13 +150,7 @@ async fn a_view_of_a_custom_resource_ends_when_its_definition_changes() {
 async fn two_namespaces() -> (TestApiServer, kube::Client, kube::Client) {
     let server = TestApiServer::start().await;
     let admin = server.admin().await;
-    send(
-        &admin,
-        "POST",
-        "/api/v1/namespaces",
-        json!({"metadata": {"name": "other"}}),
-    )
-    .await;
+    create_namespace(&admin, "other").await;
     for namespace in ["default", "other"] {
         let place = format!("{STOA}/namespaces/{namespace}");
         send(&admin, "POST", &format!("{place}/frameworks"), framework()).await;

@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::rig::{TestApiServer, raw};
+use crate::rig::{TestApiServer, create_namespace, raw};
 use crate::watches::WatchLineReader;
 
 const ROOT: &str = "/apis/example.com/v1";
@@ -178,16 +178,6 @@ async fn define(admin: &kube::Client) {
     let (code, response) = raw(admin, "POST", path, &[], definition.to_string()).await;
     assert_eq!(code, 201, "{response}");
     for name in NAMESPACES {
-        let namespace = json!({"metadata": {"name": name}}).to_string();
-        let (code, _) = raw(admin, "POST", "/api/v1/namespaces", &[], namespace).await;
-        assert_eq!(code, 201);
-        for plural in ["serviceaccounts", "configmaps"] {
-            let path = format!("/api/v1/namespaces/{name}/{plural}?watch=true");
-            WatchLineReader::open(admin, &path)
-                .await
-                .next()
-                .await
-                .unwrap();
-        }
+        create_namespace(admin, name).await;
     }
 }
