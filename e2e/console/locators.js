@@ -49,7 +49,12 @@ export function shows(locator, hasText) {
  * @param {string | RegExp} text
  */
 export async function open(page, fragment, text) {
+  // The previous page stays until the next one is built, and may have the text too.
+  const path = (/** @type {string} */ hash) => hash.replace(/^#\/?|\?.*/g, "");
+  const isOther = path(new URL(page.url()).hash) !== path(fragment);
+  const previous = isOther ? await page.$("main > *") : null;
   await go(page, fragment);
+  await previous?.waitForElementState("hidden");
   await shows(page.getByRole("main"), text);
   await page.locator(".loading:not([hidden] *)").first().waitFor({ state: "detached" });
 }
