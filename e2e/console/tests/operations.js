@@ -51,6 +51,7 @@ adminTest("a log is followed as it grows", async (page) => {
   await go(page, "#/tasks/default/talker");
   await link(page, "Logs").click();
   await shows(page.getByRole("log"), /^first$/);
+  await becomes(() => field("task/talker", ".status.state"), "Running");
   await cluster.stoa(["exec", "talker", "--", "touch", "go"]);
   await shows(page.getByRole("log"), /^firstsecond$/);
   await shows(page.getByRole("status"), "End of the log");
