@@ -74,7 +74,7 @@ pub use task::{
     Task, TaskSpec, TaskStatus, Unreachable, Uri,
 };
 pub use volume::{
-    VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeReference, VolumeSpec, VolumeStatus,
+    BoundClaim, ClaimReference, VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeReference, VolumeSpec, VolumeStatus,
 };
 
 /// The API group of Stoa's kinds.

@@ -43,6 +43,10 @@ pub mod bundle;
 
 pub mod references;
 
+pub mod selector;
+
+pub mod storage;
+
 pub mod wire;
 
 pub mod token;

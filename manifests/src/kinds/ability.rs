@@ -115,9 +115,7 @@ impl AbilitySet {
             spec.host_users == Some(false),
             spec.runs_as_namespace_user(),
             spec.pod.is_some() || spec.init_process == Some(false),
-            spec.volumes
-                .iter()
-                .any(|volume| volume.persistent.is_some()),
+            spec.volumes.iter().any(|one| is_read_only(one).is_some()),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
         own.chain(containers.flat_map(|container| required_by_container(spec, container)))
@@ -133,15 +131,21 @@ impl AbilitySet {
     }
 }
 
+/// Returns `readOnly` of a Volume or a claim, and `None` for any other source.
+fn is_read_only(volume: &super::Volume) -> Option<bool> {
+    let claim = volume.persistent_volume_claim.as_ref();
+    let direct = volume.persistent.as_ref().map(|source| source.read_only);
+    direct.or(claim.map(|source| source.read_only))
+}
+
 /// Whether the agent must be able to mount. A writable persistent volume at a relative path can be
 /// a symlink in the sandbox instead.
 fn needs_mounts(spec: &TaskSpec, mounts: &[VolumeMount]) -> bool {
     !mounts.iter().all(|mount| {
         let volume = spec.volumes.iter().find(|volume| volume.name == mount.name);
-        let source = volume.and_then(|volume| volume.persistent.as_ref());
         let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
         let is_writable =
-            source.is_some_and(|source| !source.read_only) && mount.read_only != Some(true);
+            volume.and_then(is_read_only) == Some(false) && mount.read_only != Some(true);
         is_writable && is_whole && !mount.mount_path.starts_with('/')
     })
 }

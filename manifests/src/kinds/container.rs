@@ -109,6 +109,9 @@ pub struct Volume {
     /// A Volume, which outlives the task. The task runs on the Volume's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub persistent: Option<super::VolumeReference>,
+    /// A PersistentVolumeClaim. The task runs on an agent that can reach its volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub persistent_volume_claim: Option<super::ClaimReference>,
     /// Fields of the task, exposed as files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "downwardAPI")]

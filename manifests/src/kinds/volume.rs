@@ -131,3 +131,36 @@ pub struct VolumeReference {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
 }
+
+/// Mounts a PersistentVolumeClaim of the task's namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClaimReference {
+    /// The name of the claim.
+    #[schemars(length(min = 1))]
+    pub claim_name: String,
+    /// If true, every mount of the volume is read-only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
+    /// If true, the task waits unless its Pod owns the claim. It is set for a Pod's `ephemeral`
+    /// volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ephemeral: bool,
+}
+
+/// Where the data of a claim was when a run was bound. The server sets it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BoundClaim {
+    /// The name of the claim's PersistentVolume.
+    pub persistent_volume: String,
+    /// For a local volume: the name of its Volume, which is in the namespace `kube-system`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+    /// For a PersistentVolume with the source `local` or `hostPath`: its path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_path: Option<String>,
+    /// What must be at `hostPath`, as in the `type` of a `hostPath` volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_path_type: Option<String>,
+}

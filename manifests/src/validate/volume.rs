@@ -8,8 +8,9 @@ use crate::resources::Milli;
 use crate::schema::FieldError;
 
 /// The volume source types.
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 9] = [
     "persistent",
+    "persistentVolumeClaim",
     "configMap",
     "secret",
     "emptyDir",

@@ -155,6 +155,9 @@ pub struct Process {
     /// (`namespace/name`) provides. The rest is unreserved.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reserved: BTreeMap<String, ResourceList>,
+    /// The volumes of the claims that the run mounts, by the name of the claim.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<String, crate::kinds::BoundClaim>,
     /// The first attempt with this digest. `retry.maxAttempts` and the backoff count from it.
     #[serde(default)]
     pub since: u32,

@@ -1,0 +1,276 @@
+//! The rules of PersistentVolumeClaims and PersistentVolumes that the server and the controllers
+//! share: which volume can serve a claim, and what binding them writes.
+//!
+//! A provisioned PersistentVolume describes the Volume of the same name in [`VOLUME_NAMESPACE`].
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use crate::resources::Milli;
+use crate::selector;
+
+/// The provisioner, and the CSI driver name, of volumes on an agent's own disk.
+pub const LOCAL_DRIVER: &str = "local.stoa.dev";
+
+/// The provisioner of a class whose PersistentVolumes an administrator creates.
+pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+
+/// The StorageClass that a new cluster has, and uses by default.
+pub const LOCAL_CLASS: &str = "local";
+
+/// The namespace of the Volumes behind PersistentVolumes. A retained volume outlives the namespace
+/// of its claim, and the claim's owner must not resize or delete it directly.
+pub const VOLUME_NAMESPACE: &str = "kube-system";
+
+/// Keeps a claim while a task uses it. The server adds it to every new claim.
+pub const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
+
+/// Keeps a PersistentVolume while it is bound. The server adds it to every new one.
+pub const PERSISTENT_VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
+
+/// On a PersistentVolume: the provisioner that created it, and that deletes it.
+pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
+
+/// On a claim: it has been bound, so that it is `Lost` without its PersistentVolume.
+pub const BIND_COMPLETED_ANNOTATION: &str = "pv.kubernetes.io/bind-completed";
+
+/// The access mode that admits only one task at a time.
+pub const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
+
+/// The key of the size in requests and capacities.
+pub const STORAGE: &str = "storage";
+
+/// The smallest Volume.
+const LOCAL_SIZE_MIN: Milli = Milli::from_units(1 << 20).expect("1Mi is a valid amount");
+
+/// Returns the size in a list of requests or capacities, or zero.
+#[must_use]
+pub fn size_in(list: Option<&BTreeMap<String, Quantity>>) -> Milli {
+    let size = list.and_then(|list| list.get(STORAGE)?.0.parse().ok());
+    size.unwrap_or_default()
+}
+
+/// Returns the size that a claim requests.
+#[must_use]
+pub fn requested_size(claim: &PersistentVolumeClaim) -> Milli {
+    let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
+    size_in(resources.and_then(|resources| resources.requests.as_ref()))
+}
+
+/// Returns the size of a PersistentVolume.
+#[must_use]
+pub fn capacity(volume: &PersistentVolume) -> Milli {
+    size_in(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
+}
+
+/// Returns the name of a claim's class. It is empty if the claim has none.
+#[must_use]
+pub fn class_name(claim: &PersistentVolumeClaim) -> &str {
+    let spec = claim.spec.as_ref();
+    let name = spec.and_then(|spec| spec.storage_class_name.as_deref());
+    name.unwrap_or_default()
+}
+
+/// Returns the name of the PersistentVolume that a claim is bound to, or wants to be.
+#[must_use]
+pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let name = claim.spec.as_ref()?.volume_name.as_deref();
+    name.filter(|name| !name.is_empty())
+}
+
+/// Returns the name of the PersistentVolume, and of its Volume, that is provisioned for a claim.
+#[must_use]
+pub fn provisioned_name(claim: &PersistentVolumeClaim) -> String {
+    format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
+}
+
+/// Returns the claim that a PersistentVolume is bound to, or is reserved for.
+#[must_use]
+pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
+    volume.spec.as_ref()?.claim_ref.as_ref()
+}
+
+/// Returns the name of the Volume that holds the data, if that is on an agent's own disk.
+#[must_use]
+pub fn local_volume_name(volume: &PersistentVolume) -> Option<&str> {
+    let source = volume.spec.as_ref()?.csi.as_ref()?;
+    (source.driver == LOCAL_DRIVER).then_some(&source.volume_handle)
+}
+
+/// Returns the terms of which an agent must match one to reach the volume. `None` means any agent.
+#[must_use]
+pub fn node_terms(volume: &PersistentVolume) -> Option<&[NodeSelectorTerm]> {
+    let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?;
+    Some(&affinity.required.as_ref()?.node_selector_terms)
+}
+
+/// Whether the claims of a class are bound only when their first task is placed.
+#[must_use]
+pub fn waits_for_consumer(class: &StorageClass) -> bool {
+    class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+}
+
+/// Whether the volume's `claimRef` names the claim. A reference without a uid names any claim of
+/// that name.
+#[must_use]
+pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+    claim_ref(volume).is_some_and(|to| {
+        let own = &claim.metadata;
+        (&to.namespace, &to.name) == (&own.namespace, &own.name)
+            && (to.uid.is_none() || to.uid == own.uid)
+    })
+}
+
+/// Whether the claim and the volume name each other.
+#[must_use]
+pub fn are_bound(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+    volume_name(claim) == volume.metadata.name.as_deref()
+        && claim_ref(volume).is_some_and(|to| to.uid == claim.metadata.uid)
+}
+
+/// Checks that an unbound claim may be bound to the volume.
+///
+/// # Errors
+/// A predicate that completes "the PersistentVolume ...".
+pub fn check_match(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Result<(), &'static str> {
+    let (Some(wanted), Some(offered)) = (&claim.spec, &volume.spec) else {
+        return Err("has no spec");
+    };
+    let modes = offered.access_modes.as_deref().unwrap_or_default();
+    let is_named = volume_name(claim).is_some() || offered.claim_ref.is_some();
+    let is_selected = wanted.selector.as_ref().is_none_or(|selector| {
+        let labels = volume.metadata.labels.as_ref();
+        is_named || selector::matches_labels(selector, labels.unwrap_or(&BTreeMap::new()))
+    });
+    let mut wanted_modes = wanted.access_modes.iter().flatten();
+    if offered.claim_ref.is_some() && !is_reserved_for(volume, claim) {
+        Err("belongs to another claim")
+    } else if volume.metadata.deletion_timestamp.is_some() {
+        Err("is being deleted")
+    } else if offered.storage_class_name.as_deref().unwrap_or_default() != class_name(claim) {
+        Err("has another storageClassName")
+    } else if offered.volume_attributes_class_name != wanted.volume_attributes_class_name {
+        Err("has another volumeAttributesClassName")
+    } else if capacity(volume) < requested_size(claim) {
+        Err("is too small")
+    } else if !wanted_modes.all(|mode| modes.contains(mode)) {
+        Err("lacks an access mode of the claim")
+    } else if !is_selected {
+        Err("does not match the claim's selector")
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the volumes that can serve an unbound claim, best first: those that are reserved for it,
+/// then the smallest.
+pub fn matching_volumes<'a>(
+    claim: &PersistentVolumeClaim,
+    volumes: impl IntoIterator<Item = &'a PersistentVolume>,
+) -> Vec<&'a PersistentVolume> {
+    let volumes = volumes.into_iter();
+    let mut found: Vec<_> = volumes
+        .filter(|volume| check_match(claim, volume).is_ok())
+        .collect();
+    found.sort_by_key(|volume| (claim_ref(volume).is_none(), capacity(volume)));
+    found
+}
+
+/// Returns the size of the local volume that serves a claim.
+///
+/// # Errors
+/// Why none can, as a predicate that completes "the claim ...".
+pub fn local_size(claim: &PersistentVolumeClaim) -> Result<Milli, &'static str> {
+    let spec = claim.spec.as_ref().ok_or("has no spec")?;
+    let mut modes = spec.access_modes.iter().flatten();
+    if modes.any(|mode| mode.ends_with("Many")) {
+        Err("needs access from many agents, which a local volume cannot give; use ReadWriteOnce")
+    } else if spec.selector.is_some() {
+        Err("has a selector, so no volume is provisioned for it")
+    } else if spec.volume_attributes_class_name.is_some() {
+        Err("has a volumeAttributesClassName, and a local volume has no attributes")
+    } else {
+        Ok(requested_size(claim).max(LOCAL_SIZE_MIN))
+    }
+}
+
+/// Makes the claim and the volume name each other. The server derives their status from that.
+pub fn bind(claim: &mut PersistentVolumeClaim, volume: &mut PersistentVolume) {
+    volume.spec.get_or_insert_default().claim_ref = Some(ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("PersistentVolumeClaim".to_owned()),
+        namespace: claim.metadata.namespace.clone(),
+        name: claim.metadata.name.clone(),
+        uid: claim.metadata.uid.clone(),
+        ..ObjectReference::default()
+    });
+    claim.spec.get_or_insert_default().volume_name = volume.metadata.name.clone();
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn with(mut spec: Value, more: &Value) -> Value {
+        let fields = more.as_object().unwrap().clone();
+        spec.as_object_mut().unwrap().extend(fields);
+        spec
+    }
+
+    fn claim(more: &Value) -> PersistentVolumeClaim {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        let metadata = json!({"namespace": "n", "name": "c", "uid": "u"});
+        serde_json::from_value(json!({"metadata": metadata, "spec": with(spec, more)})).unwrap()
+    }
+
+    fn volume(name: &str, more: &Value) -> PersistentVolume {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2Gi"}});
+        let metadata = json!({"name": name, "labels": {"tier": "fast"}});
+        serde_json::from_value(json!({"metadata": metadata, "spec": with(spec, more)})).unwrap()
+    }
+
+    #[test]
+    fn a_volume_matches_a_claim_or_says_why_not() {
+        let reserved = |uid| json!({"claimRef": {"namespace": "n", "name": "c", "uid": uid}});
+        let selector = |tier| json!({"selector": {"matchLabels": {"tier": tier}}});
+        let none = json!({});
+        for (wanted, offered, expected) in [
+            (&none, &none, ""),
+            (&json!({"storageClassName": ""}), &none, ""),
+            (&none, &reserved(None), ""),
+            (&none, &reserved(Some("earlier")), "another claim"),
+            (&selector("fast"), &none, ""),
+            (&selector("slow"), &none, "selector"),
+            (&selector("slow"), &reserved(None), ""),
+            (&none, &json!({"storageClassName": "x"}), "storageClassName"),
+            (&none, &json!({"capacity": {"storage": "1G"}}), "small"),
+            (&json!({"accessModes": ["ReadOnlyMany"]}), &none, "mode"),
+        ] {
+            let problem = check_match(&claim(wanted), &volume("v", offered)).err();
+            assert_eq!(problem.is_none(), expected.is_empty(), "{wanted} {offered}");
+            assert!(problem.unwrap_or_default().contains(expected), "{problem:?}");
+        }
+    }
+
+    #[test]
+    fn a_reserved_volume_is_preferred_to_a_smaller_one() {
+        let volumes = [
+            volume("medium", &json!({})),
+            volume("small", &json!({"capacity": {"storage": "1Gi"}})),
+            volume("own", &json!({"claimRef": {"namespace": "n", "name": "c"}})),
+        ];
+        let found = matching_volumes(&claim(&json!({})), &volumes);
+        let names = found.iter().filter_map(|one| one.metadata.name.as_deref());
+        assert_eq!(names.collect::<Vec<_>>(), ["own", "small", "medium"]);
+    }
+}
