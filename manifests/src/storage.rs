@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+    NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume,
+    PersistentVolumeClaim,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use crate::kinds::ClaimReference;
 use crate::resources::Milli;
 use crate::selector;
 
@@ -36,8 +38,12 @@ pub const PERSISTENT_VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 /// On a PersistentVolume: the provisioner that created it, and that deletes it.
 pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
 
-/// On a claim: it has been bound, so that it is `Lost` without its PersistentVolume.
+/// On a claim: it has been bound. Backup tools look for it.
 pub const BIND_COMPLETED_ANNOTATION: &str = "pv.kubernetes.io/bind-completed";
+
+/// On a claim that the StatefulSet controller creates: the uid of the set, as whose author the
+/// server admits the claim.
+pub const STATEFUL_SET_ANNOTATION: &str = "stoa.dev/statefulset-uid";
 
 /// The access mode that admits only one task at a time.
 pub const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
@@ -48,11 +54,12 @@ pub const STORAGE: &str = "storage";
 /// The smallest Volume.
 const LOCAL_SIZE_MIN: Milli = Milli::from_units(1 << 20).expect("1Mi is a valid amount");
 
-/// Returns the size in a list of requests or capacities, or zero.
+/// Returns the size in a list of requests or capacities, rounded up to whole bytes, or zero.
 #[must_use]
 pub fn size_in(list: Option<&BTreeMap<String, Quantity>>) -> Milli {
-    let size = list.and_then(|list| list.get(STORAGE)?.0.parse().ok());
-    size.unwrap_or_default()
+    let size = list.and_then(|list| list.get(STORAGE)?.0.parse::<Milli>().ok());
+    let bytes = size.unwrap_or_default().get().saturating_add(999) / 1_000;
+    Milli::from_units(bytes).unwrap_or(Milli::MAX)
 }
 
 /// Returns the size that a claim requests.
@@ -115,6 +122,43 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
+/// Returns a class's `allowedTopologies` as terms of which an agent must match one.
+#[must_use]
+pub fn allowed_terms(class: &StorageClass) -> Option<Vec<NodeSelectorTerm>> {
+    let terms = class.allowed_topologies.as_ref()?.iter().map(|term| {
+        let required = term.match_label_expressions.iter().flatten();
+        let required = required.map(|one| NodeSelectorRequirement {
+            key: one.key.clone(),
+            operator: "In".to_owned(),
+            values: Some(one.values.clone()),
+        });
+        NodeSelectorTerm {
+            match_expressions: Some(required.collect()),
+            match_fields: None,
+        }
+    });
+    Some(terms.collect())
+}
+
+/// Checks that a new run may mount a claim. `pod_uid` is that of the task's Pod.
+///
+/// # Errors
+/// A predicate that completes "the claim ...".
+pub fn check_usable(
+    claim: &PersistentVolumeClaim,
+    reference: &ClaimReference,
+    pod_uid: Option<&str>,
+) -> Result<(), &'static str> {
+    let mut owners = claim.metadata.owner_references.iter().flatten();
+    if claim.metadata.deletion_timestamp.is_some() {
+        Err("is being deleted")
+    } else if reference.ephemeral && !owners.any(|owner| Some(owner.uid.as_str()) == pod_uid) {
+        Err("was not created for this Pod")
+    } else {
+        Ok(())
+    }
+}
+
 /// Whether the volume's `claimRef` names the claim. A reference without a uid names any claim of
 /// that name.
 #[must_use]
@@ -124,6 +168,13 @@ pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
         (&to.namespace, &to.name) == (&own.namespace, &own.name)
             && (to.uid.is_none() || to.uid == own.uid)
     })
+}
+
+/// Whether a claim is in the phase `Bound`.
+#[must_use]
+pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
+    let status = claim.status.as_ref();
+    status.is_some_and(|status| status.phase.as_deref() == Some("Bound"))
 }
 
 /// Whether the claim and the volume name each other.
@@ -258,7 +309,10 @@ mod tests {
         ] {
             let problem = check_match(&claim(wanted), &volume("v", offered)).err();
             assert_eq!(problem.is_none(), expected.is_empty(), "{wanted} {offered}");
-            assert!(problem.unwrap_or_default().contains(expected), "{problem:?}");
+            assert!(
+                problem.unwrap_or_default().contains(expected),
+                "{problem:?}"
+            );
         }
     }
 

@@ -104,7 +104,7 @@ impl RunContainers {
     /// writable mount of it, or else the first other one.
     #[must_use]
     pub(crate) fn first_writer(&self, volume: &Volume) -> Option<&str> {
-        let is_read_only = volume.persistent.as_ref().is_some_and(|own| own.read_only);
+        let is_read_only = volume.persistent_read_only() == Some(true);
         let writers = self.containers.iter().filter(|container| {
             let mut mounts = container.spec.volume_mounts.iter().flatten();
             !is_read_only

@@ -17,6 +17,8 @@ mod apply;
 
 mod changes;
 
+mod claims;
+
 mod groups;
 
 mod owners;

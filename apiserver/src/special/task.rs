@@ -118,12 +118,18 @@ pub(crate) fn on_status(
         return Ok(());
     }
     let (before, after) = (state(old), state(object));
-    if is_reachable(before, after) {
+    // The agent mounts what this field names.
+    let [old_claims, claims] = [old, object].map(|task| &task["status"]["process"]["claims"]);
+    let cause = if !claims.is_null() && claims != old_claims {
+        StatusCause::forbidden("status.process.claims", "the server sets it")
+    } else if !is_reachable(before, after) {
+        let message =
+            format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
+        StatusCause::new("status.state", message)
+    } else {
         return Ok(());
-    }
-    let message =
-        format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
-    let causes = vec![StatusCause::new("status.state", message)];
+    };
+    let causes = vec![cause];
     Err(StatusError::invalid(
         &resource.group,
         &resource.kind,

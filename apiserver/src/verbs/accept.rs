@@ -24,6 +24,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::mesos_origin::MesosOrigin;
+use super::paired::claim_binding::bind_claims;
 use super::{PlannedResult, create, versions};
 use crate::special::task::parent;
 use crate::staged_txn::StagedTxn;
@@ -73,7 +74,8 @@ pub(crate) fn accept(
     let bound = bind::bind(&accepted, found, &acceptance, context.now)
         .map_err(|refusal| bind_failure(write, refusal))?;
     let namespace = write.namespace.as_deref();
-    for task in bound.tasks {
+    for mut task in bound.tasks {
+        bind_claims(staged, context, &mut task)?;
         let key = keys::for_object(&tasks, namespace, metadata::text(&task, "name"));
         staged.put(&key, task);
     }

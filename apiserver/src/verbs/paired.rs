@@ -1,12 +1,16 @@
-//! Objects that exist in pairs: a Pod with its Task, and an Agent with its Node. Every plan that
-//! writes one of them is completed here with the write of the other, so both change in one
-//! transaction and no controller stands between them.
+//! Objects that exist in pairs: a Pod with its Task, an Agent with its Node, and a claim with its
+//! PersistentVolume. Every plan that writes one of them is completed here with the write of the other,
+//! so both change in one transaction and no controller stands between them.
 
 pub(crate) mod pod;
 
 pub(crate) mod pod_block;
 
 pub(crate) mod node;
+
+mod claim;
+
+pub(crate) mod claim_binding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +23,7 @@ use objects::keys;
 use objects::status::StatusError;
 use objects::user::RequestAttributes;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, delete};
@@ -63,6 +68,7 @@ pub(crate) fn complete(
             None => node::sync(staged, context, &name, &mut removed)?,
         }
     }
+    claim::sync(staged, context, &mut removed);
     for result in &mut results {
         if let ResultBody::Stored(key) = &result.body
             && let Some(last) = removed.get(key)
@@ -120,6 +126,10 @@ fn new_metadata(context: &mut WriteContext<'_>, namespace: Option<&str>, name: &
         generation: Some(1),
         ..ObjectMeta::default()
     }
+}
+
+fn read<T: DeserializeOwned>(staged: &mut StagedTxn, key: &Bytes) -> Option<T> {
+    T::deserialize(&*staged.read(key)?).ok()
 }
 
 /// Plans to store an object, unless it is stored like this already.

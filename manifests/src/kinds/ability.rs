@@ -115,7 +115,9 @@ impl AbilitySet {
             spec.host_users == Some(false),
             spec.runs_as_namespace_user(),
             spec.pod.is_some() || spec.init_process == Some(false),
-            spec.volumes.iter().any(|one| is_read_only(one).is_some()),
+            spec.volumes
+                .iter()
+                .any(|one| one.persistent_read_only().is_some()),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
         own.chain(containers.flat_map(|container| required_by_container(spec, container)))
@@ -131,21 +133,14 @@ impl AbilitySet {
     }
 }
 
-/// Returns `readOnly` of a Volume or a claim, and `None` for any other source.
-fn is_read_only(volume: &super::Volume) -> Option<bool> {
-    let claim = volume.persistent_volume_claim.as_ref();
-    let direct = volume.persistent.as_ref().map(|source| source.read_only);
-    direct.or(claim.map(|source| source.read_only))
-}
-
 /// Whether the agent must be able to mount. A writable persistent volume at a relative path can be
 /// a symlink in the sandbox instead.
 fn needs_mounts(spec: &TaskSpec, mounts: &[VolumeMount]) -> bool {
     !mounts.iter().all(|mount| {
         let volume = spec.volumes.iter().find(|volume| volume.name == mount.name);
         let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
-        let is_writable =
-            volume.and_then(is_read_only) == Some(false) && mount.read_only != Some(true);
+        let is_writable = volume.and_then(super::Volume::persistent_read_only) == Some(false)
+            && mount.read_only != Some(true);
         is_writable && is_whole && !mount.mount_path.starts_with('/')
     })
 }

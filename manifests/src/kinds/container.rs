@@ -126,6 +126,16 @@ pub struct Volume {
     pub sandbox: Option<SandboxVolume>,
 }
 
+impl Volume {
+    /// Returns `readOnly` of a Volume or a claim, and `None` for any other source.
+    #[must_use]
+    pub fn persistent_read_only(&self) -> Option<bool> {
+        let claim = self.persistent_volume_claim.as_ref();
+        let direct = self.persistent.as_ref().map(|source| source.read_only);
+        direct.or(claim.map(|source| source.read_only))
+    }
+}
+
 /// A path in a sandbox, as the source of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use manifests::kinds::VolumeObject;
+use manifests::storage::VOLUME_NAMESPACE;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -229,10 +230,15 @@ fn wanted_volumes(
             continue;
         };
         let name = &source.name;
-        let object = objects.get(&(namespace.to_owned(), name.clone()));
+        let namespace = match volume.persistent_volume_claim {
+            Some(_) => VOLUME_NAMESPACE,
+            None => namespace,
+        };
+        let key = (namespace.to_owned(), name.clone());
+        let object = objects.get(&key);
         let object =
             object.ok_or_else(|| format!("the Volume {name:?}, which is not on this agent"))?;
-        let entry = wanted.entry(name).or_insert_with(|| WantedVolume {
+        let entry = wanted.entry(key).or_insert_with(|| WantedVolume {
             object: Arc::clone(object),
             names: Vec::new(),
             is_writable: false,

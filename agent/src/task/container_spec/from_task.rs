@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, EnvVar, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, EnvVar, HostPathVolumeSource, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::{Task, TaskDnsPolicy, TaskSpec, Volume};
+use manifests::kinds::{Task, TaskDnsPolicy, TaskSpec, Volume, VolumeReference};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, ResourceList, canonical};
 
 use super::{ContainerRole, NetworkMode, RunContainer, RunContainers, SHM_VOLUME};
@@ -38,7 +38,7 @@ impl RunContainers {
             volumes: spec
                 .volumes
                 .iter()
-                .cloned()
+                .map(|volume| with_claim_source(volume.clone(), task))
                 .chain(shm_volume(spec))
                 .collect(),
             ports: given.unwrap_or_default(),
@@ -97,6 +97,27 @@ fn is_plain(spec: &TaskSpec) -> bool {
     let has_gpus = spec.resources.get(GPUS).is_some() && !is_executor;
     let has_more = has_processes || has_files || has_probes || has_gpus;
     !(has_more || has_overrides || has_network || has_deadline)
+}
+
+/// Adds the source that a claim had when the run was bound. Without one, the run waits for a Volume
+/// that does not exist, and never gets an empty directory.
+fn with_claim_source(mut volume: Volume, task: &Task) -> Volume {
+    let Some(claim) = &volume.persistent_volume_claim else {
+        return volume;
+    };
+    let process = task.status.as_ref().and_then(|run| run.process.as_ref());
+    let bound = process.and_then(|process| process.claims.get(&claim.claim_name));
+    let bound = bound.cloned().unwrap_or_default();
+    if let Some(path) = bound.host_path {
+        let type_ = bound.host_path_type;
+        volume.host_path = Some(HostPathVolumeSource { path, type_ });
+    } else {
+        volume.persistent = Some(VolumeReference {
+            name: bound.volume.unwrap_or_default(),
+            read_only: claim.read_only,
+        });
+    }
+    volume
 }
 
 /// Returns the volume for the `/dev/shm` that the containers of a Pod share. It has containerd's size.

@@ -340,8 +340,8 @@ impl PlanContext<'_> {
         };
         let volume = self.pod.volumes.iter().find(|one| one.name == origin.name);
         let is_managed = volume.is_some_and(is_agent_managed);
-        let persistent = volume.and_then(|volume| volume.persistent.as_ref());
-        let is_read_only = is_managed || persistent.is_some_and(|source| source.read_only);
+        let read_only = volume.and_then(|volume| volume.persistent_read_only());
+        let is_read_only = is_managed || read_only == Some(true);
         let at = self.mount_path(wanted);
         let mounts = self.container.spec.volume_mounts.iter().flatten();
         let mut places = mounts.map(|other| self.mount_path(other));

@@ -15,6 +15,7 @@ use super::bind::check_pending;
 use super::bind_failure;
 use super::placement::TaskPlacement;
 use crate::staged_txn::StagedTxn;
+use crate::verbs::paired::claim_binding::bind_claims;
 use crate::verbs::{PlannedResult, versions};
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -52,7 +53,7 @@ struct TaskBindingBody {
 pub(crate) fn bind(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
-    context: &WriteContext<'_>,
+    context: &mut WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     let resource = &write.resource;
     if !context.user.is_system() {
@@ -107,7 +108,8 @@ pub(crate) fn bind(
         reason: "Scheduled",
         allocation: &taken,
     };
-    let bound = placement.bind((*task).clone(), &spec, &before, context.now);
+    let mut bound = placement.bind((*task).clone(), &spec, &before, context.now);
+    bind_claims(staged, context, &mut bound)?;
     let key = write.key();
     staged.put(&key, bound);
     Ok(PlannedResult::stored(write, 200, key, Vec::new()))

@@ -10,10 +10,9 @@ use manifests::subnet::Subnet;
 use objects::status::{GroupResource, StatusCause, StatusError};
 use objects::{keys, object};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{new_metadata, put};
+use super::{new_metadata, put, read};
 use crate::service_ranges::ServiceRanges;
 use crate::staged_txn::StagedTxn;
 use crate::strategy::node::host_ip;
@@ -185,8 +184,4 @@ fn claim_block(
 
 fn block_key(block: Subnet) -> Bytes {
     keys::object(GROUP, BLOCKS, None, &PodBlock::name_for(block))
-}
-
-fn read<T: DeserializeOwned>(staged: &mut StagedTxn, key: &Bytes) -> Option<T> {
-    T::deserialize(&*staged.read(key)?).ok()
 }

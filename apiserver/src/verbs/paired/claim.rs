@@ -1,0 +1,188 @@
+//! Keeps a claim in step with its PersistentVolume, and that with its Volume: their phases, and what
+//! the reclaim policy requires. A transaction guards everything that it has read, so no data is
+//! deleted because a cache lacks a claim.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use manifests::kinds::{GROUP, VolumeObject};
+use manifests::storage::{
+    self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
+    PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE,
+};
+use objects::{keys, object};
+use serde::de::DeserializeOwned;
+
+use super::{RemovedObjects, put, read, remove};
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
+
+const CLAIMS: &str = "persistentvolumeclaims";
+pub(super) const PERSISTENT_VOLUMES: &str = "persistentvolumes";
+
+pub(super) fn claim_key(namespace: &str, name: &str) -> Bytes {
+    keys::object("", CLAIMS, Some(namespace), name)
+}
+
+pub(super) fn persistent_volume_key(name: &str) -> Bytes {
+    keys::object("", PERSISTENT_VOLUMES, None, name)
+}
+
+pub(super) fn volume_key(name: &str) -> Bytes {
+    keys::object(GROUP, "volumes", Some(VOLUME_NAMESPACE), name)
+}
+
+/// Completes a plan's writes of claims, PersistentVolumes and their Volumes.
+pub(super) fn sync(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    removed: &mut RemovedObjects,
+) {
+    let (mut claims, mut volumes) = (BTreeSet::new(), BTreeSet::new());
+    for (key, object) in staged.writes() {
+        let Some(parts) = keys::parse(key) else {
+            continue;
+        };
+        let is_removed = object.is_none() && parts.namespace == Some(VOLUME_NAMESPACE);
+        match (parts.group, parts.plural) {
+            ("", CLAIMS) => _ = claims.insert(key.clone()),
+            ("", PERSISTENT_VOLUMES) => _ = volumes.insert(parts.name.to_owned()),
+            (GROUP, "volumes") if is_removed => _ = volumes.insert(parts.name.to_owned()),
+            _ => {}
+        }
+    }
+    for key in &claims {
+        let versions = [stored(staged, key), read(staged, key)];
+        let names = versions.iter().flatten().filter_map(storage::volume_name);
+        volumes.extend(names.map(str::to_owned));
+    }
+    for name in &volumes {
+        let key = persistent_volume_key(name);
+        let versions = [stored(staged, &key), read(staged, &key)];
+        claims.extend(versions.iter().flatten().filter_map(claim_key_of));
+        sync_volume(staged, context, name, removed);
+    }
+    for key in &claims {
+        sync_claim(staged, key);
+    }
+}
+
+/// Returns an object as it was before the plan.
+fn stored<T: DeserializeOwned>(staged: &StagedTxn, key: &Bytes) -> Option<T> {
+    T::deserialize(object::decode(
+        &staged.vault().open(staged.view().get(key)?),
+    ))
+    .ok()
+}
+
+fn claim_key_of(volume: &PersistentVolume) -> Option<Bytes> {
+    let to = storage::claim_ref(volume)?;
+    Some(claim_key(to.namespace.as_ref()?, to.name.as_ref()?))
+}
+
+fn sync_claim(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
+    let mut claim: PersistentVolumeClaim = read(staged, key)?;
+    let volume_key = persistent_volume_key(storage::volume_name(&claim)?);
+    let volume = read(staged, &volume_key).filter(|volume| storage::are_bound(&claim, volume));
+    let before = stored(staged, &volume_key).map(|volume| storage::capacity(&volume));
+    let status = claim.status.get_or_insert_default();
+    let was_bound = status.phase.as_deref() == Some("Bound");
+    match volume {
+        Some(volume) if was_bound && before == Some(storage::capacity(&volume)) => return None,
+        Some(volume) => {
+            let spec = volume.spec?;
+            status.phase = Some("Bound".to_owned());
+            (status.access_modes, status.capacity) = (spec.access_modes, spec.capacity);
+            if !was_bound {
+                status.current_volume_attributes_class_name = spec.volume_attributes_class_name;
+            }
+            let annotations = claim.metadata.annotations.get_or_insert_default();
+            annotations.insert(BIND_COMPLETED_ANNOTATION.to_owned(), "yes".to_owned());
+        }
+        None if was_bound => status.phase = Some("Lost".to_owned()),
+        None => return None,
+    }
+    put(staged, key, &claim);
+    Some(())
+}
+
+fn sync_volume(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    name: &str,
+    removed: &mut RemovedObjects,
+) -> Option<()> {
+    let key = persistent_volume_key(name);
+    let mut volume: PersistentVolume = read(staged, &key)?;
+    let claim = claim_key_of(&volume).and_then(|key| read(staged, &key));
+    let (phase, message) = phase(&volume, claim.as_ref());
+    let status = volume.status.get_or_insert_default();
+    if status.phase.as_deref() != Some(phase) {
+        status.phase = Some(phase.to_owned());
+        status.message = message.map(str::to_owned);
+        status.last_phase_transition_time = Some(Time(context.now));
+    }
+    let mut is_protected = phase == "Bound";
+    if let Some(provisioner) = deleting_provisioner(&volume).filter(|_| phase == "Released") {
+        let data_key = volume_key(name);
+        match read::<VolumeObject>(staged, &data_key) {
+            Some(mut data) => {
+                mark_deleted(&mut data.metadata, context);
+                put(staged, &data_key, &data);
+                is_protected = true;
+            }
+            // Any other provisioner deletes its PersistentVolumes itself.
+            None if provisioner == LOCAL_DRIVER || staged.is_written(&data_key) => {
+                mark_deleted(&mut volume.metadata, context);
+            }
+            None => {}
+        }
+    }
+    let metadata = &mut volume.metadata;
+    let is_deleted = metadata.deletion_timestamp.is_some() && !is_protected;
+    if is_deleted && let Some(finalizers) = &mut metadata.finalizers {
+        finalizers.retain(|one| one != PERSISTENT_VOLUME_FINALIZER);
+    }
+    metadata.finalizers.take_if(|all| all.is_empty());
+    put(staged, &key, &volume);
+    if is_deleted && volume.metadata.finalizers.is_none() {
+        remove(staged, &key, removed);
+    }
+    Some(())
+}
+
+/// Returns the phase of a PersistentVolume, and a message for it. `claim` is the one of the name that
+/// its `claimRef` has.
+fn phase(
+    volume: &PersistentVolume,
+    claim: Option<&PersistentVolumeClaim>,
+) -> (&'static str, Option<&'static str>) {
+    let uid = storage::claim_ref(volume).and_then(|to| to.uid.as_ref());
+    let claim = claim.filter(|claim| claim.metadata.uid.as_ref() == uid);
+    let before = volume.status.as_ref().and_then(|own| own.phase.as_deref());
+    match claim {
+        Some(claim) if storage::are_bound(claim, volume) => ("Bound", None),
+        _ if uid.is_none() || claim.is_some() => ("Available", None),
+        _ if matches!(before, Some("Bound" | "Released")) => ("Released", None),
+        // A copy from another cluster, or from a backup. Releasing it could delete its data.
+        _ => (
+            "Pending",
+            Some("no claim has the uid in spec.claimRef; remove that uid to bind the volume"),
+        ),
+    }
+}
+
+/// Returns the provisioner that must delete a released volume.
+fn deleting_provisioner(volume: &PersistentVolume) -> Option<String> {
+    let policy = &volume.spec.as_ref()?.persistent_volume_reclaim_policy;
+    let annotations = volume.metadata.annotations.as_ref()?;
+    let provisioner = annotations.get(PROVISIONED_BY_ANNOTATION).cloned();
+    provisioner.filter(|_| policy.as_deref() == Some("Delete"))
+}
+
+fn mark_deleted(metadata: &mut ObjectMeta, context: &WriteContext<'_>) {
+    metadata.deletion_timestamp.get_or_insert(Time(context.now));
+    metadata.deletion_grace_period_seconds = Some(0);
+}

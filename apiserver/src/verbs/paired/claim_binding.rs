@@ -1,0 +1,252 @@
+//! Binds the claims of a task in the transaction that binds the task: a claim that has waited for its
+//! first task gets a volume on that task's agent.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::kinds::{
+    BoundClaim, ClaimReference, Task, VOLUME_FINALIZER, VolumeObject, VolumeSpec, VolumeStatus,
+};
+use manifests::selector::matches_node;
+use manifests::storage::{
+    self, LOCAL_DRIVER, NO_PROVISIONER, PERSISTENT_VOLUME_FINALIZER, PROVISIONED_BY_ANNOTATION,
+    READ_WRITE_ONCE_POD, STORAGE, VOLUME_NAMESPACE,
+};
+use objects::keys;
+use objects::status::{GroupResource, StatusError};
+use serde_json::{Value, json};
+
+use super::claim::{PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
+use super::{new_metadata, put, read};
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
+
+/// The task whose claims are being bound.
+struct ClaimingTask<'a> {
+    namespace: &'a str,
+    agent: &'a str,
+    agent_labels: BTreeMap<String, String>,
+    pool: &'a str,
+    pod_uid: Option<&'a str>,
+}
+
+/// Binds the claims of a task that has just been given an agent, and records their volumes in its
+/// status.
+///
+/// # Errors
+/// 409 if a claim cannot be used on that agent.
+pub(crate) fn bind_claims(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    bound: &mut Value,
+) -> Result<(), StatusError> {
+    let mut volumes = bound["spec"]["volumes"].as_array().into_iter().flatten();
+    if volumes.all(|volume| volume["persistentVolumeClaim"].is_null()) {
+        return Ok(());
+    }
+    let Task { metadata, spec, .. } =
+        serde_json::from_value(bound.clone()).map_err(StatusError::internal)?;
+    let agent = spec.agent.as_deref().unwrap_or_default();
+    let node = staged.peek::<Node>(&keys::object("", "nodes", None, agent));
+    let task = ClaimingTask {
+        namespace: metadata.namespace.as_deref().unwrap_or_default(),
+        agent,
+        agent_labels: node.and_then(|it| it.metadata.labels).unwrap_or_default(),
+        pool: spec.pool.as_deref().unwrap_or(mesos::names::DEFAULT_POOL),
+        pod_uid: spec.pod.as_ref().map(|pod| pod.uid.as_str()),
+    };
+    let references = spec.volumes.iter();
+    for reference in references.filter_map(|one| one.persistent_volume_claim.as_ref()) {
+        let name = &reference.claim_name;
+        let found = task.bind(staged, context, reference).map_err(|problem| {
+            let tasks = GroupResource::new(manifests::kinds::GROUP, "tasks");
+            let text = format!("its claim {name} {problem}");
+            StatusError::conflict(&tasks, metadata.name.as_deref().unwrap_or_default(), &text)
+        })?;
+        bound["status"]["process"]["claims"][name] = json!(found);
+    }
+    Ok(())
+}
+
+impl ClaimingTask<'_> {
+    /// The error completes "the claim ...".
+    fn bind(
+        &self,
+        staged: &mut StagedTxn,
+        context: &mut WriteContext<'_>,
+        reference: &ClaimReference,
+    ) -> Result<BoundClaim, String> {
+        let key = claim_key(self.namespace, &reference.claim_name);
+        let mut claim: PersistentVolumeClaim = read(staged, &key).ok_or("does not exist")?;
+        storage::check_usable(&claim, reference, self.pod_uid)?;
+        let volume = match storage::volume_name(&claim) {
+            Some(name) => read(staged, &persistent_volume_key(name))
+                .filter(|volume| storage::are_bound(&claim, volume))
+                .ok_or("is not bound")?,
+            None => {
+                let (volume_key, mut volume) = self.find_volume(staged, context, &claim)?;
+                storage::bind(&mut claim, &mut volume);
+                put(staged, &key, &claim);
+                put(staged, &volume_key, &volume);
+                volume
+            }
+        };
+        self.locate(staged, &volume)
+    }
+
+    /// Chooses or provisions the PersistentVolume of an unbound claim.
+    fn find_volume(
+        &self,
+        staged: &mut StagedTxn,
+        context: &mut WriteContext<'_>,
+        claim: &PersistentVolumeClaim,
+    ) -> Result<(Bytes, PersistentVolume), String> {
+        let class_name = storage::class_name(claim);
+        let class_key = keys::object("storage.k8s.io", "storageclasses", None, class_name);
+        let class = read(staged, &class_key).filter(storage::waits_for_consumer);
+        let class: StorageClass = class.ok_or("is not bound")?;
+        let volume = match class.provisioner.as_str() {
+            LOCAL_DRIVER if self.is_selected(storage::allowed_terms(&class).as_deref()) => {
+                self.provision(staged, context, claim, &class)?
+            }
+            NO_PROVISIONER => self.choose(staged, claim)?,
+            _ => return Err(format!("cannot be provisioned on agent {}", self.agent)),
+        };
+        let key = persistent_volume_key(volume.metadata.name.as_deref().unwrap_or_default());
+        // The read guards the commit, and gives the object its resourceVersion.
+        let volume = read(staged, &key).unwrap_or(volume);
+        Ok((key, volume))
+    }
+
+    fn choose(
+        &self,
+        staged: &StagedTxn,
+        claim: &PersistentVolumeClaim,
+    ) -> Result<PersistentVolume, String> {
+        let all = staged.keys(&keys::resource_prefix("", PERSISTENT_VOLUMES));
+        let all: Vec<PersistentVolume> = all.iter().filter_map(|key| staged.peek(key)).collect();
+        let mut matching = storage::matching_volumes(claim, &all).into_iter();
+        let found = matching.find(|volume| self.is_selected(storage::node_terms(volume)));
+        let none = || format!("matches no PersistentVolume on agent {}", self.agent);
+        found.cloned().ok_or_else(none)
+    }
+
+    /// Creates the Volume of a claim, and returns the PersistentVolume that describes it.
+    fn provision(
+        &self,
+        staged: &mut StagedTxn,
+        context: &mut WriteContext<'_>,
+        claim: &PersistentVolumeClaim,
+        class: &StorageClass,
+    ) -> Result<PersistentVolume, String> {
+        let (name, size) = (
+            storage::provisioned_name(claim),
+            storage::local_size(claim)?.bytes_text(),
+        );
+        if staged.exists(&volume_key(&name)) || staged.exists(&persistent_volume_key(&name)) {
+            return Err(format!("cannot be provisioned, because {name} exists"));
+        }
+        let access_modes = claim.spec.as_ref().and_then(|it| it.access_modes.clone());
+        let mut modes = access_modes.iter().flatten();
+        let spec = VolumeSpec {
+            agent: self.agent.to_owned(),
+            pool: self.pool.to_owned(),
+            size: size.clone(),
+            shared: modes.all(|mode| mode != READ_WRITE_ONCE_POD),
+            ..VolumeSpec::default()
+        };
+        // The scheduler has set the space aside. An external framework's offer has not.
+        let status = VolumeStatus {
+            allocated: context.user.is_system().then(|| size.clone()),
+            ..VolumeStatus::default()
+        };
+        let mut data = VolumeObject::new(&name, spec);
+        data.metadata = new_metadata(context, Some(VOLUME_NAMESPACE), &name);
+        data.metadata.finalizers = Some(vec![VOLUME_FINALIZER.to_owned()]);
+        data.status = Some(status);
+        put(staged, &volume_key(&name), &data);
+
+        let mut metadata = new_metadata(context, None, &name);
+        metadata.finalizers = Some(vec![PERSISTENT_VOLUME_FINALIZER.to_owned()]);
+        let provisioner = (PROVISIONED_BY_ANNOTATION.into(), LOCAL_DRIVER.into());
+        metadata.annotations = Some([provisioner].into());
+        let spec = PersistentVolumeSpec {
+            access_modes,
+            capacity: Some([(STORAGE.to_owned(), Quantity(size))].into()),
+            csi: Some(CSIPersistentVolumeSource {
+                driver: LOCAL_DRIVER.to_owned(),
+                volume_handle: name,
+                ..CSIPersistentVolumeSource::default()
+            }),
+            node_affinity: Some(affinity_to(self.agent)),
+            persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
+            storage_class_name: class.metadata.name.clone(),
+            volume_mode: Some("Filesystem".to_owned()),
+            ..PersistentVolumeSpec::default()
+        };
+        Ok(PersistentVolume {
+            metadata,
+            spec: Some(spec),
+            status: None,
+        })
+    }
+
+    /// Returns what the agent mounts for a bound PersistentVolume.
+    fn locate(
+        &self,
+        staged: &mut StagedTxn,
+        volume: &PersistentVolume,
+    ) -> Result<BoundClaim, String> {
+        let elsewhere = || format!("has a volume that agent {} cannot reach", self.agent);
+        if !self.is_selected(storage::node_terms(volume)) {
+            return Err(elsewhere());
+        }
+        let mut found = BoundClaim {
+            persistent_volume: volume.metadata.name.clone().unwrap_or_default(),
+            ..BoundClaim::default()
+        };
+        let spec = volume.spec.clone().unwrap_or_default();
+        if let Some(name) = storage::local_volume_name(volume) {
+            let data = staged.peek::<VolumeObject>(&volume_key(name));
+            data.filter(|data| data.spec.agent == self.agent)
+                .ok_or_else(elsewhere)?;
+            found.volume = Some(name.to_owned());
+        } else if let Some(source) = spec.host_path {
+            (found.host_path, found.host_path_type) = (Some(source.path), source.type_);
+        } else if let Some(source) = spec.local {
+            found.host_path = Some(source.path);
+            found.host_path_type = Some("Directory".to_owned());
+        } else {
+            return Err(elsewhere());
+        }
+        Ok(found)
+    }
+
+    fn is_selected(&self, terms: Option<&[NodeSelectorTerm]>) -> bool {
+        let matches = |term| matches_node(term, self.agent, &self.agent_labels);
+        terms.is_none_or(|terms| terms.iter().any(matches))
+    }
+}
+
+fn affinity_to(agent: &str) -> VolumeNodeAffinity {
+    let term = NodeSelectorTerm {
+        match_expressions: None,
+        match_fields: Some(vec![NodeSelectorRequirement {
+            key: "metadata.name".to_owned(),
+            operator: "In".to_owned(),
+            values: Some(vec![agent.to_owned()]),
+        }]),
+    };
+    let node_selector_terms = vec![term];
+    VolumeNodeAffinity {
+        required: Some(NodeSelector {
+            node_selector_terms,
+        }),
+    }
+}
