@@ -157,7 +157,7 @@ impl DisruptionBudgets {
 #[must_use]
 pub(crate) fn selects_task(budget: &PodDisruptionBudget, task: &CachedTask) -> bool {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|selector| rule::selects(selector, &task.labels))
+    crate::select::matches_labels(selector, &task.labels)
 }
 
 /// Whether the task should be running: it has not terminated permanently and is not being killed or

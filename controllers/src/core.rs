@@ -290,3 +290,6 @@ impl ControllerCore {
             .min()
     }
 }
+
+#[cfg(test)]
+mod tests;

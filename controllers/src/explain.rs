@@ -16,6 +16,7 @@ mod offered;
 mod quota;
 mod reasons;
 mod summary;
+mod volumes;
 
 pub(crate) use explainer::Explainer;
 pub(crate) use offered::offered_condition;

@@ -37,7 +37,9 @@ pub use object_ref::{OwnerRef, PartialObject, ResourceType, group};
 pub(crate) use pool_tree::is_within;
 pub use pool_tree::self_and_ancestors;
 pub(crate) use raw_object::RawObject;
-pub(crate) use shape::{PlacementRules, ShapeInterner, TaskShape};
+pub(crate) use shape::{
+    ClaimLocation, ClaimRule, PlacementRules, ShapeInterner, TaskShape, VolumeCandidate,
+};
 pub use task::{CachedPodSettings, CachedTask};
 pub(crate) use task::{MesosAckState, RequeueCause};
 

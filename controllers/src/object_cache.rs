@@ -17,6 +17,8 @@ mod nested_reservations;
 
 mod pool_access;
 
+mod claims;
+
 pub(crate) use assumed_evictions::AssumedEvictions;
 pub use kind_cache::ListWatchEvent;
 pub(crate) use kind_cache::{KindCache, ObjectDelta};
@@ -27,7 +29,8 @@ pub(crate) use victim_index::VictimRank;
 impl ObjectCache {
     /// Applies a watch event and returns the resulting changes.
     pub fn apply(&mut self, watched: WatchedEvent, now_ms: u64) -> Vec<CacheChange> {
-        let changes = self.stow(watched, now_ms);
+        let mut changes = self.stow(watched, now_ms);
+        self.resolve_claims(&mut changes);
         for change in &changes {
             if let CacheChange::Task(delta) = change {
                 self.index.observe(delta);

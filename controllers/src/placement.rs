@@ -2,6 +2,7 @@
 //! It is read-only, and independent of queues and fair sharing.
 
 mod choose;
+mod claims;
 mod colocated;
 mod packing;
 mod scoring;
@@ -163,6 +164,8 @@ pub(crate) enum PlacementObstacle {
     Constraint(Constraint),
     /// The agent does not have this Volume.
     MissingVolume(ObjectName),
+    /// The agent cannot reach the volume of this claim.
+    UnreachableClaim(ObjectName),
     /// The agent lacks a required feature.
     MissingAbility(Ability),
     /// The agent has no Pod network, for this reason.
@@ -200,6 +203,7 @@ impl PlacementObstacle {
             ),
             Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
             Self::MissingVolume(name) => Some(format!("does not have the volume {name}; see `stoa why volume/{name}`")),
+            Self::UnreachableClaim(name) => Some(format!("cannot reach the volume of the claim {name}; see `stoa why pvc/{name}`")),
             Self::NetworkUnavailable(reason) => Some(format!("has the condition NetworkUnavailable ({reason})")),
             Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
             Self::Tainted(taint) => {
@@ -296,6 +300,8 @@ pub(crate) fn check_suitability(
     if let Some(missing) = volumes.find(|key| !account.volumes().any(|here| here == *key)) {
         return Err(PlacementObstacle::MissingVolume(missing.name.clone()));
     }
+    let claims = request.shapes.iter().flat_map(|shape| shape.claims());
+    claims::check(claims, agent, account)?;
     check_agent_properties(agent, request)?;
     if !request.fits(account.total()) {
         return Err(PlacementObstacle::TooLarge);

@@ -10,6 +10,8 @@ mod pending_evictions;
 
 mod budgets;
 
+mod claims;
+
 mod counts;
 
 mod defrag;
@@ -74,6 +76,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(reservations::ReservationReconciler::default()),
         Box::new(resize::ResizeReconciler::default()),
         Box::new(volumes::VolumeReconciler::default()),
+        Box::new(claims::ClaimReconciler::default()),
         Box::new(defrag::DefragReconciler::default()),
         Box::new(garbage::GarbageCollector::default()),
         Box::new(namespaces::NamespaceReconciler::default()),

@@ -244,7 +244,7 @@ fn summary_event(
 
 fn event(record: &EventRecord, name: &str, now: &str) -> Value {
     let mut involved = json!({
-        "apiVersion": if record.kind == "Pod" { "v1" } else { manifests::kinds::API_VERSION },
+        "apiVersion": if matches!(record.kind, "Pod" | "PersistentVolumeClaim") { "v1" } else { manifests::kinds::API_VERSION },
         "kind": record.kind,
         "name": record.name,
         "uid": record.uid,

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, Taint, Toleration,
-    TopologySpreadConstraint,
+    NodeSelectorTerm, PodAffinityTerm, Taint, Toleration, TopologySpreadConstraint,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::HOST_TOPOLOGY_KEYS;
+use manifests::selector;
 
 use crate::model::{CachedAgent, CachedTask, ObjectName, PlacementRules, TaskShape};
 
@@ -21,32 +21,7 @@ pub(crate) type NamespaceLabels = BTreeMap<ObjectName, TaskLabels>;
 /// everything.
 #[must_use]
 pub(crate) fn matches_labels(selector: Option<&LabelSelector>, labels: &TaskLabels) -> bool {
-    let Some(selector) = selector else {
-        return false;
-    };
-    let mut equal = selector.match_labels.iter().flatten();
-    let mut more = selector.match_expressions.iter().flatten();
-    equal.all(|(key, value)| labels.get(key) == Some(value))
-        && more.all(|one| matches_requirement(one, labels))
-}
-
-fn matches_requirement(requirement: &LabelSelectorRequirement, labels: &TaskLabels) -> bool {
-    let value = labels.get(&requirement.key);
-    let named = value.is_some_and(|value| {
-        requirement
-            .values
-            .iter()
-            .flatten()
-            .any(|known| known == value)
-    });
-    match requirement.operator.as_str() {
-        "In" => named,
-        "NotIn" => !named,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        // An unknown operator matches nothing.
-        _unknown => false,
-    }
+    selector.is_some_and(|selector| selector::matches_labels(selector, labels))
 }
 
 /// Returns the agent's topology domain for the key, such as its rack or zone.
@@ -61,41 +36,7 @@ pub(crate) fn domain<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
 /// Whether the node selector term matches the agent. An empty term matches nothing.
 #[must_use]
 pub(crate) fn matches_agent(term: &NodeSelectorTerm, agent: &CachedAgent) -> bool {
-    let attributes = term.match_expressions.iter().flatten();
-    let fields = term.match_fields.iter().flatten();
-    let mut wants = attributes
-        .map(|one| (one, domain(agent, &one.key)))
-        .chain(fields.map(|one| (one, field(agent, &one.key))))
-        .peekable();
-    wants.peek().is_some() && wants.all(|(one, value)| matches_node_requirement(one, value))
-}
-
-fn field<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
-    (key == "metadata.name").then_some(&*agent.name)
-}
-
-fn matches_node_requirement(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let named = value.is_some_and(|value| {
-        requirement
-            .values
-            .iter()
-            .flatten()
-            .any(|known| known == value)
-    });
-    let number = |text: &str| text.trim().parse::<f64>().ok();
-    let bound = requirement.values.iter().flatten().next();
-    let pair = value
-        .and_then(number)
-        .zip(bound.and_then(|text| number(text)));
-    match requirement.operator.as_str() {
-        "In" => named,
-        "NotIn" => !named,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => pair.is_some_and(|(own, bound)| own > bound),
-        "Lt" => pair.is_some_and(|(own, bound)| own < bound),
-        _unknown => false,
-    }
+    selector::matches_node(term, &agent.name, &agent.attributes)
 }
 
 /// Returns the required node affinity terms; an agent must match at least one. `None` means that

@@ -101,4 +101,6 @@ pub enum Cause {
     Backoff,
     /// Other tasks of the group do not fit.
     Group,
+    /// A claim is not bound, or the agent that has a volume cannot take the task.
+    Volume,
 }

@@ -75,7 +75,13 @@ async fn list(cluster: &ClusterConnection, resource_type: &ResourceType) -> CliR
         "api"
     };
     let path = format!("/{root}/{}/{plural}", resource_type.api_version);
-    let mut list = cluster.fetch(CliRequest::get(path)).await?;
+    // An older server or role lacks these kinds. Without them, no task with a volume is moved.
+    let is_optional =
+        plural.contains("volume") || resource_type.api_version.starts_with("storage.");
+    let mut list = match cluster.fetch(CliRequest::get(path)).await {
+        Err(_) if is_optional => return Ok(Vec::new()),
+        list => list?,
+    };
     match list.get_mut("items").map(Value::take) {
         Some(Value::Array(items)) => Ok(items),
         _no_list => Err(CliError::new(format!(

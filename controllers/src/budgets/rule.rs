@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudgetSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use crate::select::matches_labels;
 
 /// The parsed spec of a PodDisruptionBudget.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,8 +39,7 @@ impl BudgetRule {
 
     /// Whether the budget selects a task with these labels.
     pub(super) fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
-        let selector = self.selector.as_ref();
-        selector.is_some_and(|selector| selects(selector, labels))
+        matches_labels(self.selector.as_ref(), labels)
     }
 
     /// Returns how many of the `expected` tasks must be healthy. If the rule has no valid number,
@@ -62,31 +63,6 @@ fn resolve_count(value: &IntOrString, total: i32) -> Option<i32> {
             let hundredths = i64::from(total) * i64::from(percent);
             i32::try_from((hundredths + 99).div_euclid(100)).ok()
         }
-    }
-}
-
-/// Whether the selector matches these labels. An empty selector matches every task in the
-/// namespace.
-pub(super) fn selects(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
-    let mut pairs = selector.match_labels.iter().flatten();
-    let mut expressions = selector.match_expressions.iter().flatten();
-    pairs.all(|(key, value)| labels.get(key) == Some(value))
-        && expressions.all(|one| matches_requirement(one, labels))
-}
-
-fn matches_requirement(
-    requirement: &LabelSelectorRequirement,
-    labels: &BTreeMap<String, String>,
-) -> bool {
-    let value = labels.get(&requirement.key);
-    let mut values = requirement.values.iter().flatten();
-    let named = value.is_some_and(|value| values.any(|one| one == value));
-    match requirement.operator.as_str() {
-        "In" => named,
-        "NotIn" => !named,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        _ => false,
     }
 }
 

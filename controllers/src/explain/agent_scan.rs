@@ -111,6 +111,7 @@ impl ClosestAgent {
             | Obstacle::Constraint(_)
             | Obstacle::MissingAbility(_)
             | Obstacle::MissingVolume(_)
+            | Obstacle::UnreachableClaim(_)
             | Obstacle::Affinity
             | Obstacle::Tainted(_) => AgentRemedy::Properties,
         };

@@ -47,8 +47,10 @@ pub(super) fn describe_obstacle(
             let text = format!("requires {attribute} {operator:?}{values}");
             (Cause::Constraint, text)
         }
+        PlacementObstacle::MissingVolume(_) | PlacementObstacle::UnreachableClaim(_) => {
+            (Cause::Volume, text_of())
+        }
         PlacementObstacle::MissingAbility(_)
-        | PlacementObstacle::MissingVolume(_)
         | PlacementObstacle::Affinity
         | PlacementObstacle::Tainted(_)
         | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),

@@ -14,6 +14,7 @@ use super::quota::{
     exceeds_cluster, exceeds_limit, exceeds_unguaranteed, explain_limit, guarantees_may_block,
 };
 use super::summary::{never, single_cause, summarise};
+use super::volumes::explain_volumes;
 use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
@@ -127,6 +128,10 @@ pub(super) fn precheck(
     {
         let text = format!("its resource request is invalid: {error}");
         return Precheck::Explained(single_cause(Cause::TooLarge, text, None));
+    }
+    let mut tasks = unit.tasks.iter();
+    if let Some(explanation) = tasks.find_map(|task| explain_volumes(cache, &task.shape)) {
+        return Precheck::Explained(explanation);
     }
     prepare_scan(view, cached, unit)
 }

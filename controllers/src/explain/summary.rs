@@ -95,7 +95,8 @@ fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang:
         | Cause::QuotaLimit
         | Cause::FairShare
         | Cause::Backoff
-        | Cause::Group => return free,
+        | Cause::Group
+        | Cause::Volume => return free,
     };
     if is_gang
         || lead == Cause::FairShare

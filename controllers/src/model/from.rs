@@ -148,6 +148,15 @@ fn placement_rules(key: &ObjectKey, spec: &mut kinds::TaskSpec) -> Option<Box<Pl
     })
 }
 
+fn claim_references(volumes: Vec<kinds::Volume>) -> Vec<kinds::ClaimReference> {
+    let volumes = volumes.into_iter();
+    let claims = volumes.filter_map(|one| one.persistent_volume_claim);
+    // Collecting in place would keep the memory of the volumes.
+    let mut all = Vec::new();
+    all.extend(claims);
+    all
+}
+
 fn reserved_parts<'a>(
     parts: impl Iterator<Item = (&'a String, &'a ResourceList)>,
 ) -> ReservedParts {
@@ -255,6 +264,8 @@ impl Cacheable for CachedTask {
                 is_bridged: spec.network.is_some_and(|network| network.mode == "Bridge"),
                 rules,
             }),
+            claims: claim_references(spec.volumes),
+            new_volume_disk: Default::default(),
             queued_us,
             priority: spec.priority,
             bid: spec.bid.unwrap_or(0.0),

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Affinity, PodAffinityTerm, Toleration, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{
+    Affinity, NodeSelectorTerm, PodAffinityTerm, Toleration, TopologySpreadConstraint,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::{AbilitySet, Constraint};
 use manifests::ports::HostPortRequest;
@@ -14,7 +16,7 @@ use super::ObjectName;
 /// Labels of a task.
 type ShapeLabels = BTreeMap<String, String>;
 
-/// Once this many shapes are interned, the shapes that no task uses are dropped.
+/// Once this many more shapes are interned, the shapes that no task uses are dropped.
 const INTERNED_MAX: usize = 4_096;
 
 /// Maximum number of anti-affinity label keys to track, so that tasks that keep introducing new
@@ -59,6 +61,37 @@ pub struct PlacementRules {
     pub revocable: bool,
     /// The Volumes that the task mounts.
     pub volumes: Vec<super::ObjectKey>,
+    /// What the task's claims require now. The cache updates it when they change.
+    pub claims: Vec<ClaimRule>,
+}
+
+/// What one claim requires of a task's agent.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ClaimRule {
+    /// The claim's name.
+    pub name: ObjectName,
+    /// Where it can be mounted.
+    pub location: ClaimLocation,
+}
+
+/// Where a claim can be mounted.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ClaimLocation {
+    /// On the agent that has this Volume.
+    Volume(super::ObjectKey),
+    /// On an agent that can reach one of these PersistentVolumes, of which the first is the best.
+    OneOf(Vec<VolumeCandidate>),
+    /// Nowhere yet. The text completes "the claim ...".
+    Blocked(String),
+}
+
+/// A PersistentVolume that a claim has, or would get.
+#[derive(Clone, Debug, PartialEq)]
+pub struct VolumeCandidate {
+    /// Its name.
+    pub name: String,
+    /// The terms of which an agent must match one. `None` means any agent.
+    pub terms: Option<Vec<NodeSelectorTerm>>,
 }
 
 impl PlacementRules {
@@ -123,6 +156,20 @@ fn selector_keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
 }
 
 impl TaskShape {
+    /// Returns what the task's claims require.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &ClaimRule> {
+        self.rules.iter().flat_map(|rules| &rules.claims)
+    }
+
+    /// Returns a claim that no agent can mount yet, and why.
+    #[must_use]
+    pub(crate) fn blocked_claim(&self) -> Option<(&ObjectName, &str)> {
+        self.claims().find_map(|claim| match &claim.location {
+            ClaimLocation::Blocked(problem) => Some((&claim.name, problem.as_str())),
+            ClaimLocation::Volume(_) | ClaimLocation::OneOf(_) => None,
+        })
+    }
+
     /// Whether both shapes are equal apart from their ids.
     #[must_use]
     pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
@@ -139,6 +186,8 @@ impl TaskShape {
 #[derive(Debug, Default)]
 pub struct ShapeInterner {
     interned: BTreeMap<String, Arc<TaskShape>>,
+    /// How many shapes were in use when the others were last dropped.
+    used: usize,
     last_id: u64,
     /// Label keys that appear in the anti-affinity selector of some task.
     anti_affinity_keys: BTreeSet<String>,
@@ -200,9 +249,10 @@ impl ShapeInterner {
         if let Some(known) = self.interned.get(&text) {
             return Arc::clone(known);
         }
-        if self.interned.len() >= INTERNED_MAX {
+        if self.interned.len() >= self.used + INTERNED_MAX {
             self.interned
                 .retain(|_, known| Arc::strong_count(known) > 1);
+            self.used = self.interned.len();
         }
         self.last_id += 1;
         let shape = Arc::new(TaskShape {

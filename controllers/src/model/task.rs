@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use manifests::kinds::Eviction;
+use manifests::kinds::{ClaimReference, Eviction};
 use manifests::lifecycle::{TaskState, UnreachableTimeout};
-use manifests::resources::Resources;
+use manifests::resources::{Milli, Resources};
 
 use super::{CachedMeta, HasLabels, ObjectKey, ObjectName, TaskShape};
 
@@ -22,6 +22,11 @@ pub struct CachedTask {
     pub shape: Arc<TaskShape>,
     /// The resources charged for the current or last run, if the spec has changed since.
     pub bound_resources: Option<Resources>,
+    /// The claims that the task mounts.
+    pub claims: Vec<ClaimReference>,
+    /// The part of its disk that is for the Volumes that its binding creates. It is charged to the
+    /// task until the cache has those Volumes.
+    pub new_volume_disk: Milli,
     /// When the task was submitted, in Unix microseconds.
     pub queued_us: i64,
     /// Higher values go first in a `Priority` queue.
@@ -160,6 +165,12 @@ impl CachedTask {
     pub(crate) fn mounts(&self, volume: &ObjectKey) -> bool {
         let rules = self.shape.rules.as_deref();
         rules.is_some_and(|rules| rules.volumes.contains(volume))
+    }
+
+    /// Returns the keys of the claims that the task mounts.
+    pub(crate) fn claim_keys(&self) -> impl Iterator<Item = ObjectKey> {
+        let claims = self.claims.iter();
+        claims.map(|claim| self.key.sibling(&claim.claim_name))
     }
 
     /// Returns how long the task is expected to hold its resources, if that is known.

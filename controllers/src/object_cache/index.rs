@@ -1,4 +1,4 @@
-//! Secondary indexes: tasks by agent and by group, and nested reservations by parent.
+//! Secondary indexes: tasks by agent, by group and by claim, and nested reservations by parent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,12 +6,13 @@ use std::sync::Arc;
 use super::{CacheChange, ObjectCache, ObjectDelta};
 use crate::model::{CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName};
 
-/// Indexes active tasks by agent, tasks by group and reservations by parent. Also holds the
-/// topology version.
+/// Indexes active tasks by agent, tasks by group and by claim, and reservations by parent. Also
+/// holds the topology version.
 #[derive(Debug, Default)]
 pub(super) struct CacheIndex {
     active: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
     members: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    pub(super) claim_users: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
     nested: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The tasks that are being killed, deleted or evicted, and are still charged.
     stopping: BTreeSet<ObjectKey>,
@@ -28,6 +29,11 @@ impl ObjectCache {
     /// task is charged until it is pending again.
     pub(crate) fn stopping_tasks(&self) -> impl Iterator<Item = &Arc<CachedTask>> {
         self.lookup_tasks(Some(&self.index.stopping))
+    }
+
+    /// Returns the tasks that name the claim, in any state.
+    pub(crate) fn users_of(&self, claim: &ObjectKey) -> impl Iterator<Item = &Arc<CachedTask>> {
+        self.lookup_tasks(self.index.claim_users.get(claim))
     }
 
     /// Returns the pool that is charged for the task.
@@ -120,6 +126,9 @@ impl CacheIndex {
             unlink(&mut self.active, old.agent.as_ref(), &old.key);
             unlink(&mut self.members, old.group.as_ref(), &old.key);
             self.stopping.remove(&old.key);
+            for claim in old.claim_keys() {
+                unlink(&mut self.claim_users, Some(&claim), &old.key);
+            }
         }
         let Some(new) = &delta.new else { return };
         if let Some(agent) = new.agent.as_ref().filter(|_| new.is_active()) {
@@ -128,6 +137,10 @@ impl CacheIndex {
         }
         if new.is_stopping() && (new.is_active() || new.retries_now) {
             self.stopping.insert(new.key.clone());
+        }
+        for claim in new.claim_keys() {
+            let tasks = self.claim_users.entry(claim).or_default();
+            tasks.insert(new.key.clone());
         }
         if let Some(group) = &new.group {
             let tasks = self.members.entry(group.clone()).or_default();

@@ -5,8 +5,9 @@ use std::sync::{Arc, LazyLock};
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Resource;
 use serde_json::{Error, Value};
 
@@ -31,6 +32,9 @@ macro_rules! table {
             groups: Group = CachedGroup,
             reservations: Reservation = CachedReservation,
             volumes: Volume = RawObject<manifests::kinds::VolumeObject>,
+            claims: Claim = RawObject<PersistentVolumeClaim>,
+            persistent_volumes: PersistentVolume = RawObject<PersistentVolume>,
+            storage_classes: StorageClass = RawObject<StorageClass>,
             offers: Offer = CachedOffer,
             agents: Agent = CachedAgent,
             leases: Lease = RawObject<Lease>,
@@ -73,7 +77,7 @@ macro_rules! make {
             pub(super) confinements: NamespacePoolIndex,
             /// Tasks whose eviction is decided but not yet observed.
             pub(crate) stopping: AssumedEvictions,
-            shapes: ShapeInterner,
+            pub(super) shapes: ShapeInterner,
         }
 
         impl ObjectCache {

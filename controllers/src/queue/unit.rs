@@ -30,10 +30,13 @@ impl SchedulingUnit {
     }
 
     /// Returns what needs an agent each, largest share of `cluster` first. Returns `None` if a
-    /// request is invalid, or tasks that must share an agent need the same port.
+    /// request is invalid, a claim is blocked, or tasks that must share an agent need the same port.
     #[must_use]
     pub(crate) fn members(&self, cluster: &Resources) -> Option<Vec<ColocatedRequest<'_>>> {
-        if self.tasks.iter().any(|task| task.request_error.is_some()) {
+        let is_blocked = |task: &Arc<CachedTask>| {
+            task.request_error.is_some() || task.shape.blocked_claim().is_some()
+        };
+        if self.tasks.iter().any(is_blocked) {
             return None;
         }
         let pinned = self.pinned_agent.as_ref();

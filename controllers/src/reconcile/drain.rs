@@ -155,7 +155,7 @@ impl DrainReconciler {
             next_ms.push(blocker.next_ms(now_ms, RETRY_MS));
             left.push((blocker, &task.key));
         }
-        let changed = progress::updated_conditions(agent, left, now_ms);
+        let changed = progress::updated_conditions(cache, agent, left, now_ms);
         if let Some(conditions) = changed {
             let status = json!({ "conditions": conditions });
             result

@@ -37,6 +37,7 @@ struct AssumedResize {
 fn is_resizing(task: &CachedTask) -> bool {
     task.pod.is_some()
         && task.is_active()
+        && task.new_volume_disk.is_zero()
         && task.charged_resources().without_ports() != task.shape.resources
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use manifests::resources::{DISK, Resources};
+use manifests::storage::VOLUME_NAMESPACE;
 use serde_json::json;
 
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler};
@@ -132,7 +133,9 @@ fn check_space(
     if growth.is_zero() {
         return Ok(None);
     }
-    if cache.pool_denied(&volume.key.namespace, pool).is_some() {
+    // The Volume of a claim has the pool of the task that it was created for.
+    let namespace = &*volume.key.namespace;
+    if namespace != VOLUME_NAMESPACE && cache.pool_denied(&volume.key.namespace, pool).is_some() {
         return Err(format!("its namespace may not use pool {pool}"));
     }
     if cache.pools.get(pool).is_none() && spec.mesos.is_none() {

@@ -7,6 +7,7 @@ use super::decision::DrainBlocker;
 use super::transitions::{active_drain, agent_event};
 use crate::effect::EventRecord;
 use crate::model::{CachedAgent, ObjectKey};
+use crate::object_cache::ObjectCache;
 use crate::ops;
 
 /// Maximum number of tasks named in the condition's message. The rest appear only as a count.
@@ -15,6 +16,7 @@ const EXAMPLES_MAX: usize = 3;
 /// Returns the agent's new conditions if they changed. `left` lists the tasks that are still on the
 /// agent.
 pub(super) fn updated_conditions(
+    cache: &ObjectCache,
     agent: &CachedAgent,
     left: Vec<(DrainBlocker, &ObjectKey)>,
     now_ms: u64,
@@ -29,11 +31,23 @@ pub(super) fn updated_conditions(
     } else {
         ("False", "Draining")
     };
+    let mut message = summary(left, now_ms);
+    let volumes = cache.volumes.iter().map(|volume| &volume.object.spec);
+    match volumes
+        .filter(|spec| *spec.agent == *agent.name && spec.csi.is_none())
+        .count()
+    {
+        0 => {}
+        1 => message += "; 1 volume stays here, and its tasks wait for this agent",
+        many => {
+            message += &format!("; {many} volumes stay here, and their tasks wait for this agent")
+        }
+    }
     let wanted = Condition {
         kind: DRAINED.to_owned(),
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
-        message: Some(summary(left, now_ms)),
+        message: Some(message),
         last_transition_time: Some(ops::condition_time(now_ms)),
     };
     condition::set(&mut conditions, wanted).then_some(conditions)

@@ -1,0 +1,164 @@
+//! Tasks with claims, whose objects arrive on separate watches in any order.
+
+use manifests::resources::DISK;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::model::ObjectKey;
+use crate::object_cache::RESOURCE_TYPES;
+
+/// A core with the agents `a1` and `a2`, of 10Gi each, and a server that never responds.
+struct CoreFixture {
+    core: ControllerCore,
+    version: u64,
+}
+
+impl CoreFixture {
+    fn new() -> Self {
+        let core = ControllerCore::new(CoreSettings {
+            epoch: 1,
+            run: 1,
+            agent_timeout_ms: 60_000,
+            offer_timeout_ms: 60_000,
+        });
+        let mut fixture = Self { core, version: 0 };
+        for resource in RESOURCE_TYPES.iter() {
+            fixture.deliver(&resource.plural, ListWatchEvent::Synced(0));
+        }
+        fixture.observe("resourcepools", "/p", json!({"spec": {}}));
+        fixture.observe("frameworks", "n/f", json!({"spec": {"pool": "p"}}));
+        for name in ["/a1", "/a2"] {
+            let status = json!({
+                "phase": "Ready", "allocatable": {"cpus": "4", "disk": "10Gi"},
+                "abilities": ["PersistentVolumes"],
+            });
+            fixture.observe("agents", name, json!({"spec": {}, "status": status}));
+        }
+        for (name, provisioner) in [
+            ("/local", "local.stoa.dev"),
+            ("/disks", "kubernetes.io/no-provisioner"),
+        ] {
+            let class =
+                json!({"provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
+            fixture.observe("storageclasses", name, class);
+        }
+        fixture
+    }
+
+    fn deliver(&mut self, plural: &str, event: ListWatchEvent<&Value>) {
+        let event = WatchedEvent::read(plural, event).unwrap().unwrap();
+        self.core.handle(Event::Watched(event), 1_000);
+    }
+
+    fn observe(&mut self, plural: &str, key: &str, mut object: Value) {
+        let (namespace, name) = key.split_once('/').unwrap();
+        self.version += 1;
+        object["metadata"] = json!({
+            "namespace": namespace, "name": name, "uid": name,
+            "resourceVersion": self.version.to_string(),
+        });
+        self.deliver(plural, ListWatchEvent::Item(Box::new(&object)));
+    }
+
+    fn claim(&mut self, name: &str, class: &str, volume: Option<&str>) {
+        let resources = json!({"requests": {"storage": "6Gi"}});
+        let spec = json!({"storageClassName": class, "resources": resources, "volumeName": volume});
+        let key = format!("n/{name}");
+        self.observe("persistentvolumeclaims", &key, json!({"spec": spec}));
+    }
+
+    fn task(&mut self, name: &str, claims: &[&str], agent: Option<&str>) {
+        let volume = |name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        let volumes: Vec<Value> = claims.iter().map(volume).collect();
+        let spec = json!({"framework": "f", "volumes": volumes, "agent": agent, "pool": agent.map(|_| "p")});
+        let state = agent.map_or("Pending", |_| "Staging");
+        let task = json!({"spec": spec, "status": {"state": state}});
+        self.observe("tasks", &format!("n/{name}"), task);
+    }
+
+    /// Delivers one of the four objects that binding the task `t` with the claim `c` to `a2` writes.
+    fn observe_binding(&mut self, part: usize) {
+        let volume = json!({
+            "spec": {"agent": "a2", "pool": "p", "size": "6Gi"}, "status": {"allocated": "6Gi"},
+        });
+        let persistent_volume = json!({"spec": {
+            "capacity": {"storage": "6Gi"}, "claimRef": {"namespace": "n", "name": "c", "uid": "c"},
+            "csi": {"driver": "local.stoa.dev", "volumeHandle": "pvc-c"},
+        }});
+        match part {
+            0 => self.task("t", &["c"], Some("a2")),
+            1 => self.claim("c", "local", Some("pvc-c")),
+            2 => self.observe("volumes", "kube-system/pvc-c", volume),
+            _ => self.observe("persistentvolumes", "/pvc-c", persistent_volume),
+        }
+    }
+
+    /// Returns the agent that the next step chooses for a task.
+    fn placement(&mut self, task: &str) -> Option<String> {
+        self.core.step(1_000);
+        let bindings = &self.core.allocator.pending_bindings;
+        let binding = bindings.get(&ObjectKey::new("n", task))?;
+        Some(binding.target.agent.to_string())
+    }
+
+    fn free_gib(&self, agent: &str) -> u64 {
+        let account = self.core.allocator.ledger.account(agent);
+        account.uncharged().get(DISK).floor() >> 30
+    }
+}
+
+#[test]
+fn a_new_volume_takes_disk_when_its_task_is_placed() {
+    let mut fixture = CoreFixture::new();
+    for name in ["x", "y", "z"] {
+        fixture.task(name, &[name], None);
+        fixture.claim(name, "local", None);
+    }
+    let mut agents = ["x", "y", "z"].map(|task| fixture.placement(task).unwrap_or_default());
+    agents.sort();
+    assert_eq!(agents, ["", "a1", "a2"]);
+}
+
+#[test]
+fn the_space_of_a_new_volume_is_never_free() {
+    let orders = (0..256).map(|n: usize| [n & 3, n >> 2 & 3, n >> 4 & 3, n >> 6]);
+    for order in orders.filter(|order| (0..4).all(|part| order.contains(&part))) {
+        let mut fixture = CoreFixture::new();
+        fixture.claim("c", "local", None);
+        let mut is_charged = false;
+        for part in order {
+            fixture.observe_binding(part);
+            is_charged |= part == 0 || part == 2;
+            assert!(!is_charged || fixture.free_gib("a2") <= 4, "{order:?}");
+        }
+        assert_eq!(fixture.free_gib("a2"), 4, "{order:?}");
+    }
+}
+
+#[test]
+fn a_task_follows_its_volume_and_never_gets_a_new_one() {
+    for (parts, expected) in [(&[1, 2, 3][..], Some("a2")), (&[1, 3], None), (&[1], None)] {
+        let mut fixture = CoreFixture::new();
+        fixture.task("later", &["c"], None);
+        parts.iter().for_each(|part| fixture.observe_binding(*part));
+        assert_eq!(fixture.placement("later").as_deref(), expected, "{parts:?}");
+    }
+}
+
+#[test]
+fn two_claims_need_two_existing_volumes_on_one_agent() {
+    let mut fixture = CoreFixture::new();
+    fixture.claim("c", "disks", None);
+    fixture.claim("d", "disks", None);
+    fixture.task("t", &["c", "d"], None);
+    for (name, agent) in [("/v1", "a1"), ("/v2", "a2"), ("/v3", "a2")] {
+        assert_eq!(fixture.placement("t"), None, "before {name}");
+        let host = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [agent]});
+        let spec = json!({
+            "storageClassName": "disks", "capacity": {"storage": "1Ti"}, "local": {"path": name},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}},
+        });
+        fixture.observe("persistentvolumes", name, json!({"spec": spec}));
+    }
+    assert_eq!(fixture.placement("t").as_deref(), Some("a2"));
+}

@@ -1,0 +1,165 @@
+//! `ClaimReconciler`: binds the claims that do not wait for a task, enlarges volumes, and releases a
+//! deleted claim once no task uses it. The server derives the phases and applies the reclaim policy
+//! (`apiserver/src/verbs/paired/claim.rs`).
+
+mod expansion;
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use manifests::bundle::TransactionOperation;
+use manifests::storage::{self, CLAIM_FINALIZER};
+use serde_json::json;
+
+use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
+use crate::effect::{EventRecord, WriteOutcome};
+use crate::model::{ObjectKey, ObjectRef, RawObject};
+use crate::object_cache::{CacheChange, ObjectCache, object_ref};
+use crate::ops;
+
+type CachedClaim = RawObject<PersistentVolumeClaim>;
+
+/// Reconciles PersistentVolumeClaims.
+#[derive(Debug, Default)]
+pub(super) struct ClaimReconciler {
+    queue: WorkQueue<ObjectKey>,
+    /// The unbound claims, with the message of their last Event.
+    unbound: BTreeMap<ObjectKey, String>,
+    /// The PersistentVolumes that a write binds, until the cache shows them changed, with their claims.
+    assumed: BTreeMap<ObjectKey, ObjectKey>,
+}
+
+impl Reconciler for ClaimReconciler {
+    fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+        let mut claims = cache.affected_claims(change);
+        if change.concerns_unbound_claims() {
+            claims.extend(self.unbound.keys().cloned());
+        }
+        if let CacheChange::PersistentVolume(delta) = change {
+            self.assumed.remove(&delta.latest().key);
+        } else if let CacheChange::Task(delta) = change {
+            let is_deleted = |key: &_| cache.claims.get(key).is_some_and(|it| it.meta.deleting);
+            let used = delta.versions().flat_map(|task| task.claim_keys());
+            claims.extend(used.filter(is_deleted));
+        }
+        claims.into_iter().for_each(|key| self.queue.mark(key));
+    }
+
+    fn reconcile(&mut self, cluster: ReconcileContext<'_>, now_ms: u64) -> ReconcileResult {
+        let (cache, mut result) = (cluster.cache, ReconcileResult::default());
+        for key in self.queue.take_due(now_ms) {
+            let last_message = self.unbound.remove(&key);
+            let Some(claim) = cache.claims.get(&key) else {
+                continue;
+            };
+            let operations = if claim.meta.deleting {
+                self.release(&cluster, claim, now_ms)
+            } else if storage::is_bound(&claim.object) {
+                expansion::operations(cache, claim, now_ms)
+            } else if let Some(operations) = self.bind(cache, claim) {
+                operations
+            } else {
+                let event = unbound_event(cache, claim);
+                self.unbound.insert(key, event.message.clone());
+                let is_new = last_message.as_ref() != Some(&event.message);
+                result.records.extend(is_new.then_some(event));
+                continue;
+            };
+            if !operations.is_empty() {
+                let object = object_ref(&**claim);
+                result.writes.push(ReconcileWrite { object, operations });
+                self.queue.write_started(key);
+            }
+        }
+        result.wake_ms = self.queue.next_ms();
+        result
+    }
+
+    fn on_write_result(&mut self, about: &ObjectRef, outcome: &WriteOutcome, now_ms: u64) {
+        let is_ok = outcome.is_ok();
+        self.queue.write_completed(&about.key, is_ok, now_ms);
+        if !is_ok && self.assumed.values().any(|claim| *claim == about.key) {
+            self.assumed.retain(|_, claim| *claim != about.key);
+            let waiting = self.unbound.keys().cloned();
+            waiting.for_each(|key| self.queue.mark(key));
+        }
+    }
+}
+
+impl ClaimReconciler {
+    /// Removes the finalizer of a deleted claim that no task uses. A pending task does not keep it.
+    fn release(
+        &mut self,
+        cluster: &ReconcileContext<'_>,
+        claim: &CachedClaim,
+        now_ms: u64,
+    ) -> Vec<TransactionOperation> {
+        let users = || cluster.cache.users_of(&claim.key);
+        if users().any(|task| cluster.pending_bindings.get(&task.key).is_some()) {
+            self.queue.postpone(claim.key.clone(), now_ms);
+            return Vec::new();
+        }
+        let finalizers = claim.meta.finalizers.iter();
+        let others: Vec<_> = finalizers.filter(|one| *one != CLAIM_FINALIZER).collect();
+        if others.len() == claim.meta.finalizers.len() || users().any(|task| task.is_active()) {
+            return Vec::new();
+        }
+        let mut metadata = ops::preconditions(&claim.meta);
+        metadata["finalizers"] = json!(others);
+        let body = json!({ "metadata": metadata });
+        vec![ops::patch_object(&object_ref(claim), body)]
+    }
+
+    /// Binds a claim to an existing PersistentVolume. One that waits for its first task takes only a
+    /// volume that it names, or that is reserved for it.
+    fn bind(
+        &mut self,
+        cache: &ObjectCache,
+        claim: &CachedClaim,
+    ) -> Option<Vec<TransactionOperation>> {
+        let class = ObjectKey::new("", storage::class_name(&claim.object));
+        let class = cache.storage_classes.get(&class);
+        let takes_any = storage::volume_name(&claim.object).is_some()
+            || class.is_none_or(|class| !storage::waits_for_consumer(&class.object));
+        let volume = cache
+            .matching_volumes(&claim.object)
+            .into_iter()
+            .filter(|volume| takes_any || storage::claim_ref(volume).is_some())
+            .filter_map(|volume| Some(ObjectKey::new("", volume.metadata.name.as_ref()?)))
+            .find(|key| self.assumed.get(key).is_none_or(|own| *own == claim.key))?;
+        let volume = cache.persistent_volumes.get(&volume)?;
+        self.assumed.insert(volume.key.clone(), claim.key.clone());
+        let (mut bound_claim, mut bound_volume) = (claim.object.clone(), volume.object.clone());
+        storage::bind(&mut bound_claim, &mut bound_volume);
+        let patch = |meta, spec| json!({"metadata": ops::preconditions(meta), "spec": spec});
+        let to_claim = json!({"claimRef": storage::claim_ref(&bound_volume)});
+        let to_volume = json!({"volumeName": storage::volume_name(&bound_claim)});
+        Some(vec![
+            ops::patch_object(&object_ref(&**volume), patch(&volume.meta, to_claim)),
+            ops::patch_object(&object_ref(claim), patch(&claim.meta, to_volume)),
+        ])
+    }
+}
+
+fn unbound_event(cache: &ObjectCache, claim: &CachedClaim) -> EventRecord {
+    let problem = cache.locate_claim(&claim.object).err();
+    EventRecord {
+        kind: "PersistentVolumeClaim",
+        namespace: claim.key.namespace.to_string(),
+        name: claim.key.name.to_string(),
+        uid: claim.meta.uid.clone(),
+        framework: None,
+        warning: problem.is_some(),
+        reason: match problem {
+            Some(_) => "FailedBinding",
+            None => "WaitForFirstConsumer",
+        },
+        message: match problem {
+            Some(problem) => format!("the claim {problem}"),
+            None => "the claim is bound when its first task is placed".to_owned(),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! Expansion of a bound claim. Its request becomes the size of its Volume, and the size that the agent
+//! reports becomes the capacity of its PersistentVolume.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaimCondition;
+use manifests::bundle::TransactionOperation;
+use manifests::resources::Milli;
+use manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
+use serde_json::json;
+
+use super::CachedClaim;
+use crate::model::ObjectKey;
+use crate::object_cache::{ObjectCache, object_ref};
+use crate::ops;
+
+/// The condition of a claim whose volume is smaller than it requests.
+const RESIZING: &str = "Resizing";
+
+/// Returns the next writes for a bound claim.
+pub(super) fn operations(
+    cache: &ObjectCache,
+    claim: &CachedClaim,
+    now_ms: u64,
+) -> Vec<TransactionOperation> {
+    let name = storage::volume_name(&claim.object).unwrap_or_default();
+    let Some(volume) = cache.persistent_volumes.get(&ObjectKey::new("", name)) else {
+        return Vec::new();
+    };
+    let data_name = storage::local_volume_name(&volume.object).unwrap_or(name);
+    let data = cache
+        .volumes
+        .get(&ObjectKey::new(VOLUME_NAMESPACE, data_name));
+    let status = data.and_then(|data| data.object.status.as_ref());
+    let size = status.and_then(|status| status.size.as_ref()?.parse::<Milli>().ok());
+    let capacity = storage::capacity(&volume.object);
+    if let Some(size) = size.filter(|size| *size > capacity) {
+        let spec = json!({"capacity": {STORAGE: size.bytes_text()}});
+        let body = json!({"metadata": ops::preconditions(&volume.meta), "spec": spec});
+        return vec![ops::patch_object(&object_ref(&**volume), body)];
+    }
+    let wanted = storage::requested_size(&claim.object).max(capacity);
+    if let Some(data) = data.filter(|data| data.object.requested_size() != wanted) {
+        let spec = json!({"size": wanted.bytes_text()});
+        let body = json!({"metadata": ops::preconditions(&data.meta), "spec": spec});
+        // A quota counts this size, even if the request is lowered while the volume grows.
+        let status = json!({"allocatedResources": {STORAGE: wanted.bytes_text()}});
+        let allocated = json!({"metadata": ops::preconditions(&claim.meta), "status": status});
+        return vec![
+            ops::patch_object(&object_ref(&**data), body),
+            ops::patch_object_status(&object_ref(claim), allocated),
+        ];
+    }
+    let problem = status.and_then(|status| status.waiting.clone().or(status.message.clone()));
+    let message = (wanted > capacity).then(|| match data {
+        Some(_) => problem.unwrap_or_else(|| "the volume is being enlarged".to_owned()),
+        None => format!("waiting for an administrator to enlarge the PersistentVolume {name}"),
+    });
+    set_condition(claim, message, now_ms).into_iter().collect()
+}
+
+/// Sets the condition `Resizing`, or removes it if there is no message.
+fn set_condition(
+    claim: &CachedClaim,
+    message: Option<String>,
+    now_ms: u64,
+) -> Option<TransactionOperation> {
+    let conditions = claim.object.status.as_ref()?.conditions.iter().flatten();
+    let (own, mut others): (Vec<_>, Vec<_>) =
+        conditions.cloned().partition(|one| one.type_ == RESIZING);
+    let own = own.into_iter().next().unwrap_or_default();
+    if own.message == message {
+        return None;
+    }
+    let since = own.last_transition_time;
+    others.extend(message.map(|message| PersistentVolumeClaimCondition {
+        type_: RESIZING.to_owned(),
+        status: "True".to_owned(),
+        message: Some(message),
+        last_transition_time: since.or(Some(ops::condition_time(now_ms))),
+        ..PersistentVolumeClaimCondition::default()
+    }));
+    let status = json!({ "conditions": others });
+    let body = json!({"metadata": ops::preconditions(&claim.meta), "status": status});
+    Some(ops::patch_object_status(&object_ref(claim), body))
+}

@@ -1,0 +1,136 @@
+//! A claim of the default class, from its first task to the deletion of its data.
+
+use std::time::Duration;
+
+use harness::cluster::{ClusterConfig, TestCluster};
+use harness::{TestResult, connect, error, host, objects, wait};
+use kube::Client;
+use manifests::lifecycle::TaskState::Finished;
+use serde_json::{Value, json};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
+
+#[test]
+fn a_task_follows_the_volume_of_its_claim() {
+    host::run_test(async || {
+        let plan = ClusterConfig::new(1, 2).resources("cpus=4;mem=4Gi;disk=1Gi");
+        let mut cluster = TestCluster::start(plan).await?;
+        let client = cluster.client("s1").await?;
+        objects::create_tenant(&client, "db", 1.0).await?;
+
+        let script = "test -z \"$(ls -A data)\" && echo 1 > data/rows";
+        launch(&client, "writer", script).await?;
+        wait_for_reason(&client, "writer", "its claim rows does not exist").await?;
+        create_claim(&client).await?;
+        let writer = objects::wait_for_state(&client, "writer", Finished, TIMEOUT).await?;
+        let agent = writer.spec.agent.unwrap_or_default();
+
+        set_cordon(&client, &agent, true).await?;
+        // A task created right after the cordon could reach the scheduler first.
+        objects::create(&client, &objects::task("probe", "db", "true", "100")).await?;
+        wait_for_reason(&client, "probe", "is cordoned").await?;
+        launch(&client, "reader", "test -s data/rows").await?;
+        let reason = format!("claim rows is on agent {agent}, which is cordoned");
+        wait_for_reason(&client, "reader", &reason).await?;
+        set_cordon(&client, &agent, false).await?;
+        objects::wait_for_state(&client, "reader", Finished, TIMEOUT).await?;
+
+        expand(&client).await?;
+        only_the_server_names_volumes(&client, &agent).await?;
+        delete_claim(&cluster, &client, &agent).await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+async fn create_claim(client: &Client) -> TestResult<()> {
+    wait_for(
+        client,
+        "/apis/storage.k8s.io/v1/storageclasses/local",
+        |_| true,
+    )
+    .await?;
+    let resources = json!({"requests": {"storage": "8Mi"}});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": resources});
+    let claim = json!({"metadata": {"name": "rows"}, "spec": spec});
+    let created = connect::write_json(client, "POST", CLAIMS, &claim);
+    created.await.map(drop)
+}
+
+/// Starts a task that has the claim `rows` at `data`.
+async fn launch(client: &Client, name: &str, script: &str) -> TestResult<()> {
+    let mut task = objects::task(name, "db", script, "0.1");
+    let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "rows"}});
+    task.spec.volumes = serde_json::from_value(json!([volume]))?;
+    task.spec.volume_mounts = serde_json::from_value(json!([{"name": "v", "mountPath": "data"}]))?;
+    objects::create(client, &task).await.map(drop)
+}
+
+async fn wait_for(client: &Client, path: &str, is_done: impl Fn(&Value) -> bool) -> TestResult<()> {
+    wait::until(path, TIMEOUT, async || {
+        let object = connect::get_json(client, path).await?;
+        error::ensure(is_done(&object), || object.to_string())
+    })
+    .await
+}
+
+async fn wait_for_reason(client: &Client, task: &str, reason: &str) -> TestResult<()> {
+    let has_reason = |task: &Value| {
+        let summary = task["status"]["waiting"]["summary"].as_str();
+        summary.is_some_and(|summary| summary.contains(reason))
+    };
+    wait_for(client, &format!("{TASKS}/{task}"), has_reason).await
+}
+
+async fn set_cordon(client: &Client, agent: &str, is_cordoned: bool) -> TestResult<()> {
+    let path = format!("/apis/stoa.dev/v1/agents/{agent}");
+    let patch = json!({"spec": {"unschedulable": is_cordoned}});
+    connect::write_json(client, "PATCH", &path, &patch).await?;
+    Ok(())
+}
+
+async fn expand(client: &Client) -> TestResult<()> {
+    let path = format!("{CLAIMS}/rows");
+    let request = |size| json!({"spec": {"resources": {"requests": {"storage": size}}}});
+    connect::write_json(client, "PATCH", &path, &request("2Gi")).await?;
+    let lacks_space = |claim: &Value| claim["status"].to_string().contains("of free disk");
+    wait_for(client, &path, lacks_space).await?;
+    connect::write_json(client, "PATCH", &path, &request("16Mi")).await?;
+    let has_grown = |claim: &Value| {
+        let status = &claim["status"];
+        status["capacity"]["storage"] == "16Mi" && status["conditions"].is_null()
+    };
+    wait_for(client, &path, has_grown).await?;
+    let script = "test -s data/rows && head -c 12000000 /dev/zero > data/more";
+    launch(client, "larger", script).await?;
+    let finished = objects::wait_for_state(client, "larger", Finished, TIMEOUT);
+    finished.await.map(drop)
+}
+
+async fn only_the_server_names_volumes(client: &Client, agent: &str) -> TestResult<()> {
+    let patch = json!({"status": {"process": {"claims": {"rows": {"hostPath": "/"}}}}});
+    let request = http::Request::patch(format!("{TASKS}/reader/status"))
+        .header("content-type", "application/merge-patch+json")
+        .header("impersonate-user", format!("stoa:agent:{agent}"))
+        .header("impersonate-group", "stoa:agents")
+        .body(patch.to_string().into_bytes())?;
+    let response = connect::send(client, request).await?.text();
+    assert!(
+        response.contains("status.process.claims: Forbidden"),
+        "{response}"
+    );
+    Ok(())
+}
+
+async fn delete_claim(cluster: &TestCluster, client: &Client, agent: &str) -> TestResult<()> {
+    let data = cluster.data_dir(agent).join("persistent");
+    assert_eq!(std::fs::read_dir(&data)?.count(), 1);
+    cluster.stoa(&["delete", "pvc/rows"]).await?.ok()?;
+    for path in ["/api/v1/persistentvolumes", "/apis/stoa.dev/v1/volumes"] {
+        wait_for(client, path, |list| list["items"] == json!([])).await?;
+    }
+    assert_eq!(std::fs::read_dir(&data)?.count(), 0);
+    Ok(())
+}
