@@ -44,6 +44,10 @@ impl UsageTier {
     }
 }
 
+/// What each key is counted as beyond its bytes. sled logs it with a header, and then again with its
+/// page, so the blocks of short-lived tasks would otherwise fill the files beyond their limit.
+const KEY_OVERHEAD_BYTES: usize = 64;
+
 /// A range of sled's keys that start with `id`. The checksum finds what sled has lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyExtent {
@@ -65,7 +69,7 @@ impl KeyExtent {
         hasher.update(key);
         hasher.update(value);
         self.checksum = hasher.finalize();
-        self.bytes += (key.len() + value.len()) as u64;
+        self.bytes += (key.len() + value.len() + KEY_OVERHEAD_BYTES) as u64;
     }
 }
 
