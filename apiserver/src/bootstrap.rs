@@ -5,6 +5,8 @@ pub(crate) mod network;
 
 pub(crate) mod roles;
 
+mod storage;
+
 use jiff::Timestamp;
 use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
@@ -51,8 +53,11 @@ pub(crate) async fn ensure_system_objects(
     // These come first, because a server is ready once the namespace `default` exists.
     let (stamp, flags) = ((now, !seed), engine.service_flags);
     let others = network::other_servers(engine).await?;
-    let plan =
-        |staged: &mut StagedTxn| network::NetworkObjects::new(staged, stamp).ensure(flags, &others);
+    let plan = |staged: &mut StagedTxn| {
+        // Each source of uids needs a seed of its own.
+        storage::ensure_default_class(staged, now, seed.rotate_left(64));
+        network::NetworkObjects::new(staged, stamp).ensure(flags, &others)
+    };
     network::write_if_changed(engine, stamp, &plan).await?;
     network::warn_if_range_differs(engine);
     let roles = roles::objects()

@@ -38,6 +38,8 @@ pub(crate) mod secret;
 
 pub(crate) mod service;
 
+pub(crate) mod storage;
+
 pub(crate) mod task;
 
 pub(crate) mod time;
@@ -76,7 +78,8 @@ pub(crate) fn on_create(
         SpecialKind::Lease => lease::complete(object)?,
         SpecialKind::Csr => csr::on_create(resource, object, user)?,
         SpecialKind::Typed => {
-            strategy::find(resource).map_or(Ok(()), |own| own.on_create(object))?
+            strategy::find(resource).map_or(Ok(()), |own| own.on_create(object))?;
+            storage::protect(resource, object);
         }
         // The finalizer keeps the object until the agent has deleted the data.
         SpecialKind::None
@@ -114,7 +117,8 @@ pub(crate) fn on_update(
         SpecialKind::Lease => lease::complete(object)?,
         SpecialKind::Csr => csr::on_update(object, old),
         SpecialKind::Typed => {
-            strategy::find(resource).map_or(Ok(()), |own| own.on_update(object, old, ""))?
+            strategy::find(resource).map_or(Ok(()), |own| own.on_update(object, old, ""))?;
+            storage::protect(resource, object);
         }
         SpecialKind::None | SpecialKind::Offer | SpecialKind::Review => {}
     }

@@ -13,6 +13,8 @@ pub(crate) mod node;
 
 pub(crate) mod pod;
 
+pub(crate) mod storage;
+
 pub(crate) mod workloads;
 
 use std::fmt::Display;
@@ -26,7 +28,8 @@ use k8s_openapi::api::apps::v1::{
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{
-    Endpoints, Node, Pod, PodTemplate, ReplicationController, Service,
+    Endpoints, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodTemplate,
+    ReplicationController, Service,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{
@@ -34,6 +37,9 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
+};
 use objects::metadata;
 use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::{StatusCause, StatusError};
@@ -67,6 +73,14 @@ const STRATEGIES: &[&dyn JsonStrategy] = &[
     &TypedKind::<NetworkPolicy>(PhantomData),
     &TypedKind::<IPAddress>(PhantomData),
     &TypedKind::<ServiceCIDR>(PhantomData),
+    &TypedKind::<PersistentVolumeClaim>(PhantomData),
+    &TypedKind::<PersistentVolume>(PhantomData),
+    &TypedKind::<StorageClass>(PhantomData),
+    &TypedKind::<VolumeAttributesClass>(PhantomData),
+    &TypedKind::<CSIDriver>(PhantomData),
+    &TypedKind::<CSINode>(PhantomData),
+    &TypedKind::<CSIStorageCapacity>(PhantomData),
+    &TypedKind::<VolumeAttachment>(PhantomData),
 ];
 
 /// Fields that are not pointers in Go, so that `false` and 0 mean the same as leaving them out.
@@ -92,7 +106,7 @@ const OMITTED_IF_ZERO: [&str; 18] = [
 ];
 
 /// Maps whose keys users choose. Their entries are kept as they are.
-const USER_MAPS: [&str; 7] = [
+const USER_MAPS: [&str; 8] = [
     "annotations",
     "labels",
     "limits",
@@ -100,7 +114,12 @@ const USER_MAPS: [&str; 7] = [
     "nodeSelector",
     "overhead",
     "requests",
+    "volumeAttributes",
 ];
+
+/// For [`KindStrategy::VERBATIM`]. A controller compares the status that it computes with the stored
+/// one, so nothing may change it.
+const STATUS: &[&str] = &["/status"];
 
 /// Formats how long ago a time was, as kubectl does.
 pub(crate) type AgeFormatter<'a> = &'a dyn Fn(Timestamp) -> String;
@@ -279,7 +298,8 @@ fn omit_zero_values(value: &mut Value) {
             }
             match value {
                 Value::Null => false,
-                Value::String(text) => !text.is_empty(),
+                // In a claim, an empty class means none, and an absent one means the default.
+                Value::String(text) => !text.is_empty() || name == "storageClassName",
                 Value::Array(items) => !items.is_empty(),
                 Value::Object(entries) => !(is_user_map && entries.is_empty()),
                 Value::Bool(_) | Value::Number(_) => {

@@ -1,7 +1,9 @@
 //! Tables for `kubectl get`, which the server computes (`as=Table`).
 
 use jiff::Timestamp;
+use k8s_openapi::api::storage::v1::StorageClass;
 use manifests::jsonpath::JsonPathExpr;
+use objects::metadata;
 use objects::object::ResponseObject;
 use objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use serde_json::{Map, Value, json};
@@ -10,6 +12,7 @@ use crate::call::ListPage;
 use crate::render::human_duration;
 use crate::special::{csr, rbac};
 use crate::strategy::AgeFormatter;
+use crate::strategy::storage::class;
 use crate::{render, strategy};
 
 /// How much of each object a row contains.
@@ -107,6 +110,9 @@ fn row(
         if let Some(time) = cell.as_str().filter(|_| column.type_ == "date") {
             *cell = age(time, now).into();
         }
+    }
+    if strategy::is::<StorageClass>(resource) && class::is_default(&object) {
+        cells[0] = format!("{} (default)", metadata::text(&object, "name")).into();
     }
     let shown = match include {
         IncludeObject::None => return json!({ "cells": cells }),

@@ -52,7 +52,7 @@ pub const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 pub const STORAGE: &str = "storage";
 
 /// The smallest Volume.
-const LOCAL_SIZE_MIN: Milli = Milli::from_units(1 << 20).expect("1Mi is a valid amount");
+pub const VOLUME_SIZE_MIN: Milli = Milli::from_units(1 << 20).expect("1Mi is a valid amount");
 
 /// Returns the size in a list of requests or capacities, rounded up to whole bytes, or zero.
 #[must_use]
@@ -208,8 +208,6 @@ pub fn check_match(
         Err("is being deleted")
     } else if offered.storage_class_name.as_deref().unwrap_or_default() != class_name(claim) {
         Err("has another storageClassName")
-    } else if offered.volume_attributes_class_name != wanted.volume_attributes_class_name {
-        Err("has another volumeAttributesClassName")
     } else if capacity(volume) < requested_size(claim) {
         Err("is too small")
     } else if !wanted_modes.all(|mode| modes.contains(mode)) {
@@ -246,10 +244,8 @@ pub fn local_size(claim: &PersistentVolumeClaim) -> Result<Milli, &'static str> 
         Err("needs access from many agents, which a local volume cannot give; use ReadWriteOnce")
     } else if spec.selector.is_some() {
         Err("has a selector, so no volume is provisioned for it")
-    } else if spec.volume_attributes_class_name.is_some() {
-        Err("has a volumeAttributesClassName, and a local volume has no attributes")
     } else {
-        Ok(requested_size(claim).max(LOCAL_SIZE_MIN))
+        Ok(requested_size(claim).max(VOLUME_SIZE_MIN))
     }
 }
 

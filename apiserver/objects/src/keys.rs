@@ -104,6 +104,12 @@ pub fn service_ranges() -> Bytes {
     Bytes::from_static(b"/service-ranges")
 }
 
+/// Returns the key that records that the default StorageClass was created.
+#[must_use]
+pub fn default_class_record() -> Bytes {
+    Bytes::from_static(b"/default-storage-class")
+}
+
 /// The prefix of the keys that record which Service has a node port.
 pub const NODE_PORTS: &[u8] = b"/node-ports/";
 

@@ -47,8 +47,6 @@ pub struct ResourceDescriptor {
     pub namespaced: bool,
     /// Verbs served, as discovery lists them.
     pub verbs: Vec<String>,
-    /// For a kind that cannot be written: what to do instead.
-    pub read_only_advice: Option<&'static str>,
     /// Structural schema (JSONSchemaProps as JSON) of the whole object.
     pub schema: Option<Arc<Value>>,
     /// Compiled CEL rules of the schema.
@@ -230,11 +228,7 @@ impl ResourceDescriptor {
     /// Returns the failure for a verb that the resource does not support.
     #[must_use]
     pub fn not_allowed(&self, verb: &str) -> StatusError {
-        let failure = StatusError::method_not_allowed(&self.group_resource(), verb);
-        match self.read_only_advice {
-            Some(advice) => failure.with_advice(advice),
-            None => failure,
-        }
+        StatusError::method_not_allowed(&self.group_resource(), verb)
     }
 
     /// Returns true if the subresource exists.

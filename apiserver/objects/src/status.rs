@@ -62,13 +62,6 @@ impl StatusError {
         self
     }
 
-    /// Appends what the user can do to the message.
-    #[must_use]
-    pub fn with_advice(mut self, advice: &str) -> Self {
-        self.0.message = format!("{}: {advice}", self.0.message);
-        self
-    }
-
     /// Prefixes the message, and the field of every cause, with the path of an operation in a
     /// transaction.
     #[must_use]

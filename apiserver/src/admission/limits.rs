@@ -1,10 +1,12 @@
-//! LimitRange: default resources of a namespace's tasks and Pods, and their bounds.
+//! LimitRange: default resources of a namespace's tasks and Pods, and bounds for those and claims.
 //!
 //! Items of the type `Task` act as Kubernetes' LimitRanger does on items for containers.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use manifests::resources::{MEM, Milli, amount_text, canonical};
+use manifests::storage::STORAGE;
 use objects::registry::builtin::admission::LIMIT_RANGES;
 use objects::{keys, object};
 use serde_json::{Map, Value, json};
@@ -102,6 +104,27 @@ pub(crate) fn violations_of(
         }
     }
     problems
+}
+
+/// Returns one message for each limit that a claim of this size violates.
+#[must_use]
+pub(crate) fn claim_violations(items: &[Value], size: Milli) -> Vec<String> {
+    let bounds = [
+        ("min", "minimum", Ordering::Less),
+        ("max", "maximum", Ordering::Greater),
+    ];
+    let problems = items.iter().flat_map(|item| {
+        bounds.into_iter().filter_map(move |(field, word, outside)| {
+            let bound = amounts(item.get(field)).remove(STORAGE)?;
+            (size.cmp(&bound) == outside).then(|| {
+                let (bound, size) = (bound.bytes_text(), size.bytes_text());
+                format!(
+                    "{word} storage usage per PersistentVolumeClaim is {bound}, but request is {size}"
+                )
+            })
+        })
+    });
+    problems.collect()
 }
 
 /// Parses a resource list, keyed by canonical name. Skips invalid quantities, which validation

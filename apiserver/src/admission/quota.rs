@@ -16,6 +16,7 @@ use manifests::resources::Milli;
 use serde_json::{Map, Value, json};
 use store::{KvItem, StoreView};
 
+use measure::ClaimQuotaUsage;
 pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
 use objects::registry::builtin::admission::QUOTAS;
 use objects::{keys, metadata, object};
@@ -24,6 +25,9 @@ use scopes::QuotaScopes;
 use crate::staged_txn::StagedTxn;
 
 const SERVICES: &str = "services";
+
+/// The plural of PersistentVolumeClaim.
+pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
 
 /// A write: the resource, and the object before and after.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +55,10 @@ impl QuotaChange<'_> {
         self.group.is_empty() && self.plural == SERVICES
     }
 
+    fn is_claim(&self) -> bool {
+        self.group.is_empty() && self.plural == CLAIMS
+    }
+
     fn task_usage(&self, task: &Value) -> Option<TaskQuotaUsage> {
         let mut usage = self.is_task().then(|| TaskQuotaUsage::from_task(task))?;
         usage.priority_class = self.priority_class.map(str::to_owned);
@@ -63,9 +71,9 @@ impl QuotaChange<'_> {
 /// # Errors
 /// Returns the text that follows `is forbidden: ` in the response.
 pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
-    // Objects are counted when they are created. Later changes matter only for a task's resources
-    // and a Service's ports.
-    if change.old.is_some() && !change.is_task() && !change.is_service() {
+    // Objects are counted when they are created. Later changes matter only for a task's resources,
+    // a Service's ports, and a claim's size and class.
+    if change.old.is_some() && !change.is_task() && !change.is_service() && !change.is_claim() {
         return Ok(());
     }
     let prefix = keys::object("", QUOTAS, Some(change.namespace), "");
@@ -115,9 +123,12 @@ fn charges_for(
         }
         let amount = |object: &Value, usage| {
             let own = measure.usage_of(change.group, change.plural, usage);
-            match change.is_service() {
-                true => own.max(measure.usage_of_service(object)),
-                false => own,
+            if change.is_service() {
+                own.max(measure.usage_of_service(object))
+            } else if change.is_claim() && measure.is_of_claims() {
+                measure.usage_of_claim(&ClaimQuotaUsage::from_claim(object))
+            } else {
+                own
             }
         };
         let now = amount(change.new, usage);
@@ -201,11 +212,15 @@ fn set_status_amount(quota: &mut Value, field: &str, name: &str, text: String) {
     place[name] = text.into();
 }
 
-/// Task usage cached from the last recount, so that the next one parses only changed objects.
+/// Usage cached from the last recount, so that the next one parses only changed objects.
 #[derive(Debug, Default)]
 pub(crate) struct QuotaUsageCache {
-    tasks: BTreeMap<Bytes, (u64, TaskQuotaUsage)>,
+    tasks: UsageByKey<TaskQuotaUsage>,
+    claims: UsageByKey<ClaimQuotaUsage>,
 }
+
+/// The usage of each object, with the revision at which it was read.
+type UsageByKey<T> = BTreeMap<Bytes, (u64, T)>;
 
 /// The status of a quota for the objects in a view.
 #[must_use]
@@ -221,7 +236,15 @@ pub(crate) fn status(
         .filter_map(|name| Some((name, QuotaMeasure::parse(name)?)))
         .collect();
     if measures.iter().any(|(_, measure)| measure.is_of_tasks()) {
-        cache.refresh(view, namespace);
+        let prefix = keys::object(GROUP, "tasks", Some(namespace), "");
+        refresh(&mut cache.tasks, view, &prefix, |item| {
+            stored_usage(view, item)
+        });
+    }
+    if measures.iter().any(|(_, measure)| measure.is_of_claims()) {
+        let prefix = keys::object("", CLAIMS, Some(namespace), "");
+        let read = |item: &KvItem| ClaimQuotaUsage::from_claim(&object::decode(item));
+        refresh(&mut cache.claims, view, &prefix, read);
     }
     let (scopes, mut used) = (QuotaScopes::of(quota), Map::new());
     for (name, measure) in measures {
@@ -231,6 +254,10 @@ pub(crate) fn status(
                 let prefix = keys::object("", SERVICES, Some(namespace), "");
                 let services = view.prefix(&prefix).map(|item| object::decode(&item));
                 sum(services.map(|service| measure.usage_of_service(&service)))
+            }
+            QuotaMeasure::ClaimsOfClass(_) | QuotaMeasure::Storage(_) => {
+                let claims = cache.claims.values();
+                sum(claims.map(|(_, usage)| measure.usage_of_claim(usage)))
             }
             QuotaMeasure::Tasks
             | QuotaMeasure::Pods
@@ -260,16 +287,19 @@ fn sum(amounts: impl Iterator<Item = Milli>) -> Milli {
     })
 }
 
-impl QuotaUsageCache {
-    fn refresh(&mut self, view: &StoreView, namespace: &str) {
-        let mut before = std::mem::take(&mut self.tasks);
-        for item in view.prefix(&keys::object(GROUP, "tasks", Some(namespace), "")) {
-            let known = before
-                .remove(&item.key)
-                .filter(|known| known.0 == item.mod_revision);
-            let known = known.unwrap_or_else(|| (item.mod_revision, stored_usage(view, &item)));
-            self.tasks.insert(item.key, known);
-        }
+fn refresh<T>(
+    cached: &mut UsageByKey<T>,
+    view: &StoreView,
+    prefix: &[u8],
+    read: impl Fn(&KvItem) -> T,
+) {
+    let mut before = std::mem::take(cached);
+    for item in view.prefix(prefix) {
+        let known = before
+            .remove(&item.key)
+            .filter(|known| known.0 == item.mod_revision);
+        let known = known.unwrap_or_else(|| (item.mod_revision, read(&item)));
+        cached.insert(item.key, known);
     }
 }
 

@@ -278,6 +278,7 @@ fn view_rules() -> Vec<Value> {
         rule(&["events.k8s.io"], &["events"], READ),
         rule(&["policy"], BUDGETS, READ),
         rule(&[""], &["persistentvolumeclaims"], READ),
+        rule(&[""], &["persistentvolumeclaims/status"], READ),
         rule(
             &[""],
             &["pods", "pods/log", "pods/status", "podtemplates"],
@@ -302,6 +303,7 @@ fn edit_rules() -> Vec<Value> {
         rule(&["coordination.k8s.io"], &["leases"], WRITE),
         rule(&["policy"], &["poddisruptionbudgets"], WRITE),
         rule(&[""], &["pods", "podtemplates"], WRITE),
+        rule(&[""], &["persistentvolumeclaims"], WRITE),
         rule(&[""], &["pods/eviction"], &["create"]),
         rule(&[""], POD_ACCESS, READ),
         rule(&[""], POD_ACCESS, WRITE),

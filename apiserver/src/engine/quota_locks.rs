@@ -65,7 +65,8 @@ fn may_grow(write: &ObjectWrite) -> bool {
         WriteAction::Update | WriteAction::Patch(_) => {
             write.subresource == "resize"
                 || write.subresource.is_empty()
-                    && (write.resource.create_on_update || write.resource.plural == "tasks")
+                    && (write.resource.create_on_update
+                        || matches!(&*write.resource.plural, "tasks" | quota::CLAIMS))
         }
     }
 }

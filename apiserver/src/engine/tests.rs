@@ -49,6 +49,10 @@ mod services;
 
 mod service_webhooks;
 
+mod storage;
+
+mod storage_admission;
+
 mod field_indexes;
 
 mod transactions;

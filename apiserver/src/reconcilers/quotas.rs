@@ -34,7 +34,10 @@ impl StoreReconciler for QuotaReconciler {
     fn key_for<'a>(&self, change: &ObservedChange<'a>) -> Option<Cow<'a, str>> {
         let counts = change.is_new
             || change.is_removed
-            || matches!(change.parts.plural, "tasks" | "services" | QUOTAS);
+            || matches!(
+                change.parts.plural,
+                "tasks" | "services" | quota::CLAIMS | QUOTAS
+            );
         change.parts.namespace.filter(|_| counts).map(Cow::from)
     }
 

@@ -1,4 +1,4 @@
-//! The admission of workloads, whose controllers create Pods with the server's own identity.
+//! The admission of workloads, whose controllers create Pods and claims with the server's own identity.
 //!
 //! The server records an author for each workload, and admits what a controller creates for it as
 //! if that user had. The record is stored beside the object, so no client can read, copy or forge it.
@@ -7,8 +7,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use manifests::kinds::Author;
+use manifests::storage::STATEFUL_SET_ANNOTATION;
 use objects::body::BodyMediaType;
 use objects::status::StatusError;
 use objects::user::User;
@@ -75,7 +77,8 @@ pub(crate) fn act_for_author(
     let (group, plural) = (&*write.resource.group, &*write.resource.plural);
     let is_workload = template_path(group, plural).is_some();
     let is_owned_kind = is_workload || write.is_pod() || (group, plural) == REVISIONS;
-    if !context.user.is_system() || !is_owned_kind || write.subresource == "status" {
+    let is_claim = strategy::is::<PersistentVolumeClaim>(&write.resource);
+    if !context.user.is_system() || !(is_owned_kind || is_claim) || write.subresource == "status" {
         return Ok(());
     }
     let namespace = write.namespace.as_deref().unwrap_or_default();
@@ -90,7 +93,10 @@ pub(crate) fn act_for_author(
     if is_new && write.subresource.is_empty() {
         let new = OwnedObjectJson::deserialize(&write.input.value);
         let new = new.map_err(|error| StatusError::bad_request(error.to_string()))?;
-        return act_for_owner(staged, context, namespace, &new.metadata);
+        return match is_claim {
+            true => act_for_claim_owner(staged, context, &new.metadata),
+            false => act_for_owner(staged, context, namespace, &new.metadata),
+        };
     }
     if is_workload && let Some(old) = staged.peek::<OwnedObjectJson>(&write.key()) {
         // The garbage collector also updates objects, after their owner has gone.
@@ -116,11 +122,6 @@ pub(crate) fn act_for_owner(
     let Some(owner) = owner.filter(|_| context.user.is_system()) else {
         return Ok(());
     };
-    let missing = |kind: &str, name: &str| {
-        StatusError::conflict_text(format!(
-            "{kind} {name:?}, for which it is created, does not exist"
-        ))
-    };
     let record = staged.peek::<AuthorRecord>(&keys::workload_author(&owner.uid));
     let mut record = record.ok_or_else(|| missing(&owner.kind, &owner.name))?;
     let revision = object
@@ -139,13 +140,44 @@ pub(crate) fn act_for_owner(
             record.withheld.extend(own.withheld);
         }
     }
+    act_as(context, record);
+    Ok(())
+}
+
+/// Makes the author of the Pod or StatefulSet for which a claim is created the requester. The claim
+/// of a StatefulSet has no owner unless it is to be deleted with the set.
+fn act_for_claim_owner(
+    staged: &StagedTxn,
+    context: &mut WriteContext<'_>,
+    claim: &ObjectMeta,
+) -> Result<(), StatusError> {
+    let mut owners = claim.owner_references.iter().flatten();
+    let annotations = claim.annotations.as_ref();
+    let set = annotations.and_then(|all| all.get(STATEFUL_SET_ANNOTATION));
+    // The Pod comes first, because its author chooses the annotations of its claims.
+    let (kind, uid) = match (owners.find(|one| one.kind == "Pod"), set) {
+        (Some(pod), _) => ("Pod", &pod.uid),
+        (None, Some(uid)) => ("StatefulSet", uid),
+        (None, None) => return Ok(()),
+    };
+    let record = staged.peek::<AuthorRecord>(&keys::workload_author(uid));
+    act_as(context, record.ok_or_else(|| missing(kind, uid))?);
+    Ok(())
+}
+
+fn missing(kind: &str, name: &str) -> StatusError {
+    StatusError::conflict_text(format!(
+        "{kind} {name:?}, for which it is created, does not exist"
+    ))
+}
+
+fn act_as(context: &mut WriteContext<'_>, record: AuthorRecord) {
     context.withheld = record.withheld;
     context.on_behalf_of = Some(User {
         name: record.author.username,
         groups: record.author.groups,
         ..User::default()
     });
-    Ok(())
 }
 
 /// If a write changes what a workload runs, or when, checks the template as the requester's Pod and
@@ -161,10 +193,10 @@ pub(crate) fn admit(
     old: Option<&Value>,
 ) -> Result<Vec<String>, StatusError> {
     let namespace = write.namespace.as_deref().unwrap_or_default();
-    if strategy::is::<ControllerRevision>(&write.resource)
-        && old.is_none()
-        && !context.user.is_system()
-    {
+    let is_revision = strategy::is::<ControllerRevision>(&write.resource);
+    let needs_author =
+        is_revision && !context.user.is_system() || write.is_pod() && has_ephemeral_volume(object);
+    if old.is_none() && needs_author {
         record_author(staged, context, namespace, object);
     }
     let Some(path) = template_path(&write.resource.group, &write.resource.plural) else {
@@ -184,12 +216,22 @@ pub(crate) fn admit(
 
 /// Removes the author of the object with this key, which is about to be removed.
 pub(crate) fn remove_author(staged: &mut StagedTxn, key: &Bytes) {
-    let has_author = keys::parse(key).is_some_and(|own| {
-        (own.group, own.plural) == REVISIONS || template_path(own.group, own.plural).is_some()
-    });
-    if has_author && let Some(object) = staged.read(key) {
+    let Some(resource) = keys::parse(key).map(|own| (own.group, own.plural)) else {
+        return;
+    };
+    let is_pod = resource == ("", "pods");
+    if (is_pod || resource == REVISIONS || template_path(resource.0, resource.1).is_some())
+        && let Some(object) = staged.read(key)
+        && (!is_pod || has_ephemeral_volume(&object))
+    {
         staged.remove(&keys::workload_author(metadata::text(&object, "uid")));
     }
+}
+
+/// Only such a Pod has an author, because a controller creates claims for it.
+fn has_ephemeral_volume(pod: &Value) -> bool {
+    let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    volumes.any(|volume| volume["ephemeral"].is_object())
 }
 
 fn record_author(

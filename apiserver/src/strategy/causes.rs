@@ -84,6 +84,19 @@ impl FieldCauses {
         }
     }
 
+    /// Checks the length of a text.
+    pub(super) fn at_most_bytes(
+        &mut self,
+        path: impl Into<String>,
+        bytes: usize,
+        bytes_max: usize,
+    ) {
+        if bytes > bytes_max {
+            let text = format!("Too long: may not be more than {bytes_max} bytes");
+            self.0.push(StatusCause::new(path, text));
+        }
+    }
+
     /// Rejects a field that Kubernetes has and Stoa does not act on, if it is set.
     pub(super) fn unsupported(&mut self, path: impl Into<String>, is_set: bool, advice: &str) {
         if is_set {

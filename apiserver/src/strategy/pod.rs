@@ -11,7 +11,7 @@ mod probes;
 
 mod env;
 
-mod volumes;
+pub(super) mod volumes;
 
 pub(super) mod placement;
 

@@ -28,17 +28,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::FieldCauses;
 use super::pod::{placement, template};
+use super::{FieldCauses, STATUS};
 
 type Labels = BTreeMap<String, String>;
 
 const NONE: &str = "<none>";
 
 const ROLLING_UPDATE: &str = "RollingUpdate";
-
-/// A controller compares the status that it computes with the stored one, so nothing may change it.
-const STATUS: &[&str] = &["/status"];
 
 /// Formats the stored selector of a workload as the parameter `labelSelector` takes it. That of a
 /// ReplicationController is a plain map.

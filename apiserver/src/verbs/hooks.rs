@@ -17,7 +17,7 @@ pub(crate) use self::dynamic::{connect, delete};
 use crate::admission::{limits, quota, type_checking};
 use crate::special::author::{self, is_rewritten_member};
 use crate::special::task::security;
-use crate::special::{agent, dangling, naming, pod, pool_access, workload};
+use crate::special::{agent, dangling, naming, pod, pool_access, storage, workload};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -39,6 +39,7 @@ pub(crate) fn mutate(
     fill_status(staged, write, context, object, old)?;
     if old.is_none() {
         crate::special::service::default_ingress_class(staged, write, object)?;
+        storage::default_class(staged, write, object)?;
     }
     let is_new_pod = write.is_pod() && old.is_none();
     if is_new_pod {
@@ -102,6 +103,10 @@ pub(crate) fn validate(
         if !problems.is_empty() {
             return Err(forbidden(write, object, &limits::aggregate(&problems)));
         }
+    }
+    if is_enforced(write, context, old) {
+        storage::check_request(staged, write, object, old)
+            .map_err(|text| forbidden(write, object, &text))?;
     }
     if let Some(admission) = sources_for(write, context) {
         let request = admission_request(write, context, Some(object), old);

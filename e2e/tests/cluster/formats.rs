@@ -51,6 +51,7 @@ fn check_opens(format: &str, task: &str, output: &str) {
         assert_eq!(log(&client, task).await?, output);
         wait_for_nodes(&client).await?;
         wait_for_cluster_ips(&client).await?;
+        wait_for_claim_support(&client).await?;
         write(&client).await?;
         up.stop().await?;
 
@@ -101,6 +102,22 @@ async fn wait_for_cluster_ips(client: &Client) -> TestResult<()> {
             list["items"].as_array().unwrap().iter().all(is_complete),
             || list.to_string(),
         )
+    })
+    .await
+}
+
+/// A cluster from before claims gets the default StorageClass, and its role `edit` covers claims.
+async fn wait_for_claim_support(client: &Client) -> TestResult<()> {
+    const CLASS: &str = "/apis/storage.k8s.io/v1/storageclasses/local";
+    const ROLE: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles/edit";
+    wait::until("the class and the role", TIMEOUT, async || {
+        connect::get_json(client, CLASS).await?;
+        let role = connect::get_json(client, ROLE).await?;
+        let creates_claims = |rule: &Value| {
+            rule["resources"][0] == "persistentvolumeclaims" && rule["verbs"][0] == "create"
+        };
+        let mut rules = role["rules"].as_array().into_iter().flatten();
+        error::ensure(rules.any(creates_claims), || role.to_string())
     })
     .await
 }

@@ -19,8 +19,8 @@ from pathlib import Path
 
 # The kinds that clients may send, by apiVersion. Every type that they contain follows.
 KINDS = {
-    "v1": "Binding ConfigMap Endpoints Event LimitRange Namespace Node Pod PodTemplate ReplicationController "
-    "ResourceQuota Secret Service ServiceAccount",
+    "v1": "Binding ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolume PersistentVolumeClaim "
+    "Pod PodTemplate ReplicationController ResourceQuota Secret Service ServiceAccount",
     "admissionregistration.k8s.io/v1": "MutatingAdmissionPolicy MutatingAdmissionPolicyBinding "
     "MutatingWebhookConfiguration ValidatingAdmissionPolicy "
     "ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration",
@@ -42,6 +42,7 @@ KINDS = {
     "policy/v1": "Eviction PodDisruptionBudget",
     "rbac.authorization.k8s.io/v1": "ClusterRole ClusterRoleBinding Role RoleBinding",
     "scheduling.k8s.io/v1": "PriorityClass",
+    "storage.k8s.io/v1": "CSIDriver CSINode CSIStorageCapacity StorageClass VolumeAttachment VolumeAttributesClass",
 }
 
 # Packages that are not at k8s.io/api/GROUP/VERSION.

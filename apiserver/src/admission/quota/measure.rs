@@ -1,13 +1,15 @@
-//! The entries of a quota: what each one counts, and how much of it a task uses.
+//! The entries of a quota: what each one counts, and how much of it a task or a claim uses.
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use manifests::lifecycle::TaskState;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, amount_text, canonical};
-use manifests::{kinds::TaskSpec, sizes};
+use manifests::{kinds::TaskSpec, sizes, storage};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::CLAIMS;
 use crate::admission::limits::amounts;
 
 /// What one entry of a quota counts.
@@ -27,6 +29,10 @@ pub(crate) enum QuotaMeasure {
     LoadBalancers,
     /// The node ports of Services.
     NodePorts,
+    /// The PersistentVolumeClaims of one StorageClass.
+    ClaimsOfClass(String),
+    /// The sum of the sizes of all claims, or of those of one StorageClass.
+    Storage(Option<String>),
     /// A Kubernetes resource that Stoa does not have. Its usage is always zero.
     Unsupported,
 }
@@ -34,7 +40,7 @@ pub(crate) enum QuotaMeasure {
 /// Core resources whose entries may leave out `count/`.
 const CORE_RESOURCES: [&str; 6] = [
     "configmaps",
-    "persistentvolumeclaims",
+    CLAIMS,
     "replicationcontrollers",
     "resourcequotas",
     "secrets",
@@ -44,11 +50,11 @@ const CORE_RESOURCES: [&str; 6] = [
 /// Kubernetes' name for `disk`.
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
-/// Parts of the names of entries for one storage class or device class. Stoa has neither.
-const UNSUPPORTED_CLASSES: [&str; 2] = [
-    ".storageclass.storage.k8s.io/",
-    ".deviceclass.resource.k8s.io/",
-];
+/// What follows the name of the class in an entry for one StorageClass.
+const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
+
+/// The same for a device class, of which Stoa has none.
+const DEVICE_CLASS_INFIX: &str = ".deviceclass.resource.k8s.io/";
 
 impl QuotaMeasure {
     /// Parses the name of a quota entry. Returns `None` if the name is invalid.
@@ -61,12 +67,16 @@ impl QuotaMeasure {
         if CORE_RESOURCES.contains(&name) {
             return Some(Self::Count(String::new(), name.to_owned()));
         }
-        if name == "requests.storage"
-            || UNSUPPORTED_CLASSES.iter().any(|infix| name.contains(infix))
-        {
-            return Some(Self::Unsupported);
+        if let Some((class, entry)) = name.split_once(STORAGE_CLASS_INFIX) {
+            return Some(match entry {
+                CLAIMS => Self::ClaimsOfClass(class.to_owned()),
+                "requests.storage" => Self::Storage(Some(class.to_owned())),
+                _ => Self::Unsupported,
+            });
         }
         match name {
+            _ if name.contains(DEVICE_CLASS_INFIX) => return Some(Self::Unsupported),
+            "requests.storage" => return Some(Self::Storage(None)),
             "pods" => return Some(Self::Pods),
             "tasks" => return Some(Self::Tasks),
             "services.loadbalancers" => return Some(Self::LoadBalancers),
@@ -106,7 +116,10 @@ impl QuotaMeasure {
                 error.to_string()
             }
         })?;
-        let counts = matches!(self, Self::Count(..) | Self::Tasks | Self::Pods);
+        let counts = matches!(
+            self,
+            Self::Count(..) | Self::Tasks | Self::Pods | Self::ClaimsOfClass(_)
+        );
         if counts && amount.get() % 1_000 != 0 {
             return Err("must be an integer".to_owned());
         }
@@ -118,11 +131,13 @@ impl QuotaMeasure {
     pub(crate) fn format(&self, amount: Milli) -> String {
         match self {
             Self::Requests(name) | Self::Limits(name) => amount_text(name, amount),
+            Self::Storage(_) => amount.bytes_text(),
             Self::Count(..)
             | Self::Tasks
             | Self::Pods
             | Self::LoadBalancers
             | Self::NodePorts
+            | Self::ClaimsOfClass(_)
             | Self::Unsupported => amount.to_string(),
         }
     }
@@ -146,6 +161,8 @@ impl QuotaMeasure {
             | Self::Pods
             | Self::LoadBalancers
             | Self::NodePorts
+            | Self::ClaimsOfClass(_)
+            | Self::Storage(_)
             | Self::Unsupported => Milli::ZERO,
         }
     }
@@ -164,6 +181,22 @@ impl QuotaMeasure {
             usize::from(*self == Self::LoadBalancers && is_balanced)
         };
         units(count)
+    }
+
+    /// Returns how much a claim counts towards this entry, besides being one object.
+    pub(super) fn usage_of_claim(&self, claim: &ClaimQuotaUsage) -> Milli {
+        if let Self::Storage(class) = self
+            && class.as_ref().is_none_or(|class| *class == claim.class)
+        {
+            return claim.size;
+        }
+        let counts = matches!(self, Self::ClaimsOfClass(class) if *class == claim.class);
+        units(counts.into())
+    }
+
+    /// Returns true if the entry depends on the class or the size of claims.
+    pub(super) fn is_of_claims(&self) -> bool {
+        matches!(self, Self::ClaimsOfClass(_) | Self::Storage(_))
     }
 
     /// Returns true if the entry is a sum over tasks, which a scope can restrict.
@@ -191,6 +224,8 @@ impl QuotaMeasure {
             | Self::Pods
             | Self::LoadBalancers
             | Self::NodePorts
+            | Self::ClaimsOfClass(_)
+            | Self::Storage(_)
             | Self::Unsupported => false,
         }
     }
@@ -205,6 +240,26 @@ pub(super) const ONE: Milli = match Milli::from_units(1) {
     Some(one) => one,
     None => Milli::ZERO,
 };
+
+/// The storage that a claim uses.
+#[derive(Debug)]
+pub(super) struct ClaimQuotaUsage {
+    class: String,
+    size: Milli,
+}
+
+impl ClaimQuotaUsage {
+    /// An expansion that has begun counts even if the request is lowered again.
+    pub(super) fn from_claim(claim: &Value) -> Self {
+        let claim = PersistentVolumeClaim::deserialize(claim).unwrap_or_default();
+        let status = claim.status.as_ref();
+        let allocated = storage::size_in(status.and_then(|own| own.allocated_resources.as_ref()));
+        Self {
+            class: storage::class_name(&claim).to_owned(),
+            size: storage::requested_size(&claim).max(allocated),
+        }
+    }
+}
 
 /// The resources that a task uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,7 +13,7 @@ fn names_of_entries() {
         ),
         (
             "gold.storageclass.storage.k8s.io/requests.storage",
-            Some(QuotaMeasure::Unsupported),
+            Some(QuotaMeasure::Storage(Some(text("gold")))),
         ),
         (
             "gpu.deviceclass.resource.k8s.io/devices",

@@ -149,7 +149,7 @@ fn pod(spec: Value) -> Value {
 #[tokio::test]
 async fn invalid_fields_of_replicated_kinds_are_named() {
     let fixture = EngineFixture::start().await;
-    let claim = json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]});
+    let share = json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]});
     let limits = |surge: i32, unavailable: &str| json!({"rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
     let other = json!({"selector": {"matchLabels": {"app": "x"}}});
     let bid = json!({"template": {"metadata": {"annotations": {"stoa.dev/bid": "x"}}}});
@@ -159,7 +159,7 @@ async fn invalid_fields_of_replicated_kinds_are_named() {
         (json!({"strategy": limits(0, "0%")}), "may not be 0 when"),
         (json!({"strategy": limits(1, "101%")}), "greater than 100%"),
         (json!({"minReadySeconds": 600}), "progressDeadlineSeconds"),
-        (pod(claim), "volumes[0].persistentVolumeClaim: Forbidden"),
+        (pod(share), "volumes[0].nfs: Forbidden"),
         (json!({"replicas": -1}), "spec.replicas"),
         (pod(json!({"restartPolicy": "Never"})), "restartPolicy"),
         (bid, "spec.template.metadata.annotations[stoa.dev/bid]"),
@@ -168,7 +168,7 @@ async fn invalid_fields_of_replicated_kinds_are_named() {
     let cases = [(json!({"template": null}), "spec.template: Required")];
     assert_invalid(&fixture, "replicationcontrollers", &cases).await;
     let claims = json!({"volumeClaimTemplates": [{"metadata": {"name": "v"}}]});
-    let cases = [(claims, "spec.volumeClaimTemplates: Forbidden")];
+    let cases = [(claims, "volumeClaimTemplates[0].spec.accessModes: Required")];
     assert_invalid(&fixture, "statefulsets", &cases).await;
     let cases = [(json!({"updateStrategy": limits(1, "10%")}), "maxSurge")];
     assert_invalid(&fixture, "daemonsets", &cases).await;
@@ -204,18 +204,6 @@ async fn invalid_fields_of_jobs_and_autoscalers_are_named() {
         (external, "spec.metrics[0].type: Forbidden"),
     ];
     assert_invalid(&fixture, "horizontalpodautoscalers", &cases).await;
-}
-
-#[tokio::test]
-async fn claims_can_be_listed_but_not_created() {
-    let fixture = EngineFixture::start().await;
-    for plural in ["persistentvolumeclaims", "persistentvolumes"] {
-        let refused = fixture
-            .create(plural, json!({"metadata": {"name": "v"}}))
-            .await;
-        assert!(refused.unwrap_err().message().contains("use an emptyDir"));
-        assert_eq!(fixture.list(plural, "").await.unwrap().names(), [""; 0]);
-    }
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ use manifests::sizes;
 
 use super::{DEFAULT_SCHEDULER, as_container, containers_mut, convert, default_to, resources};
 use crate::strategy::quantity;
+use crate::strategy::storage::claim;
 
 /// The default mode of files in a volume.
 const FILE_MODE: i32 = 0o644;
@@ -190,6 +191,10 @@ fn volume(volume: &mut Volume) {
     }
     if let Some(source) = &mut volume.host_path {
         default_to(&mut source.type_, "");
+    }
+    let ephemeral = volume.ephemeral.as_mut();
+    if let Some(template) = ephemeral.and_then(|source| source.volume_claim_template.as_mut()) {
+        claim::set_ephemeral_defaults(template);
     }
     if let Some(source) = &mut volume.secret {
         source.default_mode.get_or_insert(FILE_MODE);

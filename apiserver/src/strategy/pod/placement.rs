@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
-    NodeAffinity, NodeSelectorTerm, Pod, PodAffinityTerm, PodSpec, Toleration,
+    NodeAffinity, NodeSelector, NodeSelectorTerm, Pod, PodAffinityTerm, PodSpec, Toleration,
     WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
@@ -145,13 +145,7 @@ fn spread(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
 
 fn node_affinity(causes: &mut FieldCauses, path: &str, affinity: &NodeAffinity) {
     if let Some(required) = &affinity.required_during_scheduling_ignored_during_execution {
-        let list = format!("{path}.{REQUIRED}.nodeSelectorTerms");
-        if required.node_selector_terms.is_empty() {
-            causes.required(&list, "must have at least one node selector term");
-        }
-        for (path, term) in indexed(&list, Some(&required.node_selector_terms)) {
-            node_term(causes, &path, term);
-        }
+        node_selector(causes, &format!("{path}.{REQUIRED}"), required);
     }
     for (path, term) in indexed(
         &format!("{path}.{PREFERRED}"),
@@ -161,6 +155,20 @@ fn node_affinity(causes: &mut FieldCauses, path: &str, affinity: &NodeAffinity) 
     ) {
         causes.within(format!("{path}.weight"), Some(term.weight), 1..=100);
         node_term(causes, &format!("{path}.preference"), &term.preference);
+    }
+}
+
+pub(in crate::strategy) fn node_selector(
+    causes: &mut FieldCauses,
+    path: &str,
+    selector: &NodeSelector,
+) {
+    let list = format!("{path}.nodeSelectorTerms");
+    if selector.node_selector_terms.is_empty() {
+        causes.required(&list, "must have at least one node selector term");
+    }
+    for (path, term) in indexed(&list, Some(&selector.node_selector_terms)) {
+        node_term(causes, &path, term);
     }
 }
 

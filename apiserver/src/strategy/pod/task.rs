@@ -6,12 +6,13 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use manifests::duration::Span;
 use manifests::kinds::{
-    Constraint, ConstraintOperator, DebugContainer, HOST_TOPOLOGY_KEYS, KillPolicy, Network,
-    PodGang, PodSettings, RestartPolicy, Security, TaskSpec, Unreachable, Uri,
+    ClaimReference, Constraint, ConstraintOperator, DebugContainer, HOST_TOPOLOGY_KEYS, KillPolicy,
+    Network, PodGang, PodSettings, RestartPolicy, Security, TaskSpec, Unreachable, Uri, Volume,
 };
 use manifests::{names, sizes, validate};
 use serde_json::json;
 
+use super::volumes::ephemeral_claim_name;
 use super::{DEFAULT_SCHEDULER, as_container, containers, convert, runs_processes};
 use crate::strategy::causes::FieldCauses;
 use crate::strategy::node::UNSCHEDULABLE_TAINT;
@@ -176,7 +177,7 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
             .map(container)
             .collect(),
         containers: spec.containers.iter().map(container).collect(),
-        volumes: spec.volumes.iter().flatten().map(convert).collect(),
+        volumes: task_volumes(pod, &spec),
         image_pull_secrets: spec.image_pull_secrets.clone().unwrap_or_default(),
         security_context: Some(convert::<Box<Security>>(&spec.security_context))
             .filter(|context| **context != Security::default()),
@@ -265,6 +266,22 @@ pub(crate) fn gate(spec: &PodSpec) -> Option<String> {
     let scheduler = spec.scheduler_name.as_deref()?;
     (spec.node_name.is_none() && scheduler != DEFAULT_SCHEDULER)
         .then(|| format!("it waits for the scheduler {scheduler} to bind it"))
+}
+
+fn task_volumes(pod: &Pod, spec: &PodSpec) -> Vec<Volume> {
+    let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
+    let volumes = spec.volumes.iter().flatten().map(|volume| {
+        let mut converted: Volume = convert(volume);
+        if let Some(claim_name) = ephemeral_claim_name(pod_name, volume) {
+            converted.persistent_volume_claim = Some(ClaimReference {
+                claim_name,
+                read_only: false,
+                ephemeral: true,
+            });
+        }
+        converted
+    });
+    volumes.collect()
 }
 
 fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {

@@ -91,6 +91,9 @@ pub(super) fn pod(causes: &mut FieldCauses, pod: &Pod, spec: &PodSpec) {
             "cannot be set until all schedulingGates have been cleared",
         );
     }
+    if let Some(name) = &pod.metadata.name {
+        volumes::ephemeral_claim_names(causes, name, spec.volumes.as_ref());
+    }
     let annotations = PodAnnotations::parse(&pod.metadata, causes);
     let ports = containers(spec).flat_map(|container| container.ports.iter().flatten());
     let port_names: BTreeSet<&str> = ports.filter_map(|port| port.name.as_deref()).collect();

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
-    Container, DownwardAPIVolumeFile, KeyToPath, ProjectedVolumeSource, Volume, VolumeMount,
+    Container, DownwardAPIVolumeFile, HostPathVolumeSource, KeyToPath, ProjectedVolumeSource,
+    Volume, VolumeMount,
 };
 use manifests::names;
 use manifests::resources::Milli;
@@ -11,15 +12,19 @@ use serde_json::{Map, Value};
 
 use super::{convert, env};
 use crate::strategy::causes::{FieldCauses, indexed};
+use crate::strategy::storage::claim;
 
 /// The supported sources, in the order in which Kubernetes validates them.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 9] = [
     "emptyDir",
     "hostPath",
     "secret",
+    "persistentVolumeClaim",
     "downwardAPI",
     "configMap",
     "projected",
+    "csi",
+    "ephemeral",
 ];
 
 const HOST_PATH_TYPES: [&str; 8] = [
@@ -102,17 +107,20 @@ fn source(causes: &mut FieldCauses, path: &str, volume: &Volume) {
         });
     }
     if let Some(source) = &volume.host_path {
-        causes.required_name(at("hostPath.path"), &source.path, |path| {
-            match path.starts_with('/') {
-                true => without_parent(path),
-                false => Some("must be an absolute path".to_owned()),
-            }
+        host_path(causes, &at("hostPath"), source);
+    }
+    if let Some(source) = &volume.persistent_volume_claim {
+        let path = at("persistentVolumeClaim.claimName");
+        causes.required_name(path, &source.claim_name, names::dns_subdomain);
+    }
+    if let Some(source) = &volume.csi {
+        causes.required_name(at("csi.driver"), &source.driver, |name| {
+            names::dns_subdomain(&name.to_lowercase())
         });
-        causes.one_of(
-            at("hostPath.type"),
-            source.type_.as_deref(),
-            &HOST_PATH_TYPES,
-        );
+    }
+    if let Some(source) = &volume.ephemeral {
+        let template = source.volume_claim_template.as_ref();
+        claim::validate_ephemeral(causes, &at("ephemeral.volumeClaimTemplate"), template);
     }
     if let Some(source) = &volume.secret {
         if source.secret_name.is_none() {
@@ -132,6 +140,51 @@ fn source(causes: &mut FieldCauses, path: &str, volume: &Volume) {
     }
     if let Some(source) = &volume.projected {
         projected(causes, &at("projected"), source);
+    }
+}
+
+pub(in crate::strategy) fn host_path(
+    causes: &mut FieldCauses,
+    path: &str,
+    source: &HostPathVolumeSource,
+) {
+    causes.required_name(format!("{path}.path"), &source.path, absolute_path);
+    let type_ = source.type_.as_deref();
+    causes.one_of(format!("{path}.type"), type_, &HOST_PATH_TYPES);
+}
+
+/// Returns the name of the claim that is created for an `ephemeral` volume.
+pub(super) fn ephemeral_claim_name(pod: &str, volume: &Volume) -> Option<String> {
+    let is_ephemeral = volume.ephemeral.is_some();
+    is_ephemeral.then(|| format!("{pod}-{}", volume.name))
+}
+
+/// Checks that the claims of a Pod's `ephemeral` volumes get valid names that no other volume uses.
+pub(super) fn ephemeral_claim_names(
+    causes: &mut FieldCauses,
+    pod: &str,
+    volumes: Option<&Vec<Volume>>,
+) {
+    let all = volumes.into_iter().flatten();
+    let created: BTreeSet<String> = all
+        .filter_map(|volume| ephemeral_claim_name(pod, volume))
+        .collect();
+    for (path, volume) in indexed("spec.volumes", volumes) {
+        if let Some(name) = ephemeral_claim_name(pod, volume)
+            && let Some(problem) = names::dns_subdomain(&name)
+        {
+            let text = format!("PVC name {name:?}: {problem}");
+            causes.invalid(format!("{path}.name"), &volume.name, &text);
+        }
+        if let Some(source) = &volume.persistent_volume_claim
+            && created.contains(&source.claim_name)
+        {
+            causes.invalid(
+                format!("{path}.persistentVolumeClaim.claimName"),
+                &source.claim_name,
+                "must not reference a PVC that gets created for an ephemeral volume",
+            );
+        }
     }
 }
 
@@ -279,8 +332,15 @@ pub(super) fn mounts(
         causes.one_of(
             format!("{list}.mountPropagation"),
             mount.mount_propagation.as_deref(),
-            &["HostToContainer", "None"],
+            &["Bidirectional", "HostToContainer", "None"],
         );
+        let security = container.security_context.as_ref();
+        if mount.mount_propagation.as_deref() == Some("Bidirectional")
+            && security.and_then(|own| own.privileged) != Some(true)
+        {
+            let text = "Bidirectional mount propagation is available only to privileged containers";
+            causes.forbidden(format!("{list}.mountPropagation"), text);
+        }
         recursive_read_only(causes, &format!("{list}.recursiveReadOnly"), mount);
     }
 }
@@ -304,6 +364,14 @@ fn without_parent(path: &str) -> Option<String> {
     path.split('/')
         .any(|part| part == "..")
         .then(|| "must not contain '..'".to_owned())
+}
+
+/// Checks a path of the host.
+pub(in crate::strategy) fn absolute_path(path: &str) -> Option<String> {
+    match path.starts_with('/') {
+        true => without_parent(path),
+        false => Some("must be an absolute path".to_owned()),
+    }
 }
 
 /// Checks that a path stays inside its directory.

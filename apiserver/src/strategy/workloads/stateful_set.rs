@@ -2,6 +2,7 @@
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy};
+use k8s_openapi::api::core::v1::{PodTemplateSpec, Volume};
 use manifests::names;
 use serde_json::Value;
 
@@ -10,6 +11,7 @@ use super::{
     validate_replicated, validate_rollout_limits, with_wide_cells,
 };
 use crate::strategy::pod::{default_to, template};
+use crate::strategy::storage::claim;
 use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy};
 
 const IMMUTABLE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
@@ -42,6 +44,8 @@ impl KindStrategy for StatefulSet {
         default_to(&mut retention.when_deleted, "Retain");
         default_to(&mut retention.when_scaled, "Retain");
         template::set_defaults(&mut spec.template);
+        let claims = spec.volume_claim_templates.iter_mut().flatten();
+        claims.for_each(claim::set_template_defaults);
         self.status.get_or_insert_default();
     }
 
@@ -56,6 +60,7 @@ impl KindStrategy for StatefulSet {
         if spec.selector != before.selector
             || spec.service_name != before.service_name
             || spec.pod_management_policy != before.pod_management_policy
+            || spec.volume_claim_templates != before.volume_claim_templates
         {
             causes.forbidden("spec", IMMUTABLE);
         }
@@ -91,10 +96,8 @@ impl KindStrategy for StatefulSet {
         if let Some(strategy) = &spec.update_strategy {
             validate_strategy(causes, strategy);
         }
-        // The template's mounts name the claims, so their errors would only repeat this one.
-        if validate_claims(causes, spec) {
-            validate_replicated(causes, Self::KIND, &spec.selector, &spec.template);
-        }
+        let template = validate_claims(causes, spec);
+        validate_replicated(causes, Self::KIND, &spec.selector, &template);
         validate_replica_status(
             causes,
             [
@@ -115,8 +118,8 @@ impl KindStrategy for StatefulSet {
     }
 }
 
-/// Returns true if the set has no claims.
-fn validate_claims(causes: &mut FieldCauses, spec: &StatefulSetSpec) -> bool {
+/// Returns the Pod template with a volume for each claim, so that its containers can mount them.
+fn validate_claims(causes: &mut FieldCauses, spec: &StatefulSetSpec) -> PodTemplateSpec {
     if let Some(own) = &spec.persistent_volume_claim_retention_policy {
         for (field, policy) in [
             ("whenDeleted", &own.when_deleted),
@@ -126,10 +129,19 @@ fn validate_claims(causes: &mut FieldCauses, spec: &StatefulSetSpec) -> bool {
             causes.one_of(path, policy.as_deref(), &["Retain", "Delete"]);
         }
     }
-    let has_claims = spec.volume_claim_templates.is_some();
-    let advice = "use an emptyDir or hostPath volume in the template";
-    causes.unsupported("spec.volumeClaimTemplates", has_claims, advice);
-    !has_claims
+    let claims = spec.volume_claim_templates.as_ref();
+    let mut template = spec.template.clone();
+    for name in claim::validate_templates(causes, "spec.volumeClaimTemplates", claims) {
+        let pod = template.spec.get_or_insert_default();
+        let volumes = pod.volumes.get_or_insert_default();
+        if volumes.iter().all(|volume| volume.name != name) {
+            volumes.push(Volume {
+                name: name.to_owned(),
+                ..Volume::default()
+            });
+        }
+    }
+    template
 }
 
 fn validate_strategy(causes: &mut FieldCauses, strategy: &StatefulSetUpdateStrategy) {

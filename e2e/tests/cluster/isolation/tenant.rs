@@ -49,6 +49,11 @@ fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
         (_, "frameworks") => json!({"spec": {"pool": namespace}}),
         (_, "reservations") => json!({"spec": {"pool": namespace, "resources": resources}}),
         (_, "volumes") => json!({"spec": {"agent": "a1", "pool": namespace, "size": "1Mi"}}),
+        (_, "persistentvolumeclaims") => {
+            let resources = json!({"requests": {"storage": "1Mi"}});
+            json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": resources}})
+        }
+        (_, "csistoragecapacities") => json!({"storageClassName": marker}),
         (_, "services") => json!({"spec": {"ports": [{"port": 80}]}}),
         (_, "endpointslices") => json!({"addressType": "IPv4"}),
         (_, "ingresses") => json!({"spec": {"rules": [{"host": format!("{marker}.example")}]}}),
