@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::storage::CLAIM_FINALIZER;
+
 use super::{GarbageCollector, is_foreground_deleting, reconcile_write, writes};
 use crate::effect::WriteOutcome;
 use crate::model::{
@@ -256,7 +258,12 @@ impl GarbageCollector {
 
 /// Returns a finalizer that these controllers do not remove.
 fn foreign_finalizer(meta: &CachedMeta) -> Option<&String> {
-    let ours = [FOREGROUND_FINALIZER, ORPHAN_FINALIZER, AGENT_FINALIZER];
+    let ours = [
+        FOREGROUND_FINALIZER,
+        ORPHAN_FINALIZER,
+        AGENT_FINALIZER,
+        CLAIM_FINALIZER,
+    ];
     let mut finalizers = meta.finalizers.iter();
     finalizers.find(|finalizer| !ours.contains(&finalizer.as_str()))
 }

@@ -339,3 +339,19 @@ fn cross_namespace_owner_reference_deletes_nothing_there() {
     fixture.verify(Some(false));
     assert_eq!(fixture.writes(), ["Delete stray"]);
 }
+
+#[test]
+fn a_claim_is_deleted_only_in_the_version_that_named_its_owner() {
+    let partial = PartialObject::from_metadata(&partial_meta("c", "u", &json!({})).metadata);
+    for (kind, version) in [
+        ("PersistentVolumeClaim", json!("7")),
+        ("Secret", Value::Null),
+    ] {
+        let object = ObjectRef {
+            resource_type: resource_type(kind, "objects"),
+            key: partial.key.clone(),
+        };
+        let deletion = writes::delete(&object, &partial.meta, false);
+        assert_eq!(deletion.body["preconditions"]["resourceVersion"], version);
+    }
+}

@@ -24,7 +24,10 @@ pub(super) fn delete(
         (false, true) => "Foreground",
         (false, false) => "Background",
     };
-    let mut operation = ops::delete_target(ops::object_target(object), &meta.uid, None);
+    // A claim whose owner reference was removed a moment ago must keep its data. Other kinds change
+    // too often for this precondition.
+    let version = (object.resource_type.kind == "PersistentVolumeClaim").then_some(meta.version);
+    let mut operation = ops::delete_target(ops::object_target(object), &meta.uid, version);
     operation.body["propagationPolicy"] = policy.into();
     operation
 }

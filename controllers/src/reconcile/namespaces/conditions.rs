@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Namespace;
 use manifests::condition::{self, Condition};
+use manifests::storage::CLAIM_FINALIZER;
 use serde_json::json;
 
 use crate::model::{
@@ -165,9 +166,11 @@ fn remaining_finalizers(
     let counts: Vec<String> = counts
         .map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"))
         .collect();
-    // As the example, prefer an object with another controller's finalizer. The agent's finalizer
-    // is removed without user action.
-    let mut others = held.iter().filter(|(.., f)| *f != AGENT_FINALIZER);
+    // As the example, prefer an object with another controller's finalizer. Those of tasks and
+    // claims are removed without user action.
+    let mut others = held
+        .iter()
+        .filter(|(.., f)| ![AGENT_FINALIZER, CLAIM_FINALIZER].contains(f));
     let (resource, object, finalizer) = others.next().or(held.first())?;
     let text = format!(
         "Some content in the namespace has finalizers remaining: {}; for example {resource} {}, {}",
@@ -184,6 +187,7 @@ fn describe_finalizer(cache: &ObjectCache, object: &PartialObject, finalizer: &s
     let agent = task.and_then(|task| task.agent.as_deref());
     match agent.filter(|_| finalizer == AGENT_FINALIZER) {
         Some(agent) => format!("which agent {agent} has to stop"),
+        None if finalizer == CLAIM_FINALIZER => "which stays until no task uses it".to_owned(),
         None => format!("which stays until the controller that added {finalizer} removes it"),
     }
 }
