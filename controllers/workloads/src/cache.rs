@@ -7,7 +7,9 @@ use k8s_openapi::api::apps::v1::{
     ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::{Endpoints, Namespace, Node, Pod, ReplicationController, Service};
+use k8s_openapi::api::core::v1::{
+    Endpoints, Namespace, Node, PersistentVolumeClaim, Pod, ReplicationController, Service,
+};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -33,7 +35,8 @@ pub struct WatchedKind {
 
 macro_rules! watched_kinds {
     ($($field:ident: $kind:ident = $plural:literal,)*) => {
-        /// The cached objects. They have no `managedFields`, and Pods lack what [`trim_pod`] removes.
+        /// The cached objects. They have no `managedFields`, Pods lack what [`trim_pod`] removes,
+        /// and claims have only their metadata.
         #[derive(Debug, Default)]
         pub(crate) struct WorkloadCache {
             $(pub $field: KindStore<$kind>,)*
@@ -115,6 +118,7 @@ watched_kinds! {
     replication_controllers: ReplicationController = "replicationcontrollers",
     deployments: Deployment = "deployments",
     stateful_sets: StatefulSet = "statefulsets",
+    claims: PersistentVolumeClaim = "persistentvolumeclaims",
     daemon_sets: DaemonSet = "daemonsets",
     revisions: ControllerRevision = "controllerrevisions",
     jobs: Job = "jobs",
@@ -136,6 +140,9 @@ impl CachedObject {
     fn new(mut object: TypedObject, json: &str) -> Self {
         if let TypedObject::Pod(pod) = &mut object {
             trim_pod(Arc::make_mut(pod));
+        } else if let TypedObject::PersistentVolumeClaim(claim) = &mut object {
+            let claim = Arc::make_mut(claim);
+            (claim.spec, claim.status) = (None, None);
         } else if let TypedObject::EndpointTask(task) = &mut object
             && let Some(task) = Arc::get_mut(task)
         {
@@ -149,7 +156,10 @@ impl CachedObject {
 /// written back.
 fn trim_pod(pod: &mut Pod) {
     let Some(spec) = &mut pod.spec else { return };
-    spec.volumes = None;
+    if let Some(volumes) = &mut spec.volumes {
+        volumes.retain(|volume| volume.ephemeral.is_some());
+        volumes.shrink_to_fit();
+    }
     // A container takes over a kilobyte, and a decoded list has space for four.
     spec.containers.shrink_to_fit();
     let init = spec.init_containers.iter_mut().flatten();

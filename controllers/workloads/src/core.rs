@@ -39,6 +39,7 @@ fn controllers() -> Vec<Box<dyn WorkloadController>> {
         // Pods and their nodes.
         Box::new(crate::node_pods::NodePodsController::default()),
         Box::new(crate::finished_pods::FinishedPodCollector::default()),
+        Box::new(crate::ephemeral_claims::EphemeralClaimController),
         Box::new(crate::budget_scale::BudgetScaleController),
         // Services.
         Box::new(crate::endpoints::SliceController::default()),

@@ -32,6 +32,8 @@ mod peer_sets;
 
 mod pods;
 
+mod claims;
+
 // Workloads that keep Pods running.
 mod replicas;
 
@@ -57,6 +59,8 @@ mod autoscaler;
 mod node_pods;
 
 mod finished_pods;
+
+mod ephemeral_claims;
 
 mod budget_scale;
 

@@ -25,6 +25,11 @@ pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && !pod.is_terminating()
 }
 
+/// Whether the Pod has yet to start, and is not being deleted.
+pub(crate) fn is_pending(pod: &Pod) -> bool {
+    phase(pod) == "Pending" && !pod.is_terminating()
+}
+
 /// Returns the Pod's condition of this type.
 pub(crate) fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();

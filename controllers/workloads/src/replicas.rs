@@ -89,16 +89,29 @@ impl<'a, O: ApiObject> PodBatch<'a, O> {
 
     /// Creates a Pod. Returns false if it must wait for a later plan.
     pub(crate) fn create(&mut self, pod: impl FnOnce() -> Pod) -> bool {
+        let is_allowed = self.take_creates(1);
+        if is_allowed {
+            self.add("pod", &pod());
+        }
+        is_allowed
+    }
+
+    /// Takes `count` creations that belong together from the plan's limit, which the last group may
+    /// exceed. Returns false if they must wait for a later plan.
+    pub(crate) fn take_creates(&mut self, count: usize) -> bool {
         if self.creates_left == 0 || self.is_rejected(TransactionVerb::Create, "FailedCreate") {
             self.creates_left = 0;
             return false;
         }
-        self.creates_left -= 1;
-        let pod = pod();
-        self.plan.create(&pod);
-        let message = format!("Created pod: {}", pod.name());
-        self.plan.event(self.owner, "SuccessfulCreate", message);
+        self.creates_left = self.creates_left.saturating_sub(count);
         true
+    }
+
+    /// Makes one of the creations that [`Self::take_creates`] has allowed.
+    pub(crate) fn add(&mut self, noun: &str, object: &(impl ApiObject + Serialize)) {
+        self.plan.create(object);
+        let message = format!("Created {noun}: {}", object.name());
+        self.plan.event(self.owner, "SuccessfulCreate", message);
     }
 
     /// Deletes a Pod. Returns false if it must wait for a later plan.

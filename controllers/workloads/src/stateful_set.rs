@@ -2,6 +2,7 @@
 //!
 //! An ordinal is the name of its Pod, so its next Pod cannot be created before the last one is gone.
 
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -22,10 +23,10 @@ use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
 use crate::ownership::{parse_selector, queue_owners};
 use crate::plan::WritePlan;
-use crate::pods;
 use crate::replicas::{
     self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero,
 };
+use crate::{claims, pods};
 
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 
@@ -73,8 +74,14 @@ impl WorkloadController for StatefulSetController {
         {
             // By name, because the Pod of another owner can also block an ordinal.
             let pod = pod.latest();
-            let key = split_name(pod).map(|(set, _)| NamespacedName::new(pod.namespace(), set));
+            let key = split_name(pod.name()).map(|(set, _)| pod.key().sibling(set));
             queue.extend(key.filter(|key| cache.stateful_sets.get(key).is_some()));
+        } else if let ObjectChange::PersistentVolumeClaim(claim) = change
+            && let Some(claim) = claims::changed(claim)
+            && let Some((prefix, _)) = split_name(claim.name())
+        {
+            let keys = claims::splits(prefix).map(|(_, set)| claim.key().sibling(set));
+            queue.extend(keys.filter(|key| cache.stateful_sets.get(key).is_some()));
         }
     }
 
@@ -91,7 +98,7 @@ impl WorkloadController for StatefulSetController {
         let backoff = self.backoffs.entry(key.clone()).or_default();
         backoff.expire(REPLACEMENT_DELAY_MAX, context.now);
         match StatefulSetSync::new(set, spec, context) {
-            Ok((sync, plan)) => replicas::guarded(sync.plan(plan, backoff), set),
+            Ok((sync, plan)) => sync.plan(plan, backoff),
             Err(plan) => plan,
         }
     }
@@ -103,8 +110,8 @@ fn selector(set: &StatefulSet) -> Selector {
 }
 
 /// Splits `web-3` into the name of a StatefulSet and an ordinal. `web-03` is no such name.
-fn split_name(pod: &Pod) -> Option<(&str, i64)> {
-    let (set, digits) = pod.name().rsplit_once('-')?;
+fn split_name(name: &str) -> Option<(&str, i64)> {
+    let (set, digits) = name.rsplit_once('-')?;
     let ordinal: u32 = digits.parse().ok()?;
     (digits == "0" || !digits.starts_with('0')).then_some((set, ordinal.into()))
 }
@@ -117,7 +124,7 @@ impl<'a> StatefulSetSync<'a> {
     ) -> Result<(Self, WritePlan), WritePlan> {
         let selector = &selector(set);
         let is_member = |pod: &Pod| {
-            split_name(pod).is_some_and(|(name, _)| name == set.name())
+            split_name(pod.name()).is_some_and(|(name, _)| name == set.name())
                 && selector.matches(pod.labels())
         };
         let owned = replicas::claim(set, &context.cache.pods, context, is_member)?;
@@ -142,7 +149,7 @@ impl<'a> StatefulSetSync<'a> {
             context,
             pods: owned
                 .into_iter()
-                .filter_map(|pod| Some((split_name(pod)?.1, pod)))
+                .filter_map(|pod| Some((split_name(pod.name())?.1, pod)))
                 .collect(),
             ordinals: start..start + i64::from(spec.replicas.unwrap_or(1).max(0)),
             availability: PodAvailability::new(spec.min_ready_seconds, context.now),
@@ -152,7 +159,12 @@ impl<'a> StatefulSetSync<'a> {
         Ok((sync, plan))
     }
 
-    fn plan(&self, plan: WritePlan, backoff: &mut ReplacementBackoff) -> WritePlan {
+    fn plan(&self, mut plan: WritePlan, backoff: &mut ReplacementBackoff) -> WritePlan {
+        plan.require(self.set);
+        // No Pod is deleted, and no generation counts as observed, before the claims have their owners.
+        if self.update_claim_owners(&mut plan) {
+            return plan;
+        }
         let mut batch = PodBatch::new(plan, self.set, self.context);
         let is_ordered = self.spec.pod_management_policy.as_deref() != Some("Parallel");
         if is_ordered {
@@ -218,6 +230,8 @@ impl<'a> StatefulSetSync<'a> {
                     at if at > now => batch.plan.requeue(at),
                     _ => _ = batch.delete(pod),
                 }
+            } else if pods::is_pending(pod) {
+                self.restore_claims(batch, pod);
             }
             return true;
         }
@@ -235,7 +249,7 @@ impl<'a> StatefulSetSync<'a> {
             batch.plan.warn(self.set, "FailedCreate", message);
             return true;
         }
-        batch.create(|| self.new_pod(name, ordinal))
+        self.create_with_claims(batch, &name, ordinal)
     }
 
     /// Deletes the highest condemned Pod, if it is available or the only unavailable one.
@@ -302,14 +316,14 @@ impl<'a> StatefulSetSync<'a> {
         self.ordinals.start + i64::from(partition.unwrap_or(0))
     }
 
-    fn new_pod(&self, name: String, ordinal: i64) -> Pod {
+    fn new_pod(&self, name: &str, ordinal: i64) -> Pod {
         let (revision, template) = match &self.previous {
             Some((revision, template)) if ordinal < self.partition() => (*revision, template),
             _ => (self.history.name.as_str(), &self.spec.template),
         };
-        let mut pod = pods::from_template(self.set, template, name.clone());
+        let mut pod = pods::from_template(self.set, template, name.to_owned());
         let labels = [
-            (NAME_LABEL, name.clone()),
+            (NAME_LABEL, name.to_owned()),
             (INDEX_LABEL, ordinal.to_string()),
             (REVISION_LABEL, revision.to_owned()),
         ];
@@ -318,7 +332,8 @@ impl<'a> StatefulSetSync<'a> {
             .get_or_insert_default()
             .extend(labels.map(|(key, value)| (key.to_owned(), value)));
         let spec = pod.spec.get_or_insert_default();
-        spec.hostname = Some(name);
+        self.add_claim_volumes(name, spec);
+        spec.hostname = Some(name.to_owned());
         spec.subdomain = self
             .spec
             .service_name

@@ -1,7 +1,7 @@
 //! Tests of the StatefulSet controller, and of the history that it shares with DaemonSets.
 
 use jiff::SignedDuration;
-use manifests::bundle::TransactionVerb;
+use manifests::bundle::{TransactionGuard, TransactionVerb};
 use serde_json::{Value, json};
 
 use super::StatefulSetController;
@@ -173,4 +173,143 @@ fn only_unused_revisions_beyond_the_limit_are_deleted() {
         writes(&fixture.reconcile("web"), "controllerrevisions", |it| it),
         "-web-a -web-b"
     );
+}
+
+const CLAIMS: &str = "persistentvolumeclaims";
+
+/// Returns a `Parallel` StatefulSet with 2 replicas and the claim template `my-data`. `policy` is
+/// `whenDeleted/whenScaled`. A claim is an ordinal, and words for its owners and its state.
+fn with_claims(policy: &str, pods: &str, claims: &str) -> ControllerFixture<StatefulSetController> {
+    let (when_deleted, when_scaled) = policy.split_once('/').unwrap();
+    let metadata = json!({"name": "my-data", "labels": {"tier": "db"}, "annotations": {"a": "b"}});
+    let spec = json!({
+        "replicas": 2, "podManagementPolicy": "Parallel",
+        "volumeClaimTemplates": [{"metadata": metadata, "spec": {"storageClassName": "fast"}}],
+        "persistentVolumeClaimRetentionPolicy": {"whenDeleted": when_deleted, "whenScaled": when_scaled},
+    });
+    let mut fixture = fixture(&spec, pods);
+    for text in claims.split_whitespace() {
+        let mut words = text.split(':');
+        let pod = format!("web-{}", words.next().unwrap());
+        let mut metadata = json!({"name": format!("my-data-{pod}"), "ownerReferences": []});
+        for word in words {
+            let (version, kind, name, uid) = match word {
+                "set" => ("apps/v1", KIND, "web", "uid-web".to_owned()),
+                "earlier-set" => ("apps/v1", KIND, "web", "earlier".to_owned()),
+                "pod" => ("v1", "Pod", &*pod, format!("uid-{pod}")),
+                "earlier-pod" => ("v1", "Pod", &*pod, "earlier".to_owned()),
+                "operator" | "backup" => ("example.com/v1", "Database", word, word.to_owned()),
+                _ => {
+                    metadata["deletionTimestamp"] = "2030-01-01T00:00:00Z".into();
+                    continue;
+                }
+            };
+            metadata["ownerReferences"]
+                .as_array_mut()
+                .unwrap()
+                .push(json!({
+                    "apiVersion": version, "kind": kind, "name": name, "uid": uid,
+                    "controller": word != "backup", "blockOwnerDeletion": true,
+                }));
+        }
+        fixture.put(CLAIMS, json!({ "metadata": metadata }));
+    }
+    fixture
+}
+
+/// Lists the writes to Pods and claims, in order. A claim is followed by its new owners.
+fn storage_writes(plan: &WritePlan) -> String {
+    let writes = plan.operations.iter().filter(|it| it.subresource.is_none());
+    let words = writes.map(|write| {
+        let (verb, name) = (
+            write.verb,
+            write.target.name.replace("my-data-web", "claim"),
+        );
+        let owners = write.body["metadata"]["ownerReferences"].as_array();
+        let owners = owners.filter(|_| write.target.resource == CLAIMS);
+        let owners = owners.into_iter().flatten();
+        owners.fold(format!("{verb:?} {name}"), |text, owner| {
+            format!("{text}:{}", owner["name"].as_str().unwrap())
+        })
+    });
+    words.collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn claims_follow_their_pods_and_the_retention_policy() {
+    let table = "
+        Retain/Retain | | 1 | Create claim-0, Create web-0, Create web-1
+        Delete/Delete | web-0 | 0:set | Create claim-1:web, Create web-1
+        Retain/Retain | web-0 web-1:unbound | | Create claim-1
+        Retain/Retain | web-0 web-1:unbound:terminating | |
+        Retain/Retain | | 0:terminating 1 | Create web-1
+        Retain/Delete | | 0:earlier-pod 1:earlier-set |
+        Retain/Retain | web-0 | 0 1:earlier-pod:backup | Create web-1
+        Retain/Retain | web-0 web-1 web-2 | 0 1 2 | Delete web-2
+        Retain/Delete | web-0 web-1 web-2 | 0 1 2 3 | Patch claim-2:web-2
+        Retain/Delete | web-0 web-1 web-2 | 0 1 2:pod | Delete web-2
+        Delete/Delete | web-0 web-1 web-2 | 0:set 1 2:set | Patch claim-1:web, Patch claim-2:web-2
+        Delete/Retain | web-0 web-1 web-2:terminating | 0:set 1:set 2:pod | Patch claim-2:web
+        Retain/Delete | web-0 web-1:terminating | 0 1:pod | Patch claim-1
+        Retain/Delete | web-0:old web-1:old | 0 1 | Delete web-1
+        Retain/Delete | web-0:failed web-1:terminating | 0 1 | Delete web-0
+        Retain/Retain | web-0 web-1 | 0:set:backup 1 7:set | Patch claim-0:backup, Patch claim-7
+        Delete/Delete | web-0 web-1 | 0:operator 1:set:backup 7 |
+        Delete/Delete | web-0 web-1 | 0:earlier-set 1:terminating |";
+    for row in table.trim().lines() {
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        let plan = with_claims(cells[0], cells[1], cells[2]).reconcile("web");
+        assert_eq!(storage_writes(&plan), cells[3], "{row}");
+    }
+}
+
+#[test]
+fn a_pod_mounts_the_claim_that_is_made_from_the_template() {
+    let plan = with_claims("Retain/Retain", "web-1", "1").reconcile("web");
+    let (claim, pod) = (&plan.operations[0].body, &plan.operations[1].body);
+    assert_eq!(
+        claim["metadata"]["labels"],
+        json!({"app": "web", "tier": "db"})
+    );
+    let annotations = json!({"a": "b", "stoa.dev/statefulset-uid": "uid-web"});
+    assert_eq!(claim["metadata"]["annotations"], annotations);
+    assert_eq!(claim["spec"], json!({"storageClassName": "fast"}));
+    let source = json!({"claimName": "my-data-web-0"});
+    assert_eq!(
+        pod["spec"]["volumes"],
+        json!([{"name": "my-data", "persistentVolumeClaim": source}])
+    );
+}
+
+#[test]
+fn writes_depend_on_the_cached_set_and_claim() {
+    for (pods, expected) in [
+        ("web-1", &["web", "my-data-web-0"][..]),
+        ("web-0 web-1 web-2", &["web"]),
+    ] {
+        let plan = with_claims("Retain/Delete", pods, "0 1 2").reconcile("web");
+        let guarded = plan.guards.iter().filter_map(|guard| match guard {
+            TransactionGuard::Exists(target, version) => version.as_ref().map(|_| &target.name),
+            TransactionGuard::Absent(_) | TransactionGuard::Epoch(_) => None,
+        });
+        assert_eq!(guarded.collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn a_scale_down_waits_while_its_claims_cannot_be_updated() {
+    let mut fixture = with_claims("Retain/Delete", "web-0 web-1 web-2", "0 1 2");
+    assert_eq!(status(&fixture.reconcile("web")), Value::Null);
+    fixture.failure = rejected(TransactionVerb::Patch);
+    let plan = fixture.reconcile("web");
+    assert_eq!(storage_writes(&plan), "");
+    assert_eq!(plan.events[0].reason, "FailedUpdate");
+}
+
+#[test]
+fn the_removal_of_a_claim_wakes_its_set() {
+    let mut fixture = with_claims("Retain/Retain", "web-1", "0:terminating 1");
+    fixture.queued.clear();
+    fixture.remove(CLAIMS, "my-data-web-0");
+    assert_eq!(fixture.queued, ["web".to_owned()].into());
 }

@@ -1,0 +1,51 @@
+//! What the controllers that create PersistentVolumeClaims share.
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+
+use crate::kind_store::ObjectVersions;
+use crate::object::{ApiObject, NamespacedName};
+
+/// Returns a new claim with the metadata and the spec of a template.
+pub(crate) fn from_template(
+    key: NamespacedName,
+    metadata: ObjectMeta,
+    spec: Option<PersistentVolumeClaimSpec>,
+) -> PersistentVolumeClaim {
+    PersistentVolumeClaim {
+        metadata: ObjectMeta {
+            name: Some(key.name),
+            namespace: Some(key.namespace),
+            labels: metadata.labels,
+            annotations: metadata.annotations,
+            finalizers: metadata.finalizers,
+            owner_references: metadata.owner_references,
+            ..ObjectMeta::default()
+        },
+        spec,
+        status: None,
+    }
+}
+
+/// Returns the claim, if a controller must look at this change. Binding and resizing do not matter.
+pub(crate) fn changed(
+    change: &ObjectVersions<PersistentVolumeClaim>,
+) -> Option<&PersistentVolumeClaim> {
+    let differs = change.differs(|claim| (claim.is_terminating(), owners(claim)));
+    differs.then(|| change.latest())
+}
+
+pub(crate) fn owners(claim: &PersistentVolumeClaim) -> &[OwnerReference] {
+    claim
+        .metadata
+        .owner_references
+        .as_deref()
+        .unwrap_or_default()
+}
+
+/// Returns every way to split a name at a hyphen. A claim's name joins two names that may both
+/// contain hyphens.
+pub(crate) fn splits(name: &str) -> impl Iterator<Item = (&str, &str)> {
+    name.match_indices('-')
+        .map(|(at, _)| (&name[..at], &name[at + 1..]))
+}
