@@ -11,6 +11,7 @@ pub(crate) mod pod;
 pub mod pool;
 pub(crate) mod queue;
 pub mod service;
+pub(crate) mod storage;
 pub mod workload;
 
 use manifests::explain::{Explanation, Refused};

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use manifests::kinds::{API_VERSION, GROUP, VERSION};
+use manifests::storage::VOLUME_NAMESPACE;
 use serde::{Deserialize, Serialize};
 
 /// The kinds that explanations name as `KIND/NAME`: group, singular and plural. All are `v1`.
-const NAMED_KINDS: [(&str, &str, &str); 12] = [
+const NAMED_KINDS: [(&str, &str, &str); 15] = [
     ("", "pod", "pods"),
+    ("", "pv", "persistentvolumes"),
+    ("", "pvc", "persistentvolumeclaims"),
     ("", "replicationcontroller", "replicationcontrollers"),
     ("", "secret", "secrets"),
     ("", "service", "services"),
@@ -16,6 +19,7 @@ const NAMED_KINDS: [(&str, &str, &str); 12] = [
     ("apps", "replicaset", "replicasets"),
     ("apps", "statefulset", "statefulsets"),
     ("batch", "job", "jobs"),
+    ("storage.k8s.io", "storageclass", "storageclasses"),
     (GROUP, "agent", "agents"),
     (GROUP, "task", "tasks"),
     (GROUP, "taskgroup", "taskgroups"),
@@ -68,11 +72,17 @@ impl WhyReference {
         Self::new("pool ", "resourcepools", None, name)
     }
 
+    /// Refers to the Volume behind a PersistentVolume.
+    pub(crate) fn system_volume(name: &str) -> Self {
+        Self::new("volume/", "volumes", Some(VOLUME_NAMESPACE), name)
+    }
+
     /// Reads a word of the form `KIND/NAME`.
     fn parse(word: &str, namespace: &str) -> Option<Self> {
         let (singular, name) = word.split_once('/').filter(|(_, name)| !name.is_empty())?;
         let (group, _, plural) = NAMED_KINDS.iter().find(|kind| kind.1 == singular)?;
-        let namespace = (singular != "agent").then_some(namespace);
+        let is_namespaced = !matches!(singular, "agent" | "pv" | "storageclass");
+        let namespace = is_namespaced.then_some(namespace);
         Some(Self {
             group: (*group).to_owned(),
             ..Self::new(&format!("{singular}/"), plural, namespace, name)

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::core::Selector;
 use manifests::condition::Condition;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::url::path_segment;
@@ -73,6 +74,7 @@ pub struct WorkloadViewSpec {
     selector: Option<EitherSelector>,
     pub template: PodTemplateSpec,
     update_strategy: UpdateStrategyView,
+    pub(crate) volume_claim_templates: Option<IgnoredAny>,
 }
 
 /// A ReplicationController has a plain map where the other kinds have a `LabelSelector`.

@@ -1,9 +1,10 @@
-//! Follows a workload, Service or Ingress down to the root cause of its state. The functions in
+//! Follows a workload, Service, Ingress or claim down to the root cause of its state. The functions in
 //! `explain` write the lines; this module reads the objects, and omits what the user may not read.
 //!
 //! The number of requests grows with the number of causes, not with the number of Pods.
 
 mod network;
+mod storage;
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
-use manifests::kinds::Task;
+use manifests::kinds::{API_VERSION, Task};
+use manifests::lifecycle::TaskState;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -65,6 +67,11 @@ impl<'a> Diagnosis<'a> {
                 }
                 ("v1", "Service") => self.service(&decode(object)?).await,
                 ("networking.k8s.io/v1", "Ingress") => self.ingress(&decode(object)?).await,
+                ("v1", "PersistentVolumeClaim") => Box::pin(self.claim(&decode(object)?)).await,
+                ("v1", "PersistentVolume") => {
+                    Box::pin(self.persistent_volume(&decode(object)?)).await
+                }
+                (API_VERSION, "Volume") => Box::pin(self.volume(&decode(object)?)).await,
                 _ => return None,
             },
         )
@@ -89,6 +96,9 @@ impl<'a> Diagnosis<'a> {
                 lines.extend(workload::blocked_update(workload, &pods));
             }
             Err(error) => lines.push(format!("cannot list its Pods: {}", error_text(&error))),
+        }
+        if workload.spec.volume_claim_templates.is_some() {
+            lines.extend(Box::pin(self.terminating_claims(workload)).await);
         }
         lines
     }
@@ -134,13 +144,25 @@ impl<'a> Diagnosis<'a> {
                 .contains(message.trim_start_matches("Error: "))
         });
         lines.extend(pod::notes(example, warnings));
+        let mut volumes = example
+            .spec
+            .iter()
+            .flat_map(|spec| spec.volumes.iter().flatten());
+        let has_claims =
+            volumes.any(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
         match &group.cause.details {
-            ObstacleDetails::Scheduler => {
-                let task = self.get::<Task>("apis/stoa.dev/v1", "tasks", name).await;
-                let waiting = task.ok().flatten().and_then(|task| task.status?.waiting);
-                lines.extend(waiting.iter().flat_map(explain::details));
+            ObstacleDetails::Events if !has_claims => {}
+            ObstacleDetails::Scheduler | ObstacleDetails::Events => {
+                if let Ok(Some(task)) = self.get::<Task>("apis/stoa.dev/v1", "tasks", name).await {
+                    let status = task
+                        .status
+                        .iter()
+                        .filter(|it| it.state == TaskState::Pending);
+                    let waiting = status.flat_map(|status| &status.waiting);
+                    lines.extend(waiting.flat_map(explain::details));
+                    lines.extend(Box::pin(self.blocking_claims(&task)).await);
+                }
             }
-            ObstacleDetails::Events => {}
             ObstacleDetails::Log {
                 container,
                 previous,
@@ -205,8 +227,13 @@ impl<'a> Diagnosis<'a> {
 
     /// Returns the object's events of type Warning.
     pub(super) async fn warnings(self, about: &ObjectMeta) -> Vec<Event> {
+        self.events(about, ",type=Warning").await
+    }
+
+    /// Returns the object's events. `more_fields` continues their field selector.
+    async fn events(self, about: &ObjectMeta, more_fields: &str) -> Vec<Event> {
         let uid = about.uid.as_deref().unwrap_or_default();
-        let fields = format!("involvedObject.uid={uid},type=Warning");
+        let fields = format!("involvedObject.uid={uid}{more_fields}");
         let path = with_query(
             &self.path("api/v1", "events"),
             &[("fieldSelector", &fields)],

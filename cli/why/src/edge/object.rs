@@ -9,6 +9,7 @@ use manifests::kinds::{
     API_VERSION, Agent, AgentPhase, Reservation, Task, TaskGroup, VolumeObject,
 };
 use manifests::lifecycle::TaskState;
+use manifests::storage;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -48,7 +49,6 @@ pub async fn explain_object(
         (API_VERSION, "Task") => explain_task(client, object).await?,
         (API_VERSION, "TaskGroup") => explain_group(client, object).await?,
         (API_VERSION, "Reservation") => explain_reservation(&decode(object)?),
-        (API_VERSION, "Volume") => explain_volume(name, &decode(object)?),
         (_, kind) => diagnosis.object(object, now).await.unwrap_or_else(|| {
             let singular = singular.map_or_else(|| kind.to_lowercase(), str::to_owned);
             explain_conditions(&singular, name, object)
@@ -56,7 +56,11 @@ pub async fn explain_object(
     };
     let mut related = RelatedObjects::new(client, namespace);
     lines.extend(match type_of(object) {
-        (API_VERSION, "Task") => related.explain_task(&decode(object)?).await,
+        (API_VERSION, "Task") => {
+            let task = decode(object)?;
+            let claims = Box::pin(diagnosis.blocking_claims(&task)).await;
+            [claims, related.explain_task(&task).await].concat()
+        }
         (API_VERSION, "ResourcePool") => related.explain_pool(&decode(object)?).await,
         (API_VERSION, "Framework") => related.explain_framework(&decode(object)?).await,
         (API_VERSION, "Agent") => related.explain_agent(&decode(object)?).await,
@@ -68,7 +72,14 @@ pub async fn explain_object(
     }
     lines.extend(explain_deletion(client, object).await?);
     let references = [related.references, named_in_fields(object)?].concat();
-    Ok(Why::new(lines, namespace, references))
+    // A PersistentVolume has no namespace, and names the objects in that of its claim.
+    let claim_namespace = object["spec"]["claimRef"]["namespace"].as_str();
+    let claim_namespace = claim_namespace.filter(|_| namespace.is_empty());
+    Ok(Why::new(
+        lines,
+        claim_namespace.unwrap_or(namespace),
+        references,
+    ))
 }
 
 fn text(value: &Value) -> &str {
@@ -83,7 +94,7 @@ fn decode<K: DeserializeOwned>(object: &Value) -> ReadResult<K> {
     K::deserialize(object).map_err(|error| read::undecodable(&error))
 }
 
-/// Returns the agents, pools and frameworks that the object's own fields name.
+/// Returns the agents, pools, frameworks and Volumes that the object's own fields name.
 fn named_in_fields(object: &Value) -> ReadResult<Vec<WhyReference>> {
     let (agents, other): (Vec<String>, _) = match type_of(object) {
         (API_VERSION, "Task") => {
@@ -110,6 +121,14 @@ fn named_in_fields(object: &Value) -> ReadResult<Vec<WhyReference>> {
         (API_VERSION, "Volume") => {
             let VolumeObject { spec, .. } = decode(object)?;
             (vec![spec.agent], WhyReference::pool(&spec.pool))
+        }
+        ("v1", "PersistentVolume") => {
+            let name = text(&object["metadata"]["name"]);
+            (Vec::new(), WhyReference::system_volume(name))
+        }
+        ("v1", "PersistentVolumeClaim") => {
+            let name = storage::provisioned_name(&decode(object)?);
+            (Vec::new(), WhyReference::system_volume(&name))
         }
         _ => return Ok(Vec::new()),
     };
@@ -219,35 +238,6 @@ fn explain_reservation(reservation: &Reservation) -> Vec<String> {
         lines.push(format!("reserved on: {}", status.agents.join(", ")));
     }
     lines.extend(status.message.clone());
-    lines
-}
-
-fn explain_volume(name: &str, volume: &VolumeObject) -> Vec<String> {
-    let (spec, status) = (&volume.spec, volume.status.clone().unwrap_or_default());
-    let (phase, agent) = (status.phase, &spec.agent);
-    let size = status.size.as_ref().unwrap_or(&spec.size);
-    let mut lines = vec![format!(
-        "volume/{name} is {phase:?}: {size} on agent {agent}, charged to pool {}",
-        spec.pool
-    )];
-    let is_allocated = status.allocated.is_some();
-    lines.extend(
-        status
-            .waiting
-            .map(|reason| format!("waits for {}: {reason}", spec.size)),
-    );
-    if is_allocated && status.size.is_none() && status.message.is_none() {
-        lines.push(format!(
-            "its agent has not created it yet; see `stoa why agent/{agent}`"
-        ));
-    }
-    lines.extend(status.message);
-    lines.extend(
-        status
-            .not_enforced
-            .iter()
-            .map(|limit| format!("not enforced: {limit}")),
-    );
     lines
 }
 

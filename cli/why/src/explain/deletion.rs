@@ -1,5 +1,7 @@
 //! Explains which finalizers block the deletion of an object.
 
+use manifests::kinds::VOLUME_FINALIZER;
+use manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER};
 use serde_json::Value;
 
 /// The finalizer on a task that may still be running on an agent.
@@ -41,6 +43,11 @@ fn reason(finalizer: &str, object: &Value) -> String {
             let agent = blocking_agent(object).unwrap_or("its agent");
             format!("waiting for {agent} to stop its process")
         }
+        CLAIM_FINALIZER => "waiting until no task uses it".to_owned(),
+        PERSISTENT_VOLUME_FINALIZER => {
+            "waiting until its claim is gone, and with the policy Delete also its data".to_owned()
+        }
+        VOLUME_FINALIZER => "waiting until no task uses it and its data is deleted".to_owned(),
         "foregroundDeletion" => "waiting for its dependents to be deleted".to_owned(),
         "orphan" => "waiting for its dependents to be orphaned".to_owned(),
         "kubernetes" => "waiting for all objects in the namespace to be deleted".to_owned(),
@@ -69,6 +76,7 @@ mod tests {
             (&[][..], "no finalizers remain"),
             (&[AGENT_FINALIZER], "for a1 to stop its process"),
             (&["foregroundDeletion"], "its dependents to be deleted"),
+            (&[CLAIM_FINALIZER], "until no task uses it"),
             (&["a.b/c"], "finalizer a.b/c"),
         ] {
             let lines = blockers(&object(finalizers));

@@ -1,0 +1,175 @@
+//! Follows a claim down to its class, its PersistentVolume and the Volume with the data.
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use manifests::kinds::{Task, VolumeObject};
+use manifests::lifecycle::TaskState;
+use manifests::storage::{self, VOLUME_NAMESPACE};
+use serde::de::DeserializeOwned;
+
+use super::{CAUSES_MAX, Diagnosis, nested};
+use crate::edge::read::{self, ReadResult, error_text};
+use crate::explain::storage as text;
+use crate::explain::{self, pod};
+use crate::url::{path_segment, with_query};
+use crate::workload::WorkloadView;
+
+const VOLUMES: &str = "/api/v1/persistentvolumes";
+
+const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+
+/// Tasks that are searched for the users of a claim. No selector finds those.
+const TASKS_MAX: usize = 5_000;
+
+impl Diagnosis<'_> {
+    pub(super) async fn claim(self, claim: &PersistentVolumeClaim) -> Vec<String> {
+        let problems = self.claim_problems(claim).await;
+        let is_fine = problems.is_empty();
+        let mut lines = [vec![text::claim_state(claim)], problems].concat();
+        let path = self.path("apis/stoa.dev/v1", "tasks");
+        let path = with_query(&path, &[("limit", &TASKS_MAX.to_string())]);
+        let tasks = read::list::<Task>(self.client, &path).await;
+        let is_complete = tasks.as_ref().is_ok_and(|all| all.len() < TASKS_MAX);
+        let tasks = tasks.unwrap_or_default();
+        let users = text::users(claim, &tasks);
+        if is_fine && storage::volume_name(claim).is_none() && !text::is_terminating(claim) {
+            lines.push("it is bound when its first task is placed".to_owned());
+        }
+        if users.is_empty() && is_complete {
+            lines.push("no task uses it".to_owned());
+        }
+        for &user in users.iter().take(CAUSES_MAX) {
+            lines.extend(
+                explain::task(user)
+                    .first()
+                    .map(|state| format!("used by: {state}")),
+            );
+        }
+        let more = users.len().saturating_sub(CAUSES_MAX);
+        lines.extend((more > 0).then(|| format!("and by {}", explain::count(more, "more task"))));
+        lines
+    }
+
+    /// Explains those claims of a task that keep it from starting.
+    pub(in crate::edge) async fn blocking_claims(self, task: &Task) -> Vec<String> {
+        let state = task
+            .status
+            .as_ref()
+            .map_or(TaskState::Pending, |it| it.state);
+        let waits = matches!(state, TaskState::Pending | TaskState::Starting);
+        let mut lines = Vec::new();
+        for name in text::claim_names(task).take(if waits { CAUSES_MAX } else { 0 }) {
+            let claim = self.get("api/v1", "persistentvolumeclaims", name).await;
+            let Ok(Some(claim)) = claim else { continue };
+            if text::is_terminating(&claim) {
+                lines.extend(nested(self.claim(&claim).await));
+            } else if let problems @ [_, ..] = &*self.claim_problems(&claim).await {
+                lines.extend(nested([&[text::claim_state(&claim)], problems].concat()));
+            }
+        }
+        lines
+    }
+
+    /// Explains the claims of a StatefulSet that must be gone before their Pods are created.
+    pub(super) async fn terminating_claims(self, workload: &WorkloadView) -> Vec<String> {
+        let selector = workload.selector();
+        let claims = self.list("api/v1", "persistentvolumeclaims", &selector);
+        let mut claims: Vec<PersistentVolumeClaim> = claims.await.unwrap_or_default();
+        claims.retain(text::is_terminating);
+        let mut lines = Vec::new();
+        for claim in claims.iter().take(CAUSES_MAX) {
+            let mut own = self.claim(claim).await;
+            own.extend(text::foreign_finalizers(claim));
+            lines.extend(nested(own));
+        }
+        lines
+    }
+
+    /// Returns what keeps a claim from being bound, mounted or resized.
+    async fn claim_problems(self, claim: &PersistentVolumeClaim) -> Vec<String> {
+        let mut data = Some(storage::provisioned_name(claim));
+        let binding = match storage::volume_name(claim) {
+            Some(name) => self.find(VOLUMES, name).await.map(|volume| {
+                data = volume.as_ref().and_then(text::data_name).map(str::to_owned);
+                Vec::from_iter(text::named_volume_problem(claim, volume.as_ref()))
+            }),
+            None if text::is_terminating(claim) => Ok(Vec::new()),
+            None => self.unbound_problems(claim).await,
+        };
+        let mut lines = match binding {
+            Ok(lines) => lines,
+            Err(_) if storage::is_bound(claim) => Vec::new(),
+            // Ordinary users may read neither classes nor PersistentVolumes.
+            Err(error) => {
+                let events = self.events(&claim.metadata, "").await;
+                text::reported_problem(events).unwrap_or_else(|| vec![error_text(&error)])
+            }
+        };
+        lines.extend(text::claim_conditions(claim));
+        if let Some(name) = data
+            && let Ok(Some(volume)) = self.system_volume(&name).await
+            && !text::is_settled(&volume)
+        {
+            lines.extend(nested(text::volume(&volume)));
+        }
+        if !lines.is_empty() || !storage::is_bound(claim) {
+            let warnings = self.warnings(&claim.metadata).await;
+            lines.extend(pod::latest_warnings(warnings, |reason| {
+                reason != text::FAILED_BINDING
+            }));
+        }
+        lines
+    }
+
+    async fn unbound_problems(self, claim: &PersistentVolumeClaim) -> ReadResult<Vec<String>> {
+        let class: Option<StorageClass> = match storage::class_name(claim) {
+            "" => None,
+            name => self.find(CLASSES, name).await?,
+        };
+        let mut lines = Vec::from_iter(text::provisioning_problem(claim, class.as_ref()));
+        if text::needs_existing_volume(class.as_ref()) {
+            match text::mismatches(claim, &read::list(self.client, VOLUMES).await?) {
+                Some(reasons) => lines.extend(reasons),
+                None => lines.clear(),
+            }
+        }
+        Ok(lines)
+    }
+
+    pub(super) async fn persistent_volume(self, volume: &PersistentVolume) -> Vec<String> {
+        let mut lines = text::persistent_volume(volume);
+        if let Some(name) = text::data_name(volume) {
+            match self.system_volume(name).await {
+                Ok(Some(data)) => lines.extend(nested(text::volume(&data))),
+                Ok(None) if storage::local_volume_name(volume).is_some() => {
+                    lines.push(format!(
+                        "its Volume {VOLUME_NAMESPACE}/{name} does not exist"
+                    ));
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        lines
+    }
+
+    pub(super) async fn volume(self, volume: &VolumeObject) -> Vec<String> {
+        let mut lines = text::volume(volume);
+        let name = volume.metadata.name.as_deref().unwrap_or_default();
+        if self.namespace == VOLUME_NAMESPACE
+            && let Ok(found) = self.find::<PersistentVolume>(VOLUMES, name).await
+        {
+            lines.extend(text::served_volume(name, found.as_ref()));
+        }
+        lines
+    }
+
+    async fn system_volume(self, name: &str) -> ReadResult<Option<VolumeObject>> {
+        let path = read::stoa_object(Some(VOLUME_NAMESPACE), "volumes", name);
+        read::find(self.client, &path).await
+    }
+
+    /// Returns a cluster-scoped object, or `None` if it does not exist.
+    async fn find<K: DeserializeOwned>(self, path: &str, name: &str) -> ReadResult<Option<K>> {
+        read::find(self.client, &format!("{path}/{}", path_segment(name))).await
+    }
+}
