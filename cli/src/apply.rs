@@ -237,7 +237,11 @@ fn stage(kind: &str) -> usize {
     match kind {
         "Namespace" => 0,
         "CustomResourceDefinition" => 1,
-        "ConfigMap" | "Secret" | "ServiceAccount" | "PriorityClass" | "RuntimeClass" => 2,
+        "ConfigMap" | "Secret" | "ServiceAccount" | "PriorityClass" | "RuntimeClass"
+        | "StorageClass" => 2,
+        // A claim takes the default class, or an existing volume, as soon as it is created.
+        "PersistentVolume" => STAGE_LAST - 2,
+        "PersistentVolumeClaim" => STAGE_LAST - 1,
         // A Pod gets variables for the Services that exist, and must not start without its policy.
         "Service" | "NetworkPolicy" => STAGE_LAST - 1,
         "HorizontalPodAutoscaler" => STAGE_LAST + 2,
@@ -318,6 +322,9 @@ mod tests {
             "ResourcePool",
             "TaskGroup",
             "Reservation",
+            "PersistentVolumeClaim",
+            "PersistentVolume",
+            "StorageClass",
         ];
         let given = kinds.map(|kind| ManifestObject {
             object: json!({"kind": kind}),
@@ -337,9 +344,9 @@ mod tests {
             words,
             [
                 vec!["Namespace"],
-                vec!["ResourcePool"],
-                vec!["Framework"],
-                vec!["Service", "Reservation"],
+                vec!["ResourcePool", "StorageClass"],
+                vec!["Framework", "PersistentVolume"],
+                vec!["Service", "Reservation", "PersistentVolumeClaim"],
                 vec!["Task", "ResourceQuota", "TaskGroup"],
                 vec!["Deployment"],
                 vec!["HorizontalPodAutoscaler"],

@@ -14,7 +14,7 @@ const TONES = [
   ],
   [
     "warn",
-    /Pending|Waiting|Warning|Cordon|Drain|Disabled|Terminating|Killing|Disconnected|Suspend|Unknown/,
+    /Pending|Waiting|Warning|Cordon|Drain|Disabled|Terminating|Killing|Disconnected|Suspend|Unknown|Released/,
   ],
   ["info", /Starting|Staging|Creating|Init|Progressing|Succeeded|Complete|Finished/],
   ["ok", /^(Running|Ready|Active|Available|Connected|Bound)/],

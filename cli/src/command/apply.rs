@@ -3,7 +3,12 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::Api;
 use manifests::kinds::StoaKindInfo;
+use manifests::storage;
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -217,6 +222,9 @@ async fn wait_for_applied(
 ) -> CliResult {
     for applied in applied {
         let goal = match condition {
+            "" if applied.kind.kind == "PersistentVolumeClaim" => {
+                claim_condition(cluster, &applied.object).await
+            }
             "" => default_condition(&applied.kind.kind),
             text => Some(text.to_owned()),
         };
@@ -245,6 +253,20 @@ fn default_condition(kind: &str) -> Option<String> {
         _ => StoaKindInfo::lookup(kind)?.ready_condition,
     };
     ready.map(|condition| format!("condition={condition}"))
+}
+
+/// Returns the condition that a claim is bound, unless its class may wait for a task.
+async fn claim_condition(cluster: &ClusterConnection, claim: &Value) -> Option<String> {
+    let claim = PersistentVolumeClaim::deserialize(claim).ok()?;
+    let name = storage::class_name(&claim);
+    if !name.is_empty() {
+        let classes = Api::<StorageClass>::all(cluster.client().clone());
+        let class = classes.get_opt(name).await.ok()?;
+        if class.as_ref().is_some_and(storage::waits_for_consumer) {
+            return None;
+        }
+    }
+    Some("jsonpath={.status.phase}=Bound".to_owned())
 }
 
 /// Waits for the applied tasks to finish, and for the workloads to roll out or finish. For an updated

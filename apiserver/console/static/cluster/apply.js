@@ -13,9 +13,9 @@ import { isEqual, LAST_APPLIED, MERGE_PATCH, threeWayPatch } from "./merge.js";
 const STAGES = [
   ["Namespace"],
   ["CustomResourceDefinition"],
-  ["ConfigMap", "Secret", "ServiceAccount", "PriorityClass", "RuntimeClass", "ResourcePool"],
-  ["Framework"],
-  ["Service", "NetworkPolicy", "Reservation", "Volume"],
+  "ConfigMap Secret ServiceAccount PriorityClass RuntimeClass StorageClass ResourcePool".split(" "),
+  ["Framework", "PersistentVolume"],
+  ["Service", "NetworkPolicy", "Reservation", "Volume", "PersistentVolumeClaim"],
   ["*"],
   "Deployment ReplicaSet ReplicationController StatefulSet DaemonSet Job CronJob".split(" "),
   ["HorizontalPodAutoscaler"],

@@ -76,6 +76,21 @@ const FACTS = {
     Agent: to("agents", null, spec.agent),
     Resources: amounts(spec.resources),
   }),
+  persistentvolumeclaims: ({ spec, status = {} }) => ({
+    PersistentVolume: to("persistentvolumes", null, spec.volumeName),
+    Class: to("storageclasses", null, spec.storageClassName),
+    Requested: plain(spec.resources?.requests?.storage),
+    Capacity: plain(status.capacity?.storage),
+    "Access modes": spec.accessModes?.map(chip),
+  }),
+  persistentvolumes: ({ spec }) => ({
+    Claim: to("persistentvolumeclaims", spec.claimRef?.namespace, spec.claimRef?.name),
+    Class: to("storageclasses", null, spec.storageClassName),
+    Capacity: plain(spec.capacity?.storage),
+    "Access modes": spec.accessModes?.map(chip),
+    "Reclaim policy": plain(spec.persistentVolumeReclaimPolicy),
+    Source: nested(spec.csi ?? spec.local ?? spec.hostPath ?? {}),
+  }),
   services: ({ spec }) => ({
     Type: plain(spec.type),
     Address: plain(spec.externalName ?? spec.clusterIP),

@@ -47,6 +47,14 @@ const GROUPS = [
     ],
   ],
   [
+    "Storage",
+    [
+      ["persistentvolumeclaims", "Claims", "claim"],
+      ["persistentvolumes", "PersistentVolumes", "disk"],
+      ["storageclasses.storage.k8s.io", "StorageClasses", "tiers"],
+    ],
+  ],
+  [
     "More",
     [
       ["configmaps", "ConfigMaps", "file"],
