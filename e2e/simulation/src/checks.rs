@@ -1,6 +1,7 @@
 //! What must hold in every run. The checks read only the stored objects and the modelled processes,
 //! and share no code with the controllers.
 
+mod claims;
 mod jobs;
 mod rollout;
 
@@ -12,6 +13,7 @@ use crate::host::SimulatedHost;
 use crate::scenario::{ScenarioKind, VERSION_LABEL, WORKLOAD};
 use crate::server::{SimulatedServer, StoredChange};
 use crate::transport::ApiClient;
+use claims::ClaimOwnerLedger;
 use jobs::JobLedger;
 use rollout::RolloutBounds;
 
@@ -48,6 +50,7 @@ pub(crate) struct InvariantChecker {
     /// `None` until the workload has first been complete.
     rollout: Option<RolloutBounds>,
     jobs: JobLedger,
+    claims: ClaimOwnerLedger,
 }
 
 fn text(value: &Value) -> String {
@@ -101,6 +104,7 @@ impl InvariantChecker {
             pods: BTreeMap::new(),
             rollout: None,
             jobs: JobLedger::default(),
+            claims: ClaimOwnerLedger::default(),
         }
     }
 
@@ -119,6 +123,7 @@ impl InvariantChecker {
         changes: &[StoredChange],
         server: &SimulatedServer,
     ) -> Result<(), String> {
+        self.claims.check(changes, server)?;
         let pods = changes.iter().filter(|it| it.object.plural == "pods");
         let transitions: Vec<_> = pods.map(|change| self.observe_pod(change)).collect();
         if self.kind.is_batch() {
@@ -177,6 +182,7 @@ impl InvariantChecker {
             Some(workload) => rollout::check_complete(self.kind, workload, &self.pods)?,
             None => ensure(self.pods.is_empty(), || format!("{:?} remain", self.pods))?,
         }
+        claims::check_settled(server)?;
         let running = hosts.iter().flat_map(SimulatedHost::running);
         let running: BTreeSet<_> = running.map(|(_, name)| name).collect();
         let active = self.pods.values().filter(|pod| pod.is_active());

@@ -1,6 +1,7 @@
 //! What the user of a seed does: creates one workload, and then changes it at random.
 
 use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::storage::LOCAL_CLASS;
 use serde_json::{Value, json};
 
 use crate::host::{BEHAVIOR_LABEL, CONTAINER};
@@ -12,6 +13,9 @@ pub(crate) const WORKLOAD: &str = "w";
 
 /// The label that distinguishes the versions of the template.
 pub(crate) const VERSION_LABEL: &str = "version";
+
+/// The name of a StatefulSet's claim template.
+pub(crate) const CLAIM_TEMPLATE: &str = "data";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScenarioKind {
@@ -61,7 +65,8 @@ impl ScenarioKind {
         self.write(TransactionVerb::Patch, json!({ "spec": spec }))
     }
 
-    pub(crate) fn create(self, network: &mut SimulatedNetwork) -> TransactionOperation {
+    /// Every other StatefulSet has claims. The Pods of the rest can move between agents.
+    pub(crate) fn create(self, seed: u64, network: &mut SimulatedNetwork) -> TransactionOperation {
         let (surge, unavailable) = network
             .choose(&[(1, 0), (0, 1), (1, 1), (2, 0)])
             .unwrap_or((1, 0));
@@ -90,6 +95,15 @@ impl ScenarioKind {
             spec["selector"] = json!({ "matchLabels": { "app": WORKLOAD } });
             spec["template"] = template("serve");
         }
+        if self == Self::StatefulSet && seed.is_multiple_of(2) {
+            let claim = json!({
+                "accessModes": ["ReadWriteOnce"], "storageClassName": LOCAL_CLASS,
+                "resources": { "requests": { "storage": "1Gi" } },
+            });
+            spec["volumeClaimTemplates"] =
+                json!([{ "metadata": { "name": CLAIM_TEMPLATE }, "spec": claim }]);
+            spec["persistentVolumeClaimRetentionPolicy"] = retention_policy(network);
+        }
         let object = json!({ "metadata": metadata, "spec": spec });
         self.write(TransactionVerb::Create, object)
     }
@@ -117,6 +131,9 @@ impl ScenarioKind {
                 json!({ "replicas": network.draw(0..5) })
             }
             (Self::Deployment, 7) => json!({ "paused": network.chance(0.6) }),
+            (Self::StatefulSet, 7..10) => {
+                json!({ "persistentVolumeClaimRetentionPolicy": retention_policy(network) })
+            }
             // A StatefulSet does not replace a Pod that never became ready.
             (Self::Deployment | Self::DaemonSet, 8 | 9) => set_version("broken", "hang"),
             // Few versions, so that some updates are rollbacks.
@@ -139,6 +156,11 @@ impl ScenarioKind {
         }
         Some(self.patch(&spec))
     }
+}
+
+fn retention_policy(network: &mut SimulatedNetwork) -> Value {
+    let mut choose = || network.choose(&["Retain", "Delete"]);
+    json!({ "whenDeleted": choose(), "whenScaled": choose() })
 }
 
 fn set_version(version: &str, behavior: &str) -> Value {

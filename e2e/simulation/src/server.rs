@@ -7,6 +7,7 @@ use apiserver::MemoryApiServer;
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER, VOLUME_NAMESPACE};
 use objects::user::{AGENTS, MASTERS, User};
 use objects::{keys, object};
 use serde::Deserialize;
@@ -108,15 +109,24 @@ impl SimulatedServer {
                 let target = ("apiextensions.k8s.io/v1", "customresourcedefinitions", "");
                 operation(TransactionVerb::Create, target, json!(definition))
             });
-        let namespace = json!({ "metadata": { "name": NAMESPACE } });
-        let namespace = operation(TransactionVerb::Create, ("v1", "namespaces", ""), namespace);
+        let namespaces = [NAMESPACE, VOLUME_NAMESPACE].map(|name| {
+            let namespace = json!({ "metadata": { "name": name } });
+            operation(TransactionVerb::Create, ("v1", "namespaces", ""), namespace)
+        });
+        let class = json!({ "metadata": { "name": LOCAL_CLASS }, "provisioner": LOCAL_DRIVER });
+        let class = operation(
+            TransactionVerb::Create,
+            ("storage.k8s.io/v1", "storageclasses", ""),
+            class,
+        );
         let resources = json!({ "cpus": "8", "mem": "8Gi", "disk": "100Gi" });
         let registration = AGENT_NAMES.into_iter().flat_map(|name| {
             let target = ("stoa.dev/v1", "agents", name);
             let agent = json!({ "metadata": { "name": name }, "spec": {} });
             let status = json!({ "status": {
                 "capacity": resources, "allocatable": resources, "address": "192.0.2.1:5051",
-                "bootId": "boot", "abilities": ["Images", "Mounts", "NamespaceUser", "Pods"],
+                "bootId": "boot",
+                "abilities": ["Images", "Mounts", "NamespaceUser", "Pods", "PersistentVolumes"],
             }});
             let status = TransactionOperation {
                 subresource: Some("status".to_owned()),
@@ -124,7 +134,7 @@ impl SimulatedServer {
             };
             [operation(TransactionVerb::Create, target, agent), status]
         });
-        let first = definitions.chain([namespace]).collect();
+        let first = definitions.chain(namespaces).chain([class]).collect();
         for (id, operations) in [(0, first), (1, registration.collect())] {
             let request = SentTransaction {
                 client: ApiClient::Controllers(0),

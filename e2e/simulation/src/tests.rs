@@ -9,9 +9,10 @@ use crate::server::operation;
 use crate::transport::ApiClient;
 use crate::world::SimulatedWorld;
 
-/// The seeds of a Deployment, a StatefulSet and a Job.
+/// The seeds of a Deployment, a StatefulSet without and with claims, and a Job.
 const DEPLOYMENT: u64 = 0;
 const STATEFUL_SET: u64 = 1;
+const STATEFUL_SET_WITH_CLAIMS: u64 = 6;
 const JOB: u64 = 2;
 
 /// Returns a world without faults whose workload has been created.
@@ -84,6 +85,16 @@ fn a_forced_deletion_on_a_silent_agent_runs_a_name_twice() {
     let deletion = delete_pod("w-0", json!({ "gracePeriodSeconds": 0 }));
     world.write(ApiClient::User, deletion).unwrap();
     assert_eq!(world.advance(10_000).unwrap_err(), "w-0 runs twice");
+}
+
+#[test]
+fn a_claim_that_is_deleted_before_its_owner_is_found() {
+    let mut world = started(STATEFUL_SET_WITH_CLAIMS);
+    assert_ne!(world.server.all("volumes").count(), 0);
+    let target = ("v1", "persistentvolumeclaims", "data-w-0");
+    let write = operation(TransactionVerb::Delete, target, Value::Null);
+    let violation = world.write(ApiClient::Controllers(1), write).unwrap_err();
+    assert!(violation.contains("not after an owner"), "{violation}");
 }
 
 #[test]

@@ -55,6 +55,7 @@ pub fn run_seed(seed: u64, is_traced: bool) -> Result<SeedSummary, String> {
 
 #[derive(Debug)]
 pub(crate) struct SimulatedWorld {
+    seed: u64,
     kind: ScenarioKind,
     pub network: SimulatedNetwork,
     pub server: SimulatedServer,
@@ -70,6 +71,7 @@ impl SimulatedWorld {
         let (mut network, server) = (SimulatedNetwork::new(seed), SimulatedServer::new());
         let hosts = (0..AGENT_NAMES.len()).map(|index| SimulatedHost::start(index, &mut network));
         Self {
+            seed,
             kind: ScenarioKind::of(seed),
             hosts: hosts.collect(),
             leader: LeaderControllers::start(server.api.epoch, &mut network),
@@ -101,7 +103,7 @@ impl SimulatedWorld {
     }
 
     pub(crate) fn create_workload(&mut self) -> Result<(), String> {
-        let creation = self.kind.create(&mut self.network);
+        let creation = self.kind.create(self.seed, &mut self.network);
         self.write(ApiClient::User, creation)?;
         // A service is running by then, and a Job has hardly begun.
         self.advance(if self.kind.is_batch() { 10 } else { 15_000 })
