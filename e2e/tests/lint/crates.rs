@@ -9,6 +9,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-manifests", &[]),
     ("stoa-proto-codec", &[]),
     ("stoa-cron", &[]),
+    ("stoa-csi", &[]),
     ("stoa-mesos", &["stoa-manifests", "stoa-proto-codec"]),
     ("stoa-libmesos", &[]),
     ("stoa-marathon", &["stoa-manifests", "stoa-cron"]),
@@ -72,6 +73,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-agent",
         &[
+            "stoa-csi",
             "stoa-services",
             "stoa-log-throttle",
             "stoa-manifests",
@@ -102,6 +104,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-harness",
         &[
+            "stoa-csi",
             "stoa-manifests",
             "stoa-mesos",
             "stoa-store",
