@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use manifests::csi::ACTING_AGENT_FIELD;
 use objects::derived::Derived;
 use objects::status::{GroupResource, StatusError};
 use objects::user::{
@@ -357,7 +358,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
         (
             GROUP,
             "agents",
-            "heartbeat" | "inventory" | "config" | "ingresssecrets" | "mesosaccess",
+            "heartbeat" | "inventory" | "config" | "csi" | "ingresssecrets" | "mesosaccess",
         ) => request.name == agent && verb == "create",
         (GROUP, "podnetworks" | "podblocks" | "peersets", "") => {
             matches!(verb, "get" | "list" | "watch")
@@ -373,6 +374,10 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
             _ => false,
         },
         (GROUP, "tasks" | "volumes", "status") => matches!(verb, "get" | "update" | "patch"),
+        ("storage.k8s.io", "volumeattachments", "") => {
+            matches!(verb, "list" | "watch")
+                && selects(&request.field_selector, ACTING_AGENT_FIELD, agent)
+        }
         // `join` lets an agent renew its certificate. The handler checks that it requests its own
         // name.
         (GROUP, "transactions" | "join", "") => verb == "create",

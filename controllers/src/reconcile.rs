@@ -14,6 +14,8 @@ mod claims;
 
 mod counts;
 
+mod csi;
+
 mod defrag;
 
 mod drain;
@@ -77,6 +79,7 @@ pub(crate) fn all(agent_timeout_ms: u64) -> Vec<Box<dyn Reconciler>> {
         Box::new(resize::ResizeReconciler::default()),
         Box::new(volumes::VolumeReconciler::default()),
         Box::new(claims::ClaimReconciler::default()),
+        Box::new(csi::CsiReconciler::default()),
         Box::new(defrag::DefragReconciler::default()),
         Box::new(garbage::GarbageCollector::default()),
         Box::new(namespaces::NamespaceReconciler::default()),

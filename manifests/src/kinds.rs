@@ -20,6 +20,8 @@ pub(crate) mod reservation;
 
 pub(crate) mod volume;
 
+pub(crate) mod csi;
+
 pub(crate) mod offer;
 
 pub mod agent;
@@ -50,6 +52,7 @@ pub use agent::{
 };
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};
 pub use container::{Network, SandboxVolume, Security, TaskDnsPolicy, Volume};
+pub use csi::{CsiPlugin, CsiVolumeSpec, CsiVolumeStatus};
 pub use framework::{
     Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, Scheduler,
 };
@@ -74,7 +77,8 @@ pub use task::{
     Task, TaskSpec, TaskStatus, Unreachable, Uri,
 };
 pub use volume::{
-    BoundClaim, ClaimReference, VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeReference, VolumeSpec, VolumeStatus,
+    BoundClaim, ClaimReference, VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeReference,
+    VolumeSpec, VolumeStatus,
 };
 
 /// The API group of Stoa's kinds.

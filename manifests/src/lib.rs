@@ -47,6 +47,8 @@ pub mod selector;
 
 pub mod storage;
 
+pub mod csi;
+
 pub mod wire;
 
 pub mod token;

@@ -64,6 +64,10 @@ impl TaskReferences {
             if let Some(name) = volume.secret.as_ref().and_then(|s| s.secret_name.as_ref()) {
                 self.add_secret(name);
             }
+            let inline = volume.csi.as_ref();
+            if let Some(secret) = inline.and_then(|it| it.node_publish_secret_ref.as_ref()) {
+                self.add_secret(&secret.name);
+            }
             if let Some(source) = &volume.downward_api {
                 self.add_downward_api(source.items.iter().flatten());
             }

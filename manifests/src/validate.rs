@@ -60,7 +60,7 @@ pub fn validate(kind: &str, object: &Value) -> Vec<FieldError> {
         "Task" => check.task(&spec),
         "TaskGroup" => check.group(&root, &spec),
         "Reservation" => check.reservation(&spec),
-        "Volume" => check.volume_object(&spec),
+        "Volume" => check.volume_object(&root, &spec),
         "Revocation" => check.revocation(&spec),
         "Offer" => {
             check.resources(&spec.field("resources"));

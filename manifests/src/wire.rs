@@ -2,6 +2,7 @@
 //! usage and task configuration.
 
 mod config;
+mod csi;
 mod ingress;
 mod mesos_access;
 
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 pub use config::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
 };
+pub use csi::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 pub use ingress::{
     INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse, is_builtin_ingress,

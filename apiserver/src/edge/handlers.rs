@@ -4,11 +4,13 @@ pub(crate) mod agent_config;
 pub(crate) mod agent_proxy;
 pub(crate) mod ca_rotation;
 pub(crate) mod console;
+pub(crate) mod csi;
 pub(crate) mod discovery_docs;
 pub(crate) mod exec;
 pub(crate) mod explanations;
 pub(crate) mod health;
 mod ingress_secrets;
+
 pub(crate) mod inventory;
 pub(crate) mod join;
 mod manifest_review;

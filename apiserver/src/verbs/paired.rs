@@ -12,6 +12,8 @@ mod claim;
 
 pub(crate) mod claim_binding;
 
+pub(crate) mod attachment;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -112,6 +112,7 @@ impl ClosestAgent {
             | Obstacle::MissingAbility(_)
             | Obstacle::MissingVolume(_)
             | Obstacle::UnreachableClaim(_)
+            | Obstacle::MissingCsiDriver(_)
             | Obstacle::Affinity
             | Obstacle::Tainted(_) => AgentRemedy::Properties,
         };

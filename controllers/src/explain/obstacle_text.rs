@@ -47,9 +47,9 @@ pub(super) fn describe_obstacle(
             let text = format!("requires {attribute} {operator:?}{values}");
             (Cause::Constraint, text)
         }
-        PlacementObstacle::MissingVolume(_) | PlacementObstacle::UnreachableClaim(_) => {
-            (Cause::Volume, text_of())
-        }
+        PlacementObstacle::MissingVolume(_)
+        | PlacementObstacle::UnreachableClaim(_)
+        | PlacementObstacle::MissingCsiDriver(_) => (Cause::Volume, text_of()),
         PlacementObstacle::MissingAbility(_)
         | PlacementObstacle::Affinity
         | PlacementObstacle::Tainted(_)

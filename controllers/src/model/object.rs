@@ -247,6 +247,8 @@ pub struct CachedAgent {
     pub offered_attributes: BTreeMap<String, String>,
     /// The features that the agent supports.
     pub abilities: manifests::kinds::AbilitySet,
+    /// The CSI plugins that respond on the agent.
+    pub csi_plugins: Vec<manifests::kinds::CsiPlugin>,
     /// Taints.
     pub taints: Vec<Taint>,
     /// Set while the agent is being drained.
@@ -264,6 +266,12 @@ pub struct CachedAgent {
 }
 
 impl CachedAgent {
+    /// Returns the agent's plugin of a CSI driver.
+    #[must_use]
+    pub(crate) fn csi_plugin(&self, driver: &str) -> Option<&manifests::kinds::CsiPlugin> {
+        self.csi_plugins.iter().find(|one| one.driver == driver)
+    }
+
     /// Whether the agent is ready, not cordoned and not being deleted.
     #[must_use]
     pub(crate) fn is_schedulable(&self) -> bool {

@@ -6,6 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use manifests::csi::{self, PROVISIONING_ANNOTATION, SELECTED_NODE_ANNOTATION};
 use manifests::kinds::ClaimReference;
 use manifests::resources::{DISK, Milli, Resources};
 use manifests::storage::{self, LOCAL_DRIVER, NO_PROVISIONER, VOLUME_NAMESPACE};
@@ -55,9 +58,6 @@ impl ObjectCache {
             let key = ObjectKey::new(VOLUME_NAMESPACE, name);
             return Ok(ClaimLocation::Volume(key));
         }
-        if volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some()) {
-            return Err(problem("needs a CSI driver"));
-        }
         Ok(ClaimLocation::OneOf(vec![candidate(volume)]))
     }
 
@@ -81,12 +81,35 @@ impl ObjectCache {
                 matching.map(candidate).collect()
             }
             NO_PROVISIONER => Vec::new(),
-            other => return Err(format!("waits for the provisioner {other}")),
+            _ => vec![self.to_be_provisioned(claim, class)?],
         };
         if candidates.is_empty() {
             return Err(format!("matches no PersistentVolume of the class {name}"));
         }
         Ok(ClaimLocation::OneOf(candidates))
+    }
+
+    /// Returns the volume that a CSI plugin would provision for the claim's first task.
+    fn to_be_provisioned(
+        &self,
+        claim: &PersistentVolumeClaim,
+        class: &StorageClass,
+    ) -> Result<VolumeCandidate, String> {
+        let (driver, name) = (&class.provisioner, storage::provisioned_name(claim));
+        let data = self.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, &name));
+        let is_selected = claim.annotations().contains_key(SELECTED_NODE_ANNOTATION);
+        if claim.spec.as_ref().is_some_and(|it| it.selector.is_some()) {
+            Err("has a selector, so no volume is provisioned for it".to_owned())
+        } else if let Some(problem) =
+            data.and_then(|it| it.object.status.as_ref()?.message.as_ref())
+        {
+            Err(format!("is not provisioned yet: {problem}"))
+        } else if is_selected || !storage::waits_for_consumer(class) {
+            Err(format!("waits for the CSI plugin {driver} to provision it"))
+        } else {
+            let terms = Some(csi::with_driver(storage::allowed_terms(class), driver));
+            Ok(VolumeCandidate { name, terms })
+        }
     }
 
     /// Completes the tasks among these changes, and adds a change for each task whose claims they
@@ -124,6 +147,12 @@ impl ObjectCache {
             CacheChange::Volume(delta) if &*delta.latest().key.namespace == VOLUME_NAMESPACE => {
                 let volume = self.persistent_volume(&delta.latest().key.name);
                 found.extend(volume.and_then(claim_key));
+                let claim = delta
+                    .latest()
+                    .object
+                    .annotations()
+                    .get(PROVISIONING_ANNOTATION);
+                found.extend(claim.and_then(|claim| ObjectKey::parse(claim)));
             }
             CacheChange::PersistentVolume(delta) => {
                 found.extend(delta.versions().filter_map(|it| claim_key(&it.object)));
@@ -208,9 +237,14 @@ impl CacheChange {
 }
 
 fn candidate(volume: &PersistentVolume) -> VolumeCandidate {
+    let terms = storage::node_terms(volume).map(<[_]>::to_vec);
+    let source = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
     VolumeCandidate {
         name: volume.metadata.name.clone().unwrap_or_default(),
-        terms: storage::node_terms(volume).map(<[_]>::to_vec),
+        terms: match source.filter(|source| csi::is_driver(&source.driver)) {
+            Some(source) => Some(csi::with_driver(terms, &source.driver)),
+            None => terms,
+        },
     }
 }
 

@@ -7,7 +7,7 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kube::Resource;
 use serde_json::{Error, Value};
 
@@ -35,6 +35,7 @@ macro_rules! table {
             claims: Claim = RawObject<PersistentVolumeClaim>,
             persistent_volumes: PersistentVolume = RawObject<PersistentVolume>,
             storage_classes: StorageClass = RawObject<StorageClass>,
+            attachments: Attachment = RawObject<VolumeAttachment>,
             offers: Offer = CachedOffer,
             agents: Agent = CachedAgent,
             leases: Lease = RawObject<Lease>,

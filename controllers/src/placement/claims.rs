@@ -29,8 +29,29 @@ pub(super) fn check<'a>(
             ClaimLocation::Blocked(_) => false,
         };
         if !is_possible {
-            return Err(PlacementObstacle::UnreachableClaim(name.clone()));
+            return Err(match missing_driver(location, agent) {
+                Some(driver) => PlacementObstacle::MissingCsiDriver(driver.to_owned()),
+                None => PlacementObstacle::UnreachableClaim(name.clone()),
+            });
         }
     }
     Ok(())
+}
+
+/// Returns the CSI driver that the best volume for a claim needs, if the agent lacks it.
+fn missing_driver<'a>(location: &'a ClaimLocation, agent: &CachedAgent) -> Option<&'a str> {
+    let ClaimLocation::OneOf(candidates) = location else {
+        return None;
+    };
+    let required = candidates
+        .first()?
+        .terms
+        .as_ref()?
+        .first()?
+        .match_expressions
+        .as_ref()?;
+    let mut missing = required
+        .iter()
+        .filter(|one| !agent.attributes.contains_key(&one.key));
+    missing.find_map(|one| one.key.strip_prefix(&manifests::csi::driver_label("")))
 }

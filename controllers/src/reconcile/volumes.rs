@@ -47,6 +47,7 @@ fn is_waiting(volume: &CachedVolume) -> bool {
         .as_ref()
         .is_some_and(|status| status.waiting.is_some());
     !volume.meta.deleting
+        && object.spec.csi.is_none()
         && (has_reason || object.allocated_size() != Some(object.requested_size()))
 }
 

@@ -97,7 +97,8 @@ pub struct AgentSpec {
 
 impl Agent {
     /// Returns what constraints and node selectors match: the attributes, then the object's labels,
-    /// then the operating system and architecture, in that order of precedence.
+    /// then those of the CSI plugins, the operating system and architecture, in that order of
+    /// precedence.
     #[must_use]
     pub fn placement_attributes(&self) -> BTreeMap<String, String> {
         let host = self.status.as_ref().and_then(|status| status.host.as_ref());
@@ -110,6 +111,8 @@ impl Agent {
         let mut all: BTreeMap<_, _> = standard
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect();
+        let plugins = self.status.iter().flat_map(|status| &status.csi_plugins);
+        all.extend(plugins.flat_map(super::CsiPlugin::labels));
         all.extend(self.metadata.labels.clone().unwrap_or_default());
         all.extend(self.spec.attributes.clone());
         all
@@ -249,6 +252,9 @@ pub struct AgentStatus {
     /// the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,
+    /// The CSI plugins that respond on this agent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub csi_plugins: Vec<super::CsiPlugin>,
     /// When the agent entered its current phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,

@@ -4,8 +4,9 @@
 //! unchanged.
 
 use k8s_openapi::api::core::v1::{
-    Capabilities, ConfigMapVolumeSource, DownwardAPIVolumeSource, EmptyDirVolumeSource,
-    HostPathVolumeSource, ProjectedVolumeSource, SeccompProfile, SecretVolumeSource,
+    CSIVolumeSource, Capabilities, ConfigMapVolumeSource, DownwardAPIVolumeSource,
+    EmptyDirVolumeSource, HostPathVolumeSource, ProjectedVolumeSource, SeccompProfile,
+    SecretVolumeSource,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -112,6 +113,10 @@ pub struct Volume {
     /// A PersistentVolumeClaim. The task runs on an agent that can reach its volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub persistent_volume_claim: Option<super::ClaimReference>,
+    /// A volume that a CSI plugin provides for as long as the run lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "kubernetes::one::<CSIVolumeSource>")]
+    pub csi: Option<CSIVolumeSource>,
     /// Fields of the task, exposed as files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "downwardAPI")]
@@ -127,12 +132,13 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Returns `readOnly` of a Volume or a claim, and `None` for any other source.
+    /// Returns `readOnly` of a Volume, a claim or a CSI volume, and `None` for any other source.
     #[must_use]
     pub fn persistent_read_only(&self) -> Option<bool> {
         let claim = self.persistent_volume_claim.as_ref();
         let direct = self.persistent.as_ref().map(|source| source.read_only);
-        direct.or(claim.map(|source| source.read_only))
+        let inline = self.csi.as_ref().map(|it| it.read_only == Some(true));
+        direct.or(claim.map(|source| source.read_only)).or(inline)
     }
 }
 

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::{
-    Affinity, Capabilities, ConfigMapVolumeSource, Container, ContainerPort, ContainerStatus,
-    DownwardAPIVolumeSource, EmptyDirVolumeSource, EnvFromSource, HostAlias, HostPathVolumeSource,
-    Lifecycle, PodDNSConfig, Probe, ProjectedVolumeSource, SeccompProfile, SecretVolumeSource,
-    Sysctl, Taint, Toleration, TopologySpreadConstraint, VolumeMount,
+    Affinity, CSIVolumeSource, Capabilities, ConfigMapVolumeSource, Container, ContainerPort,
+    ContainerStatus, DownwardAPIVolumeSource, EmptyDirVolumeSource, EnvFromSource, HostAlias,
+    HostPathVolumeSource, Lifecycle, PodDNSConfig, Probe, ProjectedVolumeSource, SeccompProfile,
+    SecretVolumeSource, Sysctl, Taint, Toleration, TopologySpreadConstraint, VolumeMount,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray,
@@ -24,6 +24,7 @@ use serde_json::Value;
 static ALL: LazyLock<BTreeMap<String, JSONSchemaProps>> = LazyLock::new(|| {
     let all = [
         schema::<Affinity>(),
+        schema::<CSIVolumeSource>(),
         schema::<Capabilities>(),
         schema::<ConfigMapVolumeSource>(),
         schema::<Container>(),

@@ -27,13 +27,15 @@ pub const VOLUME_FINALIZER: &str = "stoa.dev/volume";
     derive = "PartialEq",
     selectable = ".spec.agent",
     validation = kube::core::Rule::new(
-        "self.spec.agent == oldSelf.spec.agent && self.spec.pool == oldSelf.spec.pool"
+        "(has(self.spec.csi) || self.spec.agent == oldSelf.spec.agent) && self.spec.pool == oldSelf.spec.pool"
     )
     .message("agent and pool are immutable; create another volume instead"),
     validation = kube::core::Rule::new(super::task::immutable_rule("reservation"))
         .message("reservation is immutable; create another volume instead"),
     validation = kube::core::Rule::new(super::task::immutable_rule("shared"))
         .message("shared is immutable; create another volume instead"),
+    validation = kube::core::Rule::new(super::task::immutable_rule("csi"))
+        .message("csi is immutable; create another volume instead"),
     printcolumn(name = "Agent", type_ = "string", json_path = ".spec.agent"),
     printcolumn(name = "Pool", type_ = "string", json_path = ".spec.pool"),
     printcolumn(name = "Size", type_ = "string", json_path = ".spec.size"),
@@ -63,6 +65,10 @@ pub struct VolumeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
     pub mesos: Option<Value>,
+    /// For a volume that a CSI plugin provisions. `agent` is then the agent that calls the plugin's
+    /// controller service, and no pool is charged. Only in the namespace `kube-system`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub csi: Option<super::CsiVolumeSpec>,
 }
 
 /// The observed state of a volume.
@@ -88,6 +94,9 @@ pub struct VolumeStatus {
     /// Descriptions of the limits that the host could not enforce.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
+    /// What the CSI plugin has created. The agent sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub csi: Option<super::CsiVolumeStatus>,
     /// `Ready`, for `kubectl wait`. The agent sets it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -163,4 +172,7 @@ pub struct BoundClaim {
     /// What must be at `hostPath`, as in the `type` of a `hostPath` volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_path_type: Option<String>,
+    /// If true, a CSI plugin mounts the PersistentVolume, which may not be provisioned yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub csi: bool,
 }

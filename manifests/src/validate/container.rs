@@ -161,7 +161,7 @@ impl SemanticValidator {
         for source in process.field("envFrom").items() {
             self.one_of(&source, &["configMapRef", "secretRef"], "an entry");
         }
-        self.mounts(&process.field("volumeMounts"), &spec.field("volumes"));
+        self.mounts(process, spec);
         self.probes_and_hooks(spec, process);
     }
 

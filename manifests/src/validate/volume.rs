@@ -6,11 +6,13 @@ use super::container::{has_dotdot_or_nul, is_clean_absolute_path};
 use super::{SemanticValidator, ValueAtPath};
 use crate::resources::Milli;
 use crate::schema::FieldError;
+use crate::storage::VOLUME_NAMESPACE;
 
 /// The volume source types.
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "persistent",
     "persistentVolumeClaim",
+    "csi",
     "configMap",
     "secret",
     "emptyDir",
@@ -57,7 +59,13 @@ impl SemanticValidator {
     }
 
     /// Validates the spec of a Volume object.
-    pub(super) fn volume_object(&mut self, spec: &ValueAtPath<'_>) {
+    pub(super) fn volume_object(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
+        // Its parameters can name any Secret, and any storage that the plugin reaches.
+        let (csi, namespace) = (spec.field("csi"), root.field("metadata").field("namespace"));
+        if !csi.value.is_null() && namespace.text() != Some(VOLUME_NAMESPACE) {
+            let reason = "is only for the namespace kube-system; create a PersistentVolumeClaim";
+            self.errors.push(FieldError::forbidden(csi.path, reason));
+        }
         self.pool_name(&spec.field("pool"));
         let size = spec.field("size");
         match size.text().map(str::parse::<Milli>) {
@@ -145,7 +153,15 @@ impl SemanticValidator {
     }
 
     /// Validates the volume mounts of one process.
-    pub(super) fn mounts(&mut self, mounts: &ValueAtPath<'_>, volumes: &ValueAtPath<'_>) {
+    pub(super) fn mounts(&mut self, process: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
+        let (mounts, volumes) = (process.field("volumeMounts"), spec.field("volumes"));
+        let [own, task] = [process, spec].map(|at| {
+            at.field("securityContext")
+                .field("privileged")
+                .value
+                .as_bool()
+        });
+        let is_privileged = own.or(task) == Some(true);
         let known: BTreeSet<String> = volumes
             .items()
             .filter_map(|volume| volume.field("name").text().map(str::to_owned))
@@ -166,18 +182,23 @@ impl SemanticValidator {
                         .push(FieldError::duplicate(mount_path.path, mount_path.value));
                 }
             }
-            self.mount(&mount);
+            self.mount(&mount, is_privileged);
         }
     }
 
-    fn mount(&mut self, mount: &ValueAtPath<'_>) {
+    fn mount(&mut self, mount: &ValueAtPath<'_>, is_privileged: bool) {
         let part = mount.field("subPath");
         let text = part.text().filter(|text| !text.is_empty());
         if let Some(reason) = text.and_then(volume_path_error) {
             self.invalid(&part, reason);
         }
         let propagation = mount.field("mountPropagation");
-        self.enum_value(&propagation, &["None", "HostToContainer"]);
+        self.enum_value(&propagation, &["None", "HostToContainer", "Bidirectional"]);
+        if propagation.text() == Some("Bidirectional") && !is_privileged {
+            let reason = "Bidirectional requires securityContext.privileged: true";
+            self.errors
+                .push(FieldError::forbidden(propagation.path.clone(), reason));
+        }
         let expression = mount.field("subPathExpr");
         if text.is_some() && expression.text().is_some_and(|text| !text.is_empty()) {
             let reason = "may not be set together with subPath";
@@ -187,8 +208,8 @@ impl SemanticValidator {
         let depth = mount.field("recursiveReadOnly");
         self.enum_value(&depth, &["Disabled", "IfPossible", "Enabled"]);
         // Mounts that propagate from the host later would be writable.
-        let is_possible =
-            mount.field("readOnly").value == true && propagation.text() != Some("HostToContainer");
+        let is_possible = mount.field("readOnly").value == true
+            && matches!(propagation.text(), None | Some("" | "None"));
         if matches!(depth.text(), Some("IfPossible" | "Enabled")) && !is_possible {
             let reason = "requires readOnly: true, and no mountPropagation";
             self.errors.push(FieldError::forbidden(depth.path, reason));

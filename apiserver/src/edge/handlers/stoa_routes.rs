@@ -20,7 +20,7 @@ use serde_json::json;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
-    agent_config, agent_proxy, ca_rotation, ingress_secrets, inventory, join, manifest_review,
+    agent_config, agent_proxy, ca_rotation, csi, ingress_secrets, inventory, join, manifest_review,
     mesos_access, pod_proxy, self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
@@ -36,7 +36,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 19] = [
+pub const CLUSTER_ROUTES: [&str; 20] = [
     "transactions",
     "join",
     "jointokens",
@@ -54,6 +54,7 @@ pub const CLUSTER_ROUTES: [&str; 19] = [
     "agents/line",
     "agents/metrics",
     "agents/config",
+    "agents/csi",
     "agents/ingresssecrets",
     "agents/mesosaccess",
 ];
@@ -155,6 +156,9 @@ async fn handle_cluster_route(
         }
         ("create", "agents", Some(agent), Some("config")) => {
             agent_config::handle(context, agent, &info.user, request).await
+        }
+        ("create", "agents", Some(agent), Some("csi")) => {
+            csi::handle(context, agent, &info.user, request).await
         }
         ("create", "agents", Some(agent), Some("ingresssecrets")) => {
             ingress_secrets::handle(context, agent, &info.user, request).await

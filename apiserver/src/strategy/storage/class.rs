@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttributesClass};
+use manifests::csi::RESERVED_PREFIX;
 use manifests::names;
 use manifests::storage::LOCAL_DRIVER;
 use serde_json::Value;
@@ -25,6 +26,16 @@ pub(crate) const WAIT_FOR_CONSUMER: &str = "WaitForFirstConsumer";
 
 /// Kubernetes' limit on the number of parameters.
 const PARAMETERS_MAX: usize = 512;
+
+/// The calls to a CSI plugin for which parameters can name a Secret.
+const SECRET_CALLS: [&str; 6] = [
+    "provisioner",
+    "controller-publish",
+    "controller-expand",
+    "node-stage",
+    "node-publish",
+    "node-expand",
+];
 
 /// Returns true if this StorageClass is marked as a default.
 #[must_use]
@@ -57,6 +68,9 @@ impl KindStrategy for StorageClass {
     fn validate(&self, causes: &mut FieldCauses) {
         causes.required_name("provisioner", &self.provisioner, provisioner_name);
         validate_parameters(causes, self.parameters.as_ref());
+        self.parameters
+            .iter()
+            .for_each(|all| validate_reserved_parameters(causes, all));
         validate_reclaim_policy(causes, "reclaimPolicy", self.reclaim_policy.as_deref());
         let mode = self.volume_binding_mode.as_deref();
         causes.one_of("volumeBindingMode", mode, &[IMMEDIATE, WAIT_FOR_CONSUMER]);
@@ -109,6 +123,55 @@ fn validate_parameters(causes: &mut FieldCauses, all: Option<&BTreeMap<String, S
     causes.at_most_bytes("parameters", bytes.sum(), PARAMETER_BYTES_MAX);
     if all.contains_key("") {
         causes.invalid("parameters", "", "field can not be empty.");
+    }
+}
+
+/// Validates the parameters that are for Stoa, and not for the CSI plugin.
+fn validate_reserved_parameters(causes: &mut FieldCauses, all: &BTreeMap<String, String>) {
+    for (key, value) in all {
+        let Some(name) = key
+            .strip_prefix(RESERVED_PREFIX)
+            .filter(|name| *name != "fstype")
+        else {
+            continue;
+        };
+        let path = format!("parameters[{key}]");
+        let secret = name
+            .split_once("-secret-")
+            .filter(|(calls, _)| SECRET_CALLS.contains(calls));
+        let sample = value
+            .replace("${pv.name}", "a")
+            .replace("${pvc.namespace}", "a");
+        let (calls, other, problem) = match secret {
+            Some((calls, "name")) => (
+                calls,
+                "namespace",
+                names::dns_subdomain(&sample.replace("${pvc.name}", "a")),
+            ),
+            Some((calls, "namespace")) => (calls, "name", names::dns_label(&sample)),
+            Some(_) | None => {
+                causes.unsupported(
+                    path,
+                    true,
+                    "docs/csi.md lists the parameters with this prefix",
+                );
+                continue;
+            }
+        };
+        if let Some(problem) = problem {
+            causes.invalid(
+                path,
+                value,
+                &format!("with its variables replaced: {problem}"),
+            );
+        }
+        let other = format!("{RESERVED_PREFIX}{calls}-secret-{other}");
+        if !all.contains_key(&other) {
+            causes.required(
+                format!("parameters[{other}]"),
+                "a Secret needs a name and a namespace",
+            );
+        }
     }
 }
 

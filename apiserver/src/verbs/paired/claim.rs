@@ -95,9 +95,6 @@ fn sync_claim(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
             let spec = volume.spec?;
             status.phase = Some("Bound".to_owned());
             (status.access_modes, status.capacity) = (spec.access_modes, spec.capacity);
-            if !was_bound {
-                status.current_volume_attributes_class_name = spec.volume_attributes_class_name;
-            }
             let annotations = claim.metadata.annotations.get_or_insert_default();
             annotations.insert(BIND_COMPLETED_ANNOTATION.to_owned(), "yes".to_owned());
         }
@@ -182,7 +179,7 @@ fn deleting_provisioner(volume: &PersistentVolume) -> Option<String> {
     provisioner.filter(|_| policy.as_deref() == Some("Delete"))
 }
 
-fn mark_deleted(metadata: &mut ObjectMeta, context: &WriteContext<'_>) {
+pub(super) fn mark_deleted(metadata: &mut ObjectMeta, context: &WriteContext<'_>) {
     metadata.deletion_timestamp.get_or_insert(Time(context.now));
     metadata.deletion_grace_period_seconds = Some(0);
 }

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::csi::{self, SELECTED_NODE_ANNOTATION};
 use manifests::kinds::{
     BoundClaim, ClaimReference, Task, VOLUME_FINALIZER, VolumeObject, VolumeSpec, VolumeStatus,
 };
@@ -85,6 +86,14 @@ impl ClaimingTask<'_> {
         let key = claim_key(self.namespace, &reference.claim_name);
         let mut claim: PersistentVolumeClaim = read(staged, &key).ok_or("does not exist")?;
         storage::check_usable(&claim, reference, self.pod_uid)?;
+        if self.select_for_plugin(staged, &mut claim)? {
+            put(staged, &key, &claim);
+            return Ok(BoundClaim {
+                persistent_volume: storage::provisioned_name(&claim),
+                csi: true,
+                ..BoundClaim::default()
+            });
+        }
         let volume = match storage::volume_name(&claim) {
             Some(name) => read(staged, &persistent_volume_key(name))
                 .filter(|volume| storage::are_bound(&claim, volume))
@@ -100,6 +109,29 @@ impl ClaimingTask<'_> {
         self.locate(staged, &volume)
     }
 
+    /// Returns true if the claim waits for a CSI plugin, which must then provision it for this agent.
+    fn select_for_plugin(
+        &self,
+        staged: &StagedTxn,
+        claim: &mut PersistentVolumeClaim,
+    ) -> Result<bool, String> {
+        let class = staged
+            .peek(&class_key(claim))
+            .filter(storage::waits_for_consumer);
+        let class = class.filter(|class: &StorageClass| csi::is_driver(&class.provisioner));
+        let Some(class) = class.filter(|_| storage::volume_name(claim).is_none()) else {
+            return Ok(false);
+        };
+        let terms = csi::with_driver(storage::allowed_terms(&class), &class.provisioner);
+        let annotations = claim.metadata.annotations.get_or_insert_default();
+        let selected = annotations.entry(SELECTED_NODE_ANNOTATION.to_owned());
+        let selected = selected.or_insert_with(|| self.agent.to_owned());
+        match *selected == self.agent && self.is_selected(Some(&terms)) {
+            true => Ok(true),
+            false => Err(format!("cannot be provisioned on agent {}", self.agent)),
+        }
+    }
+
     /// Chooses or provisions the PersistentVolume of an unbound claim.
     fn find_volume(
         &self,
@@ -107,9 +139,7 @@ impl ClaimingTask<'_> {
         context: &mut WriteContext<'_>,
         claim: &PersistentVolumeClaim,
     ) -> Result<(Bytes, PersistentVolume), String> {
-        let class_name = storage::class_name(claim);
-        let class_key = keys::object("storage.k8s.io", "storageclasses", None, class_name);
-        let class = read(staged, &class_key).filter(storage::waits_for_consumer);
+        let class = read(staged, &class_key(claim)).filter(storage::waits_for_consumer);
         let class: StorageClass = class.ok_or("is not bound")?;
         let volume = match class.provisioner.as_str() {
             LOCAL_DRIVER if self.is_selected(storage::allowed_terms(&class).as_deref()) => {
@@ -217,6 +247,8 @@ impl ClaimingTask<'_> {
             data.filter(|data| data.spec.agent == self.agent)
                 .ok_or_else(elsewhere)?;
             found.volume = Some(name.to_owned());
+        } else if spec.csi.is_some() {
+            found.csi = true;
         } else if let Some(source) = spec.host_path {
             (found.host_path, found.host_path_type) = (Some(source.path), source.type_);
         } else if let Some(source) = spec.local {
@@ -232,6 +264,11 @@ impl ClaimingTask<'_> {
         let matches = |term| matches_node(term, self.agent, &self.agent_labels);
         terms.is_none_or(|terms| terms.iter().any(matches))
     }
+}
+
+fn class_key(claim: &PersistentVolumeClaim) -> Bytes {
+    let name = storage::class_name(claim);
+    keys::object("storage.k8s.io", "storageclasses", None, name)
 }
 
 fn affinity_to(agent: &str) -> VolumeNodeAffinity {

@@ -223,6 +223,7 @@ impl AgentResources {
             shared: volume.is_shared,
             reservation: source.clone(),
             mesos: volume.to_mesos(ResourceFormat::Stack).pop(),
+            csi: None,
         };
         self.changes.create_volume(&name, spec);
         self.volumes.push(VolumePart {

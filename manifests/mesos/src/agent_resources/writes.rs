@@ -20,7 +20,7 @@ struct ReservationChange {
 
 #[derive(Clone, Debug, PartialEq)]
 enum VolumeChange {
-    Create(VolumeSpec),
+    Create(Box<VolumeSpec>),
     Resize(Milli),
     Destroy,
 }
@@ -78,7 +78,7 @@ impl ResourceChanges {
 
     pub(super) fn create_volume(&mut self, name: &str, spec: VolumeSpec) {
         self.volumes
-            .insert(name.to_owned(), VolumeChange::Create(spec));
+            .insert(name.to_owned(), VolumeChange::Create(spec.into()));
     }
 
     pub(super) fn resize_volume(&mut self, name: &str, size: Milli) {

@@ -198,6 +198,10 @@ fn volumes_need_one_source_and_distinct_mount_paths() {
             "spec.volumeMounts[1].mountPath: Duplicate",
         ),
         (
+            mounts(json!([{"name": "v", "mountPath": "/v", "mountPropagation": "Bidirectional"}])),
+            "spec.volumeMounts[0].mountPropagation: Forbidden",
+        ),
+        (
             mounts(json!([{"name": "v", "mountPath": "/v", "subPath": "/x"}])),
             "spec.volumeMounts[0].subPath: Invalid",
         ),

@@ -1,0 +1,75 @@
+//! `POST …/agents/NAME/csi`: an agent attaches and releases the CSI volumes of its tasks, and gets
+//! the Secrets that its next call to a plugin needs.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use axum::extract::Request;
+use axum::response::Response;
+use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, config_key};
+use objects::status::StatusError;
+use objects::user::User;
+use objects::{keys, object};
+
+use super::{agent_config, stoa_routes};
+use crate::ambient;
+use crate::authorize::{agent_name, is_superuser};
+use crate::edge::audit::AuditRecord;
+use crate::edge::context::ApiContext;
+use crate::engine::write::WriteRequest;
+use crate::staged_txn::StagedTxn;
+use crate::verbs::paired::attachment;
+use crate::write::WriteContext;
+
+/// Handles an agent's request.
+pub(crate) async fn handle(
+    context: &ApiContext,
+    agent: &str,
+    user: &User,
+    request: Request,
+) -> Result<Response, StatusError> {
+    // The response contains Secrets, so no role can grant anyone else access to it.
+    if agent_name(user) != Some(agent) && !is_superuser(user) {
+        let text = format!("only agent \"{agent}\" may attach its volumes");
+        return Err(StatusError::forbidden_text(text));
+    }
+    let record = request.extensions().get::<AuditRecord>().cloned();
+    let body: CsiRequest = stoa_routes::read_json(context, request).await?;
+    let instruction = commit(context, agent, &body).await?;
+    let (view, vault) = (context.store().view(), context.engine.vault());
+    let (mut secrets, mut read) = (BTreeMap::new(), BTreeMap::new());
+    for (calls, secret) in attachment::secrets(&instruction) {
+        let [namespace, name] = [secret.namespace, secret.name].map(Option::unwrap_or_default);
+        let Some(item) = view.get(&keys::object("", "secrets", Some(&namespace), &name)) else {
+            // The agent reports it, in the status of the object that waits.
+            continue;
+        };
+        let data = agent_config::config_data("secrets", &object::decode(&vault.open(item)));
+        read.insert(config_key("secrets", &namespace, &name), data.clone());
+        secrets.insert(calls, data);
+    }
+    agent_config::audit_reads(record, &read);
+    agent_config::unaudited_response(&CsiResponse {
+        instruction,
+        secrets,
+    })
+}
+
+async fn commit(
+    context: &ApiContext,
+    agent: &str,
+    request: &CsiRequest,
+) -> Result<CsiInstruction, StatusError> {
+    // An agent must not act on the state of a lagging follower.
+    context.store().barrier().await?;
+    // The last plan is the one that was committed.
+    let last = Mutex::new(CsiInstruction::Done);
+    let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+        let instruction = attachment::plan(staged, context, agent, request);
+        *last.lock().unwrap_or_else(PoisonError::into_inner) = instruction;
+        Ok(Vec::new())
+    };
+    let own = WriteRequest::internal(ambient::now(), ambient::seed());
+    context.engine.write(&own, &plan).await?;
+    Ok(last.into_inner().unwrap_or_else(PoisonError::into_inner))
+}

@@ -1,0 +1,71 @@
+//! Passes a VolumeAttachment to an agent that can attach or detach it, and takes it from a node whose
+//! Agent was deleted. An Agent that is only unreachable keeps it: its tasks may still be writing.
+
+use kube::ResourceExt;
+use manifests::bundle::TransactionOperation;
+use manifests::csi::{self, ACTING_AGENT_ANNOTATION, UNSTAGE_FINALIZER};
+use manifests::storage::VOLUME_NAMESPACE;
+use serde_json::json;
+
+use super::controller_agent;
+use crate::model::{CachedVolume, ObjectKey};
+use crate::object_cache::{ObjectCache, object_ref};
+use crate::ops;
+
+/// On a VolumeAttachment: the size to which its node must enlarge the file system. It only wakes the
+/// node, which watches no other object of the volume.
+const NODE_EXPANSION_ANNOTATION: &str = "stoa.dev/node-expansion-bytes";
+
+pub(super) fn node_expansion_bytes(volume: &CachedVolume) -> Option<i64> {
+    volume
+        .object
+        .status
+        .as_ref()?
+        .csi
+        .as_ref()?
+        .node_expansion_bytes
+}
+
+/// Returns the next write for a VolumeAttachment.
+pub(super) fn operations(
+    cache: &ObjectCache,
+    key: &ObjectKey,
+) -> Option<Vec<TransactionOperation>> {
+    let cached = cache.attachments.get(key)?;
+    let (attachment, object) = (&cached.object, object_ref(&**cached));
+    let volume = csi::attached_volume(attachment)?;
+    let is_orphaned = cache
+        .agents
+        .get(attachment.spec.node_name.as_str())
+        .is_none();
+    let mut metadata = ops::preconditions(&cached.meta);
+    if is_orphaned && !cached.meta.deleting {
+        let target = ops::object_target(&object);
+        return Some(vec![ops::delete_target(target, &cached.meta.uid, None)]);
+    } else if !csi::is_held_by_node(attachment) {
+        let current = csi::acting_agent(attachment);
+        let required = volume.node_affinity.and_then(|affinity| affinity.required);
+        let terms = required.as_ref().map(|it| &*it.node_selector_terms);
+        let agent = controller_agent(cache, &attachment.spec.attacher, terms, current);
+        let agent = agent.filter(|agent| *agent.name != *current)?;
+        metadata["annotations"] = json!({ACTING_AGENT_ANNOTATION: &*agent.name});
+    } else if is_orphaned {
+        let others = attachment
+            .finalizers()
+            .iter()
+            .filter(|one| *one != UNSTAGE_FINALIZER);
+        metadata["finalizers"] = json!(others.collect::<Vec<_>>());
+    } else {
+        let name = attachment.spec.source.persistent_volume_name.as_ref()?;
+        let data = cache.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, name))?;
+        let bytes = node_expansion_bytes(data)?.to_string();
+        if attachment.annotations().get(NODE_EXPANSION_ANNOTATION) == Some(&bytes) {
+            return None;
+        }
+        metadata["annotations"] = json!({NODE_EXPANSION_ANNOTATION: bytes});
+    }
+    Some(vec![ops::patch_object(
+        &object,
+        json!({ "metadata": metadata }),
+    )])
+}
