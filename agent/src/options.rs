@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use client::edge::join::server_host_port;
 use manifests::kinds::Reserved;
@@ -52,6 +53,8 @@ pub struct Options {
     /// Disk space to keep free, capped at a tenth of the disk. While less space is free, the agent
     /// accepts no new tasks.
     pub keep_free_bytes: u64,
+    /// Timeout of a call to a CSI plugin.
+    pub csi_timeout: Duration,
     /// Settings for image registries.
     pub registries: RegistryOptions,
     /// Settings for tasks with their own network namespace.
@@ -89,6 +92,7 @@ impl Default for Options {
             retention_ms: 3_600_000,
             log_rotation: LogRotation::default(),
             keep_free_bytes: 1 << 30,
+            csi_timeout: Duration::from_secs(120),
             registries: RegistryOptions::default(),
             networks: NetworkOptions::default(),
             pids_max: 4_096,

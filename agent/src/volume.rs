@@ -3,9 +3,10 @@
 //!
 //! `sources.rs` holds the data from the servers and the host. From that data, `env.rs` builds a
 //! container's environment and `files.rs` builds a volume's files. `tokens.rs` decides on a Pod's
-//! ServiceAccount tokens, and `persistent.rs` on persistent volumes. `edge/volume.rs` queries the
-//! servers and writes the files to disk.
+//! ServiceAccount tokens, `persistent.rs` on persistent volumes, and `csi.rs` on those of CSI
+//! plugins. `edge/volume.rs` queries the servers and writes the files to disk.
 
+pub(crate) mod csi;
 mod env;
 mod files;
 mod mounts;

@@ -105,6 +105,14 @@ pub(crate) struct Args {
         value_parser = parse_bytes
     )]
     keep_free: u64,
+    /// Timeout of a call to a CSI plugin; the call is then repeated
+    #[arg(
+        long,
+        env = "STOA_CSI_TIMEOUT",
+        default_value = "2m",
+        value_name = "TIME"
+    )]
+    csi_timeout: Span,
     /// Image registry that may be accessed over plain HTTP; may be repeated
     #[arg(
         long,
@@ -304,6 +312,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
             files: args.log_files,
         },
         keep_free_bytes: args.keep_free,
+        csi_timeout: std::time::Duration::from_millis(args.csi_timeout.ms()),
         registries: agent::RegistryOptions {
             plain_http: args.plain_registry,
             mirrors: args.registry_mirror,

@@ -415,13 +415,13 @@ impl Service {
         let (name, volumes) = (self.options.name, preparer.volumes.persistent.clone());
         tasks.spawn(preparer.networks.clone().join(client.clone(), name.clone()));
         tasks.spawn(volumes.run(client.clone(), name.clone(), inventory.subscribe_synced()));
+        let (csi, api) = (preparer.volumes.csi.clone(), (client.clone(), name.clone()));
+        tasks.spawn(csi.run(api, inventory.subscribe_synced(), self.options.csi_timeout));
         tasks.spawn(watch::run(client.clone(), name, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);
         tasks.spawn(writer);
         tasks.spawn(report::run(client, outbox, events));
-        match tasks.join_next().await {
-            Some(Err(panic)) => Err(AgentRunError::Component(panic.to_string())),
-            Some(Ok(())) | None => Ok(()),
-        }
+        let ended = tasks.join_next().await.unwrap_or(Ok(()));
+        ended.map_err(|panic| AgentRunError::Component(panic.to_string()))
     }
 }

@@ -5,11 +5,12 @@
 //! each volume's content, and `provisioner.rs` writes it to disk. `refresh.rs` polls for changes,
 //! `atomic_writer.rs` updates files atomically, `empty_dir.rs` and `host_path.rs` implement the
 //! emptyDir and hostPath volume types, and `volume_dirs.rs` removes the volumes.
-//! `persistent.rs` has the volumes that outlive their runs.
+//! `persistent.rs` has the volumes that outlive their runs, and `csi.rs` those of CSI plugins.
 
 mod atomic_writer;
 mod config_client;
 mod container_env;
+mod csi;
 mod empty_dir;
 mod host_path;
 mod persistent;
@@ -32,6 +33,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use self::csi::CsiVolumes;
 use super::files::data_dir::AgentDataDir;
 use super::kernel::host;
 use crate::image::login::PullSecret;
@@ -82,6 +84,7 @@ pub(crate) struct VolumeManager {
     data_dir: Arc<AgentDataDir>,
     provisioner: Arc<VolumeProvisioner>,
     pub(crate) persistent: Arc<PersistentVolumes>,
+    pub(crate) csi: Arc<CsiVolumes>,
     config_client: ConfigClient,
     /// The host's resources.
     capacity: Resources,
@@ -109,6 +112,7 @@ impl VolumeManager {
         Self {
             provisioner: Arc::new(VolumeProvisioner::new(Arc::clone(&data_dir))),
             persistent: Arc::new(PersistentVolumes::new(Arc::clone(&data_dir))),
+            csi: Arc::new(CsiVolumes::new(Arc::clone(&data_dir), client.clone())),
             config_client: ConfigClient::new(client),
             capacity: host::measure(data_dir.root()).capacity(),
             allocatable: Resources::default(),
@@ -165,6 +169,8 @@ impl VolumeManager {
             .persistent
             .acquire(id, (spec, pod), report, stop.cancelled());
         let kept = Box::pin(kept).await.ok_or(CANCELLED)?;
+        let published = self.csi.acquire(id, (spec, pod), report, stop.cancelled());
+        let published = Box::pin(published).await.ok_or(CANCELLED)?;
         let (provisioner, run, pod) = (
             Arc::clone(&self.provisioner),
             id.clone(),
@@ -175,7 +181,7 @@ impl VolumeManager {
             spawn_blocking(move || provisioner.provision(&run, &wanted, &files, memory_bytes))
                 .await;
         let (mut volumes, measured) = created.map_err(|error| error.to_string())??;
-        volumes.extend(kept);
+        volumes.extend(kept.into_iter().chain(published));
         let tracked = TrackedVolumes {
             task_ref: me,
             pod,
@@ -257,6 +263,7 @@ impl VolumeManager {
     /// An I/O error. A later sweep removes what is left.
     pub(crate) fn release(&self, id: &RunId) -> io::Result<()> {
         self.tracked().remove(id);
+        self.csi.release(id);
         let released = self.persistent.release(id);
         self.provisioner.dirs.remove(id).and(released)
     }

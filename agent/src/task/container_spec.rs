@@ -39,6 +39,9 @@ pub struct RunContainers {
     /// The task's volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Volume>,
+    /// The PersistentVolume of each volume that is a claim of a CSI driver.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub csi_claims: BTreeMap<String, String>,
     /// The task's ports, as allocated when the task was bound to its agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<ContainerPort>,
@@ -98,6 +101,12 @@ impl RunContainers {
             parts.all(|part| matches!(part, Component::Normal(_)))
         };
         names.filter(stays).collect()
+    }
+
+    /// Whether a CSI plugin provides the volume.
+    #[must_use]
+    pub(crate) fn is_csi(&self, volume: &Volume) -> bool {
+        volume.csi.is_some() || self.csi_claims.contains_key(&volume.name)
     }
 
     /// Returns the name of the container that writes to a volume: the first main container with a

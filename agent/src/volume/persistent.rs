@@ -122,6 +122,12 @@ pub(crate) fn observed_status(
             ));
         }
     }
+    set_ready_condition(&mut status, now);
+    status
+}
+
+/// Makes the condition `Ready` match the phase.
+pub(crate) fn set_ready_condition(status: &mut VolumeStatus, now: Time) {
     let is_ready = status.phase == VolumePhase::Ready;
     let ready = Condition {
         kind: "Ready".to_owned(),
@@ -131,7 +137,6 @@ pub(crate) fn observed_status(
         last_transition_time: Some(now),
     };
     condition::set(&mut status.conditions, ready);
-    status
 }
 
 /// Formats a size as a quantity.

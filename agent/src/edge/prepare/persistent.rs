@@ -26,7 +26,7 @@ pub(super) async fn plans(
     resources: &PreparedResources,
 ) -> Result<Vec<ProcessPlan>, String> {
     let mut volumes = spec.container_spec.iter().flat_map(|pod| &pod.volumes);
-    if volumes.all(|volume| volume.persistent.is_none()) {
+    if volumes.all(|volume| volume.persistent_read_only().is_none()) {
         return isolate::plans(spec, resources, &host::features());
     }
     let (id, mut spec, resources) = (id.clone(), spec.clone(), resources.clone());
@@ -53,9 +53,9 @@ fn replace_mounts_by_symlinks(
     for container in &mut pod.containers {
         for mount in container.spec.volume_mounts.take().unwrap_or_default() {
             let volume = pod.volumes.iter().find(|volume| volume.name == mount.name);
-            let source = volume.and_then(|volume| volume.persistent.as_ref());
+            let read_only = volume.and_then(|volume| volume.persistent_read_only());
             let mut parts = Path::new(&mount.mount_path).components();
-            let can_link = source.is_some_and(|source| !source.read_only)
+            let can_link = read_only == Some(false)
                 && mount.read_only != Some(true)
                 && (&mount.sub_path, &mount.sub_path_expr) == (&None, &None)
                 && parts.all(|part| matches!(part, Component::Normal(_) | Component::CurDir));

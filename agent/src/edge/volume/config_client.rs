@@ -132,7 +132,7 @@ impl ConfigClient {
         tasks: Vec<ConfigTask>,
     ) -> Result<ConfigResponse, String> {
         let path = format!("/apis/stoa.dev/v1/agents/{agent}/config");
-        self.post(&path, &ConfigRequest { tasks }).await
+        post(&self.client, &path, &ConfigRequest { tasks }).await
     }
 
     /// Requests those tokens of a Pod that are missing from `tokens` or must be renewed, and adds
@@ -154,28 +154,12 @@ impl ConfigClient {
         };
         let now_s = clock::now_us() / 1_000_000;
         for wanted in due_tokens(run, tokens, now_s) {
-            let response = self.post(&path, &wanted.request(identity)).await;
+            let response = post(&self.client, &path, &wanted.request(identity)).await;
             let issued = wanted.issued(response.map_err(|error| missing(&error))?, now_s);
             let issued = issued.ok_or_else(|| missing("the response was empty"))?;
             tokens.insert(wanted, issued);
         }
         Ok(())
-    }
-
-    async fn post<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &(impl Serialize + Sync),
-    ) -> Result<T, String> {
-        let body = serde_json::to_vec(body);
-        let request = Request::post(path)
-            .header(CONTENT_TYPE, "application/json")
-            .body(body.map_err(|error| error.to_string())?)
-            .map_err(|error| error.to_string())?;
-        let client = self.client.get().ok_or("this agent has not joined yet")?;
-        let response = timeout(REQUEST_TIMEOUT, client.request(request)).await;
-        let response = response.map_err(|_late| "no server responded".to_owned())?;
-        response.map_err(|error| error_chain(&error))
     }
 
     fn waiting(&self) -> MutexGuard<'_, Vec<PendingConfigRequest>> {
@@ -220,6 +204,23 @@ pub(super) fn task_config(
             Err(unavailable("the response was empty"))
         }
     }
+}
+
+/// Sends a request to the servers, and returns a message if it fails or times out.
+pub(super) async fn post<T: DeserializeOwned>(
+    client: &LazyClient,
+    path: &str,
+    body: &(impl Serialize + Sync),
+) -> Result<T, String> {
+    let body = serde_json::to_vec(body);
+    let request = Request::post(path)
+        .header(CONTENT_TYPE, "application/json")
+        .body(body.map_err(|error| error.to_string())?)
+        .map_err(|error| error.to_string())?;
+    let client = client.get().ok_or("this agent has not joined yet")?;
+    let response = timeout(REQUEST_TIMEOUT, client.request(request)).await;
+    let response = response.map_err(|_late| "no server responded".to_owned())?;
+    response.map_err(|error| error_chain(&error))
 }
 
 fn unavailable(reason: &str) -> VolumeConfigError {

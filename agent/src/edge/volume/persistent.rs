@@ -32,6 +32,7 @@ use crate::volume::persistent::{
     PersistentBacking, PersistentDiskState, PersistentStep, next_step, size_text, wait_reason,
 };
 use directory::{PersistentDir, PersistentUser};
+pub(super) use reconcile::{VolumeReport, send_report};
 
 /// Interval at which a waiting run tries again after an I/O error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -76,7 +76,8 @@ impl VolumeProvisioner {
             group: volume_gid(pod),
             memory_bytes,
         };
-        for volume in pod.volumes.iter().filter(|one| one.persistent.is_none()) {
+        let is_own = |volume: &&Volume| volume.persistent.is_none() && !pod.is_csi(volume);
+        for volume in pod.volumes.iter().filter(is_own) {
             let name = &volume.name;
             let wrong = |text: String| format!("the volume \"{name}\": {text}");
             let path = if let Some(files) = files.get(name) {
@@ -193,7 +194,7 @@ impl VolumeProvisioner {
     }
 }
 
-fn volume_gid(pod: &RunContainers) -> Option<u32> {
+pub(super) fn volume_gid(pod: &RunContainers) -> Option<u32> {
     pod.security
         .fs_group
         .and_then(|group| u32::try_from(group).ok())

@@ -122,6 +122,9 @@ pub struct BindMount {
     pub writable_submounts: bool,
     /// Whether mounts made later on the host propagate into this mount (`HostToContainer`).
     pub follows: bool,
+    /// Whether mounts made in this mount also propagate to the host (`Bidirectional`).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
     /// Whether to skip the mount if the host path does not exist.
     pub optional: bool,
     /// Whether device files in this mount are usable.

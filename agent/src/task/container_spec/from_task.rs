@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, EnvVar, HostPathVolumeSource, ResourceRequirements};
+use k8s_openapi::api::core::v1::{
+    Container, EmptyDirVolumeSource, EnvVar, HostPathVolumeSource, ResourceRequirements,
+};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::{Task, TaskDnsPolicy, TaskSpec, Volume, VolumeReference};
+use manifests::kinds::{BoundClaim, Task, TaskDnsPolicy, TaskSpec, Volume, VolumeReference};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, ResourceList, canonical};
 
 use super::{ContainerRole, NetworkMode, RunContainer, RunContainers, SHM_VOLUME};
@@ -41,6 +43,7 @@ impl RunContainers {
                 .map(|volume| with_claim_source(volume.clone(), task))
                 .chain(shm_volume(spec))
                 .collect(),
+            csi_claims: csi_claims(task),
             ports: given.unwrap_or_default(),
             network,
             hostname,
@@ -105,19 +108,30 @@ fn with_claim_source(mut volume: Volume, task: &Task) -> Volume {
     let Some(claim) = &volume.persistent_volume_claim else {
         return volume;
     };
-    let process = task.status.as_ref().and_then(|run| run.process.as_ref());
-    let bound = process.and_then(|process| process.claims.get(&claim.claim_name));
-    let bound = bound.cloned().unwrap_or_default();
+    let bound = bound_claim(&volume, task).cloned().unwrap_or_default();
     if let Some(path) = bound.host_path {
         let type_ = bound.host_path_type;
         volume.host_path = Some(HostPathVolumeSource { path, type_ });
-    } else {
+    } else if !bound.csi {
         volume.persistent = Some(VolumeReference {
             name: bound.volume.unwrap_or_default(),
             read_only: claim.read_only,
         });
     }
     volume
+}
+
+fn bound_claim<'a>(volume: &Volume, task: &'a Task) -> Option<&'a BoundClaim> {
+    let claims = &task.status.as_ref()?.process.as_ref()?.claims;
+    claims.get(&volume.persistent_volume_claim.as_ref()?.claim_name)
+}
+
+fn csi_claims(task: &Task) -> BTreeMap<String, String> {
+    let claims = task.spec.volumes.iter().filter_map(|volume| {
+        let bound = bound_claim(volume, task).filter(|bound| bound.csi)?;
+        Some((volume.name.clone(), bound.persistent_volume.clone()))
+    });
+    claims.collect()
 }
 
 /// Returns the volume for the `/dev/shm` that the containers of a Pod share. It has containerd's size.

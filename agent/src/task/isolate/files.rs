@@ -333,9 +333,10 @@ impl PlanContext<'_> {
         if inner.components().any(leads_out) {
             return Err(format!("subPath: {} leads out of it", inner.display()));
         }
-        let follows = match wanted.mount_propagation.as_deref() {
-            None | Some("None") => false,
-            Some("HostToContainer") => true,
+        let (follows, shared) = match wanted.mount_propagation.as_deref() {
+            None | Some("None") => (false, false),
+            Some("HostToContainer") => (true, false),
+            Some("Bidirectional") if privileges.privileged => (true, true),
             Some(other) => return Err(format!("mountPropagation: {other} is not supported")),
         };
         let volume = self.pod.volumes.iter().find(|one| one.name == origin.name);
@@ -359,6 +360,7 @@ impl PlanContext<'_> {
                     .iter()
                     .any(|one| one.read_only == Some(true)),
             follows,
+            shared,
             devices: privileges.privileged,
             ..BindMount::from_path(path)
         };

@@ -9,7 +9,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat, readlinkat};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, ResolveFlags, StatxFlags, fstat, mkdirat, openat, readlinkat,
+};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, mount, move_mount, open_tree};
 
@@ -156,6 +158,26 @@ pub(super) fn open_bind(
         idmapped => idmapped?,
     }
     Ok(Some(opened))
+}
+
+/// Checks that mounts can propagate to the mount that has `path`.
+pub(super) fn check_shared(path: &Path) -> io::Result<()> {
+    let found = rustix::fs::statx(rustix::fs::CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?;
+    let (table, id) = (
+        std::fs::read("/proc/self/mountinfo")?,
+        format!("{} ", found.stx_mnt_id),
+    );
+    let table = String::from_utf8_lossy(&table);
+    if table
+        .lines()
+        .any(|line| line.starts_with(&id) && line.contains(" shared:"))
+    {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "Bidirectional needs a shared mount at {}; run `mount --make-rshared /` on the host",
+        path.display()
+    )))
 }
 
 /// Returns the change that makes a mount read-only, and its submounts too if `recursive` is set.

@@ -31,7 +31,6 @@ const OPTIONS_BYTES_MAX: usize = 4_095;
 
 /// Builds the mount tree in a new mount namespace and moves this process into it.
 pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
-    unshare_mounts()?;
     let mask = umask(Mode::empty());
     let built = build(tree, users);
     umask(mask);
@@ -55,8 +54,26 @@ fn unshare_mounts() -> io::Result<()> {
 }
 
 fn build(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
+    // Only a clone that is made in the host's namespace is a peer of the host's mount.
+    let shared = tree.mounts.iter().map(|mount| {
+        if let MountSource::Bind(bind) = &mount.source
+            && bind.shared
+        {
+            return mount_points::check_shared(&bind.path).and_then(|()| open_source(mount, users));
+        }
+        Ok(None)
+    });
+    let shared: Vec<Option<OwnedFd>> = shared.collect::<io::Result<_>>()?;
+    unshare_mounts()?;
     // Open the bind sources first, before any mount can hide them.
-    let opened = tree.mounts.iter().map(|mount| open_source(mount, users));
+    let opened = tree
+        .mounts
+        .iter()
+        .zip(shared)
+        .map(|(mount, shared)| match shared {
+            Some(opened) => Ok(Some(opened)),
+            None => open_source(mount, users),
+        });
     let opened: Vec<Option<OwnedFd>> = opened.collect::<io::Result<_>>()?;
     match users {
         Some(own) => own.as_namespace_root(|| mount_all(tree, &opened, users)),

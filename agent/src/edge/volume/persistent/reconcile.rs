@@ -35,7 +35,7 @@ const BACKOFF_MAX_MS: u64 = 2_000;
 
 /// What the agent reports after it has reconciled a Volume.
 #[derive(Debug, PartialEq)]
-pub(super) enum VolumeReport {
+pub(in crate::edge::volume) enum VolumeReport {
     Status(Box<VolumeStatus>),
     /// The data is permanently gone.
     Deleted,
@@ -74,6 +74,7 @@ impl PersistentVolumes {
             match next {
                 None => (watcher, listed) = (new_watcher(), Some(VolumeCache::new())),
                 Some(Ok(ListWatchUpdate::Reset)) => listed = Some(VolumeCache::new()),
+                Some(Ok(ListWatchUpdate::Item(volume))) if volume.spec.csi.is_some() => {}
                 Some(Ok(ListWatchUpdate::Item(volume))) => {
                     let insert =
                         |all: &mut VolumeCache| _ = all.insert(key(&volume), volume.into());
@@ -199,7 +200,7 @@ impl PersistentVolumes {
 }
 
 /// Writes a report, unless the object already has it. The write fails if the object has changed.
-async fn send_report(
+pub(in crate::edge::volume) async fn send_report(
     client: &kube::Client,
     volume: &VolumeObject,
     report: VolumeReport,

@@ -1,0 +1,137 @@
+//! Unpublishes the volumes of runs that have ended. The last one unstages the volume, and only then
+//! releases its VolumeAttachment.
+
+use std::fs;
+use std::time::Duration;
+
+use csi::message::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest};
+use manifests::wire::CsiRequest;
+use tokio::time::sleep;
+
+use super::node::{CsiVolumeDir, path_text, removed};
+use super::{CsiVolumes, CsiWork};
+use crate::task::RunId;
+use crate::volume::csi::{CsiPublication, INLINE_PREFIX};
+
+/// Interval between two searches for the records of runs that have ended unnoticed.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+
+impl CsiVolumes {
+    /// Starts to release the volumes of a finished run.
+    pub(in crate::edge::volume) fn release(&self, id: &RunId) {
+        let keys = self.state().runs.remove(id).unwrap_or_default();
+        keys.into_iter()
+            .for_each(|key| self.queue(CsiWork::Node(key, None)));
+    }
+
+    /// Runs forever. Its first round recovers from a restart.
+    pub(super) async fn resync(&self) {
+        loop {
+            for key in self.keys() {
+                let users = self
+                    .open(&key)
+                    .map(|dir| dir.record.users)
+                    .unwrap_or_default();
+                let live: Vec<_> = users.keys().filter_map(|run| self.live_run(run)).collect();
+                if live.is_empty() || live.len() < users.len() {
+                    self.queue(CsiWork::Node(key.clone(), None));
+                }
+                for id in live {
+                    self.state().runs.entry(id).or_default().insert(key.clone());
+                }
+            }
+            sleep(RESYNC_INTERVAL).await;
+        }
+    }
+
+    /// Lists the volumes that have a directory.
+    pub(super) fn keys(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.root().join("volumes")).into_iter();
+        let names = entries.flatten().flatten().map(|entry| entry.file_name());
+        names.filter_map(|name| name.into_string().ok()).collect()
+    }
+
+    /// Releases a volume that no run uses. Enlarges one that is in use, and renews its lock.
+    pub(super) async fn reconcile(
+        &self,
+        key: &str,
+        attachment: Option<&str>,
+    ) -> Result<(), String> {
+        let mut dir = self.release_ended_runs(key).await?;
+        if dir.record.users.is_empty() {
+            // Also an attachment without a record: its request took effect after the run had ended.
+            return self.release_volume(key, attachment, dir).await;
+        }
+        let mut users = dir.record.users.iter();
+        let published =
+            users.find(|(_, it)| matches!(it.publication, CsiPublication::Published(_)));
+        let published = published.and_then(|(run, user)| Some((run.parse::<RunId>().ok()?, user)));
+        let Some((id, user)) = published else {
+            return Ok(());
+        };
+        let (volume, target) = (
+            self.attach(key, &id, user).await?,
+            dir.path.join(id.to_string()),
+        );
+        volume.expand(&mut dir, &target).await
+    }
+
+    /// Undoes what was done for the runs that have ended, and returns the volume's directory.
+    pub(super) async fn release_ended_runs(&self, key: &str) -> Result<CsiVolumeDir, String> {
+        let mut dir = self.open(key)?;
+        for (run, user) in dir.record.users.clone() {
+            if self.live_run(&run).is_some() {
+                continue;
+            }
+            if user.publication != CsiPublication::NotRequested {
+                let target = dir.path.join(&run);
+                let request = NodeUnpublishVolumeRequest {
+                    volume_id: dir.record.handle.clone(),
+                    target_path: path_text(&target),
+                };
+                self.plugin(&dir.record.driver)?.undo(request).await?;
+                // This fails if the plugin has left its mount.
+                removed(&target, fs::remove_dir)?;
+            }
+            dir.update(|record| _ = record.users.remove(&run))?;
+            if let Ok(id) = run.parse() {
+                self.release(&id);
+            }
+            self.has_changed.notify_waiters();
+        }
+        if dir.record.users.is_empty() && dir.record.may_be_staged {
+            let request = NodeUnstageVolumeRequest {
+                volume_id: dir.record.handle.clone(),
+                staging_target_path: path_text(&dir.staging()),
+            };
+            self.plugin(&dir.record.driver)?.undo(request).await?;
+            dir.update(|record| (record.may_be_staged, record.expanded_bytes) = (false, None))?;
+        }
+        Ok(dir)
+    }
+
+    async fn release_volume(
+        &self,
+        key: &str,
+        attachment: Option<&str>,
+        dir: CsiVolumeDir,
+    ) -> Result<(), String> {
+        if !key.starts_with(INLINE_PREFIX) {
+            // The lock is not released while anything is mounted here.
+            removed(&dir.staging(), fs::remove_dir)?;
+            let request = CsiRequest::Release {
+                persistent_volume: key.to_owned(),
+                attachment: attachment.map(str::to_owned),
+            };
+            self.request(&request).await?;
+        }
+        dir.remove()
+    }
+
+    /// Returns the id of a run unless it is known to have ended.
+    fn live_run(&self, run: &str) -> Option<RunId> {
+        let id = run.parse().ok()?;
+        let has_ended = self.data_dir.run(&id).is_finished().unwrap_or(false);
+        (!has_ended).then_some(id)
+    }
+}
