@@ -221,10 +221,11 @@ pub(crate) fn volume(volume: &VolumeObject) -> Vec<String> {
     let (spec, status) = (&volume.spec, volume.status.clone().unwrap_or_default());
     let (phase, agent) = (status.phase, &spec.agent);
     let size = status.size.as_ref().unwrap_or(&spec.size);
-    let mut lines = vec![format!(
-        "volume/{name} is {phase:?}: {size} on agent {agent}, charged to pool {}",
-        spec.pool
-    )];
+    let place = match &spec.csi {
+        Some(csi) => format!("from the CSI plugin {} of agent {agent}", csi.driver),
+        None => format!("on agent {agent}, charged to pool {}", spec.pool),
+    };
+    let mut lines = vec![format!("volume/{name} is {phase:?}: {size} {place}")];
     let is_allocated = status.allocated.is_some();
     lines.extend(
         status
