@@ -18,6 +18,8 @@ export const PAGES = /** @type {[name: string, fragment: string, text: string | 
   ["deployment-yaml", "#/deployments/default/web?tab=yaml", "apiVersion: apps/v1"],
   ["service", "#/services/default/web", "Endpoints"],
   ["framework", "#/frameworks/default/quickstart?tab=tasks", "count-words"],
+  ["claim", "#/persistentvolumeclaims/default/data", "pvc/data is Bound"],
+  ["persistent-volume", "#/persistentvolumes/archive", "it serves"],
   ["events", "#/events?namespace=default", "Last Seen"],
   ["offers", "#/offers", "No Offers"],
   ["kinds", "#/kinds", "ClusterRoles"],
@@ -25,8 +27,26 @@ export const PAGES = /** @type {[name: string, fragment: string, text: string | 
   ["missing", "#/tasks/default/missing", "not found"],
 ]);
 
+const SIZE = { storage: "1Gi" };
+const CLASS = { accessModes: ["ReadWriteOnce"], storageClassName: "" };
+
+/** A PersistentVolume and its claim. No task mounts them. */
+const STORAGE = [
+  {
+    kind: "PersistentVolume",
+    metadata: { name: "archive" },
+    spec: { ...CLASS, capacity: SIZE, hostPath: { path: "/srv/archive" } },
+  },
+  {
+    kind: "PersistentVolumeClaim",
+    metadata: { name: "data" },
+    spec: { ...CLASS, resources: { requests: SIZE } },
+  },
+];
+
 /** @param {import("./cluster.js").LocalCluster} cluster */
 export async function applyExamples(cluster) {
   await cluster.stoa(["apply", "-f", example("waits.yaml")]);
+  await cluster.apply(...STORAGE.map((object) => ({ apiVersion: "v1", ...object })));
   await cluster.stoa(["apply", "--wait", "-f", example("quickstart.yaml")]);
 }
