@@ -17,6 +17,7 @@ mod partition;
 mod restore;
 mod rolling;
 mod services;
+pub mod systems;
 mod verify;
 
 use std::path::PathBuf;

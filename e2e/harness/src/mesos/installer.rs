@@ -1,5 +1,5 @@
-//! Installs the third-party software for the Mesos scenarios from PyPI and Debian, once, into a
-//! cache directory. It is used unmodified.
+//! Installs the third-party software for the Mesos scenarios and the stateful systems from PyPI
+//! and Debian, once, into a cache directory. It is used unmodified.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -137,6 +137,21 @@ impl InstallCache {
             .install_once("flink-1.13.6", FLINK, &shell(FLINK))
             .await?;
         Ok(dir.join("home"))
+    }
+
+    /// Returns the directory of a package of `e2e/systems/install.sh`.
+    ///
+    /// # Errors
+    /// Fails if it cannot be installed.
+    pub async fn system_package(&self, name: &str) -> TestResult<PathBuf> {
+        let script = crate::host::repository_root().join("e2e/systems/install.sh");
+        let text = fs::read_to_string(&script)?;
+        if name == "java" {
+            self.java().await?;
+        }
+        let command = JobCommand::new(script).arg(name);
+        self.install_once(&format!("system-{name}"), &text, &command)
+            .await
     }
 
     /// Returns true if Spark and Flink are already installed.

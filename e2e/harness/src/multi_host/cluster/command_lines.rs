@@ -73,20 +73,29 @@ impl MultiHostCluster {
 
     /// Returns the arguments for an agent that knows all servers.
     pub(super) fn agent_args(&self, name: &str) -> TestResult<Vec<String>> {
-        let mut urls = Vec::new();
-        for server in SERVERS {
-            urls.push(self.url(server)?);
-        }
         let args = [
             ("--name", name.to_owned()),
             ("--data-dir", path_string(&self.data_dir(name))),
-            ("--server", urls.join(",")),
+            ("--server", self.urls()?),
             ("--token", self.token("s1", "agent")?),
             ("--listen", self.address(name, 5051)?),
             ("--resources", RESOURCES.to_owned()),
             ("--heartbeat", HEARTBEAT_INTERVAL.to_owned()),
         ];
         Ok(subcommand_args("agent", args))
+    }
+
+    /// Returns the flags with which `stoa` reaches any running server as the administrator.
+    pub(in crate::multi_host) fn connection_flags(&self) -> TestResult<[String; 2]> {
+        Ok([
+            format!("--kubeconfig={}", self.kubeconfig("s1").display()),
+            format!("--server={}", self.urls()?),
+        ])
+    }
+
+    fn urls(&self) -> TestResult<String> {
+        let urls = SERVERS.into_iter().map(|server| self.url(server));
+        Ok(urls.collect::<TestResult<Vec<_>>>()?.join(","))
     }
 
     fn url(&self, server: &str) -> TestResult<String> {
