@@ -50,9 +50,10 @@ impl EngineFixture {
         self.merge(CLAIMS, "x", "", patch).await
     }
 
+    /// Returns the usage after a recount, which every write of a quota makes.
     async fn quota_used(&self, entry: &str) -> Value {
-        self.reconcile().await;
-        self.get("resourcequotas", "q").await.unwrap()["status"]["used"][entry].take()
+        let quota = self.merge("resourcequotas", "q", "", json!({})).await;
+        quota.unwrap()["status"]["used"][entry].take()
     }
 }
 
