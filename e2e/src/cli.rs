@@ -13,11 +13,13 @@ pub(crate) mod bench_workloads;
 pub(crate) mod campaign;
 pub(crate) mod compare;
 pub(crate) mod containers;
+pub(crate) mod csi;
 pub(crate) mod mesos;
 pub(crate) mod multi_host;
 pub(crate) mod node;
 pub(crate) mod simulate_workloads;
 pub(crate) mod store;
+pub(crate) mod systems;
 pub(crate) mod usage;
 
 mod scenarios;

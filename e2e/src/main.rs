@@ -67,6 +67,12 @@ enum E2eCommand {
     /// Test tasks with images: isolation, agent crashes, resource hogs and error messages. Needs
     /// root.
     Containers(cli::containers::Args),
+    /// Run the example of a stateful system, such as ZooKeeper or HDFS, through faults, and read
+    /// back every record that it acknowledged. Needs root.
+    Systems(cli::systems::Args),
+    /// Take CSI volumes through their lives while every call fails or times out and servers and
+    /// agents are killed, and check that none is lost, leaked or attached twice.
+    Csi(cli::csi::Args),
     /// Run random allocator scenarios, audited after every step.
     Allocation(cli::allocation::Args),
     /// Run workloads on the real verbs, controllers and agent state machine in virtual time, with
@@ -122,6 +128,8 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
             Some(code) => Ok(code),
             None => run_exclusive(cli::containers::run(&args)),
         },
+        E2eCommand::Systems(args) => run_with(host::HostLock::shared()?, cli::systems::run(&args)),
+        E2eCommand::Csi(args) => run_with(host::HostLock::shared()?, cli::csi::run(&args)),
         // Needs no lock: it starts no cluster and measures nothing.
         E2eCommand::Allocation(args) => cli::allocation::run(&args),
         E2eCommand::SimulateWorkloads(args) => cli::simulate_workloads::run(&args),

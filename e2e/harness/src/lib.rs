@@ -49,6 +49,8 @@ pub mod multi_host;
 
 pub mod containers;
 
+pub mod csi;
+
 pub mod simulated_nodes;
 
 pub mod compare;

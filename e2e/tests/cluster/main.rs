@@ -8,7 +8,9 @@
 mod bad_input;
 mod campaign;
 mod changes;
+mod claims;
 mod console_sign_in;
+mod csi;
 mod deleting;
 mod exec;
 mod external;
@@ -27,6 +29,8 @@ mod restored;
 mod retry;
 mod service_proxy;
 mod shares;
+mod stateful_claims;
+mod stateful_examples;
 mod tunnels;
 mod usage_history;
 mod volumes;
