@@ -12,6 +12,7 @@ mod config_client;
 mod container_env;
 mod csi;
 mod empty_dir;
+mod fs_group;
 mod host_path;
 mod persistent;
 mod provisioner;
@@ -271,7 +272,7 @@ impl VolumeManager {
     /// Unmounts the volumes of all runs, and keeps their data on disk.
     pub(crate) fn unmount_all(&self) {
         // This also waits for a resize that began when the last run ended, and has mounted its volume.
-        if let Err(error) = self.persistent.sweep() {
+        if let Err(error) = self.persistent.unmount_all() {
             warn!(%error, "cannot unmount the persistent volumes");
         }
         for id in &self.provisioner.dirs.list_runs() {

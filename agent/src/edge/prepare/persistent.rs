@@ -4,7 +4,8 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::symlink;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
+use std::slice;
 
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::process::{getegid, geteuid};
@@ -12,8 +13,10 @@ use tokio::task::spawn_blocking;
 
 use crate::edge::kernel::{host, resolve};
 use crate::edge::volume::{PersistentOwner, PersistentVolumes};
-use crate::task::container_spec::{PreparedResources, ProcessPlan, RunContainers, UnpackedImage};
-use crate::task::isolate::{self, find_account};
+use crate::task::container_spec::{
+    PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
+};
+use crate::task::isolate::{self, find_account, pod_container_plan};
 use crate::task::{IsolationStep, RunId, RunSpec};
 
 /// Maximum number of bytes to read from `/etc/passwd` or `/etc/group`.
@@ -37,9 +40,42 @@ pub(super) async fn plans(
         }
         let plans = isolate::plans(&spec, &resources, &features)?;
         if let Some(pod) = spec.container_spec.as_ref().filter(|_| features.users) {
-            chown_volumes(&id, pod, &resources, &plans)?;
+            let chown = |data: &Path, owner| PersistentVolumes::chown(&id, data, owner);
+            give_volumes(pod, &resources, &plans, chown)?;
         }
         Ok(plans)
+    });
+    planned.await.map_err(|error| error.to_string())?
+}
+
+/// Returns the plan of one container of a Pod.
+pub(super) async fn pod_plan(
+    spec: &RunSpec,
+    resources: &PreparedResources,
+    container: &RunContainer,
+    message_file: PathBuf,
+) -> Result<ProcessPlan, String> {
+    let features = host::features();
+    let has_claims = |pod: &&RunContainers| pod.volumes.iter().any(|one| one.persistent.is_some());
+    let Some(pod) = spec.container_spec.as_ref().filter(has_claims) else {
+        return pod_container_plan(spec, resources, container, &message_file, &features);
+    };
+    let mut alone = RunContainers {
+        containers: vec![container.clone()],
+        ..pod.clone()
+    };
+    let (spec, resources) = (spec.clone(), resources.clone());
+    let planned = spawn_blocking(move || {
+        if !features.mounts {
+            replace_mounts_by_symlinks(&mut alone, &spec.sandbox, &resources)?;
+        }
+        let container = &alone.containers[0];
+        let plan = pod_container_plan(&spec, &resources, container, &message_file, &features)?;
+        if features.users {
+            let plans = slice::from_ref(&plan);
+            give_volumes(&alone, &resources, plans, PersistentVolumes::open_to_pod)?;
+        }
+        Ok(plan)
     });
     planned.await.map_err(|error| error.to_string())?
 }
@@ -89,11 +125,11 @@ fn ensure_symlink(target: &Path, link: &Path) -> io::Result<()> {
 }
 
 /// Gives each persistent volume to the user of the first container that can write to it.
-fn chown_volumes(
-    id: &RunId,
+fn give_volumes(
     pod: &RunContainers,
     resources: &PreparedResources,
     plans: &[ProcessPlan],
+    give: impl Fn(&Path, PersistentOwner) -> io::Result<()>,
 ) -> Result<(), String> {
     let fs_group = pod.security.fs_group;
     let fs_group = fs_group.and_then(|group| u32::try_from(group).ok());
@@ -108,7 +144,7 @@ fn chown_volumes(
             continue;
         };
         let owner = PersistentOwner { uid, gid, fs_group };
-        PersistentVolumes::chown(id, data, owner).map_err(|error| {
+        give(data, owner).map_err(|error| {
             let name = &volume.name;
             format!("cannot give the volume {name:?} to uid {uid}: {error}")
         })?;

@@ -15,13 +15,12 @@ use tracing::warn;
 use super::images::{BACKOFF_INITIAL, BACKOFF_MAX, pull_request};
 use super::{PrepareOutcome, RunPreparer};
 use crate::edge::image::ImageRequest;
-use crate::edge::kernel::host;
 use crate::edge::process::interrupted;
 use crate::pod::events::PodEvent;
 use crate::task::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
-use crate::task::isolate::{forbidden_sysctl, pod_container_plan};
+use crate::task::isolate::forbidden_sysctl;
 use crate::task::{ExitCause, RunId, RunSpec, StartBlocker};
 
 /// Initial and maximum backoff after a failure other than a failed pull, in milliseconds.
@@ -257,7 +256,7 @@ impl RunPreparer {
         self.assign_gpus(id, spec, resources).map_err(setup)?;
         self.complete_env(resources);
         let message_file = self.data_dir.run(id).termination_message_file(name);
-        let plan = pod_container_plan(spec, resources, container, &message_file, &host::features());
+        let plan = super::persistent::pod_plan(spec, resources, container, message_file).await;
         let image_id = resources.images.get(name).map(|image| image.id.clone());
         Ok(ProcessPlan {
             origin: PlanOrigin {

@@ -5,7 +5,6 @@
 //! Each piece of work reads the current state first, and is repeated until it succeeds.
 
 mod controller;
-mod fs_group;
 mod node;
 mod plugins;
 mod release;

@@ -12,7 +12,7 @@ mod reconcile;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use manifests::kinds::VolumeObject;
 use manifests::storage::VOLUME_NAMESPACE;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use super::empty_dir::disk_usage;
@@ -36,6 +36,9 @@ pub(super) use reconcile::{VolumeReport, send_report};
 
 /// Interval at which a waiting run tries again after an I/O error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A shorter wait is not reported. Every new volume has one.
+const SILENT_WAIT: Duration = Duration::from_secs(2);
 
 /// The Volumes of this agent, by namespace and name.
 type VolumeCache = BTreeMap<(String, String), Arc<VolumeObject>>;
@@ -90,18 +93,22 @@ impl PersistentVolumes {
             return Some(BTreeMap::new());
         }
         let mut is_cancelled = std::pin::pin!(is_cancelled);
-        let mut objects = self.objects.subscribe();
+        let (mut objects, began) = (self.objects.subscribe(), Instant::now());
         loop {
             let wanted = wanted_volumes(&objects.borrow_and_update(), &spec.namespace, pod);
             let (this, run, task) = (Arc::clone(self), id.clone(), spec.name.clone());
             let taken = spawn_blocking(move || this.take_all(&run, &task, &wanted?)).await;
-            match taken.map_err(|error| error.to_string()).flatten() {
+            let delay = match taken.map_err(|error| error.to_string()).flatten() {
                 Ok(paths) => return Some(paths),
-                Err(reason) => report(format!("waiting for {reason}")),
-            }
+                Err(_) if began.elapsed() < SILENT_WAIT => SILENT_WAIT,
+                Err(reason) => {
+                    report(format!("waiting for {reason}"));
+                    RETRY_INTERVAL
+                }
+            };
             tokio::select! {
                 () = &mut is_cancelled => return None,
-                _changed_or_due = timeout(RETRY_INTERVAL, objects.changed()) => {}
+                _changed_or_due = timeout(delay, objects.changed()) => {}
             }
         }
     }
@@ -171,6 +178,27 @@ impl PersistentVolumes {
         if owner.fs_group.is_some() {
             let mode = fs::metadata(data)?.permissions().mode();
             fs::set_permissions(data, Permissions::from_mode(mode | 0o2070))?;
+        }
+        Ok(())
+    }
+
+    /// Lets a container of a Pod write to the volume whose data is at `data`. Like an `emptyDir`, an
+    /// unused volume is opened to every user, because the containers and their `subPath`s differ.
+    pub(crate) fn open_to_pod(data: &Path, owner: PersistentOwner) -> io::Result<()> {
+        let found = fs::metadata(data)?;
+        if found.uid() == 0 && fs::read_dir(data)?.next().is_none() {
+            fs::set_permissions(data, Permissions::from_mode(found.mode() | 0o777))?;
+            chown(data, Some(owner.uid), None)?;
+        }
+        let group = owner.fs_group;
+        group.map_or(Ok(()), |group| super::fs_group::apply(data, group))
+    }
+
+    /// Unmounts every volume, once all runs have stopped. A Pod that resumes mounts its own again.
+    pub(super) fn unmount_all(&self) -> io::Result<()> {
+        self.sweep()?;
+        for path in self.directories()? {
+            PersistentDir::lock(&path)?.map_or(Ok(()), |dir| dir.unmount())?;
         }
         Ok(())
     }

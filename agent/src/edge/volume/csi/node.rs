@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use client::Backoff;
 use csi::message::{
@@ -20,9 +21,10 @@ use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use super::plugins::PluginClient;
-use super::{BACKOFF_MS, CsiVolumes, CsiWork, fs_group, secrets};
+use super::{BACKOFF_MS, CsiVolumes, CsiWork, secrets};
 use crate::edge::files::{sync_dir, write_atomic};
 use crate::edge::kernel::clock;
+use crate::edge::volume::fs_group;
 use crate::edge::volume::provisioner::volume_gid;
 use crate::task::container_spec::RunContainers;
 use crate::task::{RunId, RunSpec};
@@ -34,6 +36,9 @@ const RECORD_FILE: &str = "record.json";
 
 /// Maximum backoff of a waiting run. No watch reports that another agent has released its volume.
 const MOUNT_BACKOFF_MAX_MS: u64 = 2_000;
+
+/// A run reports only a longer wait, because every first mount waits briefly for its attachment.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// The directory of a volume, with its record. Only the holder of the volume's lock has one.
 pub(super) struct CsiVolumeDir {
@@ -81,10 +86,12 @@ impl CsiVolumes {
                 fs_group: volume_gid(pod),
             };
             let mut backoff = Backoff::exponential(BACKOFF_MS.0, MOUNT_BACKOFF_MAX_MS);
+            let started = Instant::now();
             let target = loop {
                 let changed = self.has_changed.notified();
                 match Box::pin(self.mount(id, &key, &options)).await {
                     Ok(target) => break target,
+                    Err(_) if started.elapsed() < REPORT_DELAY => {}
                     Err(reason) => report(format!("waiting for the volume {name:?}: {reason}")),
                 }
                 tokio::select! {

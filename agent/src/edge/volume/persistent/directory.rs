@@ -147,8 +147,15 @@ impl PersistentDir {
     }
 
     pub(super) fn unmount_if_unused(&self) -> io::Result<()> {
+        if self.users()?.is_empty() {
+            self.unmount()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn unmount(&self) -> io::Result<()> {
         let image = self.image();
-        if image.file().exists() && self.users()?.is_empty() {
+        if image.file().exists() {
             image.unmount()?;
         }
         Ok(())

@@ -145,7 +145,8 @@ impl<'a> VolumeImage<'a> {
         file.sync_all()?;
         if is_mounted(&self.root())? {
             self.grow_mounted().map_err(|error| {
-                io::Error::other(format!("it grows when no task uses it ({error})"))
+                tracing::debug!(%error, "cannot enlarge a mounted file system");
+                io::Error::other("it grows when no task uses it; restart its tasks")
             })?;
         } else {
             self.check()?;
