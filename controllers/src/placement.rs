@@ -4,6 +4,7 @@
 mod choose;
 mod claims;
 mod colocated;
+mod obstacle;
 mod packing;
 mod scoring;
 
@@ -11,17 +12,16 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{Ability, AgentPhase, Constraint, Strategy};
+use manifests::kinds::{AgentPhase, Constraint, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{PORTS, Ranges, ResourceShortfall, Resources};
 
 pub(crate) use choose::choose;
 pub(crate) use colocated::ColocatedRequest;
+pub(crate) use obstacle::PlacementObstacle;
 pub(crate) use packing::{PackingResult, PackingSlot, pack};
 
-use crate::ledger::{
-    AffinityViolation, AgentAccount, ResourceSource, SoftHold, SoftHoldOwner, is_within,
-};
+use crate::ledger::{AgentAccount, ResourceSource, SoftHold, SoftHoldOwner, is_within};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::{
@@ -146,82 +146,6 @@ impl<'a> PlacementRequest<'a> {
             });
         }
         shorts
-    }
-}
-
-/// Why a request cannot be placed on an agent. Variants are in the order of the checks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PlacementObstacle {
-    /// The agent is not ready.
-    NotReady,
-    /// The agent is under disk pressure.
-    DiskPressure,
-    /// The agent is cordoned, or still has offers from a previous leader.
-    Closed,
-    /// The rest of the group is on another agent.
-    GroupElsewhere,
-    /// An attribute constraint is not met.
-    Constraint(Constraint),
-    /// The agent does not have this Volume.
-    MissingVolume(ObjectName),
-    /// The agent cannot reach the volume of this claim.
-    UnreachableClaim(ObjectName),
-    /// The agent lacks a required feature.
-    MissingAbility(Ability),
-    /// The agent has no Pod network, for this reason.
-    NetworkUnavailable(String),
-    /// No node affinity term matches.
-    Affinity,
-    /// The agent has an untolerated taint, given as `key=value:effect`.
-    Tainted(String),
-    /// The agent is in maintenance, or will be before the task is expected to finish. Holds the
-    /// message.
-    Maintenance(String),
-    /// The request exceeds the agent's total capacity.
-    TooLarge,
-    /// These static ports are in use by another task or an offer.
-    PortTaken(Ranges),
-    /// A reservation holds the resources for another pool.
-    Reserved(ObjectKey, ObjectName),
-    /// The free capacity is kept for a guarantee or a starved task.
-    Held(SoftHoldOwner),
-    /// The agent has too little free capacity.
-    Insufficient,
-    /// An inter-task affinity or topology spread rule is violated.
-    InterTaskAffinity(AffinityViolation),
-}
-
-impl PlacementObstacle {
-    /// Returns a phrase about the agent, such as `has the taint gpu:NoSchedule, which it does not
-    /// tolerate`. Returns `None` for the obstacles that the explainer describes itself, such as
-    /// resource shortages, reservations and the agent's state.
-    #[must_use]
-    pub(crate) fn message(&self) -> Option<String> {
-        match self {
-            Self::MissingAbility(Ability::Images) => Some(
-                "cannot run images; start it as root, or run host processes (in a Pod, with runtimeClassName: process)".to_owned(),
-            ),
-            Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
-            Self::MissingVolume(name) => Some(format!("does not have the volume {name}; see `stoa why volume/{name}`")),
-            Self::UnreachableClaim(name) => Some(format!("cannot reach the volume of the claim {name}; see `stoa why pvc/{name}`")),
-            Self::NetworkUnavailable(reason) => Some(format!("has the condition NetworkUnavailable ({reason})")),
-            Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
-            Self::Tainted(taint) => {
-                Some(format!("has the taint {taint}, which it does not tolerate"))
-            }
-            Self::Maintenance(when) => Some(when.clone()),
-            Self::InterTaskAffinity(violation) => Some(violation.to_string()),
-            Self::NotReady
-            | Self::DiskPressure
-            | Self::Closed
-            | Self::GroupElsewhere
-            | Self::Constraint(_)
-            | Self::TooLarge
-            | Self::PortTaken(_)
-            | Self::Reserved(..)
-            | Self::Held(_)
-            | Self::Insufficient => None,
-        }
     }
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn complete(
             None => node::sync(staged, context, &name, &mut removed)?,
         }
     }
-    claim::sync(staged, context, &mut removed);
+    claim::sync(staged, context, &mut removed)?;
     for result in &mut results {
         if let ResultBody::Stored(key) = &result.body
             && let Some(last) = removed.get(key)

@@ -102,7 +102,7 @@ impl CoreFixture {
     }
 
     fn free_gib(&self, agent: &str) -> u64 {
-        let account = self.core.allocator.ledger.account(agent);
+        let account = self.core.allocator.ledger.account(&agent.into());
         account.uncharged().get(DISK).floor() >> 30
     }
 }

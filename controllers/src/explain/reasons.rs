@@ -14,7 +14,7 @@ use super::quota::{
     exceeds_cluster, exceeds_limit, exceeds_unguaranteed, explain_limit, guarantees_may_block,
 };
 use super::summary::{never, single_cause, summarise};
-use super::volumes::explain_volumes;
+use super::volumes::{explain_volumes, volume_notes};
 use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::offers::Allocator;
@@ -227,6 +227,18 @@ pub(super) fn explain_scan(
     work: &mut usize,
 ) -> Explanation {
     let (request, found) = scan.finish();
+    let notes = volume_notes(view.cache, &request.unit);
+    let mut explanation = explain_result(view, class, (request, found), work);
+    explanation.notes.extend(notes);
+    explanation
+}
+
+fn explain_result(
+    view: ExplainContext<'_>,
+    class: &(ObjectKey, TaskClass),
+    (request, found): (ScanRequest, ScanResult),
+    work: &mut usize,
+) -> Explanation {
     let total = request.unit.total();
     let remedy = found
         .closest

@@ -6,32 +6,60 @@ use manifests::kinds::AgentPhase;
 use super::summary::single_cause;
 use crate::model::{ClaimLocation, ObjectKey, TaskShape};
 use crate::object_cache::ObjectCache;
+use crate::queue::SchedulingUnit;
 use crate::select::tolerates_cordon;
 
 /// Returns an explanation if a volume of the task rules out every agent.
 pub(super) fn explain_volumes(cache: &ObjectCache, shape: &TaskShape) -> Option<Explanation> {
-    let rules = shape.rules.as_deref()?;
     let (text, waits_for) = match shape.blocked_claim() {
         Some((name, problem)) => (
             format!("its claim {name} {problem}"),
-            format!("that claim; see `stoa why pvc/{name}`"),
+            match problem {
+                "does not exist" => "that claim to be created".to_owned(),
+                _ => format!("that claim; see `stoa why pvc/{name}`"),
+            },
         ),
-        None => {
-            let claims = shape.claims().filter_map(|claim| match &claim.location {
-                ClaimLocation::Volume(key) => {
-                    Some((format!("the volume of its claim {}", claim.name), key))
-                }
-                ClaimLocation::OneOf(_) | ClaimLocation::Blocked(_) => None,
-            });
-            let direct = rules.volumes.iter();
-            let direct = direct.map(|key| (format!("its volume {}", key.name), key));
-            claims.chain(direct).find_map(|(subject, key)| {
-                let (problem, waits_for) = volume_problem(cache, shape, key)?;
-                Some((format!("{subject} {problem}"), waits_for))
-            })?
-        }
+        None => mounted_volumes(shape).find_map(|(subject, key)| {
+            let (problem, waits_for) = volume_problem(cache, shape, key)?;
+            Some((format!("{subject} {problem}"), waits_for))
+        })?,
     };
     Some(single_cause(Cause::Volume, text, Some(waits_for)))
+}
+
+/// Says which agent a unit is tied to, and how much of its disk is for new volumes.
+pub(super) fn volume_notes(cache: &ObjectCache, unit: &SchedulingUnit) -> Vec<String> {
+    let mut mounted = unit
+        .tasks
+        .iter()
+        .flat_map(|task| mounted_volumes(&task.shape));
+    let tied = mounted.find_map(|(subject, key)| {
+        let agent = &cache.volumes.get(key)?.object.spec.agent;
+        Some(format!(
+            "it can run only on agent {agent}, where {subject} is"
+        ))
+    });
+    let sizes = unit.tasks.iter().map(|task| task.new_volume_disk);
+    let size = sizes.reduce(|sum, size| sum.checked_add(size).unwrap_or(sum));
+    let new = size.filter(|size| !size.is_zero()).map(|size| {
+        format!(
+            "{} of its disk is for the volumes of its claims",
+            size.bytes_text()
+        )
+    });
+    tied.into_iter().chain(new).collect()
+}
+
+/// Returns the Volumes that a task mounts, each with the words for it.
+fn mounted_volumes(shape: &TaskShape) -> impl Iterator<Item = (String, &ObjectKey)> {
+    let claims = shape.claims().filter_map(|claim| match &claim.location {
+        ClaimLocation::Volume(key) => {
+            Some((format!("the volume of its claim {}", claim.name), key))
+        }
+        ClaimLocation::OneOf(_) | ClaimLocation::Blocked(_) => None,
+    });
+    let direct = shape.rules.iter().flat_map(|rules| &rules.volumes);
+    claims.chain(direct.map(|key| (format!("its volume {}", key.name), key)))
 }
 
 /// Returns why a Volume cannot be mounted, and what must happen.
@@ -45,7 +73,10 @@ fn volume_problem(
     };
     let name = volume.object.spec.agent.as_str();
     let (state, event) = match cache.agents.get(name) {
-        None => ("no longer in the cluster".to_owned(), "join again"),
+        None => (
+            "no longer in the cluster".to_owned(),
+            "join again, or the claim or Volume to be deleted",
+        ),
         Some(agent) if agent.phase != AgentPhase::Ready => {
             (format!("{:?}", agent.phase), "become ready")
         }

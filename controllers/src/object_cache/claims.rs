@@ -16,6 +16,9 @@ use manifests::storage::{self, LOCAL_DRIVER, NO_PROVISIONER, VOLUME_NAMESPACE};
 use super::{CacheChange, ObjectCache};
 use crate::model::{CachedTask, ClaimLocation, ClaimRule, ObjectKey, TaskShape, VolumeCandidate};
 
+const LOST: &str =
+    "has lost its data; restore it, or delete the claim to start with an empty volume";
+
 impl ObjectCache {
     /// Returns the PersistentVolume with this name.
     #[must_use]
@@ -53,6 +56,9 @@ impl ObjectCache {
         if !storage::are_bound(claim, volume) {
             storage::check_match(claim, volume).map_err(problem)?;
             return Err("is not bound yet".to_owned());
+        }
+        if is_lost(claim) {
+            return Err(LOST.to_owned());
         }
         if let Some(name) = storage::local_volume_name(volume) {
             let key = ObjectKey::new(VOLUME_NAMESPACE, name);
@@ -234,6 +240,11 @@ impl CacheChange {
         let mut versions = delta.versions();
         versions.any(|it| storage::claim_ref(&it.object).is_none_or(|to| to.uid.is_none()))
     }
+}
+
+fn is_lost(claim: &PersistentVolumeClaim) -> bool {
+    let status = claim.status.as_ref();
+    status.is_some_and(|status| status.phase.as_deref() == Some("Lost"))
 }
 
 fn candidate(volume: &PersistentVolume) -> VolumeCandidate {

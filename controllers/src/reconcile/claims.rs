@@ -55,6 +55,10 @@ impl Reconciler for ClaimReconciler {
             let operations = if claim.meta.deleting {
                 self.release(&cluster, claim, now_ms)
             } else if storage::is_bound(&claim.object) {
+                let name = storage::volume_name(&claim.object).unwrap_or_default();
+                let text = format!("the claim is bound to the PersistentVolume {name}");
+                let bound = last_message.map(|_| event(claim, "Bound", text));
+                result.records.extend(bound);
                 expansion::operations(cache, claim, now_ms)
             } else if let Some(operations) = self.bind(cache, claim) {
                 operations
@@ -124,6 +128,7 @@ impl ClaimReconciler {
         let volume = cache
             .matching_volumes(&claim.object)
             .into_iter()
+            .filter(|volume| !storage::are_bound(&claim.object, volume))
             .filter(|volume| takes_any || storage::claim_ref(volume).is_some())
             .filter_map(|volume| Some(ObjectKey::new("", volume.metadata.name.as_ref()?)))
             .find(|key| self.assumed.get(key).is_none_or(|own| *own == claim.key))?;
@@ -142,22 +147,28 @@ impl ClaimReconciler {
 }
 
 fn unbound_event(cache: &ObjectCache, claim: &CachedClaim) -> EventRecord {
-    let problem = cache.locate_claim(&claim.object).err();
+    match cache.locate_claim(&claim.object) {
+        Ok(_) => {
+            let text = "the claim is bound when its first task is placed".to_owned();
+            event(claim, "WaitForFirstConsumer", text)
+        }
+        Err(problem) => EventRecord {
+            warning: true,
+            ..event(claim, "FailedBinding", format!("the claim {problem}"))
+        },
+    }
+}
+
+fn event(claim: &CachedClaim, reason: &'static str, message: String) -> EventRecord {
     EventRecord {
         kind: "PersistentVolumeClaim",
         namespace: claim.key.namespace.to_string(),
         name: claim.key.name.to_string(),
         uid: claim.meta.uid.clone(),
         framework: None,
-        warning: problem.is_some(),
-        reason: match problem {
-            Some(_) => "FailedBinding",
-            None => "WaitForFirstConsumer",
-        },
-        message: match problem {
-            Some(problem) => format!("the claim {problem}"),
-            None => "the claim is bound when its first task is placed".to_owned(),
-        },
+        warning: false,
+        reason,
+        message,
     }
 }
 

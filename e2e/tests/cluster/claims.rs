@@ -16,30 +16,31 @@ const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 fn a_task_follows_the_volume_of_its_claim() {
     host::run_test(async || {
         let plan = ClusterConfig::new(1, 2).resources("cpus=4;mem=4Gi;disk=1Gi");
-        let mut cluster = TestCluster::start(plan).await?;
+        let cluster = TestCluster::start(plan).await?;
         let client = cluster.client("s1").await?;
         objects::create_tenant(&client, "db", 1.0).await?;
 
         let script = "test -z \"$(ls -A data)\" && echo 1 > data/rows";
-        launch(&client, "writer", script).await?;
+        launch(&client, "writer", script, "0.1").await?;
         wait_for_reason(&client, "writer", "its claim rows does not exist").await?;
         create_claim(&client).await?;
         let writer = objects::wait_for_state(&client, "writer", Finished, TIMEOUT).await?;
         let agent = writer.spec.agent.unwrap_or_default();
 
         set_cordon(&client, &agent, true).await?;
-        // A task created right after the cordon could reach the scheduler first.
-        objects::create(&client, &objects::task("probe", "db", "true", "100")).await?;
-        wait_for_reason(&client, "probe", "is cordoned").await?;
-        launch(&client, "reader", "test -s data/rows").await?;
         let reason = format!("claim rows is on agent {agent}, which is cordoned");
-        wait_for_reason(&client, "reader", &reason).await?;
+        // The first task fits nowhere, so it waits even if the scheduler sees it before the cordon.
+        for (name, cpus) in [("large", "100"), ("reader", "0.1")] {
+            launch(&client, name, "test -s data/rows", cpus).await?;
+            wait_for_reason(&client, name, &reason).await?;
+        }
         set_cordon(&client, &agent, false).await?;
         objects::wait_for_state(&client, "reader", Finished, TIMEOUT).await?;
 
         expand(&client).await?;
         only_the_server_names_volumes(&client, &agent).await?;
         delete_claim(&cluster, &client, &agent).await?;
+        a_pod_of_any_user_can_write(&client).await?;
         cluster.finish();
         Ok(())
     });
@@ -60,8 +61,8 @@ async fn create_claim(client: &Client) -> TestResult<()> {
 }
 
 /// Starts a task that has the claim `rows` at `data`.
-async fn launch(client: &Client, name: &str, script: &str) -> TestResult<()> {
-    let mut task = objects::task(name, "db", script, "0.1");
+async fn launch(client: &Client, name: &str, script: &str, cpus: &str) -> TestResult<()> {
+    let mut task = objects::task(name, "db", script, cpus);
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "rows"}});
     task.spec.volumes = serde_json::from_value(json!([volume]))?;
     task.spec.volume_mounts = serde_json::from_value(json!([{"name": "v", "mountPath": "data"}]))?;
@@ -104,7 +105,7 @@ async fn expand(client: &Client) -> TestResult<()> {
     };
     wait_for(client, &path, has_grown).await?;
     let script = "test -s data/rows && head -c 12000000 /dev/zero > data/more";
-    launch(client, "larger", script).await?;
+    launch(client, "larger", script, "0.1").await?;
     let finished = objects::wait_for_state(client, "larger", Finished, TIMEOUT);
     finished.await.map(drop)
 }
@@ -133,4 +134,28 @@ async fn delete_claim(cluster: &TestCluster, client: &Client, agent: &str) -> Te
     }
     assert_eq!(std::fs::read_dir(&data)?.count(), 0);
     Ok(())
+}
+
+async fn a_pod_of_any_user_can_write(client: &Client) -> TestResult<()> {
+    create_claim(client).await?;
+    let container = |name: &str, user: u32, sub_path: &str| {
+        let mut container = json!({
+            "name": name, "command": ["sh", "-c", "touch data/$0", name],
+            "volumeMounts": [{"name": "v", "mountPath": "data"}],
+        });
+        if rustix::process::geteuid().is_root() {
+            container["securityContext"] = json!({"runAsUser": user});
+            container["volumeMounts"][0]["subPath"] = sub_path.into();
+        }
+        container
+    };
+    let pod = json!({"metadata": {"name": "users"}, "spec": {
+        "runtimeClassName": "process", "restartPolicy": "Never",
+        "initContainers": [container("first", 2000, "")],
+        "containers": [container("second", 3000, "logs/second")],
+        "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "rows"}}],
+    }});
+    connect::write_json(client, "POST", "/api/v1/namespaces/default/pods", &pod).await?;
+    let finished = objects::wait_for_state(client, "users", Finished, TIMEOUT);
+    finished.await.map(drop)
 }

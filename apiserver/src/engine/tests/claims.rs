@@ -120,3 +120,25 @@ async fn a_claim_without_its_volume_is_lost_and_gets_no_other() {
     assert_eq!(phase(&fixture, CLAIMS, "c").await, "Bound");
     bind(&fixture, "t2", "a1").await.unwrap();
 }
+
+#[tokio::test]
+async fn a_volume_is_protected_until_its_data_is_lost() {
+    let fixture = claim_and_tasks("Delete").await;
+    let name = provision(&fixture).await;
+    let operation = |verb: &str, subresource: Option<&str>, body: Value| {
+        json!({
+            "resource": "volumes", "namespace": "kube-system", "name": name,
+            "verb": verb, "subresource": subresource, "body": body,
+        })
+    };
+    let deletion = operation("delete", None, json!({}));
+    let refusal = write(&fixture, deletion.clone()).await.unwrap_err();
+    assert!(refusal.message().contains("claim default/c"), "{refusal}");
+    for (reported, expected) in [("Lost", "Lost"), ("Ready", "Bound"), ("Lost", "Lost")] {
+        let status = json!({"status": {"phase": reported}});
+        let report = operation("patch", Some("status"), status);
+        write(&fixture, report).await.unwrap();
+        assert_eq!(phase(&fixture, CLAIMS, "c").await, expected);
+    }
+    write(&fixture, deletion).await.unwrap();
+}

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use manifests::kinds::{GROUP, VolumeObject};
+use manifests::kinds::{GROUP, VolumeObject, VolumePhase};
 use manifests::storage::{
     self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
     PROVISIONED_BY_ANNOTATION, VOLUME_NAMESPACE,
 };
+use objects::status::{GroupResource, StatusError};
 use objects::{keys, object};
 use serde::de::DeserializeOwned;
 
@@ -35,21 +36,24 @@ pub(super) fn volume_key(name: &str) -> Bytes {
 }
 
 /// Completes a plan's writes of claims, PersistentVolumes and their Volumes.
+///
+/// # Errors
+/// 409 for the deletion of a Volume that has the data of a claim.
 pub(super) fn sync(
     staged: &mut StagedTxn,
     context: &WriteContext<'_>,
     removed: &mut RemovedObjects,
-) {
+) -> Result<(), StatusError> {
     let (mut claims, mut volumes) = (BTreeSet::new(), BTreeSet::new());
-    for (key, object) in staged.writes() {
+    for (key, _) in staged.writes() {
         let Some(parts) = keys::parse(key) else {
             continue;
         };
-        let is_removed = object.is_none() && parts.namespace == Some(VOLUME_NAMESPACE);
+        let is_provisioned = parts.namespace == Some(VOLUME_NAMESPACE);
         match (parts.group, parts.plural) {
             ("", CLAIMS) => _ = claims.insert(key.clone()),
             ("", PERSISTENT_VOLUMES) => _ = volumes.insert(parts.name.to_owned()),
-            (GROUP, "volumes") if is_removed => _ = volumes.insert(parts.name.to_owned()),
+            (GROUP, "volumes") if is_provisioned => _ = volumes.insert(parts.name.to_owned()),
             _ => {}
         }
     }
@@ -63,10 +67,33 @@ pub(super) fn sync(
         let versions = [stored(staged, &key), read(staged, &key)];
         claims.extend(versions.iter().flatten().filter_map(claim_key_of));
         sync_volume(staged, context, name, removed);
+        if let Some(claim) = claim_of_deleted_data(staged, name) {
+            let text = format!("it has the data of the claim {claim}; delete that claim instead");
+            let resource = GroupResource::new(GROUP, "volumes");
+            return Err(StatusError::conflict(&resource, name, &text));
+        }
     }
     for key in &claims {
         sync_claim(staged, key);
     }
+    Ok(())
+}
+
+/// Returns the bound claim whose intact Volume the plan starts to delete.
+fn claim_of_deleted_data(staged: &mut StagedTxn, name: &str) -> Option<String> {
+    let key = volume_key(name);
+    let is_deleted = |data: VolumeObject| data.metadata.deletion_timestamp.is_some();
+    stored(staged, &key).filter(has_data)?;
+    staged.peek(&key).map(is_deleted).filter(|is| *is)?;
+    let volume: PersistentVolume = read(staged, &persistent_volume_key(name))?;
+    let to = storage::claim_ref(&volume)?;
+    let claim = format!("{}/{}", to.namespace.as_ref()?, to.name.as_ref()?);
+    (volume.status?.phase? == "Bound").then_some(claim)
+}
+
+fn has_data(volume: &VolumeObject) -> bool {
+    let phase = volume.status.as_ref().map(|status| status.phase);
+    volume.metadata.deletion_timestamp.is_none() && phase != Some(VolumePhase::Lost)
 }
 
 /// Returns an object as it was before the plan.
@@ -86,6 +113,10 @@ fn sync_claim(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
     let mut claim: PersistentVolumeClaim = read(staged, key)?;
     let volume_key = persistent_volume_key(storage::volume_name(&claim)?);
     let volume = read(staged, &volume_key).filter(|volume| storage::are_bound(&claim, volume));
+    let volume = volume.filter(|volume| {
+        let data = storage::local_volume_name(volume).map(self::volume_key);
+        data.is_none_or(|key| read(staged, &key).as_ref().is_some_and(has_data))
+    });
     let before = stored(staged, &volume_key).map(|volume| storage::capacity(&volume));
     let status = claim.status.get_or_insert_default();
     let was_bound = status.phase.as_deref() == Some("Bound");

@@ -273,9 +273,9 @@ fn class_key(claim: &PersistentVolumeClaim) -> Bytes {
 
 fn affinity_to(agent: &str) -> VolumeNodeAffinity {
     let term = NodeSelectorTerm {
-        match_expressions: None,
-        match_fields: Some(vec![NodeSelectorRequirement {
-            key: "metadata.name".to_owned(),
+        match_fields: None,
+        match_expressions: Some(vec![NodeSelectorRequirement {
+            key: "kubernetes.io/hostname".to_owned(),
             operator: "In".to_owned(),
             values: Some(vec![agent.to_owned()]),
         }]),

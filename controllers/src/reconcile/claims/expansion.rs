@@ -78,7 +78,7 @@ fn set_condition(
         last_transition_time: since.or(Some(ops::condition_time(now_ms))),
         ..PersistentVolumeClaimCondition::default()
     }));
-    let status = json!({ "conditions": others });
+    let status = json!({ "conditions": Some(others).filter(|all| !all.is_empty()) });
     let body = json!({"metadata": ops::preconditions(&claim.meta), "status": status});
     Some(ops::patch_object_status(&object_ref(claim), body))
 }
