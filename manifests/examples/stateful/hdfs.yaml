@@ -32,9 +32,9 @@ data:
   # Runs a class of the distribution. Java 17 needs the --add flags, and Java 8 ignores them.
   hadoop: |
     #!/bin/bash
-    export CLASSPATH=/config
-    for dir in "$PWD"/share/hadoop/{common,hdfs,yarn,mapreduce}; do CLASSPATH+=":$dir:$dir/*:$dir/lib/*"; done
-    exec java -Xmx256m -Dsun.net.inetaddr.ttl=5 -XX:+IgnoreUnrecognizedVMOptions \
+    export HADOOP_JARS=/config
+    for dir in "$PWD"/share/hadoop/{common,hdfs,yarn,mapreduce}; do HADOOP_JARS+=":$dir:$dir/*:$dir/lib/*"; done
+    exec java -cp "$HADOOP_JARS" -Xmx256m -Dsun.net.inetaddr.ttl=5 -XX:+IgnoreUnrecognizedVMOptions \
       --add-opens=java.base/java.{lang,util}=ALL-UNNAMED --add-exports=java.security.jgss/sun.security.krb5=ALL-UNNAMED "$@"
   namenode: |
     #!/bin/bash -e
