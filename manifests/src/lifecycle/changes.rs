@@ -301,6 +301,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     immutable("Volume", "shared"),
     immutable("Volume", "reservation"),
     immutable("Volume", "mesos"),
+    immutable("Volume", "csi"),
     future_only(
         "Volume",
         "size",

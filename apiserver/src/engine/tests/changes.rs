@@ -392,6 +392,7 @@ fn volume_change(field: &str) -> Value {
     match field {
         "shared" => json!({"shared": true}),
         "mesos" => json!({"mesos": {"a": 2}}),
+        "csi" => json!({"csi": {"driver": "d"}}),
         _ => json!({field: "other"}),
     }
 }

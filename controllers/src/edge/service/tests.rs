@@ -10,6 +10,7 @@ use manifests::bundle::{Transaction, TransactionGuard, TransactionTarget};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::object_cache::RESOURCE_TYPES;
 
 /// The resourceVersion that the server assigns to every write, including the Lease.
 const VERSION: &str = "7";
@@ -30,11 +31,7 @@ fn initial_objects(path: &str) -> Option<Value> {
                 "creationTimestamp": "2020-01-01T00:00:00Z",
             },
         }])),
-        ("/apis/stoa.dev/v1", "heartbeats") => None,
-        ("/apis/stoa.dev/v1", _)
-        | ("/apis/coordination.k8s.io/v1", "leases")
-        | ("/apis/policy/v1", "poddisruptionbudgets")
-        | ("/api/v1", "namespaces") => Some(json!([])),
+        (_, plural) if RESOURCE_TYPES.iter().any(|one| one.plural == plural) => Some(json!([])),
         _other => None,
     }
 }
