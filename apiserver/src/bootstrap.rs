@@ -37,17 +37,14 @@ pub(crate) async fn ensure_system_objects(
     let namespaces = PROTECTED
         .iter()
         .map(|name| operation("v1", "namespaces", name, &namespace(name)));
-    let definitions = manifests::kinds::definitions()
-        .into_iter()
-        .map(|definition| {
-            let body = serde_json::to_value(&definition)
-                .expect("a definition is plain data and always serializes");
-            let name = body["metadata"]["name"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned();
-            operation("apiextensions.k8s.io/v1", CRD_PLURAL, &name, &body)
-        });
+    let definitions = manifests::kinds::definition_texts().map(|text| {
+        let body: Value = serde_json::from_str(text).expect("a definition is JSON");
+        let name = body["metadata"]["name"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        operation("apiextensions.k8s.io/v1", CRD_PLURAL, &name, &body)
+    });
     // A stale view could undo additions to a role.
     let view = engine.view(ReadRevision::Latest).await?;
     // These come first, because a server is ready once the namespace `default` exists.

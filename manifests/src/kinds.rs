@@ -179,6 +179,17 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
     ALL.clone()
 }
 
+/// Returns the same CRDs as JSON. A server uses this, because the cache of `definitions` takes
+/// far more memory.
+pub fn definition_texts() -> impl Iterator<Item = &'static str> {
+    static ALL: LazyLock<Vec<Box<str>>> = LazyLock::new(|| {
+        let encode = |row| serde_json::to_string(&full_definition(row)).map(String::into_boxed_str);
+        let texts: Result<_, _> = KINDS.iter().map(encode).collect();
+        texts.expect("a definition is plain data and encodes")
+    });
+    ALL.iter().map(|text| &**text)
+}
+
 fn full_definition(row: &StoaKindInfo) -> CustomResourceDefinition {
     let mut definition = (row.definition)();
     for version in &mut definition.spec.versions {

@@ -216,11 +216,7 @@ fn gvk(resource: &ResourceDescriptor) -> Value {
 
 /// The structural schema with the fields that every object has.
 fn schema(resource: &ResourceDescriptor) -> Value {
-    let described = resource
-        .schema
-        .as_deref()
-        .and_then(Value::as_object)
-        .cloned();
+    let described = resource.schema().and_then(Value::as_object).cloned();
     let mut schema = described.unwrap_or_default();
     schema.entry("type").or_insert_with(|| "object".into());
     schema.insert(
@@ -368,8 +364,8 @@ mod tests {
             namespaced: true,
             list_kind: "TaskList".into(),
             verbs: vec!["get".into(), "list".into()],
-            schema: Some(Arc::new(
-                json!({"type": "object", "properties": {"spec": {"type": "object"}}}),
+            schema: Some(crate::registry::lazy_schema::LazySchema::from_value(
+                &json!({"type": "object", "properties": {"spec": {"type": "object"}}}),
             )),
             ..ResourceDescriptor::default()
         };

@@ -11,6 +11,8 @@ pub(crate) mod structural;
 
 pub(crate) mod view;
 
+pub(crate) mod lazy_schema;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -47,10 +49,8 @@ pub struct ResourceDescriptor {
     pub namespaced: bool,
     /// Verbs served, as discovery lists them.
     pub verbs: Vec<String>,
-    /// Structural schema (JSONSchemaProps as JSON) of the whole object.
-    pub schema: Option<Arc<Value>>,
-    /// Compiled CEL rules of the schema.
-    pub rules: Option<Arc<ValidationRules>>,
+    /// Read with `schema` and `rules`.
+    pub schema: Option<Arc<lazy_schema::LazySchema>>,
     /// Subresources.
     pub subresources: Subresources,
     /// Table columns that follow the name column.
@@ -203,6 +203,18 @@ pub enum SpecialKind {
 }
 
 impl ResourceDescriptor {
+    /// Returns the structural schema (JSONSchemaProps as JSON) of the whole object.
+    #[must_use]
+    pub fn schema(&self) -> Option<&Value> {
+        Some(self.schema.as_ref()?.value())
+    }
+
+    /// Returns the compiled CEL rules of the schema.
+    #[must_use]
+    pub fn rules(&self) -> Option<&ValidationRules> {
+        self.schema.as_ref()?.rules()
+    }
+
     /// Returns `group/version`, or just the version for the core group.
     #[must_use]
     pub fn api_version(&self) -> String {
@@ -246,7 +258,7 @@ impl ResourceDescriptor {
     #[must_use]
     pub fn merge_type(&self) -> &MergeType {
         self.merge_type
-            .get_or_init(|| Arc::new(compile::object(self.merge_rules(), self.schema.as_deref())))
+            .get_or_init(|| Arc::new(compile::object(self.merge_rules(), self.schema())))
     }
 
     /// Returns the merge rules that Kubernetes declares for a built-in kind. A custom resource has

@@ -5,6 +5,7 @@ mod compile;
 mod evaluate;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use cel::CostBudget;
 use serde_json::Value as Json;
@@ -15,7 +16,7 @@ use crate::status::StatusCause;
 #[derive(Debug)]
 pub struct ValidationRules {
     root: compile::RuleNode,
-    schema: Json,
+    schema: Arc<Json>,
     /// The top-level fields that the rules read, or `None` if they may read any field.
     fields_read: Option<BTreeSet<String>>,
 }
@@ -27,6 +28,17 @@ impl ValidationRules {
     /// # Errors
     /// All errors in the rules.
     pub fn compile(schema: &Json, field: &str) -> Result<Option<Self>, Vec<StatusCause>> {
+        match has_rules(schema) {
+            true => Self::compile_shared(&Arc::new(schema.clone()), field),
+            false => Ok(None),
+        }
+    }
+
+    /// Like `compile`, without a copy of the schema.
+    pub(crate) fn compile_shared(
+        schema: &Arc<Json>,
+        field: &str,
+    ) -> Result<Option<Self>, Vec<StatusCause>> {
         if !has_rules(schema) {
             return Ok(None);
         }
@@ -38,7 +50,7 @@ impl ValidationRules {
         Ok(Some(Self {
             root,
             fields_read: fields_read(schema),
-            schema: schema.clone(),
+            schema: Arc::clone(schema),
         }))
     }
 

@@ -63,9 +63,8 @@ fn describe(definition: &Value, defined_at: Option<u64>) -> ServedVersions {
 fn stoa_kinds() -> &'static [Arc<ResourceDescriptor>] {
     static STOA_KINDS: OnceLock<ServedVersions> = OnceLock::new();
     STOA_KINDS.get_or_init(|| {
-        let values = manifests::kinds::definitions()
-            .into_iter()
-            .map(|d| serde_json::to_value(d).expect("a definition is plain data and encodes"));
+        let parse = |text| serde_json::from_str::<Value>(text).expect("a definition is JSON");
+        let values = manifests::kinds::definition_texts().map(parse);
         values.flat_map(|value| describe(&value, None)).collect()
     })
 }

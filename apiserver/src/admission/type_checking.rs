@@ -29,7 +29,7 @@ pub(crate) fn warnings(spec: &Json, registry: &ResourceRegistry) -> Vec<Json> {
     let params = params(spec, registry);
     let mut found: BTreeMap<(usize, &str), Vec<String>> = BTreeMap::new();
     for resource in kinds(spec, registry) {
-        let Some(object) = resource.schema.as_deref().map(with_object_fields) else {
+        let Some(object) = resource.schema().map(with_object_fields) else {
             continue;
         };
         let known = Declarations {
@@ -92,7 +92,7 @@ fn params(spec: &Json, registry: &ResourceRegistry) -> Option<Json> {
     let api_version = str_field(kind, "apiVersion");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let resource = registry.by_kind(group, Some(version), str_field(kind, "kind"))?;
-    resource.schema.as_deref().map(with_object_fields)
+    resource.schema().map(with_object_fields)
 }
 
 /// Adds `apiVersion`, `kind` and an untyped `metadata` to a schema.

@@ -112,7 +112,7 @@ fn restore_header(object: &mut Value, head: Map<String, Value>) {
 
 /// Prunes unknown fields and applies defaults. Returns the pruned paths.
 fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<String> {
-    let Some(schema) = &resource.schema else {
+    let Some(schema) = resource.schema() else {
         return Vec::new();
     };
     let head = take_header(object);
@@ -184,7 +184,7 @@ fn schema_errors(
     object: &Value,
     old: Option<&Value>,
 ) -> Vec<StatusCause> {
-    let Some(schema) = &resource.schema else {
+    let Some(schema) = resource.schema() else {
         return Vec::new();
     };
     let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
@@ -197,11 +197,11 @@ fn schema_errors(
     if found.is_empty()
         || !is_stoa_kind(resource) && !found.iter().any(|error| error.reason.blocks_cel_rules())
     {
-        let own = resource.rules.as_ref();
+        let own = resource.rules();
         let broken = own.map_or(Vec::new(), |rules| rules.check(object, old));
         return found.into_iter().map(cause).chain(broken).collect();
     }
-    let unchecked = (resource.rules.is_some() && !is_stoa_kind(resource)).then(rules_not_checked);
+    let unchecked = (resource.rules().is_some() && !is_stoa_kind(resource)).then(rules_not_checked);
     found.into_iter().map(cause).chain(unchecked).collect()
 }
 

@@ -87,7 +87,7 @@ mod tests {
                 let layout = kind(&resource.api_version(), name);
                 let layout = layout.unwrap_or_else(|| panic!("add {name} to generate.py"));
                 let mut missing = Vec::new();
-                find_missing(layout, resource.schema.as_ref().unwrap(), &mut missing);
+                find_missing(layout, resource.schema().unwrap(), &mut missing);
                 assert_eq!(missing, [""; 0], "{name}");
             }
         }

@@ -36,6 +36,7 @@ use serde_json::{Value, json};
 
 use self::schema::schema_of;
 use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, SpecialKind, Subresources};
+use crate::registry::lazy_schema::LazySchema;
 
 /// API group of CustomResourceDefinitions.
 pub const CRD_GROUP: &str = "apiextensions.k8s.io";
@@ -71,7 +72,12 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
     })
 }
 
-fn base_descriptor(group: &str, kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+fn base_descriptor(
+    group: &str,
+    kind: &str,
+    plural: &str,
+    schema: Arc<LazySchema>,
+) -> ResourceDescriptor {
     const VERBS: [&str; 8] = [
         "create",
         "delete",
@@ -92,7 +98,7 @@ fn base_descriptor(group: &str, kind: &str, plural: &str, schema: Value) -> Reso
         plural: plural.to_owned(),
         namespaced: true,
         verbs: VERBS.map(String::from).into(),
-        schema: Some(Arc::new(schema)),
+        schema: Some(schema),
         unconditional_update: true,
         strategic_merge: true,
         origin: ResourceOrigin::BuiltIn,
@@ -101,12 +107,17 @@ fn base_descriptor(group: &str, kind: &str, plural: &str, schema: Value) -> Reso
 }
 
 /// Describes a kind that has a `KindStrategy` in the server.
-fn typed<T: Resource + JsonSchema>() -> ResourceDescriptor {
+fn typed<T: Resource + JsonSchema + 'static>() -> ResourceDescriptor {
     ResourceDescriptor {
         version: T::VERSION.to_owned(),
         storage_version: T::VERSION.to_owned(),
         special: SpecialKind::Typed,
-        ..base_descriptor(T::GROUP, T::KIND, T::URL_PATH_SEGMENT, schema_of::<T>())
+        ..base_descriptor(
+            T::GROUP,
+            T::KIND,
+            T::URL_PATH_SEGMENT,
+            LazySchema::new(schema_of::<T>),
+        )
     }
 }
 
@@ -126,7 +137,12 @@ fn namespace() -> ResourceDescriptor {
         selectable: vec!["status.phase".into()],
         returns_deleted: true,
         special: SpecialKind::Namespace,
-        ..base_descriptor("", "Namespace", "namespaces", schema_of::<Namespace>())
+        ..base_descriptor(
+            "",
+            "Namespace",
+            "namespaces",
+            LazySchema::new(schema_of::<Namespace>),
+        )
     }
 }
 
@@ -135,7 +151,12 @@ fn config_map() -> ResourceDescriptor {
         short_names: vec!["cm".into()],
         columns: vec![count_column("Data", ".data"), age_column()],
         special: SpecialKind::ConfigMap,
-        ..base_descriptor("", "ConfigMap", "configmaps", schema_of::<ConfigMap>())
+        ..base_descriptor(
+            "",
+            "ConfigMap",
+            "configmaps",
+            LazySchema::new(schema_of::<ConfigMap>),
+        )
     }
 }
 
@@ -148,7 +169,12 @@ fn secret() -> ResourceDescriptor {
         ],
         selectable: vec!["type".into()],
         special: SpecialKind::Secret,
-        ..base_descriptor("", "Secret", "secrets", schema_of::<Secret>())
+        ..base_descriptor(
+            "",
+            "Secret",
+            "secrets",
+            LazySchema::new(schema_of::<Secret>),
+        )
     }
 }
 
@@ -166,7 +192,7 @@ fn service_account() -> ResourceDescriptor {
             "",
             "ServiceAccount",
             "serviceaccounts",
-            schema_of::<ServiceAccount>(),
+            LazySchema::new(schema_of::<ServiceAccount>),
         )
     }
 }
@@ -184,7 +210,7 @@ fn lease() -> ResourceDescriptor {
             "coordination.k8s.io",
             "Lease",
             "leases",
-            schema_of::<Lease>(),
+            LazySchema::new(schema_of::<Lease>),
         )
     }
 }
@@ -202,7 +228,7 @@ fn definition() -> ResourceDescriptor {
     let webhook = open(json!({
         "conversionReviewVersions": words, "clientConfig": open(json!({"service": open(json!({}))})),
     }));
-    let schema = json!({
+    let schema = LazySchema::from_value(&json!({
         "type": "object", "required": ["spec"],
         "description": "CustomResourceDefinition represents a resource that should be exposed on the \
             API server. Its name MUST be in the format <.spec.name>.<.spec.group>.",
@@ -230,7 +256,7 @@ fn definition() -> ResourceDescriptor {
                 "storedVersions": words,
             })),
         },
-    });
+    }));
     ResourceDescriptor {
         short_names: vec!["crd".into(), "crds".into()],
         categories: vec!["api-extensions".into()],

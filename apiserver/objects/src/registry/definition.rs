@@ -15,11 +15,11 @@ use manifests::jsonpath::JsonPathExpr;
 use serde_json::Value;
 
 use super::crd_versions::CrdVersions;
+use super::lazy_schema::LazySchema;
 use super::{
     Column, ColumnSource, ResourceDescriptor, ResourceOrigin, ScalePaths, SpecialKind, Subresources,
 };
 use crate::metadata;
-use crate::rules::ValidationRules;
 use crate::status::StatusCause;
 use crate::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 use crate::webhook::WebhookClientConfig;
@@ -81,13 +81,6 @@ fn is_established(definition: &Value) -> bool {
 fn descriptor(definition: &Value, spec: &Value, version: &Value) -> ResourceDescriptor {
     let (group, kind) = (string_at(spec, "/group"), string_at(spec, "/names/kind"));
     let version_name = string_at(version, "/name");
-    let schema = version.pointer(SCHEMA).cloned();
-    let rules = schema.as_ref().and_then(|schema| {
-        ValidationRules::compile(schema, "")
-            .ok()
-            .flatten()
-            .map(Arc::new)
-    });
     ResourceDescriptor {
         special: special_kind(&group, &kind),
         subresources: subresources(&group, &kind, version),
@@ -98,8 +91,7 @@ fn descriptor(definition: &Value, spec: &Value, version: &Value) -> ResourceDesc
         categories: strings_at(spec, "/names/categories"),
         namespaced: spec["scope"] != "Cluster",
         verbs: verbs(metadata::is_deleting(definition)),
-        schema: schema.map(Arc::new),
-        rules,
+        schema: version.pointer(SCHEMA).map(LazySchema::from_value),
         columns: columns(version),
         selectable: selectable(version),
         origin: ResourceOrigin::Definition,

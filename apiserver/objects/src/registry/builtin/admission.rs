@@ -1,6 +1,8 @@
 //! Descriptors of the kinds that configure admission: webhooks, policies and their bindings, quotas
 //! and limit ranges. The `apiserver` crate validates and enforces them.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingAdmissionPolicy, MutatingAdmissionPolicyBinding, MutatingWebhookConfiguration,
     ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding, ValidatingWebhookConfiguration,
@@ -8,6 +10,7 @@ use k8s_openapi::api::admissionregistration::v1::{
 use serde_json::{Value, json};
 
 use super::{age_column, base_descriptor, column, count_column, path_column, schema_of};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
 
 /// API group of webhook configurations and policies.
@@ -45,29 +48,29 @@ pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
         webhooks(
             "MutatingWebhookConfiguration",
             MUTATING,
-            schema_of::<MutatingWebhookConfiguration>(),
+            LazySchema::new(schema_of::<MutatingWebhookConfiguration>),
         ),
         webhooks(
             "ValidatingWebhookConfiguration",
             VALIDATING,
-            schema_of::<ValidatingWebhookConfiguration>(),
+            LazySchema::new(schema_of::<ValidatingWebhookConfiguration>),
         ),
         policy(),
         binding(
             "ValidatingAdmissionPolicyBinding",
             BINDINGS,
-            schema_of::<ValidatingAdmissionPolicyBinding>(),
+            LazySchema::new(schema_of::<ValidatingAdmissionPolicyBinding>),
         ),
         mutating_policy(),
         binding(
             "MutatingAdmissionPolicyBinding",
             MUTATING_BINDINGS,
-            schema_of::<MutatingAdmissionPolicyBinding>(),
+            LazySchema::new(schema_of::<MutatingAdmissionPolicyBinding>),
         ),
     ]
 }
 
-fn cluster_wide(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+fn cluster_wide(kind: &str, plural: &str, schema: Arc<LazySchema>) -> ResourceDescriptor {
     ResourceDescriptor {
         categories: vec!["api-extensions".into()],
         namespaced: false,
@@ -78,7 +81,7 @@ fn cluster_wide(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
     }
 }
 
-fn webhooks(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+fn webhooks(kind: &str, plural: &str, schema: Arc<LazySchema>) -> ResourceDescriptor {
     ResourceDescriptor {
         columns: vec![count_column("Webhooks", ".webhooks"), age_column()],
         ..cluster_wide(kind, plural, schema)
@@ -99,7 +102,7 @@ fn policy() -> ResourceDescriptor {
         ..cluster_wide(
             "ValidatingAdmissionPolicy",
             POLICIES,
-            schema_of::<ValidatingAdmissionPolicy>(),
+            LazySchema::new(schema_of::<ValidatingAdmissionPolicy>),
         )
     }
 }
@@ -114,12 +117,12 @@ fn mutating_policy() -> ResourceDescriptor {
         ..cluster_wide(
             "MutatingAdmissionPolicy",
             MUTATING_POLICIES,
-            schema_of::<MutatingAdmissionPolicy>(),
+            LazySchema::new(schema_of::<MutatingAdmissionPolicy>),
         )
     }
 }
 
-fn binding(kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+fn binding(kind: &str, plural: &str, schema: Arc<LazySchema>) -> ResourceDescriptor {
     ResourceDescriptor {
         columns: vec![
             path_column("PolicyName", "string", ".spec.policyName"),
@@ -142,7 +145,7 @@ fn quantity_map_schema(description: &str) -> Value {
 fn resource_quota() -> ResourceDescriptor {
     let words = json!({"type": "array", "items": {"type": "string"}});
     let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let schema = json!({
+    let schema = LazySchema::from_value(&json!({
         "type": "object",
         "description": "ResourceQuota sets aggregate quota restrictions enforced per namespace",
         "properties": {
@@ -161,7 +164,7 @@ fn resource_quota() -> ResourceDescriptor {
                 },
             },
         },
-    });
+    }));
     let usage = |name: &str, limits| column(name, "string", ColumnSource::Usage { limits });
     ResourceDescriptor {
         short_names: vec!["quota".into()],
@@ -188,7 +191,7 @@ fn limit_range() -> ResourceDescriptor {
             "maxLimitRequestRatio": quantity_map_schema("Maximum ratio of limit to request for each resource."),
         },
     });
-    let schema = json!({
+    let schema = LazySchema::from_value(&json!({
         "type": "object",
         "description": "LimitRange sets resource usage limits for each kind of resource in a Namespace.",
         "properties": {
@@ -198,7 +201,7 @@ fn limit_range() -> ResourceDescriptor {
                 "properties": {"limits": {"type": "array", "items": item}},
             },
         },
-    });
+    }));
     ResourceDescriptor {
         short_names: vec!["limits".into()],
         columns: vec![path_column(

@@ -1,14 +1,12 @@
 //! policy/v1 PodDisruptionBudget, which limits concurrent evictions of the selected tasks. The
 //! controllers enforce it and write its status.
 
-use std::sync::Arc;
-
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
 use super::{age_column, base_descriptor, path_column, schema_of};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{ResourceDescriptor, Subresources};
-use crate::rules::ValidationRules;
 
 /// API group of PodDisruptionBudget.
 pub(crate) const GROUP: &str = "policy";
@@ -17,7 +15,7 @@ pub(crate) const GROUP: &str = "policy";
 pub(crate) const PLURAL: &str = "poddisruptionbudgets";
 
 pub(super) fn budget() -> ResourceDescriptor {
-    let schema = schema();
+    let schema = LazySchema::new(schema);
     ResourceDescriptor {
         short_names: vec!["pdb".into()],
         subresources: Subresources {
@@ -35,10 +33,6 @@ pub(super) fn budget() -> ResourceDescriptor {
             age_column(),
         ],
         generation: true,
-        rules: ValidationRules::compile(&schema, "")
-            .ok()
-            .flatten()
-            .map(Arc::new),
         ..base_descriptor(GROUP, "PodDisruptionBudget", PLURAL, schema)
     }
 }

@@ -3,6 +3,7 @@
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 
 use super::{age_column, base_descriptor, column, parse_path, path_column, schema_of};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
 
 /// API group of CertificateSigningRequest.
@@ -12,7 +13,7 @@ pub const GROUP: &str = "certificates.k8s.io";
 pub const PLURAL: &str = "certificatesigningrequests";
 
 pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
-    let schema = schema_of::<CertificateSigningRequest>();
+    let schema = LazySchema::new(schema_of::<CertificateSigningRequest>);
     vec![ResourceDescriptor {
         short_names: vec!["csr".into()],
         namespaced: false,

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::events::v1::Event as NewEvent;
 
 use super::{base_descriptor, column, parse_path, path_column, schema_of, wide};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::view::{ResourceView, ViewConversion};
 use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
@@ -49,7 +50,7 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 2] {
             GROUP,
             "Event",
             "events",
-            schema_of::<NewEvent>(),
+            LazySchema::new(schema_of::<NewEvent>),
         ))
     };
     [stored, newer]
@@ -65,7 +66,12 @@ fn core() -> ResourceDescriptor {
     ];
     ResourceDescriptor {
         selectable: selectable("involvedObject", &others),
-        ..with_common_settings(base_descriptor("", "Event", "events", schema_of::<Event>()))
+        ..with_common_settings(base_descriptor(
+            "",
+            "Event",
+            "events",
+            LazySchema::new(schema_of::<Event>),
+        ))
     }
 }
 

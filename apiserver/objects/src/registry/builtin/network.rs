@@ -1,14 +1,14 @@
 //! Services, their endpoints and addresses, Ingresses and NetworkPolicies.
 
-use std::sync::Arc;
-
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{
     IPAddress, Ingress, IngressClass, NetworkPolicy, ServiceCIDR,
 };
 
+use super::schema_of;
 use super::{age_column, computed, typed, wide};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{Column, ResourceDescriptor, Subresources};
 
 pub(super) fn descriptors() -> [ResourceDescriptor; 8] {
@@ -88,9 +88,12 @@ fn service() -> ResourceDescriptor {
     };
     service.columns.push(wide(computed("Selector")));
     // Server-side apply identifies a port by its number and protocol, so it needs the default.
-    let schema = service.schema.as_mut().map(Arc::make_mut);
-    if let Some(protocol) = schema.and_then(|schema| schema.pointer_mut(PROTOCOL)) {
-        protocol["default"] = "TCP".into();
-    }
+    service.schema = Some(LazySchema::new(|| {
+        let mut schema = schema_of::<Service>();
+        if let Some(protocol) = schema.pointer_mut(PROTOCOL) {
+            protocol["default"] = "TCP".into();
+        }
+        schema
+    }));
     service
 }

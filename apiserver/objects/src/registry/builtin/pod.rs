@@ -6,6 +6,7 @@ use k8s_openapi::api::scheduling::v1::PriorityClass;
 use serde_json::json;
 
 use super::{age_column, base_descriptor, column, computed, path_column, typed, wide};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{ColumnSource, ResourceDescriptor, Subresources};
 
 /// The API group of the metrics that `kubectl top` reads.
@@ -132,7 +133,9 @@ fn node() -> ResourceDescriptor {
 
 /// Metrics are measured for each request and never stored.
 fn metrics(kind: &str, plural: &str) -> ResourceDescriptor {
-    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let schema = LazySchema::from_value(
+        &json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
+    );
     ResourceDescriptor {
         version: METRICS_VERSION.to_owned(),
         storage_version: METRICS_VERSION.to_owned(),

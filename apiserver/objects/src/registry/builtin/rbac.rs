@@ -4,6 +4,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBind
 use schemars::JsonSchema;
 
 use super::{age_column, base_descriptor, column, path_column, schema_of, wide};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
 
 /// API group of the RBAC kinds.
@@ -22,13 +23,17 @@ pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
     ]
 }
 
-fn descriptor<T: JsonSchema>(kind: &str, plural: &str, columns: Vec<Column>) -> ResourceDescriptor {
+fn descriptor<T: JsonSchema + 'static>(
+    kind: &str,
+    plural: &str,
+    columns: Vec<Column>,
+) -> ResourceDescriptor {
     ResourceDescriptor {
         namespaced: !plural.starts_with("cluster"),
         columns,
         create_on_update: true,
         special: SpecialKind::Rbac,
-        ..base_descriptor(GROUP, kind, plural, schema_of::<T>())
+        ..base_descriptor(GROUP, kind, plural, LazySchema::new(schema_of::<T>))
     }
 }
 

@@ -1,13 +1,15 @@
 //! Descriptors of the review kinds, such as TokenReview and SubjectAccessReview, which the server
 //! evaluates immediately and never stores.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, TokenReview};
 use k8s_openapi::api::authorization::v1::{
     LocalSubjectAccessReview, SelfSubjectAccessReview, SelfSubjectRulesReview, SubjectAccessReview,
 };
-use serde_json::Value;
 
 use super::{base_descriptor, schema_of};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{ResourceDescriptor, SpecialKind};
 
 /// API group of access reviews.
@@ -24,41 +26,46 @@ pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
             ..authorization(
                 "LocalSubjectAccessReview",
                 "localsubjectaccessreviews",
-                schema_of::<LocalSubjectAccessReview>(),
+                LazySchema::new(schema_of::<LocalSubjectAccessReview>),
             )
         },
         authorization(
             "SelfSubjectAccessReview",
             "selfsubjectaccessreviews",
-            schema_of::<SelfSubjectAccessReview>(),
+            LazySchema::new(schema_of::<SelfSubjectAccessReview>),
         ),
         authorization(
             "SelfSubjectRulesReview",
             "selfsubjectrulesreviews",
-            schema_of::<SelfSubjectRulesReview>(),
+            LazySchema::new(schema_of::<SelfSubjectRulesReview>),
         ),
         authorization(
             "SubjectAccessReview",
             "subjectaccessreviews",
-            schema_of::<SubjectAccessReview>(),
+            LazySchema::new(schema_of::<SubjectAccessReview>),
         ),
         review(
             AUTHENTICATION_GROUP,
             "SelfSubjectReview",
             "selfsubjectreviews",
-            schema_of::<SelfSubjectReview>(),
+            LazySchema::new(schema_of::<SelfSubjectReview>),
         ),
         review(
             AUTHENTICATION_GROUP,
             "TokenReview",
             "tokenreviews",
-            schema_of::<TokenReview>(),
+            LazySchema::new(schema_of::<TokenReview>),
         ),
     ]
 }
 
 /// Describes a kind that supports only `create`, and whose objects are never stored.
-pub(super) fn review(group: &str, kind: &str, plural: &str, schema: Value) -> ResourceDescriptor {
+pub(super) fn review(
+    group: &str,
+    kind: &str,
+    plural: &str,
+    schema: Arc<LazySchema>,
+) -> ResourceDescriptor {
     ResourceDescriptor {
         namespaced: false,
         verbs: vec!["create".into()],

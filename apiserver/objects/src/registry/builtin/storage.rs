@@ -44,7 +44,7 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 8] {
 }
 
 /// Describes a kind whose table has these columns, and then the age.
-fn cluster_scoped<T: Resource + JsonSchema>(
+fn cluster_scoped<T: Resource + JsonSchema + 'static>(
     columns: impl IntoIterator<Item = Column>,
 ) -> ResourceDescriptor {
     ResourceDescriptor {

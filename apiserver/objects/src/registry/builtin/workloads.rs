@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::ReplicationController;
 use schemars::JsonSchema;
 
 use super::{age_column, base_descriptor, column, computed, schema_of, typed, wide};
+use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{
     Column, ColumnSource, ResourceDescriptor, ScalePaths, SpecialKind, Subresources,
 };
@@ -55,7 +56,7 @@ pub(super) fn integer(name: &str) -> Column {
 }
 
 /// `columns` are those before Age.
-fn workload<T: Resource + JsonSchema>(
+fn workload<T: Resource + JsonSchema + 'static>(
     short_names: &[&str],
     columns: impl IntoIterator<Item = Column>,
 ) -> ResourceDescriptor {
@@ -84,8 +85,11 @@ fn scalable(mut resource: ResourceDescriptor) -> ResourceDescriptor {
 
 fn controller_revision() -> ResourceDescriptor {
     type Kind = ControllerRevision;
-    let mut schema = schema_of::<Kind>();
-    schema["properties"]["data"]["x-kubernetes-preserve-unknown-fields"] = true.into();
+    let schema = LazySchema::new(|| {
+        let mut schema = schema_of::<Kind>();
+        schema["properties"]["data"]["x-kubernetes-preserve-unknown-fields"] = true.into();
+        schema
+    });
     ResourceDescriptor {
         columns: vec![computed("Controller"), integer("Revision"), age_column()],
         special: SpecialKind::Typed,
