@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use objects::keys;
 use objects::object::{self, ResponseObject};
 use objects::status::StatusError;
+use objects::{keys, metadata};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use store::{KvItem, StoreView, Txn, TxnGuard, TxnOp};
@@ -43,6 +43,8 @@ enum StagedValue {
     /// Unchanged, and parsed.
     Parsed(Option<Arc<Value>>),
     Put(Arc<Value>),
+    /// Changed, and in its stored form already.
+    Encoded(KvItem),
     Removed,
 }
 
@@ -81,7 +83,8 @@ impl StagedTxn {
     fn has_encrypted_writes(&self) -> bool {
         self.written.iter().any(|key| {
             let put = self.touched.get(key).map(|touched| &touched.after);
-            self.vault.covers(key) && matches!(put, Some(StagedValue::Put(_)))
+            self.vault.covers(key)
+                && matches!(put, Some(StagedValue::Put(_) | StagedValue::Encoded(_)))
         })
     }
 
@@ -115,8 +118,44 @@ impl StagedTxn {
             }
             StagedValue::Parsed(object) => object.clone(),
             StagedValue::Put(object) => Some(Arc::clone(object)),
+            StagedValue::Encoded(item) => {
+                let parsed = Arc::new(object::decode(item));
+                touched.after = StagedValue::Put(Arc::clone(&parsed));
+                Some(parsed)
+            }
             StagedValue::Removed => None,
         }
+    }
+
+    /// Like `read`, but returns the stored form. An object that this plan creates has revision 0.
+    pub(crate) fn read_encoded(&mut self, key: &Bytes) -> Option<KvItem> {
+        let touched = self.touch(key);
+        match &touched.after {
+            StagedValue::Unread | StagedValue::Parsed(_) => touched.before.clone(),
+            StagedValue::Encoded(item) => Some(item.clone()),
+            StagedValue::Put(object) => Some(KvItem {
+                key: key.clone(),
+                value: object::encode(object),
+                mod_revision: metadata::text(object, "resourceVersion")
+                    .parse()
+                    .unwrap_or(0),
+                create_revision: 0,
+                version: 0,
+            }),
+            StagedValue::Removed => None,
+        }
+    }
+
+    /// Plans to replace the value of an item from `read_encoded`. `writes` omits it until it is
+    /// read again, so it must not be one of a pair.
+    pub(crate) fn put_encoded(&mut self, item: &KvItem, value: Bytes) {
+        self.write(
+            &item.key,
+            StagedValue::Encoded(KvItem {
+                value,
+                ..item.clone()
+            }),
+        );
     }
 
     /// Reads some fields of the object with this key, including staged changes, without adding a
@@ -125,6 +164,7 @@ impl StagedTxn {
     pub fn peek<T: DeserializeOwned>(&self, key: &Bytes) -> Option<T> {
         match self.touched.get(key).map(|touched| &touched.after) {
             Some(StagedValue::Put(object)) => T::deserialize(&**object).ok(),
+            Some(StagedValue::Encoded(item)) => object::decode_as(&item.value),
             Some(StagedValue::Removed) => None,
             Some(StagedValue::Unread | StagedValue::Parsed(_)) | None => {
                 let item = self.vault.open(self.view.get(key)?);
@@ -137,7 +177,7 @@ impl StagedTxn {
     #[must_use]
     pub(crate) fn exists(&self, key: &Bytes) -> bool {
         match self.touched.get(key).map(|touched| &touched.after) {
-            Some(StagedValue::Put(_)) => true,
+            Some(StagedValue::Put(_) | StagedValue::Encoded(_)) => true,
             Some(StagedValue::Removed) => false,
             Some(StagedValue::Unread | StagedValue::Parsed(_)) | None => {
                 self.view.revision_of(key).is_some()
@@ -163,15 +203,15 @@ impl StagedTxn {
         self.write(key, StagedValue::Removed);
     }
 
-    /// The keys that the plan writes, in order, each with its new object unless it is removed.
+    /// The keys that the plan writes, in order, each with its new object unless it is removed. Omits
+    /// what `put_encoded` has staged.
     pub(crate) fn writes(&self) -> impl Iterator<Item = (&Bytes, Option<&Value>)> {
-        self.written.iter().map(
-            |key| match self.touched.get(key).map(|touched| &touched.after) {
-                Some(StagedValue::Put(object)) => (key, Some(&**object)),
-                Some(StagedValue::Removed | StagedValue::Unread | StagedValue::Parsed(_))
-                | None => (key, None),
-            },
-        )
+        let staged = |key| match &self.touched.get(key)?.after {
+            StagedValue::Put(object) => Some((key, Some(&**object))),
+            StagedValue::Removed => Some((key, None)),
+            StagedValue::Encoded(_) | StagedValue::Unread | StagedValue::Parsed(_) => None,
+        };
+        self.written.iter().filter_map(staged)
     }
 
     /// True if the plan writes this key.
@@ -192,7 +232,7 @@ impl StagedTxn {
         for (key, touched) in &self.touched {
             if key.starts_with(prefix) {
                 match touched.after {
-                    StagedValue::Put(_) => _ = keys.insert(key.clone()),
+                    StagedValue::Put(_) | StagedValue::Encoded(_) => _ = keys.insert(key.clone()),
                     StagedValue::Removed => _ = keys.remove(key),
                     StagedValue::Unread | StagedValue::Parsed(_) => {}
                 }
@@ -229,6 +269,7 @@ impl StagedTxn {
             .map(|touched| (&touched.after, &touched.before))
         {
             Some((StagedValue::Put(object), _)) => ResponseObject::Value((**object).clone()),
+            Some((StagedValue::Encoded(item), _)) => ResponseObject::Value(object::decode(item)),
             Some((StagedValue::Unread | StagedValue::Parsed(_), Some(item))) => {
                 ResponseObject::Stored(item.clone())
             }
@@ -301,28 +342,27 @@ fn operation(
     touched: &TouchedKey,
     sealer: Option<&DataKey>,
 ) -> Result<Option<TxnOp>, StatusError> {
-    match &touched.after {
-        StagedValue::Put(object) => {
-            let value = object::encode(object);
-            if value.len() > OBJECT_BYTES_MAX {
-                let text = "Request entity too large: a stored object may have at most";
-                return Err(StatusError::too_large(format!(
-                    "{text} {OBJECT_BYTES_MAX} bytes"
-                )));
-            }
-            Ok(Some(TxnOp::Put {
-                key: key.clone(),
-                value: match sealer {
-                    Some(sealer) => sealer.seal(key, &value),
-                    None => value,
-                },
-            }))
-        }
+    let value = match &touched.after {
+        StagedValue::Put(object) => object::encode(object),
+        StagedValue::Encoded(item) => item.value.clone(),
         StagedValue::Removed if touched.before.is_some() => {
-            Ok(Some(TxnOp::Delete { key: key.clone() }))
+            return Ok(Some(TxnOp::Delete { key: key.clone() }));
         }
-        StagedValue::Removed | StagedValue::Unread | StagedValue::Parsed(_) => Ok(None),
+        StagedValue::Removed | StagedValue::Unread | StagedValue::Parsed(_) => return Ok(None),
+    };
+    if value.len() > OBJECT_BYTES_MAX {
+        let text = "Request entity too large: a stored object may have at most";
+        return Err(StatusError::too_large(format!(
+            "{text} {OBJECT_BYTES_MAX} bytes"
+        )));
     }
+    Ok(Some(TxnOp::Put {
+        key: key.clone(),
+        value: match sealer {
+            Some(sealer) => sealer.seal(key, &value),
+            None => value,
+        },
+    }))
 }
 
 /// A store transaction, and the data needed to build its response.

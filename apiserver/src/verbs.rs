@@ -13,6 +13,8 @@ pub(crate) mod update;
 
 pub mod patch;
 
+mod task_status;
+
 pub(crate) mod apply;
 
 pub(crate) mod fields;

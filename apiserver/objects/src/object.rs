@@ -11,13 +11,20 @@
 //! Offsets count from the first byte of the JSON. Metadata is never empty, since every object has a
 //! name.
 
+mod text;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use store::KvItem;
 
+pub use self::text::{FieldNames, ObjectText};
+
 const LAYOUT_VERSION: u8 = 1;
 const HEADER_BYTES: usize = 8;
+
+/// Most objects are smaller, so their buffer never grows.
+const TYPICAL_BYTES: usize = 2_048;
 
 /// Maximum nesting depth. serde_json could not read a deeper object back from the store.
 pub const DEPTH_MAX: usize = 127;
@@ -56,14 +63,21 @@ impl ResponseObject {
 /// Encodes an object for the store. `metadata.resourceVersion` is left out.
 #[must_use]
 pub fn encode(object: &Value) -> Bytes {
-    let mut out = vec![LAYOUT_VERSION; HEADER_BYTES];
+    let mut out = Vec::with_capacity(TYPICAL_BYTES);
+    out.resize(HEADER_BYTES, LAYOUT_VERSION);
     let field = |name: &str| object.get(name).and_then(Value::as_str).unwrap_or_default();
     write_prefix(&mut out, field("kind"), field("apiVersion"));
-    let start = out.len() - HEADER_BYTES;
+    let start = out.len();
     write_metadata(&mut out, object);
-    let end = out.len() - HEADER_BYTES;
+    let end = out.len();
     out.push(b'}');
     write_rest(&mut out, object);
+    finish(out, start, end)
+}
+
+/// Closes the object and fills in the header. `start` and `end` delimit the metadata's fields in `out`.
+fn finish(mut out: Vec<u8>, start: usize, end: usize) -> Bytes {
+    let (start, end) = (start - HEADER_BYTES, end - HEADER_BYTES);
     out.push(b'}');
     out[1..4].copy_from_slice(&(start as u32).to_be_bytes()[1..]);
     out[4..8].copy_from_slice(&(end as u32).to_be_bytes());
@@ -220,6 +234,24 @@ pub fn to_json(item: &KvItem) -> Bytes {
 #[must_use]
 pub fn stored_json(item: &KvItem) -> &[u8] {
     parts(&item.value).map_or(&[], |(json, ..)| json)
+}
+
+/// Returns the JSON of an object without its type and metadata, which are often the larger part.
+#[must_use]
+pub fn json_without_metadata(item: &KvItem) -> Vec<u8> {
+    let rest = parts(&item.value).and_then(|(json, _, end)| json[end..].strip_prefix(b"},"));
+    [b"{", rest.unwrap_or(b"}")].concat()
+}
+
+/// Returns the uid of a stored object. It sorts last among the fields of the metadata.
+#[must_use]
+pub fn uid(item: &KvItem) -> Option<&str> {
+    let (json, start, end) = parts(&item.value)?;
+    let mut words = json[start..end].rsplit(|byte| *byte == b'"');
+    let (after, uid, colon, name) = (words.next()?, words.next()?, words.next()?, words.next()?);
+    std::str::from_utf8(uid)
+        .ok()
+        .filter(|_| name == b"uid" && colon == b":" && after.is_empty())
 }
 
 /// Parses a stored object and inserts its resourceVersion.

@@ -21,6 +21,11 @@ use crate::special::{agent, dangling, naming, pod, pool_access, storage, workloa
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
+/// Returns true if a webhook or a policy may apply to the write.
+pub(super) fn has_dynamic(write: &ObjectWrite, context: &WriteContext<'_>) -> bool {
+    sources_for(write, context).is_some()
+}
+
 /// Runs the mutating steps on a new object, or on one that replaces `old`. Returns warnings.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use objects::status::{StatusCause, StatusError};
 use objects::strategic;
 use serde_json::Value;
 
-use super::{PlannedResult, create, update, validation, versions};
+use super::{PlannedResult, create, task_status, update, validation, versions};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -24,6 +24,19 @@ const COPIED_BYTES_MAX: usize = 3 << 20;
 /// # Errors
 /// 400, 404, 409, 413, 415, 422.
 pub fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    media: BodyMediaType,
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    match task_status::try_patch(staged, write, media, context) {
+        Some(result) => Ok(result),
+        None => run_on_whole_object(staged, write, media, context),
+    }
+}
+
+/// The general path, for every kind and subresource.
+pub(super) fn run_on_whole_object(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     media: BodyMediaType,

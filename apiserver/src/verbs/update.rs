@@ -132,18 +132,7 @@ pub(crate) fn merge(
     match write.subresource.as_str() {
         "status" => {
             *new = with_labels_and_annotations(write, with_status(old, new), new, context);
-            special::queue_time::restore(write, new, old);
-            if write.resource.special == SpecialKind::Task {
-                special::task::on_status(&write.resource, new, old, context.user)?;
-                special::task::queue_updates(new, old, context.now);
-                special::task::progress::on_state_change(new, old);
-            }
-            if write.resource.special == SpecialKind::Csr {
-                special::csr::on_status(write, old, new, context)?;
-            }
-            if write.is_service() {
-                strategy::network::service::fill_condition_times(new);
-            }
+            complete_status(write, old, new, context)?;
         }
         "resize" | "ephemeralcontainers" => {
             let spec = new["spec"].take();
@@ -162,6 +151,28 @@ pub(crate) fn merge(
         if write.resource.generation && new["spec"] != old["spec"] {
             metadata::increment_generation(new);
         }
+    }
+    Ok(())
+}
+
+/// Applies a kind's own rules to a status that a client has written.
+pub(super) fn complete_status(
+    write: &ObjectWrite,
+    old: &Value,
+    new: &mut Value,
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
+    special::queue_time::restore(write, new, old);
+    if write.resource.special == SpecialKind::Task {
+        special::task::on_status(&write.resource, new, old, context.user)?;
+        special::task::queue_updates(new, old, context.now);
+        special::task::progress::on_state_change(new, old);
+    }
+    if write.resource.special == SpecialKind::Csr {
+        special::csr::on_status(write, old, new, context)?;
+    }
+    if write.is_service() {
+        strategy::network::service::fill_condition_times(new);
     }
     Ok(())
 }

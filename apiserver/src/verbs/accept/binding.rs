@@ -6,7 +6,7 @@ use manifests::kinds::{TaskSpec, TaskStatus};
 use manifests::ports;
 use manifests::resources::Ranges;
 use objects::body::deserialize;
-use objects::metadata;
+use objects::object::{FieldNames, ObjectText};
 use objects::status::{StatusCause, StatusError};
 use serde::Deserialize;
 use serde_json::Value;
@@ -15,9 +15,15 @@ use super::bind::check_pending;
 use super::bind_failure;
 use super::placement::TaskPlacement;
 use crate::staged_txn::StagedTxn;
+use crate::verbs::PlannedResult;
 use crate::verbs::paired::claim_binding::bind_claims;
-use crate::verbs::{PlannedResult, versions};
 use crate::write::{ObjectWrite, WriteContext};
+
+/// The fields that a binding reads or changes, besides the status.
+const FIELDS: FieldNames<'_> = FieldNames {
+    metadata: &["deletionTimestamp", "finalizers", "generation", "name"],
+    spec: &["agent", "pod", "pool", "reservation"],
+};
 
 /// The request body.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -64,13 +70,16 @@ pub(crate) fn bind(
             text,
         ));
     }
-    let task = versions::existing(staged, write, context)?;
+    let key = write.key();
+    let missing = || StatusError::not_found(&resource.group_resource(), &write.name);
+    let stored = staged.read_encoded(&key).ok_or_else(missing)?;
+    let text = ObjectText::split(&stored);
+    let mut text =
+        text.ok_or_else(|| StatusError::internal("the stored task cannot be decoded"))?;
+    let task = text.take(FIELDS, stored.mod_revision);
     let binding: TaskBindingBody = deserialize(write.input.value.clone(), "the body")?;
-    let version = metadata::text(&task, "resourceVersion");
-    if binding
-        .resource_version
-        .is_some_and(|expected| expected != version)
-    {
+    let expected = binding.resource_version.as_deref();
+    if expected.is_some_and(|expected| task["metadata"]["resourceVersion"] != expected) {
         return Err(StatusError::modified(
             &resource.group_resource(),
             &write.name,
@@ -80,7 +89,8 @@ pub(crate) fn bind(
         let causes = vec![StatusCause::new(field, text)];
         StatusError::invalid(&resource.group, &resource.kind, &write.name, causes)
     };
-    let spec = TaskSpec::deserialize(&task["spec"])
+    let spec = text
+        .spec::<TaskSpec>()
         .map_err(|error| invalid("spec", format!("Invalid value: {error}")))?;
     let before = Option::<TaskStatus>::deserialize(&task["status"]);
     let before = before.unwrap_or_default().unwrap_or_default();
@@ -108,9 +118,17 @@ pub(crate) fn bind(
         reason: "Scheduled",
         allocation: &taken,
     };
-    let mut bound = placement.bind((*task).clone(), &spec, &before, context.now);
-    bind_claims(staged, context, &mut bound)?;
-    let key = write.key();
-    staged.put(&key, bound);
+    let bound = placement.bind(task, &spec, &before, context.now);
+    staged.put_encoded(&stored, text.encode(&bound, FIELDS));
+    // Its Pod and its claims change with it, and they need the whole task.
+    let has_claims = spec
+        .volumes
+        .iter()
+        .any(|it| it.persistent_volume_claim.is_some());
+    if has_claims || spec.pod.is_some() {
+        let mut bound = Value::clone(&*staged.read(&key).ok_or_else(missing)?);
+        bind_claims(staged, context, &mut bound)?;
+        staged.put(&key, bound);
+    }
     Ok(PlannedResult::stored(write, 200, key, Vec::new()))
 }

@@ -1,0 +1,202 @@
+//! `ObjectText`: a stored object that is split into fields, but not parsed. A write that changes a
+//! few fields parses and encodes only those, and copies the text of the others.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::value::MapDeserializer;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+use store::KvItem;
+
+use super::{HEADER_BYTES, LAYOUT_VERSION, finish, parts, write_json, write_prefix};
+
+/// The text of each field of a JSON object.
+type FieldTexts<'a> = BTreeMap<&'a str, &'a RawValue>;
+
+/// A stored object with a spec and a status.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ObjectText<'a> {
+    kind: &'a str,
+    api_version: &'a str,
+    #[serde(borrow)]
+    metadata: FieldTexts<'a>,
+    #[serde(borrow)]
+    spec: FieldTexts<'a>,
+    #[serde(default)]
+    status: Option<Value>,
+    #[serde(skip)]
+    stored_bytes: usize,
+}
+
+/// Some fields of the metadata and the spec.
+#[derive(Clone, Copy, Debug)]
+pub struct FieldNames<'a> {
+    /// Fields of the metadata, in sorted order.
+    pub metadata: &'a [&'a str],
+    /// Fields of the spec, in sorted order.
+    pub spec: &'a [&'a str],
+}
+
+impl<'a> ObjectText<'a> {
+    /// Splits a stored object. Returns `None` if it has no spec, or other top-level fields than
+    /// type, metadata, spec and status.
+    #[must_use]
+    pub fn split(item: &'a KvItem) -> Option<Self> {
+        let (json, ..) = parts(&item.value)?;
+        let text = serde_json::from_str(std::str::from_utf8(json).ok()?).ok()?;
+        Some(Self {
+            stored_bytes: item.value.len(),
+            ..text
+        })
+    }
+
+    /// Returns the text of a field of the metadata, which is empty if the field is absent.
+    #[must_use]
+    pub fn metadata_text(&self, field: &str) -> &'a str {
+        self.metadata.get(field).map_or("", |text| text.get())
+    }
+
+    /// Deserialises the spec.
+    ///
+    /// # Errors
+    /// The spec does not match `T`.
+    pub fn spec<T: Deserialize<'a>>(&self) -> serde_json::Result<T> {
+        let fields = self.spec.iter().map(|(name, text)| (*name, *text));
+        T::deserialize(MapDeserializer::new(fields))
+    }
+
+    /// Returns an object that has only these fields, the resourceVersion and the status. The status
+    /// is moved into it.
+    #[must_use]
+    pub fn take(&mut self, fields: FieldNames<'_>, revision: u64) -> Value {
+        let mut metadata = parse_fields(&self.metadata, fields.metadata);
+        metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
+        let mut object = Map::new();
+        object.insert("metadata".to_owned(), metadata.into());
+        if !fields.spec.is_empty() {
+            object.insert(
+                "spec".to_owned(),
+                parse_fields(&self.spec, fields.spec).into(),
+            );
+        }
+        object.extend(self.status.take().map(|it| ("status".to_owned(), it)));
+        object.into()
+    }
+
+    /// Encodes the object for the store, with the status and these fields as `changed` has them. A
+    /// field that it lacks is removed.
+    #[must_use]
+    pub fn encode(&self, changed: &Value, fields: FieldNames<'_>) -> Bytes {
+        // A binding or a status report adds a few hundred bytes.
+        let mut out = Vec::with_capacity(self.stored_bytes + 512);
+        out.resize(HEADER_BYTES, LAYOUT_VERSION);
+        write_prefix(&mut out, self.kind, self.api_version);
+        let start = out.len();
+        write_fields(
+            &mut out,
+            &self.metadata,
+            &changed["metadata"],
+            fields.metadata,
+        );
+        let end = out.len();
+        out.extend_from_slice(b"},\"spec\":{");
+        write_fields(&mut out, &self.spec, &changed["spec"], fields.spec);
+        out.push(b'}');
+        if let Some(status) = changed.get("status") {
+            out.extend_from_slice(b",\"status\":");
+            write_json(&mut out, status);
+        }
+        finish(out, start, end)
+    }
+}
+
+fn parse_fields(texts: &FieldTexts<'_>, names: &[&str]) -> Map<String, Value> {
+    let parse = |name: &&str| {
+        let value = serde_json::from_str(texts.get(name)?.get()).ok()?;
+        Some(((*name).to_owned(), value))
+    };
+    names.iter().filter_map(parse).collect()
+}
+
+/// Writes the fields of an object in sorted order: `names` from `changed`, the others from `texts`.
+fn write_fields(out: &mut Vec<u8>, texts: &FieldTexts<'_>, changed: &Value, names: &[&str]) {
+    debug_assert!(names.is_sorted());
+    let start = out.len();
+    let write_name = |out: &mut Vec<u8>, name: &str| {
+        if out.len() > start {
+            out.push(b',');
+        }
+        write_json(out, name);
+        out.push(b':');
+    };
+    let kept = texts.iter().filter(|(name, _)| !names.contains(name));
+    let mut kept = kept.peekable();
+    for next in names.iter().map(Some).chain([None]) {
+        while let Some((name, text)) = kept.next_if(|(it, _)| next.is_none_or(|next| *it < next)) {
+            write_name(out, name);
+            out.extend_from_slice(text.get().as_bytes());
+        }
+        if let Some((name, value)) = next.and_then(|name| Some((name, changed.get(name)?))) {
+            write_name(out, name);
+            write_json(out, value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+    use crate::object::encode;
+
+    const CHANGED: FieldNames<'_> = FieldNames {
+        metadata: &["b", "d"],
+        spec: &["a", "c", "e"],
+    };
+
+    fn fields() -> impl Strategy<Value = Map<String, Value>> {
+        let value = prop_oneof![
+            any::<String>().prop_map(Value::from),
+            any::<f64>().prop_map(|number| json!([number, null])),
+            any::<(String, i64)>().prop_map(|(name, number)| json!({name: number})),
+        ];
+        prop::collection::btree_map("[a-f]", value, 0..6).prop_map(Map::from_iter)
+    }
+
+    proptest! {
+        #[test]
+        fn replacing_fields_gives_the_bytes_of_the_whole_object(
+            stored in [fields(), fields(), fields()],
+            given in [fields(), fields(), fields()],
+        ) {
+            let object = |[metadata, spec, status]: [Map<String, Value>; 3]| {
+                json!({"kind": "K", "apiVersion": "g/v", "metadata": metadata, "spec": spec, "status": status})
+            };
+            let (mut whole, given) = (object(stored), object(given));
+            let item = KvItem {
+                key: Bytes::new(),
+                value: encode(&whole),
+                create_revision: 1,
+                mod_revision: 1,
+                version: 1,
+            };
+            let mut text = ObjectText::split(&item).unwrap();
+            prop_assert_eq!(&text.spec::<Value>().unwrap(), &whole["spec"]);
+            let taken = text.take(CHANGED, 1);
+            prop_assert_eq!(&text.encode(&taken, CHANGED), &item.value);
+
+            for (part, names) in [("metadata", CHANGED.metadata), ("spec", CHANGED.spec)] {
+                let fields = whole[part].as_object_mut().unwrap();
+                fields.retain(|name, _| !names.contains(&name.as_str()));
+                fields.extend(names.iter().filter_map(|name| Some(((*name).to_owned(), given[part].get(name)?.clone()))));
+            }
+            whole["status"] = given["status"].clone();
+            prop_assert_eq!(text.encode(&given, CHANGED), encode(&whole));
+        }
+    }
+}

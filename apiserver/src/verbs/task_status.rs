@@ -1,0 +1,99 @@
+//! The fast path for patches of a task's status, which are the most frequent write. It takes the
+//! steps of `patch.rs` and `update.rs` on an object that has little more than the status, and copies
+//! the stored text of the rest.
+//!
+//! It rejects nothing. If a step fails, the general path plans the write and reports the error.
+
+use objects::body::{BodyMediaType, ParsedBody};
+use objects::metadata;
+use objects::object::{FieldNames, ObjectText};
+use objects::params::FieldValidation;
+use objects::registry::SpecialKind;
+use serde_json::{Map, Value};
+
+use super::{PlannedResult, fields, hooks, patch, update, validation};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
+
+/// Plans the patch, or returns `None` if it needs the general path.
+pub(super) fn try_patch(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    media: BodyMediaType,
+    context: &WriteContext<'_>,
+) -> Option<PlannedResult> {
+    let resource = &*write.resource;
+    let is_task_status = resource.special == SpecialKind::Task && write.subresource == "status";
+    if !is_task_status || !write.input.duplicates.is_empty() || hooks::has_dynamic(write, context) {
+        return None;
+    }
+    let key = write.key();
+    let stored = staged.read_encoded(&key).filter(|it| it.mod_revision > 0)?;
+    let mut text = ObjectText::split(&stored)?;
+    // The cluster's components change managedFields only if another manager owns a part of the status.
+    let has_owners = context.field_manager.tracked
+        || text
+            .metadata_text("managedFields")
+            .contains(r#""subresource":"status""#);
+    let metadata: &[&str] = match has_owners {
+        true => &["managedFields", "name", "uid"],
+        false => &["name", "uid"],
+    };
+    let parsed = FieldNames {
+        metadata,
+        spec: &[],
+    };
+    let old = text.take(parsed, stored.mod_revision);
+    let mut new = patched(write, media, &old)?;
+
+    (new["kind"], new["spec"]) = ("Task".into(), text.spec().ok()?);
+    // A Pod changes with its task, and the write of a deleted task without finalizers removes it.
+    let is_released = !text.metadata_text("deletionTimestamp").is_empty()
+        && text.metadata_text("finalizers").is_empty();
+    if is_released || new["spec"].get("pod").is_some() {
+        return None;
+    }
+    context.check_owner(staged, resource, &new).ok()?;
+    update::complete_status(write, &old, &mut new, context).ok()?;
+    new.as_object_mut()?
+        .retain(|name, _| name == "metadata" || name == "status");
+
+    fields::on_update(write, &old, &mut new, None, context);
+    validation::check(resource, &new, Some(&old)).ok()?;
+    staged.put_encoded(&stored, text.encode(&new, parsed));
+    Some(PlannedResult::stored(write, 200, key, Vec::new()))
+}
+
+/// Returns `old` with the patched status, pruned and defaulted, and without managedFields. Returns
+/// `None` if the patch concerns anything else than the status, or has unknown fields.
+fn patched(write: &ObjectWrite, media: BodyMediaType, old: &Value) -> Option<Value> {
+    let identity = ["name", "resourceVersion", "uid"].into_iter();
+    let identity = identity.map(|field| (field.to_owned(), metadata::text(old, field).into()));
+    let identity: Map<String, Value> = identity.collect();
+    let is_only_status = match (media, &write.input.value) {
+        (BodyMediaType::MergePatch, Value::Object(fields)) => fields.iter().all(|(name, value)| {
+            let holds = |(field, wanted)| identity.get::<String>(field) == Some(wanted);
+            let preconditions = value.as_object().filter(|_| name == "metadata");
+            name == "status" || preconditions.is_some_and(|all| all.iter().all(holds))
+        }),
+        (BodyMediaType::JsonPatch, Value::Array(operations)) => operations.iter().all(|one| {
+            let path = one["path"].as_str();
+            one.get("from").is_none() && path.is_some_and(|path| path.starts_with("/status/"))
+        }),
+        _ => false,
+    };
+    let status = old.get("status").filter(|_| is_only_status)?;
+    let mut object = Value::from_iter([("status", status.clone())]);
+    patch::apply_to(write, media, &mut object).ok()?;
+    let body = ParsedBody::from_value(object);
+    let (mut object, _) =
+        validation::decode(&write.resource, body, FieldValidation::Strict).ok()?;
+    let status = Some(object.get_mut("status")?.take()).filter(Value::is_object)?;
+    Some(Value::from_iter([
+        ("metadata", identity.into()),
+        ("status", status),
+    ]))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,254 @@
+//! Compares the writes that replace stored text with the same writes on the whole object.
+
+use std::sync::{Arc, LazyLock};
+
+use jiff::Timestamp;
+use manifests::kinds::{GROUP, TaskSpec, TaskStatus};
+use objects::managed::field_manager::FieldManager;
+use objects::params::Params;
+use objects::registry::ResourceRegistry;
+use objects::status::StatusError;
+use objects::user::{AGENTS, MASTERS, User};
+use objects::{object, served};
+use proptest::prelude::*;
+use proptest::sample::{select, subsequence};
+use serde::Deserialize;
+use serde_json::json;
+use store::{MemoryStore, Txn};
+
+use super::*;
+use crate::authorize::Authorizer;
+use crate::engine::ApiEngine;
+use crate::engine::write::{WriteJob, WriteRequest};
+use crate::verbs::accept::binding;
+use crate::verbs::accept::placement::TaskPlacement;
+use crate::write::WriteAction;
+
+static REGISTRY: LazyLock<Arc<ResourceRegistry>> = LazyLock::new(|| Arc::new(served::initial()));
+
+const NOW: Timestamp = Timestamp::constant(1_800_000_000, 123_456_000);
+const TIME: &str = "2027-01-15T08:00:00.000001Z";
+
+type Verb =
+    fn(&mut StagedTxn, &ObjectWrite, &mut WriteContext<'_>) -> Result<PlannedResult, StatusError>;
+
+const WITH_FAST_PATH: Verb =
+    |staged, write, context| patch::run(staged, write, media(write), context);
+const GENERAL_PATH: Verb =
+    |staged, write, context| patch::run_on_whole_object(staged, write, media(write), context);
+const FAST_PATH: Verb = |staged, write, context| {
+    try_patch(staged, write, media(write), context)
+        .ok_or_else(|| StatusError::internal("not taken"))
+};
+
+fn media(write: &ObjectWrite) -> BodyMediaType {
+    match write.input.value.is_array() {
+        true => BodyMediaType::JsonPatch,
+        false => BodyMediaType::MergePatch,
+    }
+}
+
+fn write(subresource: &str, body: Value) -> ObjectWrite {
+    let tasks = REGISTRY.by_plural(GROUP, "tasks").unwrap();
+    ObjectWrite {
+        action: WriteAction::Patch(BodyMediaType::MergePatch),
+        subresource: subresource.to_owned(),
+        input: ParsedBody::from_value(body),
+        validation: FieldValidation::Warn,
+        ..ObjectWrite::deletion(&tasks, Some("n"), "t")
+    }
+}
+
+/// Returns a store with a task that has these changes.
+fn store_with(changes: &[Value]) -> MemoryStore {
+    let mut task = json!({
+        "apiVersion": "stoa.dev/v1", "kind": "Task",
+        "metadata": {"name": "t", "namespace": "n", "uid": "u", "generation": 1},
+        "spec": {"framework": "f", "command": ["true"], "agent": "a1", "resources": {"cpus": "1"}},
+        "status": {"state": "Staging", "attempt": 0},
+    });
+    changes
+        .iter()
+        .for_each(|change| json_patch::merge(&mut task, change));
+    let mut store = MemoryStore::default();
+    let mut staged = StagedTxn::new(store.view().clone());
+    staged.put(&write("", Value::Null).key(), task);
+    store.apply(0, &staged.commit(0, 0).unwrap().txn);
+    store
+}
+
+/// Returns the store transaction and the warnings of some writes, or their error.
+fn plan(
+    store: &MemoryStore,
+    user: &User,
+    writes: &[ObjectWrite],
+    verb: Verb,
+) -> Result<(Txn, Vec<Vec<String>>), String> {
+    let params = Params::default();
+    let request = WriteRequest {
+        user,
+        field_manager: FieldManager::for_request(user, &params),
+        ..WriteRequest::internal(NOW, 1)
+    };
+    let planner = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
+        writes
+            .iter()
+            .map(|write| verb(staged, write, context))
+            .collect()
+    };
+    let (job, derived) = (
+        WriteJob::new(&request, &planner),
+        (Arc::clone(&REGISTRY), Arc::default()),
+    );
+    let (view, authorizer) = (store.view().clone(), Authorizer::with_roles(Arc::default()));
+    let (staged, results) = ApiEngine::plan_with(&job, view, derived, authorizer, &Arc::default());
+    let results = results.map_err(|failure| format!("{} {}", failure.code(), failure.message()))?;
+    let warnings = results.into_iter().map(|result| result.warnings).collect();
+    Ok((staged.commit(0, 0).unwrap().txn, warnings))
+}
+
+fn owners(subresource: Option<&str>) -> Value {
+    let fields = json!({"f:status": {"f:message": {}, "f:state": {}}});
+    let mut entry = json!({
+        "manager": "m", "operation": "Update", "apiVersion": "stoa.dev/v1",
+        "time": "2027-01-01T00:00:00Z", "fieldsType": "FieldsV1", "fieldsV1": fields,
+    });
+    match subresource {
+        Some(subresource) => entry["subresource"] = subresource.into(),
+        None => entry["fieldsV1"] = json!({"f:spec": {"f:command": {}}}),
+    }
+    json!({"metadata": {"managedFields": [entry]}})
+}
+
+fn mesos_task() -> Value {
+    let updates = json!([{"uuid": "first", "state": "TASK_STARTING"}, {"uuid": "second"}]);
+    json!({"spec": {"mesos": {"task": {"task_id": {"value": "t"}}}}, "status": {"updates": updates}})
+}
+
+fn acknowledgement(uuid: &str) -> Value {
+    json!([
+        {"op": "test", "path": "/status/updates/0/uuid", "value": uuid},
+        {"op": "remove", "path": "/status/updates/0"},
+    ])
+}
+
+fn task_changes() -> impl Strategy<Value = Vec<Value>> {
+    let all = vec![
+        owners(None),
+        owners(Some("status")),
+        mesos_task(),
+        json!({"metadata": {"labels": {"uid": "x"}, "annotations": {"a": "\"é\n"}}}),
+        json!({"metadata": {"finalizers": ["example.com/f"]}}),
+        json!({"metadata": {"deletionTimestamp": "2027-01-01T00:00:00Z"}}),
+        json!({"spec": {"restartPolicy": "OnFailure", "bid": 0.1, "pool": "old", "reservation": "n/r"}}),
+        json!({"spec": {"agent": "a2"}}),
+        json!({"spec": {"pod": {"uid": "p"}}}),
+        json!({"status": {"queuedAt": TIME, "message": "m", "process": {"digest": "old", "since": 0}}}),
+        json!({"status": {"state": "Running", "attempt": 2}}),
+        json!({"status": {"eviction": {"reason": "Drained", "attempt": 0}}}),
+    ];
+    subsequence(all, 0..5)
+}
+
+fn patches() -> impl Strategy<Value = Value> {
+    let states = [
+        "Pending",
+        "Starting",
+        "Running",
+        "Finished",
+        "Failed",
+        "Killed",
+        "Unreachable",
+    ];
+    let parts = vec![
+        json!({"status": {"source": "Agent", "startedAt": TIME, "message": null, "notEnforced": null}}),
+        json!({"status": {"exitCode": 1, "message": "é\"", "finishedAt": TIME, "attempt": null}}),
+        json!({"status": {"conditions": [{"type": "Ready", "status": "True", "reason": null}]}}),
+        json!({"status": {"queuedAt": "2030-01-01T00:00:00.000000Z", "healthy": true}}),
+        json!({"status": {"process": {"claims": {"c": {"persistentVolume": "v"}}}}}),
+        json!({"status": {"unknown": 1}}),
+        json!({"status": {"exitCode": "text"}}),
+        json!({"status": null}),
+        json!({"metadata": {"uid": "u", "resourceVersion": "1"}}),
+        json!({"metadata": {"resourceVersion": "7"}}),
+        json!({"metadata": {"labels": {"a": "b"}}, "spec": {"killed": true}}),
+    ];
+    let merge = (select(states.to_vec()), subsequence(parts, 0..3)).prop_map(|(state, parts)| {
+        let mut patch = json!({"status": {"state": state}});
+        // Not a merge, which would drop the nulls.
+        for (name, value) in parts.iter().flat_map(|part| part.as_object().unwrap()) {
+            match (patch[name].as_object_mut(), value.as_object()) {
+                (Some(fields), Some(more)) => fields.extend(more.clone()),
+                _ => patch[name] = value.clone(),
+            }
+        }
+        patch
+    });
+    let operations = vec![
+        acknowledgement("first"),
+        acknowledgement("second"),
+        json!([{"op": "copy", "from": "/spec/framework", "path": "/status/message"}]),
+        json!([{"op": "test", "path": "/spec/agent", "value": "a1"}]),
+    ];
+    prop_oneof![4 => merge, 1 => select(operations)]
+}
+
+fn users() -> Vec<User> {
+    vec![
+        User::controllers(),
+        User::new("stoa:agent:a1", AGENTS),
+        User::new("admin", MASTERS),
+        User::new("ann", "users"),
+    ]
+}
+
+#[test]
+fn reports_and_acknowledgements_take_the_fast_path() {
+    let store = store_with(&[owners(None), mesos_task()]);
+    let report = json!({"metadata": {"uid": "u", "resourceVersion": "1"}, "status": {"state": "Running", "reason": null}});
+    let writes = [report, acknowledgement("first")].map(|body| write("status", body));
+    for user in users() {
+        let planned = plan(&store, &user, &writes, FAST_PATH);
+        assert_eq!(planned.map(|(txn, _)| txn.ops.len()), Ok(1), "{user:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
+
+    #[test]
+    fn status_patches_store_the_bytes_of_the_general_path(
+        changes in task_changes(),
+        user in select(users()),
+        patches in prop::collection::vec(patches(), 1..3),
+    ) {
+        let store = store_with(&changes);
+        let writes: Vec<_> = patches.into_iter().map(|body| write("status", body)).collect();
+        prop_assert_eq!(plan(&store, &user, &writes, WITH_FAST_PATH), plan(&store, &user, &writes, GENERAL_PATH));
+    }
+
+    #[test]
+    fn bindings_store_the_bytes_of_a_placement_of_the_whole_task(mut changes in task_changes(), has_pool: bool) {
+        changes.push(json!({"metadata": {"deletionTimestamp": null}, "status": {"state": "Pending"}}));
+        let (store, pool) = (store_with(&changes), has_pool.then(|| json!("p")));
+        let writes = [write("binding", json!({"agent": "a3", "pool": pool}))];
+        let on_whole_task: Verb = |staged, write, _| {
+            let task = object::decode(&staged.view().get(&write.key()).unwrap());
+            let spec = TaskSpec::deserialize(&task["spec"]).unwrap();
+            let before = TaskStatus::deserialize(&task["status"]).unwrap();
+            let requested = spec.resources.exact().unwrap();
+            let taken = manifests::ports::allocate(&spec, requested.clone(), &requested, &Default::default());
+            let placement = TaskPlacement {
+                agent: &write.input.value["agent"],
+                reservation: None,
+                pool: write.input.value.get("pool").filter(|pool| !pool.is_null()),
+                reason: "Scheduled",
+                allocation: &taken.unwrap(),
+            };
+            staged.put(&write.key(), placement.bind(task, &spec, &before, NOW));
+            Ok(PlannedResult::stored(write, 200, write.key(), Vec::new()))
+        };
+        let [bound, expected] = [binding::bind, on_whole_task].map(|verb| plan(&store, &User::controllers(), &writes, verb));
+        prop_assert_eq!(bound.unwrap(), expected.unwrap());
+    }
+}
