@@ -59,16 +59,18 @@ impl Selector {
     /// Returns true if the selector matches the object.
     #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
+        self.matches_labels(object) && self.fields.iter().all(|field| field.matches(object))
+    }
+
+    /// Returns true if the object meets all label requirements.
+    #[must_use]
+    pub fn matches_labels(&self, object: &Value) -> bool {
         let labels = object
             .pointer("/metadata/labels")
             .and_then(Value::as_object);
         self.labels
             .iter()
             .all(|requirement| requirement.matches(labels))
-            && self
-                .fields
-                .iter()
-                .all(|requirement| requirement.matches(object))
     }
 
     /// Returns the value that a field must equal, if the selector requires one.

@@ -1,9 +1,11 @@
 //! One change, which is decoded and encoded at most once for all watches.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use objects::selector::Selector;
+use objects::selector::field_index::stored_value;
 use objects::{keys, object};
 use serde_json::Value;
 use store::{KeyChange, KvItem, Revision};
@@ -31,6 +33,9 @@ impl WatchEventType {
     }
 }
 
+/// The value of a field before and after a change. `None` where the object does not exist.
+type FieldValues = [Option<Arc<str>>; 2];
+
 /// One change of one object.
 #[derive(Debug)]
 pub(crate) struct Event {
@@ -39,6 +44,8 @@ pub(crate) struct Event {
     final_state: Option<KvItem>,
     new_value: OnceLock<Value>,
     old_value: OnceLock<Value>,
+    /// The old and new value of each field that a watch has selected by.
+    fields: Mutex<BTreeMap<String, FieldValues>>,
     frames: [OnceLock<Bytes>; 3],
 }
 
@@ -55,6 +62,7 @@ impl Event {
             final_state,
             new_value: OnceLock::new(),
             old_value: OnceLock::new(),
+            fields: Mutex::default(),
             frames: [const { OnceLock::new() }; 3],
         }
     }
@@ -84,33 +92,48 @@ impl Event {
     }
 
     /// The object after the change.
-    #[must_use]
-    pub(crate) fn new_value(&self) -> Option<&Value> {
+    fn new_value(&self) -> Option<&Value> {
         let item = self.change.new.as_ref()?;
         Some(self.new_value.get_or_init(|| object::decode(item)))
     }
 
     /// The object before the change, with the revision of the change.
-    #[must_use]
-    pub(crate) fn old_value(&self) -> Option<&Value> {
+    fn old_value(&self) -> Option<&Value> {
         let item = self.final_state.as_ref()?;
         Some(self.old_value.get_or_init(|| object::decode(item)))
+    }
+
+    /// Returns the values of a selectable field. Nothing else of the object is parsed.
+    #[must_use]
+    pub(crate) fn field_values(&self, path: &str) -> FieldValues {
+        let mut fields = self.fields.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = fields.get(path) {
+            return known.clone();
+        }
+        let items = [&self.change.old, &self.change.new];
+        let values = items.map(|item| Some(stored_value(item.as_ref()?, path).into()));
+        fields.insert(path.to_owned(), values.clone());
+        values
     }
 
     /// Returns the event type for a watch with this selector, or `None` if it does not match. An
     /// object that starts to match is ADDED; one that stops matching is DELETED.
     #[must_use]
     pub(crate) fn kind_for(&self, selector: &Selector) -> Option<WatchEventType> {
-        let selects = |item: Option<&KvItem>, value: fn(&Self) -> Option<&Value>| {
+        let has_labels = |item: &KvItem, value: fn(&Self) -> Option<&Value>| {
             // A search in the text excludes most objects without parsing them.
-            item.is_some_and(|item| {
-                selector.is_everything()
-                    || selector.may_match(object::stored_json(item))
-                        && value(self).is_some_and(|value| selector.matches(value))
-            })
+            selector.labels.is_empty()
+                || selector.may_match(object::stored_json(item))
+                    && value(self).is_some_and(|value| selector.matches_labels(value))
         };
-        let new = selects(self.change.new.as_ref(), Self::new_value);
-        let old = selects(self.change.old.as_ref(), Self::old_value);
+        let (old, new) = (self.change.old.as_ref(), self.change.new.as_ref());
+        let mut old = old.is_some_and(|item| has_labels(item, Self::old_value));
+        let mut new = new.is_some_and(|item| has_labels(item, Self::new_value));
+        for field in &selector.fields {
+            let [before, after] = self.field_values(&field.path);
+            old &= before.is_some_and(|value| field.accepts(&value));
+            new &= after.is_some_and(|value| field.accepts(&value));
+        }
         match (old, new) {
             (false, false) => None,
             (false, true) => Some(WatchEventType::Added),

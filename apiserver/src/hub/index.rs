@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use objects::selector::Selector;
-use objects::selector::field::value_at;
 
 use super::event::Event;
 
@@ -180,10 +179,9 @@ impl<W> WatchIndex<W> {
         for path in per_resource.fields.keys() {
             // Old and new value: a watch for the old one must learn that the object no longer
             // matches.
-            let values = [event.new_value(), event.old_value()];
-            let present = values.into_iter().flatten();
+            let values = event.field_values(path).into_iter().flatten();
             wanted.extend(
-                present.map(|value| IndexedCondition::Field(path.clone(), value_at(value, path))),
+                values.map(|value| IndexedCondition::Field(path.clone(), value.to_string())),
             );
         }
         wanted.sort();

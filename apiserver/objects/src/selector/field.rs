@@ -21,7 +21,13 @@ impl FieldRequirement {
     /// Returns true if the object meets the requirement.
     #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
-        (value_at(object, &self.path) == self.value) == self.equal
+        self.accepts(&value_at(object, &self.path))
+    }
+
+    /// Returns true if an object whose field has this value meets the requirement.
+    #[must_use]
+    pub fn accepts(&self, value: &str) -> bool {
+        (value == self.value) == self.equal
     }
 }
 

@@ -81,7 +81,16 @@ impl FieldIndex {
     }
 
     fn value(&self, item: &KvItem) -> String {
-        value_in(object::stored_json(item), &self.path)
+        stored_value(item, &self.path)
+    }
+}
+
+/// Returns the same as `field::value_at`, but from a stored object.
+#[must_use]
+pub fn stored_value(item: &KvItem, path: &str) -> String {
+    match path.starts_with("spec.") || path.starts_with("status.") {
+        true => value_in(&object::json_without_metadata(item), path),
+        false => value_in(object::stored_json(item), path),
     }
 }
 

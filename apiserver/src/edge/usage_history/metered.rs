@@ -14,15 +14,10 @@ use usage_history::{ChargedRun, UsageKind, UsageMeter, UsageQuantities, UsageSub
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct MeteredObject {
-    metadata: MeteredMetadata,
+    #[serde(skip)]
+    uid: String,
     spec: MeteredSpec,
     status: MeteredStatus,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct MeteredMetadata {
-    uid: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -71,11 +66,7 @@ impl ClusterMeter {
         let parsed = || new.and_then(parse);
         match (key.group, key.plural, key.namespace) {
             ("", "namespaces", None) => match parsed() {
-                Some(new) => {
-                    _ = self
-                        .namespaces
-                        .insert(key.name.to_owned(), new.metadata.uid)
-                }
+                Some(new) => _ = self.namespaces.insert(key.name.to_owned(), new.uid),
                 None => _ = self.namespaces.remove(key.name),
             },
             (GROUP, "agents", None) => {
@@ -98,11 +89,7 @@ impl ClusterMeter {
         task: MeteredObject,
         view: &StoreView,
     ) -> Option<ChargedRun> {
-        let MeteredObject {
-            metadata,
-            spec,
-            status,
-        } = task;
+        let MeteredObject { uid, spec, status } = task;
         let agent = spec.agent.filter(|_| status.state.is_active())?;
         let pool = spec.pool.or_else(|| {
             let framework = view.get(&keys::object(
@@ -121,7 +108,7 @@ impl ClusterMeter {
         );
         let namespace_uid = self.namespaces.get(namespace).map_or("", String::as_str);
         Some(ChargedRun {
-            task: UsageSubject::task((namespace, namespace_uid), name, &metadata.uid),
+            task: UsageSubject::task((namespace, namespace_uid), name, &uid),
             attempt: status.attempt,
             agent: UsageSubject::named(UsageKind::Agent, &agent),
             pool: UsageSubject::named(UsageKind::Pool, &pool.unwrap_or_default()),
@@ -139,11 +126,15 @@ impl ClusterMeter {
 /// Returns the uid of the namespace that has this name now.
 pub(crate) fn namespace_uid(view: &StoreView, name: &str) -> Option<String> {
     let item = view.get(&keys::object("", "namespaces", None, name))?;
-    Some(parse(&item)?.metadata.uid)
+    object::uid(&item).map(str::to_owned)
 }
 
 fn parse(item: &KvItem) -> Option<MeteredObject> {
-    serde_json::from_slice(object::stored_json(item)).ok()
+    let parsed = serde_json::from_slice(&object::json_without_metadata(item)).ok()?;
+    Some(MeteredObject {
+        uid: object::uid(item).unwrap_or_default().to_owned(),
+        ..parsed
+    })
 }
 
 fn exact(list: &ResourceList) -> Resources {
