@@ -1,6 +1,8 @@
 //! Effects: actions that the core requests, as plain values. The I/O layer performs them.
 
+use client::transaction::WrittenObject;
 use manifests::bundle::TransactionOperation;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::model::CachedTask;
@@ -72,9 +74,18 @@ impl QueuedWrite {
 #[derive(Clone, Debug, PartialEq)]
 pub enum BatchResponse {
     /// Applied. Holds the resulting objects, one per operation.
-    Applied(Vec<Value>),
+    Applied(Vec<WrittenObject>),
     /// Rejected as a whole; nothing changed.
     Rejected(WriteRejection),
+}
+
+impl BatchResponse {
+    /// Returns the response of a server in memory, which has these resulting objects.
+    #[must_use]
+    pub fn applied<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
+        let decode = |object| WrittenObject::deserialize(object).unwrap_or_default();
+        Self::Applied(objects.into_iter().map(decode).collect())
+    }
 }
 
 /// Why a transaction was rejected.
@@ -89,7 +100,7 @@ pub struct WriteRejection {
 }
 
 /// The result of one write: the resulting objects, or the rejection.
-pub type WriteOutcome = Result<Vec<Value>, WriteRejection>;
+pub type WriteOutcome = Result<Vec<WrittenObject>, WriteRejection>;
 
 /// A core/v1 Event to be recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use serde_json::Value;
+use client::transaction::WrittenObject;
 
 use crate::effect::{
     BatchId, BatchResponse, Effect, QueuedWrite, WriteLane, WriteOutcome, WriteRejection, WriteTag,
@@ -205,7 +205,7 @@ fn write_containing(writes: &[QueuedWrite], operation: usize) -> Option<usize> {
     })
 }
 
-fn split_results(writes: Vec<QueuedWrite>, results: Vec<Value>) -> Vec<CompletedWrite> {
+fn split_results(writes: Vec<QueuedWrite>, results: Vec<WrittenObject>) -> Vec<CompletedWrite> {
     let mut results = results.into_iter();
     let settled = |write: QueuedWrite| {
         let mine = results.by_ref().take(write.operations.len()).collect();
@@ -237,7 +237,7 @@ mod tests {
             target,
             subresource: None,
             verb: TransactionVerb::Patch,
-            body: Value::Null,
+            body: serde_json::Value::Null,
         };
         QueuedWrite::background(tag(name), vec![operation; operations])
     }
@@ -267,7 +267,10 @@ mod tests {
         assert_eq!(settled[0].tag, tag("b"));
         let (batch, operations) = single_batch(&outbox.flush());
         assert_eq!(operations, 4);
-        let settled = outbox.complete(batch, BatchResponse::Applied(vec![Value::Bool(true); 4]));
+        let settled = outbox.complete(
+            batch,
+            BatchResponse::Applied(vec![WrittenObject::default(); 4]),
+        );
         assert_eq!(settled.len(), 2);
         assert!(outbox.is_idle());
     }
@@ -285,7 +288,7 @@ mod tests {
             let is_stale =
                 |one: &TransactionOperation| one.target.name.ends_with(['1', '3', '5', '7', '9']);
             let response = match operations.iter().position(is_stale) {
-                None => BatchResponse::Applied(vec![Value::Null; operations.len()]),
+                None => BatchResponse::Applied(vec![WrittenObject::default(); operations.len()]),
                 operation_index => BatchResponse::Rejected(WriteRejection {
                     operation_index,
                     ..WriteRejection::default()
@@ -312,7 +315,7 @@ mod tests {
             let response = if guilty {
                 BatchResponse::Rejected(WriteRejection::default())
             } else {
-                BatchResponse::Applied(vec![Value::Null; operations.len()])
+                BatchResponse::Applied(vec![WrittenObject::default(); operations.len()])
             };
             for settled in outbox.complete(batch, response) {
                 let list = if settled.result.is_ok() {

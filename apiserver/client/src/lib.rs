@@ -43,7 +43,7 @@ pub use edge::join::{JoinError, join};
 pub use edge::list_watch::ListWatcher;
 pub use edge::objects::{MetadataSource, ObjectSource};
 pub use edge::servers::SharedServerList;
-pub use edge::submit::submit;
+pub use edge::submit::{submit, submit_as};
 pub use error::{ApiRequestError, FailureStatus, error_chain};
 pub use list_watch::ListWatchUpdate;
 pub use transaction::TransactionOutcome;

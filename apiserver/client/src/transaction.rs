@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use manifests::bundle::TransactionResult;
+use serde::Deserialize;
 
 use crate::error::{ApiRequestError, FailureStatus};
 
@@ -15,13 +16,63 @@ pub const PATH: &str = "/apis/stoa.dev/v1/transactions";
 
 /// The outcome of a transaction.
 #[derive(Debug)]
-pub enum TransactionOutcome {
+pub enum TransactionOutcome<R = TransactionResult> {
     /// All operations were written.
-    Applied(TransactionResult),
+    Applied(R),
     /// A server rejected it. Nothing was written.
     Rejected(FailureStatus),
     /// The client gave up before it learned the outcome.
     Unknown(UnresolvedTransaction),
+}
+
+/// A `TransactionResult` of which only the identity of each object is decoded.
+#[derive(Debug, Deserialize)]
+pub struct WrittenObjects {
+    results: Vec<Option<WrittenObject>>,
+}
+
+/// The result of one operation. Fields that it lacks are empty, such as the name in the Status of a
+/// delete.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct WrittenObject {
+    /// The object's kind.
+    pub kind: String,
+    /// The object's identity.
+    pub metadata: WrittenMetadata,
+}
+
+/// The fields of the metadata that identify a version of an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WrittenMetadata {
+    /// Namespace.
+    pub namespace: String,
+    /// Name.
+    pub name: String,
+    /// Uid.
+    pub uid: String,
+    /// The resourceVersion after the write.
+    pub resource_version: String,
+}
+
+impl WrittenObjects {
+    /// Returns the results in the order of the operations.
+    #[must_use]
+    pub fn into_vec(self) -> Vec<WrittenObject> {
+        self.results
+            .into_iter()
+            .map(Option::unwrap_or_default)
+            .collect()
+    }
+}
+
+impl WrittenObject {
+    /// Returns the resourceVersion after the write, if the result has one.
+    #[must_use]
+    pub fn version(&self) -> Option<u64> {
+        self.metadata.resource_version.parse().ok()
+    }
 }
 
 /// The retry state of a transaction whose outcome is unknown.

@@ -175,7 +175,7 @@ impl ServerModel {
         match result {
             Ok(results) => {
                 self.audit_tasks(&before);
-                BatchResponse::Applied(results)
+                BatchResponse::applied(&results)
             }
             Err(rejection) => BatchResponse::Rejected(WriteRejection {
                 operation_index: Some(at),

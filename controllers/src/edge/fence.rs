@@ -72,10 +72,9 @@ impl Fence {
             }
             Err(Deposed) => return Err(FenceError::Deposed),
         };
-        let version = results.first().and_then(|lease| {
-            let version = lease["metadata"]["resourceVersion"].as_str()?;
-            Some(version.to_owned())
-        });
+        let version = results
+            .first()
+            .and_then(|lease| Some(lease.version()?.to_string()));
         let version =
             version.ok_or_else(|| FenceError::Rejected("the Lease has no version".to_owned()))?;
         Ok(Self {

@@ -1,6 +1,6 @@
 //! Submits transactions, retrying until the outcome is known.
 
-use client::transaction::PATH;
+use client::transaction::{PATH, WrittenObjects};
 use client::{Backoff, FailureStatus, TransactionOutcome};
 use kube::Client;
 use manifests::bundle::{Transaction, TransactionGuard, TransactionOperation};
@@ -24,8 +24,8 @@ pub(super) async fn submit(
         ..Transaction::new(guards.to_vec(), operations)
     };
     let backoff = Backoff::exponential(20, 1_000);
-    match client::submit(client, PATH, transaction, backoff, |_| true).await {
-        TransactionOutcome::Applied(result) => Ok(BatchResponse::Applied(result.results)),
+    match client::submit_as::<WrittenObjects>(client, PATH, transaction, backoff, |_| true).await {
+        TransactionOutcome::Applied(result) => Ok(BatchResponse::Applied(result.into_vec())),
         TransactionOutcome::Rejected(denial) if denial.is_guard_failure() => Err(Deposed),
         TransactionOutcome::Rejected(denial) => Ok(BatchResponse::Rejected(to_rejection(denial))),
         TransactionOutcome::Unknown(doubt) => unreachable!("controllers never give up: {doubt:?}"),

@@ -1,11 +1,10 @@
 //! Handles the results of writes that create, rescind or delete offers, or bind tasks.
 
 use manifests::resources::Resources;
-use serde_json::Value;
 
 use super::lifecycle::MIN_FILTER_MS;
 use super::{Allocator, OfferState};
-use crate::effect::{QueuedWrite, WriteRejection};
+use crate::effect::{QueuedWrite, WriteOutcome};
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
 
@@ -18,16 +17,15 @@ impl Allocator {
     pub fn on_create_result(
         &mut self,
         key: &ObjectKey,
-        result: &Result<Vec<Value>, WriteRejection>,
+        result: &WriteOutcome,
         now_ms: u64,
     ) -> Vec<QueuedWrite> {
         match result {
             Ok(objects) => {
                 let newest = objects.last();
                 if let (Some(entry), Some(object)) = (self.offers.get_mut(key), newest) {
-                    let meta = &object["metadata"];
-                    entry.uid = meta["uid"].as_str().unwrap_or_default().to_owned();
-                    entry.version = entry.version.max(version(object));
+                    entry.uid.clone_from(&object.metadata.uid);
+                    entry.version = entry.version.max(object.version().unwrap_or(0));
                 }
                 self.on_opened(key)
             }
@@ -50,7 +48,7 @@ impl Allocator {
         &mut self,
         cache: &ObjectCache,
         keys: &[ObjectKey],
-        result: &Result<Vec<Value>, WriteRejection>,
+        result: &WriteOutcome,
     ) -> Option<QueuedWrite> {
         if result
             .as_ref()
@@ -62,7 +60,7 @@ impl Allocator {
         for (index, key) in keys.iter().enumerate() {
             match result.as_ref().map(|objects| objects.get(index)) {
                 Ok(Some(object)) => {
-                    self.confirm_binding(key, version(object));
+                    self.confirm_binding(key, object.version().unwrap_or(0));
                     // The watch event may have arrived before the response.
                     self.resolve_binding(key, cache.tasks.get(key).map(|task| &**task));
                 }
@@ -85,7 +83,7 @@ impl Allocator {
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
-        result: &Result<Vec<Value>, WriteRejection>,
+        result: &WriteOutcome,
         now_ms: u64,
     ) {
         let entry = self.offers.get_mut(key);
@@ -112,7 +110,7 @@ impl Allocator {
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
-        result: &Result<Vec<Value>, WriteRejection>,
+        result: &WriteOutcome,
         now_ms: u64,
     ) {
         if !is_deleted(result) {
@@ -134,14 +132,9 @@ impl Allocator {
 }
 
 /// Whether the object is gone, no matter who deleted it.
-fn is_deleted(result: &Result<Vec<Value>, WriteRejection>) -> bool {
+fn is_deleted(result: &WriteOutcome) -> bool {
     match result {
         Ok(_) => true,
         Err(rejection) => rejection.code == 404,
     }
-}
-
-fn version(object: &Value) -> u64 {
-    let version = object["metadata"]["resourceVersion"].as_str();
-    version.and_then(|v| v.parse().ok()).unwrap_or(0)
 }

@@ -1,10 +1,8 @@
 //! Reports task statuses to the servers, one transaction per batch.
 
-use client::transaction::{PATH, UnresolvedTransaction};
-use client::{Backoff, TransactionOutcome, error_chain, submit};
-use manifests::bundle::{
-    Transaction, TransactionOperation, TransactionResult, TransactionTarget, TransactionVerb,
-};
+use client::transaction::{PATH, UnresolvedTransaction, WrittenObject, WrittenObjects};
+use client::{Backoff, TransactionOutcome, error_chain, submit_as};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -91,8 +89,8 @@ async fn send<S: StatusUpdate>(
         debug!(error = %error_chain(&unresolved.last_error), "cannot report task statuses; retrying");
         unresolved.responses < busy_max
     };
-    let (code, message) = match submit(client, PATH, transaction, backoff, should_retry).await {
-        TransactionOutcome::Applied(result) => return resource_versions(&result, batch.len()),
+    let (code, message) = match submit_as(client, PATH, transaction, backoff, should_retry).await {
+        TransactionOutcome::Applied(result) => return resource_versions(result, batch.len()),
         TransactionOutcome::Rejected(denial) => (denial.code, denial.message),
         TransactionOutcome::Unknown(unresolved) => (
             unresolved.last_error.code().unwrap_or(0),
@@ -108,19 +106,12 @@ async fn send<S: StatusUpdate>(
     })
 }
 
-fn resource_versions(
-    result: &TransactionResult,
-    wanted: usize,
-) -> Result<Vec<u64>, ReportResponse> {
-    let version = |object: &Value| {
-        object
-            .get("metadata")?
-            .get("resourceVersion")?
-            .as_str()?
-            .parse::<u64>()
-            .ok()
-    };
-    let versions: Option<Vec<u64>> = result.results.iter().map(version).collect();
+fn resource_versions(result: WrittenObjects, wanted: usize) -> Result<Vec<u64>, ReportResponse> {
+    let versions: Option<Vec<u64>> = result
+        .into_vec()
+        .iter()
+        .map(WrittenObject::version)
+        .collect();
     // The write succeeded even if the response has no resourceVersions. The task watch then
     // delivers the new versions.
     versions

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use http::{Request, header};
 use kube::client::Body;
-use manifests::bundle::{Transaction, TransactionResult};
+use manifests::bundle::Transaction;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::ambient::new_uuid;
@@ -18,10 +19,21 @@ use crate::transaction::{TransactionAttempts, TransactionOutcome, UnresolvedTran
 pub async fn submit(
     client: &kube::Client,
     path: &str,
+    transaction: Transaction,
+    backoff: Backoff,
+    should_retry: impl Fn(&UnresolvedTransaction) -> bool + Send,
+) -> TransactionOutcome {
+    submit_as(client, path, transaction, backoff, should_retry).await
+}
+
+/// Like [`submit`], but decodes the result as `R`, such as `transaction::WrittenObjects`.
+pub async fn submit_as<R: DeserializeOwned>(
+    client: &kube::Client,
+    path: &str,
     mut transaction: Transaction,
     mut backoff: Backoff,
     should_retry: impl Fn(&UnresolvedTransaction) -> bool + Send,
-) -> TransactionOutcome {
+) -> TransactionOutcome<R> {
     transaction.request_id.get_or_insert_with(new_uuid);
     let body = match serde_json::to_vec(&transaction) {
         Ok(body) => Bytes::from(body),
@@ -50,11 +62,11 @@ pub async fn submit(
     }
 }
 
-async fn post(
+async fn post<R: DeserializeOwned>(
     client: &kube::Client,
     path: &str,
     body: Bytes,
-) -> Result<TransactionResult, ApiRequestError> {
+) -> Result<R, ApiRequestError> {
     let request = Request::post(path)
         .header(header::CONTENT_TYPE, "application/json")
         .body(Body::from(body))

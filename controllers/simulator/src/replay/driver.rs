@@ -319,8 +319,7 @@ impl<'a> ReplayDriver<'a> {
     /// nothing reads them.
     fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
         if operations.iter().all(|one| one.target.resource == "events") {
-            let bodies = operations.iter().map(|one| one.body.clone());
-            return BatchResponse::Applied(bodies.collect());
+            return BatchResponse::applied(operations.iter().map(|one| &one.body));
         }
         self.server.transact(operations)
     }

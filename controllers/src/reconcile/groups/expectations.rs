@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use client::transaction::WrittenObject;
 use manifests::lifecycle::TaskState;
-use serde_json::Value;
 
 use super::members::final_state;
 use crate::effect::WriteOutcome;
@@ -60,13 +60,12 @@ impl GroupExpectations {
 
     /// Records the resourceVersion that the group or a member has after a write. The reconciler
     /// waits for this version instead of a watch event, because a no-op write causes no event.
-    fn record_version(&mut self, result: &Value) {
-        let text = |field: &str| result["metadata"][field].as_str().unwrap_or_default();
-        let Ok(version) = text("resourceVersion").parse::<u64>() else {
+    fn record_version(&mut self, result: &WrittenObject) {
+        let Some(version) = result.version() else {
             return;
         };
-        let key = ObjectKey::new(text("namespace"), text("name"));
-        if result["kind"] == "TaskGroup" {
+        let key = ObjectKey::new(&result.metadata.namespace, &result.metadata.name);
+        if result.kind == "TaskGroup" {
             self.written_version = self.written_version.max(version);
         } else if let Some(min) = self.awaited.get_mut(&key) {
             *min = version;

@@ -154,7 +154,7 @@ impl FakeApiServer {
             }
         }
         self.undo_log.clear();
-        BatchResponse::Applied(results)
+        BatchResponse::applied(&results)
     }
 
     fn apply_operation(
