@@ -31,6 +31,7 @@ mod usage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use manifests::resources::{Ratio, Resources};
 
 pub(crate) use claim::{NextRequest, Precedence};
@@ -38,6 +39,7 @@ pub(crate) use precedence::Contender;
 pub(crate) use quota::LimitExceeded;
 
 use crate::ledger::{ChargeTarget, self_and_ancestors};
+use crate::model::InternedMap;
 use crate::model::{CachedPool, ObjectKey, ObjectName};
 use claim::DrfClaim;
 use node::PoolNode;
@@ -48,10 +50,10 @@ use usage::DecayedUsage;
 /// The allocation of each framework and pool, and the DRF order. Tracks scalar resources only.
 #[derive(Debug, Default)]
 pub struct Shares {
-    frameworks: BTreeMap<ObjectKey, FrameworkShare>,
+    frameworks: HashMap<ObjectKey, FrameworkShare>,
     /// The nodes of the pool tree, by pool name. The root's name is empty. Every ancestor name has
     /// a node, even if no such pool exists.
-    pools: BTreeMap<ObjectName, PoolNode>,
+    pools: InternedMap<ObjectName, PoolNode>,
     /// Pools whose claims must be recomputed before the order is used.
     outdated: BTreeSet<ObjectName>,
     basis: ShareBasis,
@@ -409,8 +411,8 @@ impl Shares {
         {
             self.ensure_node(&parent.into()).children += 1;
         }
-        let node = self.pools.entry(pool.clone());
-        node.or_insert_with(|| PoolNode::new(pool.clone()))
+        self.pools
+            .get_or_insert_with(pool, || PoolNode::new(pool.clone()))
     }
 
     /// Drops the entry of a deleted framework once it has no charges.

@@ -14,7 +14,6 @@ mod sum;
 mod topology_counts;
 mod what_if;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use manifests::resources::{Ratio, Resources};
@@ -28,6 +27,7 @@ pub(crate) use topology_counts::TopologyCounts;
 pub(crate) use crate::model::is_within;
 pub use crate::model::self_and_ancestors;
 
+use crate::model::InternedMap;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold, TaskShape};
 use crate::object_cache::ObjectCache;
 use affinity_index::AffinityIndex;
@@ -40,7 +40,7 @@ use sum::ClusterTotal;
 pub type ResourceSource = Option<ObjectKey>;
 
 /// The framework, pool, agent and reservation that a charge applies to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChargeTarget {
     /// The framework that is charged.
     pub framework: ObjectKey,
@@ -55,7 +55,7 @@ pub struct ChargeTarget {
 /// The accounts of all agents.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    accounts: BTreeMap<ObjectName, AgentAccount>,
+    accounts: InternedMap<ObjectName, AgentAccount>,
     total: ClusterTotal,
     free: ClusterTotal,
     reserved: UnusedReservations,
@@ -191,8 +191,9 @@ impl Ledger {
         modify: impl FnOnce(&mut AgentAccount),
     ) {
         let affinity = &self.affinity;
-        let entry = self.accounts.entry(agent.clone());
-        let account = entry.or_insert_with(|| AgentAccount::new(Arc::clone(affinity)));
+        let account = self
+            .accounts
+            .get_or_insert_with(agent, || AgentAccount::new(Arc::clone(affinity)));
         let was_open = account.is_open();
         let mut stale_bucket = None;
         if was_open {

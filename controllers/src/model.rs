@@ -4,6 +4,7 @@
 mod amount;
 mod framework;
 mod from;
+mod interned_map;
 mod key;
 mod namespace_contents;
 mod object;
@@ -23,6 +24,7 @@ pub use amount::saturating_add;
 pub(crate) use amount::sum_scalars;
 pub use framework::CachedFramework;
 pub(crate) use framework::OfferRequirements;
+pub(crate) use interned_map::InternedMap;
 pub(crate) use key::CacheKey;
 pub use key::{ObjectKey, ObjectName};
 pub use namespace_contents::NamespaceContents;

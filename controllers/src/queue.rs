@@ -23,6 +23,7 @@ mod unit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use forming::FormingGroups;
 use framework_queue::{FrameworkClass, FrameworkQueue};
 use manifests::kinds::GroupPlacement;
@@ -60,7 +61,7 @@ pub(crate) type TaskClassId = (u64, i32);
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
     frameworks: BTreeMap<ObjectKey, FrameworkQueue>,
-    entries: BTreeMap<ObjectKey, QueuedTask>,
+    entries: HashMap<ObjectKey, QueuedTask>,
     /// Frameworks with at least one class that is not blocked.
     active: BTreeSet<ObjectKey>,
     parked: BTreeSet<(u64, ObjectKey)>,
@@ -389,7 +390,7 @@ fn request_id(task: &CachedTask) -> u64 {
         | length(task.run_ms())
 }
 
-fn is_claimed(entries: &BTreeMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> bool {
+fn is_claimed(entries: &HashMap<ObjectKey, QueuedTask>, key: &ObjectKey) -> bool {
     let entry = entries.get(key);
     entry.is_some_and(|entry| matches!(entry.state, QueueEntryState::Claimed))
 }

@@ -4,9 +4,10 @@
 
 mod status_writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use manifests::explain::Explanation;
 
 use super::agent_scan::AgentScan;
@@ -58,7 +59,7 @@ struct PendingTaskState {
 /// Tracks pending tasks and writes why each is pending.
 #[derive(Debug, Default)]
 pub(crate) struct Explainer {
-    tasks: BTreeMap<ObjectKey, PendingTaskState>,
+    tasks: HashMap<ObjectKey, PendingTaskState>,
     classes: ClassExplanations,
     /// Tasks to examine, by due time.
     schedule: BTreeSet<(u64, ObjectKey)>,

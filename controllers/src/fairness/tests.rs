@@ -399,7 +399,7 @@ proptest! {
             apply(ShareOp::SetPool(pool, None), &mut plain, &mut shares);
         }
         prop_assert!(shares.frameworks.is_empty());
-        prop_assert!(shares.pools.keys().all(|name| name.is_empty()));
+        prop_assert!(shares.pools.iter().all(|(name, _)| name.is_empty()));
     }
 }
 

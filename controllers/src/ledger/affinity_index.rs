@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use foldhash::HashMap;
+
 use super::TopologyCounts;
 use super::topology_counts::{AffinityProfile, anti_affinity_terms};
 use crate::model::{CachedAgent, CachedTask, ObjectName, TaskShape};
@@ -34,7 +36,7 @@ pub(crate) struct AffinityIndex(Mutex<AffinityIndexState>);
 #[derive(Debug, Default)]
 struct AffinityIndexState {
     /// The profile and agent of each indexed task, by task uid.
-    tasks: BTreeMap<String, (ProfileKey, ObjectName)>,
+    tasks: HashMap<String, (ProfileKey, ObjectName)>,
     profiles: BTreeMap<ProfileKey, ProfileEntry>,
     /// Cached topology counts, by shape id.
     counts_by_shape: BTreeMap<u64, CachedCounts>,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::resources::{GPUS, Ratio, Resources};
 
 use super::AgentAccount;
+use crate::model::InternedMap;
 use crate::model::ObjectName;
 
 /// An agent's utilisation of its most used resource.
@@ -225,7 +226,7 @@ impl LoadIndex {
     pub(super) fn recompute_ceiling(
         &mut self,
         percent: usize,
-        accounts: &BTreeMap<ObjectName, AgentAccount>,
+        accounts: &InternedMap<ObjectName, AgentAccount>,
     ) {
         let Some(level) = self.buckets.get_mut(&percent) else {
             return;

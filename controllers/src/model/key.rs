@@ -2,6 +2,7 @@
 //! deterministic.
 
 use std::fmt::{self, Debug};
+use std::hash::Hash;
 use std::sync::Arc;
 
 /// A reference-counted name.
@@ -61,7 +62,7 @@ impl fmt::Display for ObjectKey {
 }
 
 /// The key type of a kind: `ObjectKey` if it is namespaced, otherwise `ObjectName`.
-pub trait CacheKey: Ord + Clone + Debug {
+pub trait CacheKey: Ord + Hash + Clone + Debug {
     /// Extracts this key type from a full key.
     fn of(key: &ObjectKey) -> &Self;
 

@@ -1,7 +1,10 @@
 //! Secondary indexes: tasks by agent, by group and by claim, and nested reservations by parent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::hash::Hash;
 use std::sync::Arc;
+
+use foldhash::HashMap;
 
 use super::{CacheChange, ObjectCache, ObjectDelta};
 use crate::model::{CachedGroup, CachedReservation, CachedTask, ObjectKey, ObjectName};
@@ -10,10 +13,10 @@ use crate::model::{CachedGroup, CachedReservation, CachedTask, ObjectKey, Object
 /// holds the topology version.
 #[derive(Debug, Default)]
 pub(super) struct CacheIndex {
-    active: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
-    members: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
-    pub(super) claim_users: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
-    nested: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    active: HashMap<ObjectName, BTreeSet<ObjectKey>>,
+    members: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    pub(super) claim_users: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    nested: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The tasks that are being killed, deleted or evicted, and are still charged.
     stopping: BTreeSet<ObjectKey>,
     topology: u64,
@@ -149,7 +152,11 @@ impl CacheIndex {
     }
 }
 
-fn unlink<K: Ord>(index: &mut BTreeMap<K, BTreeSet<ObjectKey>>, at: Option<&K>, key: &ObjectKey) {
+fn unlink<K: Eq + Hash>(
+    index: &mut HashMap<K, BTreeSet<ObjectKey>>,
+    at: Option<&K>,
+    key: &ObjectKey,
+) {
     let Some(at) = at else { return };
     let Some(keys) = index.get_mut(at) else {
         return;

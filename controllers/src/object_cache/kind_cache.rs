@@ -1,15 +1,14 @@
 //! `KindCache`: the cached objects of one kind, maintained by list and watch.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::lazy_index::{LazyIndex, label_term, label_terms, owner_terms};
-use crate::model::{Cacheable, HasLabels, HasMeta, ShapeInterner};
+use crate::model::{Cacheable, HasLabels, HasMeta, InternedMap, ShapeInterner};
 
 /// One event of a list-and-watch stream. The stream restarts with a new list if the watch is lost.
 #[derive(Clone, Debug)]
@@ -70,7 +69,7 @@ impl<T> ObjectDelta<T> {
 /// The cached objects of one kind.
 #[derive(Debug)]
 pub struct KindCache<T: HasMeta> {
-    entries: BTreeMap<T::Key, (u64, Arc<T>)>,
+    entries: InternedMap<T::Key, (u64, Arc<T>)>,
     /// Incremented for each list. Entries from an older generation are removed when the list
     /// completes.
     generation: u64,
@@ -83,7 +82,7 @@ pub struct KindCache<T: HasMeta> {
 impl<T: HasMeta> Default for KindCache<T> {
     fn default() -> Self {
         Self {
-            entries: BTreeMap::new(),
+            entries: InternedMap::default(),
             generation: 0,
             list_version: None,
             by_owner: LazyIndex::new(),
@@ -107,7 +106,7 @@ impl<T: HasMeta> KindCache<T> {
     }
 
     /// Returns the object with this key.
-    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&Arc<T>>
+    pub fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&Arc<T>>
     where
         T::Key: Borrow<Q>,
     {
@@ -121,8 +120,9 @@ impl<T: HasMeta> KindCache<T> {
 
     /// Iterates in key order, starting at `first`.
     pub fn iter_from(&self, first: &T::Key) -> impl Iterator<Item = &Arc<T>> {
-        let entries = self.entries.range(first.clone()..);
-        entries.map(|(_, (_, value))| value)
+        self.entries
+            .values_from(first.clone())
+            .map(|(_, value)| value)
     }
 
     /// Iterates in key order over the objects that the object with this uid owns. The first call
@@ -168,29 +168,25 @@ impl<T: HasMeta> KindCache<T> {
     /// Inserts or updates an object. Returns `None` if a newer version is already cached.
     pub fn upsert(&mut self, value: T) -> Option<ObjectDelta<T>> {
         let generation = self.generation;
-        let delta = match self.entries.entry(value.key().clone()) {
-            Entry::Occupied(mut known) => {
-                let (seen, old) = known.get_mut();
+        let new = Arc::new(value);
+        let old = match self.entries.get_mut(new.key()) {
+            Some((seen, old)) => {
                 *seen = generation;
-                if old.meta().version > value.meta().version {
+                if old.meta().version > new.meta().version {
                     return None;
                 }
-                let new = Arc::new(value);
-                let old = std::mem::replace(old, Arc::clone(&new));
-                ObjectDelta {
-                    old: Some(old),
-                    new: Some(new),
-                }
+                Some(std::mem::replace(old, Arc::clone(&new)))
             }
-            Entry::Vacant(place) => {
-                let (_, new) = place.insert((generation, Arc::new(value)));
-                ObjectDelta {
-                    old: None,
-                    new: Some(Arc::clone(new)),
-                }
+            None => {
+                self.entries
+                    .insert(new.key(), (generation, Arc::clone(&new)));
+                None
             }
         };
-        Some(self.update_indexes(delta))
+        Some(self.update_indexes(ObjectDelta {
+            old,
+            new: Some(new),
+        }))
     }
 
     fn update_indexes(&mut self, delta: ObjectDelta<T>) -> ObjectDelta<T> {

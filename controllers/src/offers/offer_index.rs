@@ -13,12 +13,13 @@ use manifests::resources::Resources;
 
 use super::entry::{OfferState, TrackedOffer};
 use crate::ledger::ChargeTarget;
+use crate::model::InternedMap;
 use crate::model::{ObjectKey, ObjectName, saturating_add};
 
 /// All unsettled offers, indexed by agent, framework and launched task.
 #[derive(Debug, Default)]
 pub struct OfferIndex {
-    entries: BTreeMap<ObjectKey, TrackedOffer>,
+    entries: InternedMap<ObjectKey, TrackedOffer>,
     launched: BTreeMap<String, ObjectKey>,
     early_tasks: BTreeMap<String, ObjectKey>,
     agents: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
@@ -73,7 +74,7 @@ impl OfferIndex {
         let same_framework = self.frameworks.entry(entry.target.framework.clone());
         same_framework.or_default().insert(entry.key.clone());
         self.expiries.insert((entry.expires_ms, entry.key.clone()));
-        self.entries.insert(entry.key.clone(), entry);
+        self.entries.insert(&entry.key.clone(), entry);
     }
 
     /// Sets an offer's expiry time.

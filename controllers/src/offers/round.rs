@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use manifests::kinds::Scheduler;
 
 use super::Allocator;
@@ -35,14 +36,14 @@ pub(super) struct AllocationRound<'a> {
     /// Number of tasks that may still be placed.
     budget: usize,
     /// The draft offers: one for each framework, pool, agent and source.
-    pub(super) drafts: BTreeMap<ChargeTarget, ObjectKey>,
+    pub(super) drafts: HashMap<ChargeTarget, ObjectKey>,
     /// All offers of the round, in creation order.
     pub(super) created_offers: Vec<ObjectKey>,
     /// The writes that bind the tasks of built-in frameworks to agents.
     pub(super) writes: Vec<QueuedWrite>,
     /// For each (external framework, pool) pair, the agent whose resources were last added to an
     /// offer. Earlier agents can be skipped, because free capacity only shrinks within a round.
-    pub(super) last_granted: BTreeMap<(ObjectKey, ObjectName), ObjectName>,
+    pub(super) last_granted: HashMap<(ObjectKey, ObjectName), ObjectName>,
     /// Whether any external framework takes part in the round.
     pub(super) has_externals: bool,
     /// Cache of `Ledger::freed_since` by stamp. `None` if the journal overflowed.
@@ -111,10 +112,10 @@ impl Allocator {
             allocator: self,
             now_ms,
             budget,
-            drafts: BTreeMap::new(),
+            drafts: HashMap::default(),
             created_offers: Vec::new(),
             writes: Vec::new(),
-            last_granted: BTreeMap::new(),
+            last_granted: HashMap::default(),
             has_externals: false,
             freed_by_stamp: BTreeMap::new(),
         };

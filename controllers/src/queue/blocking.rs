@@ -1,7 +1,7 @@
 //! Blocks and unblocks task classes, and finds each framework's next scheduling unit among the
 //! classes that are not blocked.
 
-use std::collections::BTreeMap;
+use foldhash::HashMap;
 
 use super::{QueuedTask, SchedulingQueue, SchedulingUnit, TaskClass, is_claimed};
 use crate::model::{CachedTask, ObjectKey};
@@ -90,7 +90,7 @@ impl SchedulingQueue {
 /// member's binding is still pending.
 fn awaits_member_binding(
     cache: &ObjectCache,
-    entries: &BTreeMap<ObjectKey, QueuedTask>,
+    entries: &HashMap<ObjectKey, QueuedTask>,
     unit: &SchedulingUnit,
 ) -> bool {
     let TaskClass::Pinned(group, _) = &unit.class else {
