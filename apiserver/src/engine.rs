@@ -335,8 +335,7 @@ impl ApiEngine {
         let input = parse_body(&call.body, TRANSACTION_BYTES_MAX)?;
         let has_id = input.value["requestId"].is_string();
         let named = has_id.then(|| ids::transaction_seed(&call.user.name, &input.value));
-        let bundle: manifests::bundle::Transaction =
-            body::deserialize(input.value, "a transaction")?;
+        let bundle = transaction::decode(input.value)?;
         let registry = self.registry();
         let validation = call.params.field_validation;
         let parsed = transaction::plan(

@@ -91,7 +91,8 @@ pub enum TransactionVerb {
     Create,
     /// PUT; `metadata.resourceVersion` in the body is a precondition.
     Update,
-    /// Merge patch (RFC 7396); `metadata.resourceVersion` in the body is a precondition.
+    /// Merge patch (RFC 7396); `metadata.resourceVersion` in the body is a precondition. A body that
+    /// is a list is a JSON patch (RFC 6902).
     Patch,
     /// Creates the object, or merges the body into the existing one. Used by `stoa apply --atomic`.
     Apply,

@@ -50,6 +50,21 @@ pub(crate) enum TransactionPart {
     Operation(usize),
 }
 
+/// Decodes a transaction. The bodies are moved, because serde would rebuild each of them twice.
+///
+/// # Errors
+/// 400 with the invalid field.
+pub(crate) fn decode(mut value: Value) -> Result<Transaction, StatusError> {
+    let operations = value.get_mut("operations").and_then(Value::as_array_mut);
+    let take_body = |operation: &mut Value| operation.get_mut("body").map(Value::take);
+    let bodies: Vec<_> = operations.into_iter().flatten().map(take_body).collect();
+    let mut transaction: Transaction = objects::body::deserialize(value, "a transaction")?;
+    for (operation, body) in transaction.operations.iter_mut().zip(bodies) {
+        operation.body = body.unwrap_or_default();
+    }
+    Ok(transaction)
+}
+
 /// Finds the resources of a transaction and checks the permission for each operation.
 ///
 /// # Errors
@@ -248,6 +263,7 @@ fn action(verb: TransactionVerb, body: &Value) -> Result<WriteAction, StatusErro
     Ok(match verb {
         TransactionVerb::Create => WriteAction::Create,
         TransactionVerb::Update => WriteAction::Update,
+        TransactionVerb::Patch if body.is_array() => WriteAction::Patch(BodyMediaType::JsonPatch),
         TransactionVerb::Patch => WriteAction::Patch(BodyMediaType::MergePatch),
         TransactionVerb::Apply => WriteAction::Apply,
         TransactionVerb::Delete => WriteAction::Delete(Options::parse(body, &Params::default())?),

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) use self::writes::kill;
 use self::writes::{SessionWrite, run_writes};
 use super::agent_watch::AgentWatch;
-use super::subresources::SubresourceClient;
+use super::subresources::{Dequeue, SubresourceClient};
 use super::{now_ms, subscribe};
 use crate::auth::MesosCaller;
 use crate::scheduler::legacy_pools::LegacyPools;
@@ -134,12 +134,12 @@ impl FrameworkStream {
             }
             SessionEffect::Close => return self.close(),
             SessionEffect::Acknowledge { task, uuid } => return self.acknowledge(task, uuid),
-            SessionEffect::Delivered { task, message_id } => SessionWrite::Dequeue {
+            SessionEffect::Delivered { task, message_id } => SessionWrite::Dequeue(Dequeue {
                 task,
                 list: "outbox",
                 field: "id",
                 value: message_id,
-            },
+            }),
             SessionEffect::Kill(task) => SessionWrite::Kill(task),
             SessionEffect::MarkConnected(version) => SessionWrite::MarkConnected {
                 framework: self.framework.clone(),
@@ -151,12 +151,12 @@ impl FrameworkStream {
 
     /// Records that the framework has acknowledged this status update.
     pub(crate) fn acknowledge(&self, task: String, uuid: String) {
-        self.queue_write(SessionWrite::Dequeue {
+        self.queue_write(SessionWrite::Dequeue(Dequeue {
             task,
             list: "updates",
             field: "uuid",
             value: uuid,
-        });
+        }));
     }
 
     fn queue_write(&self, write: SessionWrite) {

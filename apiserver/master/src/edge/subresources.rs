@@ -1,26 +1,48 @@
 //! Requests to subresources of Stoa's API that `kube` has no method for.
 
+use client::{Backoff, TransactionOutcome};
 use http::Request;
 use kube::{Client, Error};
-use manifests::kinds::{Offer, Refusal};
+use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use manifests::kinds::{API_VERSION, Offer, Refusal};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 const JSON: &str = "application/json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
+/// The removal of the first item of `list` in a task's status, provided that the item's `field`
+/// still equals `value`.
+#[derive(Debug)]
+pub(crate) struct Dequeue {
+    pub(crate) task: String,
+    pub(crate) list: &'static str,
+    pub(crate) field: &'static str,
+    pub(crate) value: String,
+}
+
+impl Dequeue {
+    fn patch(&self) -> Value {
+        let first = format!("/status/{}/0", self.list);
+        json!([
+            {"op": "test", "path": format!("{first}/{}", self.field), "value": self.value},
+            {"op": "remove", "path": first},
+        ])
+    }
+}
+
 /// A client for offer and task subresources in one namespace.
 #[derive(Clone)]
 pub struct SubresourceClient {
     client: Client,
-    path: String,
+    namespace: String,
 }
 
 impl std::fmt::Debug for SubresourceClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SubresourceClient")
-            .field("path", &self.path)
+            .field("namespace", &self.namespace)
             .finish_non_exhaustive()
     }
 }
@@ -29,11 +51,10 @@ impl SubresourceClient {
     /// Creates a client for a namespace.
     #[must_use]
     pub fn new(client: Client, namespace: &str) -> Self {
-        let path = format!(
-            "/apis/{}/namespaces/{namespace}",
-            manifests::kinds::API_VERSION
-        );
-        Self { client, path }
+        Self {
+            client,
+            namespace: namespace.to_owned(),
+        }
     }
 
     /// Declines an offer.
@@ -45,27 +66,36 @@ impl SubresourceClient {
             .await
     }
 
-    /// Removes the first item of `list` in a task's status, provided that the item's `field` still
-    /// equals `value`.
+    /// Applies one removal.
     ///
     /// # Errors
     /// 404 if the task no longer exists, 422 if the first item is a different one.
-    pub(crate) async fn dequeue(
-        &self,
-        task: &str,
-        list: &str,
-        field: &str,
-        value: &str,
-    ) -> Result<(), Error> {
-        let first = format!("/status/{list}/0");
-        let patch = json!([
-            {"op": "test", "path": format!("{first}/{field}"), "value": value},
-            {"op": "remove", "path": first},
-        ]);
-        let path = format!("tasks/{task}/status");
-        self.send::<Value>("PATCH", &path, JSON_PATCH, &patch)
-            .await
-            .map(drop)
+    pub(crate) async fn dequeue(&self, removal: &Dequeue) -> Result<(), Error> {
+        let path = format!("tasks/{}/status", removal.task);
+        let sent = self
+            .send::<IgnoredAny>("PATCH", &path, JSON_PATCH, &removal.patch())
+            .await;
+        sent.map(drop)
+    }
+
+    /// Applies removals in one transaction. Returns false if it is not known to have succeeded.
+    pub(crate) async fn dequeue_all(&self, removals: &[Dequeue]) -> bool {
+        let operation = |removal: &Dequeue| TransactionOperation {
+            target: TransactionTarget {
+                api_version: API_VERSION.to_owned(),
+                resource: "tasks".to_owned(),
+                namespace: Some(self.namespace.clone()),
+                name: removal.task.clone(),
+            },
+            subresource: Some("status".to_owned()),
+            verb: TransactionVerb::Patch,
+            body: removal.patch(),
+        };
+        let transaction = Transaction::new(Vec::new(), removals.iter().map(operation).collect());
+        let (path, backoff) = (client::transaction::PATH, Backoff::constant(0));
+        let outcome =
+            client::submit_as::<IgnoredAny>(&self.client, path, transaction, backoff, |_| false);
+        matches!(outcome.await, TransactionOutcome::Applied(_))
     }
 
     async fn send<T: DeserializeOwned>(
@@ -78,7 +108,10 @@ impl SubresourceClient {
         let body = serde_json::to_vec(body).map_err(Error::SerdeError)?;
         let request = Request::builder()
             .method(method)
-            .uri(format!("{}/{path}", self.path))
+            .uri(format!(
+                "/apis/{API_VERSION}/namespaces/{}/{path}",
+                self.namespace
+            ))
             .header("Content-Type", media)
             .body(body)
             .map_err(Error::HttpError)?;

@@ -44,8 +44,7 @@ impl AuditRecord {
         if policy.ignores(user.as_ref()) {
             return;
         }
-        let parsed =
-            body::parse(body).and_then(|input| body::deserialize(input.value, "a transaction"));
+        let parsed = body::parse(body).and_then(|input| transaction::decode(input.value));
         let fits = |one: &Transaction| one.operations.len().max(one.guards.len()) <= OPERATIONS_MAX;
         let Some(parsed) = parsed.ok().filter(fits) else {
             return;

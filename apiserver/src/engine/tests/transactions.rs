@@ -51,6 +51,23 @@ async fn all_or_nothing() {
 }
 
 #[tokio::test]
+async fn a_patch_that_is_a_list_is_a_json_patch() {
+    let fixture = EngineFixture::start().await;
+    fixture
+        .create("configmaps", config_map("c", "1"))
+        .await
+        .unwrap();
+    let patch = json!([
+        {"op": "test", "path": "/data/v", "value": "1"},
+        {"op": "replace", "path": "/data/v", "value": "2"},
+    ]);
+    let body = json!({"operations": [operation("patch", "configmaps", "c", patch)]});
+    let result = fixture.transaction(body.clone()).await.unwrap();
+    assert_eq!(result["results"][0]["data"], json!({"v": "2"}));
+    assert_eq!(fixture.transaction(body).await.unwrap_err().code(), 422);
+}
+
+#[tokio::test]
 async fn later_operations_see_earlier_ones() {
     let fixture = EngineFixture::start().await;
     let result = fixture

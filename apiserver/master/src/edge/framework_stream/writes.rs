@@ -1,27 +1,24 @@
 //! The API writes that a framework's session requests.
 
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::edge::subresources::{SubresourceClient, status_code};
+use crate::edge::subresources::{Dequeue, SubresourceClient, status_code};
 
 /// Maximum concurrent writes per framework.
 const WRITE_CONCURRENCY: usize = 32;
 
+/// Maximum removals per transaction. A larger one would more often conflict with an agent's report.
+const BATCH_MAX: usize = 128;
+
 /// An API write that a session requests.
 #[derive(Debug)]
 pub(in crate::edge) enum SessionWrite {
-    Dequeue {
-        task: String,
-        list: &'static str,
-        field: &'static str,
-        value: String,
-    },
+    Dequeue(Dequeue),
     Kill(String),
     /// Marks the framework as connected, if its resourceVersion is unchanged.
     MarkConnected {
@@ -37,49 +34,70 @@ pub(super) async fn run_writes(
     frameworks: Api<Framework>,
     mut writes: mpsc::Receiver<SessionWrite>,
 ) {
-    let mut running = FuturesUnordered::new();
-    loop {
-        tokio::select! {
-            write = writes.recv(), if running.len() < WRITE_CONCURRENCY => match write {
-                Some(write) => running.push(execute_write(&subresources, &tasks, &frameworks, write)),
-                None => break,
-            },
-            Some(()) = running.next() => {}
-        }
-    }
-    while running.next().await.is_some() {}
+    let (sender, removals) = mpsc::channel(BATCH_MAX);
+    let execute_all = async move {
+        let execute = |write| execute_write(&sender, &tasks, &frameworks, write);
+        let writes = futures::stream::poll_fn(|cx| writes.poll_recv(cx));
+        writes.for_each_concurrent(WRITE_CONCURRENCY, execute).await;
+    };
+    tokio::join!(execute_all, dequeue_in_batches(&subresources, removals));
 }
 
 async fn execute_write(
-    subresources: &SubresourceClient,
+    removals: &mpsc::Sender<Dequeue>,
     tasks: &Api<Task>,
     frameworks: &Api<Framework>,
     write: SessionWrite,
 ) {
-    let done = match &write {
-        SessionWrite::Dequeue {
-            task,
-            list,
-            field,
-            value,
-        } => subresources.dequeue(task, list, field, value).await,
-        SessionWrite::Kill(task) => kill(tasks, task, &json!({"spec": {"killed": true}})).await,
+    match write {
+        // The receiver outlives the sender.
+        SessionWrite::Dequeue(removal) => _ = removals.send(removal).await,
+        SessionWrite::Kill(task) => {
+            let done = kill(tasks, &task, &json!({"spec": {"killed": true}})).await;
+            log_failure(&task, done);
+        }
         SessionWrite::MarkConnected { framework, version } => {
             let patch = Patch::Merge(json!({
-                "metadata": {"resourceVersion": version}, "status": {"connection": {"connected": true}},
+                "metadata": {"resourceVersion": version},
+                "status": {"connection": {"connected": true}},
             }));
             let params = PatchParams::default();
-            let written = frameworks.patch_status(framework, &params, &patch);
-            written.await.map(drop)
+            let written = frameworks.patch_status(&framework, &params, &patch);
+            log_failure(&framework, written.await.map(drop));
         }
-    };
+    }
+}
+
+/// Applies the removals that arrive during one transaction in the next one.
+async fn dequeue_in_batches(
+    subresources: &SubresourceClient,
+    mut removals: mpsc::Receiver<Dequeue>,
+) {
+    while let Some(first) = removals.recv().await {
+        let waiting = std::iter::from_fn(|| removals.try_recv().ok());
+        let batch: Vec<Dequeue> = std::iter::once(first)
+            .chain(waiting)
+            .take(BATCH_MAX)
+            .collect();
+        if batch.len() > 1 && subresources.dequeue_all(&batch).await {
+            continue;
+        }
+        // One repeated acknowledgement or deleted task fails a transaction, so send each on its own.
+        let dequeue = |removal: Dequeue| async move {
+            log_failure(&removal.task, subresources.dequeue(&removal).await);
+        };
+        futures::stream::iter(batch)
+            .for_each_concurrent(WRITE_CONCURRENCY, dequeue)
+            .await;
+    }
+}
+
+fn log_failure(name: &str, done: kube::Result<()>) {
     match done {
         Ok(()) => {}
         // The object is gone, or the update was already acknowledged.
         Err(error) if matches!(status_code(&error), 404 | 422) => {}
-        Err(error) => {
-            tracing::debug!(%error, ?write, "a task write failed; it will be retried")
-        }
+        Err(error) => tracing::debug!(%error, name, "a session's write failed; it will be retried"),
     }
 }
 
@@ -95,3 +113,6 @@ pub(in crate::edge) async fn kill(
         .await
         .map(drop)
 }
+
+#[cfg(test)]
+mod tests;
