@@ -77,12 +77,10 @@ impl LaunchStage {
         // The command dies with the supervisor, so that nothing runs unsupervised.
         self.parent.die_with_parent()?;
         self.connect_stdio()?;
-        // Re-enable transparent huge pages. The agent disabled them for itself, and the command
-        // would inherit that setting. The call fails harmlessly on kernels without this feature.
-        disable_transparent_huge_pages(false).ok();
         cgroup::container::create(&self.plan)
             .map_err(|e| io::Error::new(e.kind(), format!("cannot create its cgroups: {e}")))?;
         if !self.plan.own_pids && !self.plan.has_image() {
+            restore_huge_pages();
             return self.apply_steps_in_place().map(|()| None);
         }
         let users = self.users.as_deref();
@@ -176,6 +174,7 @@ pub(super) fn apply_process_steps(
     plan: &ProcessPlan,
     users: Option<&UserNamespace>,
 ) -> io::Result<()> {
+    restore_huge_pages();
     let entered = enter_working_dir(plan);
     apply_steps(plan, users, IsolationStep::is_per_process)?;
     entered.or_else(|_closed_to_root| enter_working_dir(plan))
@@ -219,6 +218,14 @@ pub(super) fn apply_steps(
 ) -> io::Result<()> {
     let mut matching = plan.steps.iter().filter(|step| filter(step));
     matching.try_for_each(|step| steps::apply(step, users))
+}
+
+/// Re-enables transparent huge pages. The agent disabled them for itself, and the command would
+/// inherit that. It is done late, so that this process zeroes none for its own allocations, but
+/// before a seccomp filter can forbid it.
+fn restore_huge_pages() {
+    // The call fails harmlessly on kernels without this feature.
+    disable_transparent_huge_pages(false).ok();
 }
 
 fn apply_all(all: &[IsolationStep]) -> io::Result<()> {
