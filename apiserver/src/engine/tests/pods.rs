@@ -312,3 +312,28 @@ async fn replicas_and_pods_without_requests_are_spread_by_default() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_binding_has_preconditions_labels_and_annotations() {
+    let fixture = EngineFixture::start().await;
+    let created = fixture.create("pods", pod("p")).await.unwrap();
+    let bind = async |metadata: Value| {
+        let body = json!({"apiVersion": "v1", "kind": "Binding", "metadata": metadata, "target": {"name": "a1"}});
+        let reply = fixture.object("pods", |call| {
+            call.name = Some("p".into());
+            call.subresource = Some("binding".into());
+            call.body = json_body(&body);
+        });
+        reply.await.map(drop).map_err(|failure| failure.code())
+    };
+    assert_eq!(bind(json!({"resourceVersion": "1"})).await, Err(409));
+    assert_eq!(bind(json!({"labels": {"not a key": "b"}})).await, Err(422));
+    let version = &created["metadata"]["resourceVersion"];
+    let metadata =
+        json!({"resourceVersion": version, "labels": {"a": "b"}, "annotations": {"c": "d"}});
+    assert_eq!(bind(metadata).await, Ok(()));
+    let bound = fixture.get("pods", "p").await.unwrap();
+    assert_eq!(bound["spec"]["nodeName"], "a1");
+    assert_eq!(bound["metadata"]["labels"]["a"], "b");
+    assert_eq!(bound["metadata"]["annotations"]["c"], "d");
+}

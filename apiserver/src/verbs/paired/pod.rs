@@ -13,6 +13,7 @@ use manifests::names;
 use mesos::names::DEFAULT_POOL;
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
+use serde_json::Value;
 
 use super::{RemovedObjects, new_metadata, put, remove};
 use crate::special::pod::{admission, is_pod_task, read_task, task_key, updated_task_spec};
@@ -21,7 +22,7 @@ use crate::staged_txn::StagedTxn;
 use crate::strategy;
 use crate::strategy::pod::status;
 use crate::strategy::pod::task::{self, PodAnnotations};
-use crate::verbs::{PlannedResult, eviction, versions};
+use crate::verbs::{PlannedResult, eviction, validation, versions};
 use crate::write::{ObjectWrite, WriteContext};
 
 /// Brings the Pod and the Task with this name into step, after a plan has written either.
@@ -251,7 +252,8 @@ fn ensure_framework(
 /// has capacity.
 ///
 /// # Errors
-/// 400 for an invalid target, 404, 409 if the Pod has a node or cannot have one yet.
+/// 400 for an invalid target, 404, 409 if the Pod has changed, has a node or cannot have one yet, 422
+/// for labels or annotations that the Pod cannot have.
 pub(crate) fn bind(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
@@ -268,7 +270,12 @@ pub(crate) fn bind(
         .name
         .filter(|name| is_node && names::dns_subdomain(name).is_none());
     let target = target.ok_or_else(|| StatusError::bad_request("target must name a Node"))?;
-    let mut pod: Pod = strategy::decode(&*versions::existing(staged, write, context)?)?;
+    let stored = versions::existing(staged, write, context)?;
+    let mut pod: Pod = strategy::decode(&with_binding_metadata(write, &stored)?)?;
+    let expected = binding
+        .metadata
+        .resource_version
+        .filter(|it| !it.is_empty());
     let spec = pod.spec.get_or_insert_default();
     let problem = match &spec.node_name {
         _ if binding
@@ -277,6 +284,9 @@ pub(crate) fn bind(
             .is_some_and(|uid| Some(uid) != pod.metadata.uid) =>
         {
             "it has another uid".to_owned()
+        }
+        _ if expected.is_some() && expected != pod.metadata.resource_version => {
+            "it has another resourceVersion".to_owned()
         }
         Some(node) => format!("pod {} is already assigned to node {node:?}", write.name),
         None if pod.metadata.deletion_timestamp.is_some() => "it is being deleted".to_owned(),
@@ -292,4 +302,20 @@ pub(crate) fn bind(
         &write.name,
         &problem,
     ))
+}
+
+/// Returns the Pod with the labels and annotations of a Binding added, as in Kubernetes.
+fn with_binding_metadata(write: &ObjectWrite, stored: &Value) -> Result<Value, StatusError> {
+    let mut pod = stored.clone();
+    for field in ["labels", "annotations"] {
+        let given = write.input.value["metadata"][field].as_object();
+        for (name, value) in given.into_iter().flatten() {
+            pod["metadata"][field][name] = value.clone();
+        }
+    }
+    if let Some(strategy) = strategy::find(&write.resource).filter(|_| pod != *stored) {
+        strategy.on_update(&mut pod, stored, "")?;
+        validation::check(&write.resource, &pod, Some(stored))?;
+    }
+    Ok(pod)
 }
