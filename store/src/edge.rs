@@ -10,6 +10,7 @@ pub(crate) mod engine;
 pub(crate) mod service;
 pub(crate) mod start;
 
+pub(crate) mod confirmations;
 pub(crate) mod idle_poll;
 pub(crate) mod membership;
 pub(crate) mod propose;

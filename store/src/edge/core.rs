@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::edge::alarm::DivergenceAlarm;
 use crate::edge::checkpoint::Checkpointer;
+use crate::edge::confirmations::LeaderConfirmations;
 use crate::edge::fast_path::QuorumFastPath;
 use crate::edge::follower_commit::LatestLeaderNotice;
 use crate::edge::handle::LeaderHandler;
@@ -57,6 +58,7 @@ pub(crate) struct ReplicaCore {
     pub(crate) alarm: DivergenceAlarm,
     pub(crate) metrics: Metrics,
     pub(crate) fast_path: QuorumFastPath,
+    pub(crate) confirmations: LeaderConfirmations,
     pub(crate) log_pins: LogPins,
     pub(crate) idle_poll: IdlePoll,
     pub(crate) leader_notice: LatestLeaderNotice,

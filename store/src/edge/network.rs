@@ -16,6 +16,7 @@ use openraft::{OptionalSend, RaftNetworkV2};
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use crate::edge::confirmations::LeaderConfirmations;
 use crate::edge::fast_path::QuorumFastPath;
 use crate::edge::holds::LogPins;
 use crate::edge::link::{LinkError, PeerLink, flatten_response};
@@ -50,6 +51,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) faults: Faults,
     pub(crate) metrics: Metrics,
     pub(crate) fast_path: QuorumFastPath,
+    pub(crate) confirmations: LeaderConfirmations,
     pub(crate) log_pins: LogPins,
 }
 
@@ -65,6 +67,7 @@ impl PeerNetwork {
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
             fast_path: self.fast_path.clone(),
+            confirmations: self.confirmations.clone(),
             log_pins: self.log_pins.clone(),
         }
     }
@@ -96,6 +99,7 @@ pub(crate) struct RaftPeerClient {
     faults: Faults,
     metrics: Metrics,
     fast_path: QuorumFastPath,
+    confirmations: LeaderConfirmations,
     log_pins: LogPins,
 }
 
@@ -156,7 +160,7 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let (link, peer, metrics) = (&self.link, self.target, &self.metrics);
-        let fast_path = &self.fast_path;
+        let (fast_path, confirmations) = (&self.fast_path, &self.confirmations);
         // `then` queues one request at a time, in order. `buffered` awaits the responses, in order.
         let responses = outbox::coalesce(input, peer, fast_path)
             .then(move |rpc| async move {
@@ -164,10 +168,10 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
                 if let Some(rest) = throttle_delay(&rpc) {
                     tokio::time::sleep(rest).await;
                 }
-                let sent = Instant::now();
+                let sent = (rpc.vote.leader_id.term, Instant::now());
                 (prev, last, sent, link.send(PeerRequest::Append(rpc)).await)
             })
-            .map(move |(prev, last, at, sent)| async move {
+            .map(move |(prev, last, (term, at), sent)| async move {
                 let reply = match sent {
                     Ok(pending) => match tokio::time::timeout(APPEND_TIMEOUT, pending).await {
                         Ok(reply) => flatten_response(reply),
@@ -178,6 +182,9 @@ impl RaftNetworkV2<Types> for RaftPeerClient {
                 let response = append_response(reply)
                     .inspect_err(|_error| fast_path.record_no_response(peer))?;
                 metrics.replicated(peer, at.elapsed());
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                    confirmations.record(peer, term, at);
+                }
                 if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
                     fast_path.record_stored(peer, last.index);
                 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ReadPolicy;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -23,6 +24,8 @@ use crate::member::RaftLeadership;
 use crate::raft::{LogId, Vote};
 use crate::wire::{LeaderRefusal, PeerRequest, PeerResponse, ReadIndexRequest};
 
+/// A round that old responses have ended has also sent heartbeats, so the next one usually succeeds.
+const CONFIRMATION_ROUNDS_MAX: usize = 8;
 const ROUND_READERS: usize = 1024;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const QUEUE_CAPACITY: usize = 4096;
@@ -100,13 +103,33 @@ impl ReplicaCore {
         if let Some(injected) = self.injected_read_index().await {
             return injected;
         }
+        let started = Instant::now();
+        for _ in 0..CONFIRMATION_ROUNDS_MAX {
+            let (term, index) = self.read_position().await?;
+            if self.is_confirmed_since(term, started) {
+                return Ok(self.fast_path.read_index(term, index));
+            }
+        }
+        Err(LeaderRefusal::NotLeader)
+    }
+
+    fn is_confirmed_since(&self, term: u64, since: Instant) -> bool {
+        let metrics = self.raft.server_metrics();
+        let members = Arc::clone(&metrics.borrow_watched().membership_config);
+        let configs = members.membership().get_joint_config();
+        self.confirmations
+            .has_quorum((self.id, term), since, configs)
+    }
+
+    /// Returns the term and commit index after one of openraft's rounds, which may have confirmed
+    /// the leader with old responses (`confirmations.rs`).
+    async fn read_position(&self) -> Result<(u64, u64), LeaderRefusal> {
         let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
         match confirmed {
             Ok(linearizer) => {
                 // This is at least the first entry of this leader's term.
                 let at = linearizer.read_log_id();
-                let term = at.committed_leader_id().term;
-                Ok(self.fast_path.read_index(term, at.index()))
+                Ok((at.committed_leader_id().term, at.index()))
             }
             Err(RaftError::APIError(
                 LinearizableReadError::ForwardToLeader(_)

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::edge::alarm::{self, DivergenceAlarm};
 use crate::edge::checkpoint::Checkpointer;
+use crate::edge::confirmations::LeaderConfirmations;
 use crate::edge::consensus::{config, ensure_initialized, raft_error};
 use crate::edge::core::{ReplicaCore, StopCause};
 use crate::edge::engine::StoreRuntime;
@@ -139,6 +140,7 @@ async fn run(options: Options) -> Result<RunningReplica, StartError> {
         faults: options.faults,
         metrics,
         fast_path: QuorumFastPath::default(),
+        confirmations: LeaderConfirmations::default(),
         log_pins: LogPins::default(),
         idle_poll,
     };
@@ -242,6 +244,7 @@ struct StartingReplica {
     faults: Faults,
     metrics: Metrics,
     fast_path: QuorumFastPath,
+    confirmations: LeaderConfirmations,
     log_pins: LogPins,
     idle_poll: IdlePoll,
 }
@@ -283,6 +286,7 @@ impl StartingReplica {
             faults: self.faults.clone(),
             metrics: self.metrics.clone(),
             fast_path: self.fast_path.clone(),
+            confirmations: self.confirmations.clone(),
             log_pins: self.log_pins.clone(),
         };
         let config = config(&self.limits).validate().map_err(raft_error)?;
@@ -336,6 +340,7 @@ impl StartingReplica {
             alarm: DivergenceAlarm::default(),
             metrics: self.metrics,
             fast_path: self.fast_path,
+            confirmations: self.confirmations,
             log_pins: self.log_pins,
             idle_poll: self.idle_poll,
             leader_notice: LatestLeaderNotice::default(),
