@@ -8,7 +8,9 @@ mod check;
 mod defaults;
 mod error;
 mod format;
+mod keywords;
 mod known;
+mod path;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use schemars::{Schema, SchemaGenerator, json_schema};
@@ -18,6 +20,7 @@ pub use check::{validate, validate_at};
 pub use defaults::apply_defaults;
 pub use error::FieldError;
 pub use known::{prune, strip, unknown_fields};
+pub use path::LazyFieldPath;
 
 /// Returns the schema of one version of a CRD as JSON, or `None` if the version does not exist or
 /// has no schema.
@@ -48,15 +51,6 @@ pub(crate) fn any_objects(generator: &mut SchemaGenerator) -> Schema {
 #[must_use]
 pub fn has_format(format: &str, text: &str) -> bool {
     format::string_has_format(format, text)
-}
-
-/// Returns `parent.child`, or just `child` at the root.
-fn child_path(path: &str, name: &str) -> String {
-    if path.is_empty() {
-        name.to_owned()
-    } else {
-        format!("{path}.{name}")
-    }
 }
 
 fn is_true(schema: &Value, keyword: &str) -> bool {

@@ -4,7 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use manifests::decode;
+use manifests::schema::LazyFieldPath;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
 use crate::protobuf;
@@ -101,7 +103,7 @@ fn parse_json(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
     let text = decode::to_utf8(bytes);
     let mut deserializer = serde_json::Deserializer::from_slice(&text);
     let seed = DuplicateKeyVisitor {
-        path: BodyFieldPath::Root,
+        path: LazyFieldPath::Root(""),
         duplicates: &mut duplicates,
     };
     let parsed = seed.deserialize(&mut deserializer);
@@ -139,28 +141,9 @@ fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, StatusError> {
         })
 }
 
-/// The path of a value. It is only formatted when a duplicate is reported.
-#[derive(Clone, Copy)]
-enum BodyFieldPath<'a> {
-    Root,
-    Field(&'a BodyFieldPath<'a>, &'a str),
-    Element(&'a BodyFieldPath<'a>, usize),
-}
-
-impl fmt::Display for BodyFieldPath<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Root => Ok(()),
-            Self::Field(Self::Root, name) => f.write_str(name),
-            Self::Field(above, name) => write!(f, "{above}.{name}"),
-            Self::Element(above, place) => write!(f, "{above}[{place}]"),
-        }
-    }
-}
-
 /// A serde visitor that builds a value and records the paths of duplicate keys.
 struct DuplicateKeyVisitor<'a> {
-    path: BodyFieldPath<'a>,
+    path: LazyFieldPath<'a>,
     duplicates: &'a mut Vec<String>,
 }
 
@@ -212,7 +195,7 @@ impl<'de> Visitor<'de> for DuplicateKeyVisitor<'_> {
         let mut list = Vec::new();
         loop {
             let seed = DuplicateKeyVisitor {
-                path: BodyFieldPath::Element(&self.path, list.len()),
+                path: LazyFieldPath::Element(&self.path, list.len()),
                 duplicates: &mut *self.duplicates,
             };
             match access.next_element_seed(seed)? {
@@ -225,8 +208,9 @@ impl<'de> Visitor<'de> for DuplicateKeyVisitor<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
-            let path = BodyFieldPath::Field(&self.path, &key);
-            if map.contains_key(&key) {
+            let entry = map.entry(key);
+            let path = LazyFieldPath::Field(&self.path, entry.key());
+            if matches!(entry, Entry::Occupied(_)) {
                 self.duplicates.push(path.to_string());
             }
             let seed = DuplicateKeyVisitor {
@@ -234,7 +218,7 @@ impl<'de> Visitor<'de> for DuplicateKeyVisitor<'_> {
                 duplicates: &mut *self.duplicates,
             };
             let value = access.next_value_seed(seed)?;
-            map.insert(key, value);
+            *entry.or_insert(Value::Null) = value;
         }
         Ok(map.into())
     }

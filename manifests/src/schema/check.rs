@@ -2,28 +2,33 @@
 
 use serde_json::{Map, Value};
 
-use super::{FieldError, child_path, format, is_true};
+use super::keywords::SchemaKeywords;
+use super::{FieldError, LazyFieldPath, format};
 
 /// Returns all violations of the schema, in schema order.
 #[must_use]
 pub fn validate(schema: &Value, object: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    validate_node(schema, object, "", &mut errors);
-    errors
+    validate_at(schema, object, "")
 }
 
 /// Like [`validate`], for a value at `path`.
 #[must_use]
 pub fn validate_at(schema: &Value, value: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    validate_node(schema, value, path, &mut errors);
+    validate_node(schema, value, LazyFieldPath::Root(path), &mut errors);
     errors
 }
 
 type FieldErrorList = Vec<FieldError>;
 
-fn validate_node(schema: &Value, value: &Value, path: &str, errors: &mut FieldErrorList) {
-    if value.is_null() && is_true(schema, "nullable") {
+fn validate_node(
+    schema: &Value,
+    value: &Value,
+    path: LazyFieldPath<'_>,
+    errors: &mut FieldErrorList,
+) {
+    let schema = &SchemaKeywords::read(schema);
+    if value.is_null() && schema.nullable {
         return;
     }
     if let Err(error) = validate_type(schema, value, path) {
@@ -37,7 +42,7 @@ fn validate_node(schema: &Value, value: &Value, path: &str, errors: &mut FieldEr
         Value::Object(fields) => validate_object(schema, value, fields, path, errors),
         Value::Null | Value::Bool(_) => {}
     }
-    if let Some(Value::Array(supported)) = schema.get("enum")
+    if let Some(supported) = schema.enum_
         && !supported.contains(value)
     {
         errors.push(FieldError::unsupported(path, value, supported));
@@ -45,9 +50,13 @@ fn validate_node(schema: &Value, value: &Value, path: &str, errors: &mut FieldEr
     validate_combinators(schema, value, path, errors);
 }
 
-fn validate_type(schema: &Value, value: &Value, path: &str) -> Result<(), FieldError> {
+fn validate_type(
+    schema: &SchemaKeywords<'_>,
+    value: &Value,
+    path: LazyFieldPath<'_>,
+) -> Result<(), FieldError> {
     let wrong = |wanted: &str| Err(FieldError::type_invalid(path, wanted, type_of(value)));
-    if is_true(schema, "x-kubernetes-int-or-string") {
+    if schema.int_or_string {
         let fits = value.is_string() || format::as_integer(value).is_some();
         return if fits {
             Ok(())
@@ -55,7 +64,7 @@ fn validate_type(schema: &Value, value: &Value, path: &str) -> Result<(), FieldE
             wrong("integer,string")
         };
     }
-    let Some(wanted) = schema.get("type").and_then(Value::as_str) else {
+    let Some(wanted) = schema.type_ else {
         return Ok(());
     };
     let fits = match wanted {
@@ -79,21 +88,21 @@ fn type_of(value: &Value) -> &'static str {
 }
 
 fn validate_string(
-    schema: &Value,
+    schema: &SchemaKeywords<'_>,
     value: &Value,
     text: &str,
-    path: &str,
+    path: LazyFieldPath<'_>,
     errors: &mut FieldErrorList,
 ) {
     let length = text.chars().count();
-    if let Some(max) = exceeded_max(schema, "maxLength", length) {
+    if let Some(max) = exceeded_max(schema.max_length, length) {
         errors.push(FieldError::too_long(path, max));
     }
-    if let Some(min) = unmet_min(schema, "minLength", length) {
+    if let Some(min) = unmet_min(schema.min_length, length) {
         let rule = format!("should be at least {min} chars long");
         errors.push(FieldError::violates(path, value, &rule));
     }
-    if let Some(pattern) = schema.get("pattern").and_then(Value::as_str)
+    if let Some(pattern) = schema.pattern
         && !format::matches(pattern, text)
     {
         errors.push(FieldError::violates(
@@ -102,7 +111,7 @@ fn validate_string(
             &format!("should match '{pattern}'"),
         ));
     }
-    if let Some(name) = schema.get("format").and_then(Value::as_str)
+    if let Some(name) = schema.format
         && !format::string_has_format(name, text)
     {
         let rule = format!("must be of type {name}: {value}");
@@ -110,15 +119,20 @@ fn validate_string(
     }
 }
 
-fn validate_number(schema: &Value, value: &Value, path: &str, errors: &mut FieldErrorList) {
-    if let Some(name) = schema.get("format").and_then(Value::as_str)
+fn validate_number(
+    schema: &SchemaKeywords<'_>,
+    value: &Value,
+    path: LazyFieldPath<'_>,
+    errors: &mut FieldErrorList,
+) {
+    if let Some(name) = schema.format
         && !format::number_has_format(name, value)
     {
         let rule = format!("must be of type {name}: {value}");
         errors.push(FieldError::violates(path, value, &rule));
     }
     let Some(number) = value.as_f64() else { return };
-    let bound = |keyword: &str| schema.get(keyword).and_then(Value::as_f64);
+
     let mut refuse = |rule: &str, bound: f64| {
         errors.push(FieldError::violates(
             path,
@@ -126,21 +140,21 @@ fn validate_number(schema: &Value, value: &Value, path: &str, errors: &mut Field
             &format!("should be {rule} {bound}"),
         ));
     };
-    if let Some(min) = bound("minimum") {
-        match is_true(schema, "exclusiveMinimum") {
+    if let Some(min) = schema.minimum {
+        match schema.exclusive_minimum {
             true if number <= min => refuse("greater than", min),
             false if number < min => refuse("greater than or equal to", min),
             true | false => {}
         }
     }
-    if let Some(max) = bound("maximum") {
-        match is_true(schema, "exclusiveMaximum") {
+    if let Some(max) = schema.maximum {
+        match schema.exclusive_maximum {
             true if number >= max => refuse("less than", max),
             false if number > max => refuse("less than or equal to", max),
             true | false => {}
         }
     }
-    if let Some(step) = bound("multipleOf").filter(|step| *step > 0.0)
+    if let Some(step) = schema.multiple_of.filter(|step| *step > 0.0)
         && (number / step).fract() != 0.0
     {
         refuse("a multiple of", step);
@@ -148,103 +162,117 @@ fn validate_number(schema: &Value, value: &Value, path: &str, errors: &mut Field
 }
 
 fn validate_array(
-    schema: &Value,
+    schema: &SchemaKeywords<'_>,
     value: &Value,
     items: &[Value],
-    path: &str,
+    path: LazyFieldPath<'_>,
     errors: &mut FieldErrorList,
 ) {
-    if let Some(max) = exceeded_max(schema, "maxItems", items.len()) {
+    if let Some(max) = exceeded_max(schema.max_items, items.len()) {
         errors.push(FieldError::too_many(path, items.len(), max));
     }
-    if let Some(min) = unmet_min(schema, "minItems", items.len()) {
+    if let Some(min) = unmet_min(schema.min_items, items.len()) {
         let rule = format!("should have at least {min} items");
         errors.push(FieldError::violates(path, value, &rule));
     }
-    if let Some(schema) = schema.get("items") {
+    if let Some(schema) = schema.items {
         for (index, item) in items.iter().enumerate() {
-            validate_node(schema, item, &format!("{path}[{index}]"), errors);
+            validate_node(schema, item, LazyFieldPath::Element(&path, index), errors);
         }
     }
     validate_unique(schema, items, path, errors);
 }
 
 /// Reports duplicate items in a `set` list and duplicate keys in a `map` list.
-fn validate_unique(schema: &Value, items: &[Value], path: &str, errors: &mut FieldErrorList) {
-    let keys: Vec<Value> = match schema.get("x-kubernetes-list-type").and_then(Value::as_str) {
+fn validate_unique(
+    schema: &SchemaKeywords<'_>,
+    items: &[Value],
+    path: LazyFieldPath<'_>,
+    errors: &mut FieldErrorList,
+) {
+    let keys: Vec<Value> = match schema.list_type {
         Some("set") => items.to_vec(),
         Some("map") => items.iter().map(|item| map_key(schema, item)).collect(),
         Some(_) | None => return,
     };
     for (index, key) in keys.iter().enumerate() {
         if keys[..index].contains(key) {
-            errors.push(FieldError::duplicate(format!("{path}[{index}]"), key));
+            errors.push(FieldError::duplicate(
+                LazyFieldPath::Element(&path, index),
+                key,
+            ));
         }
     }
 }
 
-fn map_key(schema: &Value, item: &Value) -> Value {
+fn map_key(schema: &SchemaKeywords<'_>, item: &Value) -> Value {
     let names = schema
-        .get("x-kubernetes-list-map-keys")
-        .and_then(Value::as_array);
-    let names = names.into_iter().flatten().filter_map(Value::as_str);
+        .list_map_keys
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
     names
         .filter_map(|name| Some((name.to_owned(), item.get(name)?.clone())))
         .collect()
 }
 
 fn validate_object(
-    schema: &Value,
+    schema: &SchemaKeywords<'_>,
     value: &Value,
     fields: &Map<String, Value>,
-    path: &str,
+    path: LazyFieldPath<'_>,
     errors: &mut FieldErrorList,
 ) {
-    if let Some(max) = exceeded_max(schema, "maxProperties", fields.len()) {
+    if let Some(max) = exceeded_max(schema.max_properties, fields.len()) {
         errors.push(FieldError::too_many(path, fields.len(), max));
     }
-    if let Some(min) = unmet_min(schema, "minProperties", fields.len()) {
+    if let Some(min) = unmet_min(schema.min_properties, fields.len()) {
         let rule = format!("should have at least {min} properties");
         errors.push(FieldError::violates(path, value, &rule));
     }
-    let embedded = is_true(schema, "x-kubernetes-embedded-resource");
-    let extra: &[&str] = if embedded {
+
+    let extra: &[&str] = if schema.embedded_resource {
         &["apiVersion", "kind"]
     } else {
         &[]
     };
-    let required = schema.get("required").and_then(Value::as_array);
-    let required = required.into_iter().flatten().filter_map(Value::as_str);
+    let required = schema
+        .required
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
     for name in required.chain(extra.iter().copied()) {
         if !fields.contains_key(name) {
-            errors.push(FieldError::required(child_path(path, name), ""));
+            errors.push(FieldError::required(LazyFieldPath::Field(&path, name), ""));
         }
     }
-    let properties = schema.get("properties");
-    let rest = schema
-        .get("additionalProperties")
-        .filter(|rest| rest.is_object());
+
+    let rest = schema.additional_properties.filter(|rest| rest.is_object());
     for (name, value) in fields {
-        let declared = properties.and_then(|all| all.get(name)).or(rest);
+        let declared = schema.properties.and_then(|all| all.get(name)).or(rest);
         if let Some(schema) = declared {
-            validate_node(schema, value, &child_path(path, name), errors);
+            validate_node(schema, value, LazyFieldPath::Field(&path, name), errors);
         }
     }
 }
 
 /// Validates `allOf`, `anyOf`, `oneOf` and `not`, which in a structural schema only add
 /// constraints.
-fn validate_combinators(schema: &Value, value: &Value, path: &str, errors: &mut FieldErrorList) {
-    let branches = |keyword: &str| schema.get(keyword).and_then(Value::as_array);
+fn validate_combinators(
+    schema: &SchemaKeywords<'_>,
+    value: &Value,
+    path: LazyFieldPath<'_>,
+    errors: &mut FieldErrorList,
+) {
     let holds = |branch: &Value| {
         let mut inner = Vec::new();
         validate_node(branch, value, path, &mut inner);
         inner.is_empty()
     };
-    for branch in branches("allOf").into_iter().flatten() {
+    for branch in schema.all_of.into_iter().flatten() {
         validate_node(branch, value, path, errors);
     }
-    if let Some(any) = branches("anyOf")
+    if let Some(any) = schema.any_of
         && !any.iter().any(holds)
     {
         errors.push(FieldError::violates(
@@ -253,7 +281,7 @@ fn validate_combinators(schema: &Value, value: &Value, path: &str, errors: &mut 
             "must validate at least one schema (anyOf)",
         ));
     }
-    if let Some(one) = branches("oneOf") {
+    if let Some(one) = schema.one_of {
         let found = one.iter().filter(|branch| holds(branch)).count();
         if found != 1 {
             let found = if found == 0 {
@@ -265,7 +293,7 @@ fn validate_combinators(schema: &Value, value: &Value, path: &str, errors: &mut 
             errors.push(FieldError::violates(path, value, &rule));
         }
     }
-    if schema.get("not").is_some_and(holds) {
+    if schema.not.is_some_and(holds) {
         errors.push(FieldError::violates(
             path,
             value,
@@ -274,18 +302,12 @@ fn validate_combinators(schema: &Value, value: &Value, path: &str, errors: &mut 
     }
 }
 
-fn exceeded_max(schema: &Value, keyword: &str, count: usize) -> Option<u64> {
-    schema
-        .get(keyword)?
-        .as_u64()
-        .filter(|max| count as u64 > *max)
+fn exceeded_max(max: Option<u64>, count: usize) -> Option<u64> {
+    max.filter(|max| count as u64 > *max)
 }
 
-fn unmet_min(schema: &Value, keyword: &str, count: usize) -> Option<u64> {
-    schema
-        .get(keyword)?
-        .as_u64()
-        .filter(|min| (count as u64) < *min)
+fn unmet_min(min: Option<u64>, count: usize) -> Option<u64> {
+    min.filter(|min| (count as u64) < *min)
 }
 
 #[cfg(test)]

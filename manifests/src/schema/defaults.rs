@@ -25,21 +25,19 @@ pub fn apply_defaults(schema: &Value, object: &mut Value) {
 }
 
 fn default_properties(properties: &Map<String, Value>, fields: &mut Map<String, Value>) {
-    for (name, schema) in properties {
-        let missing = fields
-            .get(name)
-            .is_none_or(|value| is_unset_null(schema, value));
-        match schema.get("default") {
-            Some(default) if missing => {
-                fields.insert(name.clone(), default.clone());
-            }
-            None if missing => {
-                fields.remove(name);
-            }
-            Some(_) | None => {}
-        }
-        if let Some(value) = fields.get_mut(name) {
+    fields.retain(|name, value| match properties.get(name) {
+        Some(schema) if is_unset_null(schema, value) => false,
+        Some(schema) => {
             apply_defaults(schema, value);
+            true
+        }
+        None => true,
+    });
+    for (name, schema) in properties {
+        if let Some(default) = schema.get("default")
+            && !fields.contains_key(name)
+        {
+            apply_defaults(schema, fields.entry(name).or_insert(default.clone()));
         }
     }
 }

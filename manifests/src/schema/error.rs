@@ -1,5 +1,7 @@
 //! `FieldError`: a validation error with its path, reason and Kubernetes-style message.
 
+use super::LazyFieldPath;
+
 use std::fmt;
 
 use serde_json::Value;
@@ -126,7 +128,7 @@ impl FieldError {
     }
 
     /// A value of type `found` where `wanted` is expected.
-    pub(super) fn type_invalid(path: &str, wanted: &str, found: &str) -> Self {
+    pub(super) fn type_invalid(path: LazyFieldPath<'_>, wanted: &str, found: &str) -> Self {
         let message = format!(
             "Invalid value: \"{found}\": {path} in body must be of type {wanted}: \"{found}\""
         );
@@ -134,11 +136,11 @@ impl FieldError {
     }
 
     /// A value that violates a schema keyword.
-    pub(super) fn violates(path: &str, value: &Value, rule: &str) -> Self {
+    pub(super) fn violates(path: LazyFieldPath<'_>, value: &Value, rule: &str) -> Self {
         Self::invalid(path, value, &format!("{path} in body {rule}"))
     }
 
-    pub(super) fn too_long(path: &str, max: u64) -> Self {
+    pub(super) fn too_long(path: LazyFieldPath<'_>, max: u64) -> Self {
         Self::new(
             path,
             FieldErrorReason::TooLong,
@@ -146,7 +148,7 @@ impl FieldError {
         )
     }
 
-    pub(super) fn too_many(path: &str, count: usize, max: u64) -> Self {
+    pub(super) fn too_many(path: LazyFieldPath<'_>, count: usize, max: u64) -> Self {
         let message = format!("Too many: {count}: must have at most {max} items");
         Self::new(path, FieldErrorReason::TooMany, message)
     }

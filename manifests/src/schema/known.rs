@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{child_path, is_true};
+use super::{LazyFieldPath, is_true};
 
 /// Fields of `metadata`, which no structural schema describes.
 const METADATA: [&str; 15] = [
@@ -27,7 +27,12 @@ const METADATA: [&str; 15] = [
 #[must_use]
 pub fn unknown_fields(schema: &Value, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    collect_unknown(&PruneScope::root(schema), object, "", &mut found);
+    collect_unknown(
+        &PruneScope::root(schema),
+        object,
+        LazyFieldPath::Root(""),
+        &mut found,
+    );
     found
 }
 
@@ -121,22 +126,32 @@ fn declared_scope<'a>(schema: &'a Value, name: &str) -> Option<PruneScope<'a>> {
     }
 }
 
-fn collect_unknown(scope: &PruneScope<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
+fn collect_unknown(
+    scope: &PruneScope<'_>,
+    value: &Value,
+    path: LazyFieldPath<'_>,
+    found: &mut Vec<String>,
+) {
     if scope.is_preserved() {
         return;
     }
     if let Value::Object(fields) = value {
         for (name, inner) in fields {
-            let path = child_path(path, name);
+            let path = LazyFieldPath::Field(&path, name);
             match scope.field(name) {
-                Some(known) => collect_unknown(&known, inner, &path, found),
-                None => found.push(path),
+                Some(known) => collect_unknown(&known, inner, path, found),
+                None => found.push(path.into()),
             }
         }
     }
     if let Value::Array(items) = value {
         for (index, inner) in items.iter().enumerate() {
-            collect_unknown(&scope.item(), inner, &format!("{path}[{index}]"), found);
+            collect_unknown(
+                &scope.item(),
+                inner,
+                LazyFieldPath::Element(&path, index),
+                found,
+            );
         }
     }
 }
