@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::Task;
+use manifests::kinds::{Letter, Task};
 use manifests::lifecycle::TaskState;
 use mesos::status;
 use serde_json::Value;
 
 use super::{
     GROUP_LABEL, RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect,
+    SessionTask,
 };
 use crate::scheduler::{check, events};
 
@@ -37,8 +38,9 @@ impl SchedulerSession {
     /// Handles a new or changed task.
     pub(crate) fn on_task(&mut self, task: &Task, now_ms: u64) -> Vec<SessionEffect> {
         let name = task.metadata.name.clone().unwrap_or_default();
-        let info = task.spec.mesos.clone().unwrap_or_default();
-        let task_status = task.status.clone().unwrap_or_default();
+        let (no_info, no_status) = Default::default();
+        let info = task.spec.mesos.as_ref().unwrap_or(&no_info);
+        let task_status = task.status.as_ref().unwrap_or(&no_status);
         let id = match &info.task {
             Some(info) => mesos::launch::task_id(info).to_owned(),
             None if info.executor.is_some() => String::new(),
@@ -69,24 +71,7 @@ impl SchedulerSession {
         if let (Some(executor), Some(agent)) = (known.executor.clone(), known.agent.clone()) {
             let here = self.executors_by_agent.entry(agent.clone()).or_default();
             here.insert(name.clone());
-            let in_outbox: BTreeSet<&String> = task_status
-                .outbox
-                .iter()
-                .map(|message| &message.id)
-                .collect();
-            known
-                .sent_messages
-                .retain(|message| in_outbox.contains(message));
-            for message in &task_status.outbox {
-                if known.sent_messages.insert(message.id.clone()) {
-                    let event = events::message(&agent, &executor, &message.data);
-                    effects.push(SessionEffect::Send(event));
-                    effects.push(SessionEffect::Delivered {
-                        task: name.clone(),
-                        message_id: message.id.clone(),
-                    });
-                }
-            }
+            effects = known.send_messages(&name, (&agent, &executor), &task_status.outbox);
             let ends =
                 task_status.state.is_terminal() && before.is_some_and(|state| !state.is_terminal());
             if ends {
@@ -97,6 +82,7 @@ impl SchedulerSession {
                 effects.push(SessionEffect::Send(event));
             }
         } else {
+            known.id.clone_from(&id);
             self.names_by_id.insert(id, name.clone());
             effects.extend(self.next_update(&name, now_ms));
         }
@@ -212,5 +198,31 @@ impl SchedulerSession {
         plain
             .map(|status| SessionEffect::Send(events::update(&status)))
             .collect()
+    }
+}
+
+impl SessionTask {
+    /// Sends the messages in an executor's outbox that have not been sent yet.
+    fn send_messages(
+        &mut self,
+        name: &str,
+        (agent, executor): (&str, &str),
+        outbox: &[Letter],
+    ) -> Vec<SessionEffect> {
+        let mut effects = Vec::new();
+        let in_outbox: BTreeSet<&String> = outbox.iter().map(|message| &message.id).collect();
+        self.sent_messages
+            .retain(|message| in_outbox.contains(message));
+        for message in outbox {
+            if self.sent_messages.insert(message.id.clone()) {
+                let event = events::message(agent, executor, &message.data);
+                effects.push(SessionEffect::Send(event));
+                effects.push(SessionEffect::Delivered {
+                    task: name.to_owned(),
+                    message_id: message.id.clone(),
+                });
+            }
+        }
+        effects
     }
 }

@@ -320,3 +320,13 @@ fn inverse_offers_are_sent_for_agents_that_run_the_frameworks_tasks() {
     let over = describe(session.update_inverse_offers(&id, &late, 3_600_000));
     assert_eq!(over, ["RESCIND_INVERSE_OFFER "]);
 }
+
+/// RECONCILE looks up only the tasks that have no name here, and would not answer for the others.
+#[test]
+fn the_id_of_a_deleted_task_is_unknown() {
+    let mut session = session();
+    session.on_task(&task("Finished", &[]), 0);
+    assert_eq!(session.task_name("T"), Some("f.t"));
+    session.on_task_deleted("f.t");
+    assert_eq!(session.task_name("T"), None);
+}
