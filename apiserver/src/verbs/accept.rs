@@ -220,7 +220,12 @@ impl AcceptContext<'_> {
             input: ParsedBody::from_value(body),
             validation: self.write.validation,
         };
-        let (task, _) = create::prepare(staged, &creation, context)?;
+        // A TaskInfo has no field manager (docs/decisions/015-field-managers.md).
+        let manager = context.field_manager;
+        context.field_manager.tracked &= self.framework["spec"]["mesos"].is_null();
+        let prepared = create::prepare(staged, &creation, context);
+        context.field_manager = manager;
+        let (task, _) = prepared?;
         let key = create::store(staged, &creation, task, context)?;
         let planned = staged
             .read(&key)
@@ -247,7 +252,7 @@ impl AcceptContext<'_> {
                 "apiVersion": API_VERSION, "kind": "Framework", "name": of["name"], "uid": of["uid"],
             }]);
         }
-        Ok(json!({"metadata": metadata, "spec": spec}))
+        Ok(Value::from_iter([("metadata", metadata), ("spec", spec)]))
     }
 }
 

@@ -24,6 +24,7 @@ use history::{CompletedHistory, displaced_frameworks};
 use servers::ServerLeases;
 use timers::FrameworkTimers;
 
+use super::tasks::remove_agent_finalizer;
 use super::{ReconcileContext, ReconcileResult, ReconcileWrite, Reconciler, WorkQueue};
 use crate::effect::{EventRecord, WriteOutcome};
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, ObjectRef};
@@ -94,8 +95,8 @@ impl Reconciler for FrameworkReconciler {
             let Some(task) = cache.tasks.get(&key) else {
                 continue;
             };
-            if let Some(operation) = self.cleanup_task(cache, task) {
-                let (object, operations) = (object_ref(&**task), vec![operation]);
+            if let Some(operations) = self.cleanup_task(cache, task) {
+                let object = object_ref(&**task);
                 result.writes.push(ReconcileWrite { object, operations });
                 self.tasks.write_started(key);
             }
@@ -234,17 +235,27 @@ impl FrameworkReconciler {
         failover::status_write(framework, decision, now_ms)
     }
 
-    /// Returns the operation that kills or deletes a task of a terminated framework.
-    fn cleanup_task(&self, cache: &ObjectCache, task: &CachedTask) -> Option<TransactionOperation> {
+    /// Returns the operations that kill or delete a task of a terminated framework.
+    fn cleanup_task(
+        &self,
+        cache: &ObjectCache,
+        task: &CachedTask,
+    ) -> Option<Vec<TransactionOperation>> {
         if task.meta.deleting {
             return None;
         }
         if self.history.is_displaced(&task.key) || is_orphaned(cache, task) {
-            return Some(ops::delete("tasks", &task.key, &task.meta.uid, None));
+            // No agent has to stop a terminated task, so one write removes it.
+            let release = task
+                .state
+                .is_terminal()
+                .then(|| remove_agent_finalizer(task));
+            let delete = ops::delete("tasks", &task.key, &task.meta.uid, None);
+            return Some(release.into_iter().chain([delete]).collect());
         }
         let runs = framework_has_ended(cache, task) && !task.killed && !task.state.is_terminal();
         let body = json!({ "metadata": { "uid": task.meta.uid }, "spec": { "killed": true } });
-        runs.then(|| ops::patch("tasks", &task.key, body))
+        runs.then(|| vec![ops::patch("tasks", &task.key, body)])
     }
 }
 

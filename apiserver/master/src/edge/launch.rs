@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::transaction::{self, UnresolvedTransaction};
 use client::{Backoff, TransactionOutcome};
+use futures::{StreamExt, TryStreamExt, stream};
 use kube::Api;
 use kube::api::DeleteParams;
 use manifests::bundle::Transaction;
@@ -20,7 +21,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::calls::{SchedulerCallContext, ids, parse_refuse_seconds};
+use super::calls::{CONCURRENCY, SchedulerCallContext, ids, parse_refuse_seconds};
 use super::now_s;
 use super::subresources::status_code;
 use crate::scheduler::accept::{self, AcceptPlan};
@@ -191,15 +192,24 @@ impl SchedulerCallContext<'_> {
     ) -> kube::Result<Result<Vec<OfferSpec>, String>> {
         let api: Api<Offer> = Api::namespaced(self.caller.client.clone(), &self.caller.namespace);
         let mut specs: Vec<OfferSpec> = Vec::new();
+        // Concurrent reads share one round trip to the leader.
+        let read = |name: String| {
+            let api = &api;
+            async move {
+                match names::is_object_name(&name) {
+                    true => api.get_opt(&name).await,
+                    false => Ok(None),
+                }
+            }
+        };
+        let mut reads = stream::iter(offers.to_vec())
+            .map(read)
+            .buffered(CONCURRENCY);
         for (n, name) in offers.iter().enumerate() {
             if offers[..n].contains(name) {
                 return Ok(Err(format!("Duplicate offer {name} in offer list")));
             }
-            let found = if names::is_object_name(name) {
-                api.get_opt(name).await?
-            } else {
-                None
-            };
+            let found = reads.try_next().await?.flatten();
             let Some(offer) = found.filter(|offer| offer.spec.framework == self.stream.framework)
             else {
                 return Ok(Err(format!("Offer {name} is no longer valid")));

@@ -124,6 +124,7 @@ async fn a_mesos_framework_accepts_several_offers_for_one_of_its_pools() {
     assert_eq!(bound["spec"]["pool"], "q");
     let owner = &bound["metadata"]["ownerReferences"][0];
     assert_eq!(owner["uid"], framework["metadata"]["uid"]);
+    assert_eq!(bound["metadata"].get("managedFields"), None);
 }
 
 #[tokio::test]

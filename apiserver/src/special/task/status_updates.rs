@@ -19,12 +19,10 @@ const UPDATES_MAX: usize = 64;
 
 /// Appends the state changes of a write to `status.updates`.
 pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
-    let Some(info) = object
-        .pointer("/spec/mesos/task")
-        .filter(|info| info.is_object())
-    else {
+    let info = &object["spec"]["mesos"]["task"];
+    if !info.is_object() || without_updates(object).eq(without_updates(old)) {
         return;
-    };
+    }
     let Ok(mut now) = TaskStatus::deserialize(&object["status"]) else {
         return;
     };
@@ -86,7 +84,13 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     updates.extend(new_updates);
     let surplus = updates.len().saturating_sub(UPDATES_MAX);
     updates.drain(..surplus);
-    object["status"]["updates"] = json!(updates);
+    object["status"]["updates"] = updates.into();
+}
+
+/// Returns the fields of the status that an acknowledgement leaves unchanged.
+fn without_updates(task: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let fields = task["status"].as_object().into_iter().flatten();
+    fields.filter(|(name, _)| *name != "updates")
 }
 
 /// Returns when a change happened: the agent's time for a start, and otherwise that of the write.

@@ -1,5 +1,7 @@
 //! The API writes that a framework's session requests.
 
+use std::time::Duration;
+
 use futures::StreamExt;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -14,6 +16,10 @@ const WRITE_CONCURRENCY: usize = 32;
 
 /// Maximum removals per transaction. A larger one would more often conflict with an agent's report.
 const BATCH_MAX: usize = 128;
+
+/// How long a batch waits to fill while acknowledgements keep arriving. Each batch costs all
+/// replicas a log entry and an fsync.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 
 /// An API write that a session requests.
 #[derive(Debug)]
@@ -74,6 +80,9 @@ async fn dequeue_in_batches(
     mut removals: mpsc::Receiver<Dequeue>,
 ) {
     while let Some(first) = removals.recv().await {
+        if (1..BATCH_MAX / 2).contains(&removals.len()) {
+            tokio::time::sleep(BATCH_DELAY).await;
+        }
         let waiting = std::iter::from_fn(|| removals.try_recv().ok());
         let batch: Vec<Dequeue> = std::iter::once(first)
             .chain(waiting)
