@@ -1,5 +1,7 @@
 //! Effects: actions that the core requests, as plain values. The I/O layer performs them.
 
+use std::sync::Arc;
+
 use client::transaction::WrittenObject;
 use manifests::bundle::TransactionOperation;
 use serde::Deserialize;
@@ -146,7 +148,7 @@ impl EventRecord {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Submit these operations as one transaction, and reply with `Event::BatchCompleted`.
-    Submit(BatchId, Vec<TransactionOperation>),
+    Submit(BatchId, Arc<[TransactionOperation]>),
     /// Check which of these owners still exist, and reply with `Event::OwnersVerified`.
     VerifyOwners(Vec<OwnerRef>),
     /// Delete everything in a namespace, and reply with `Event::NamespacePurged`.

@@ -2,8 +2,10 @@
 //! splits it until only the offending write fails.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use client::transaction::WrittenObject;
+use manifests::bundle::TransactionOperation;
 
 use crate::effect::{
     BatchId, BatchResponse, Effect, QueuedWrite, WriteLane, WriteOutcome, WriteRejection, WriteTag,
@@ -27,7 +29,17 @@ const UNSPLIT_RETRY_MAX: usize = 16;
 pub(crate) struct WriteOutbox {
     last_batch: u64,
     lanes: BTreeMap<WriteLane, LaneQueue>,
-    in_flight: BTreeMap<BatchId, (WriteLane, Vec<QueuedWrite>)>,
+    in_flight: BTreeMap<BatchId, SubmittedBatch>,
+}
+
+/// An in-flight transaction. It shares its operations with the sender, and copies them only after a
+/// rejection.
+#[derive(Debug)]
+struct SubmittedBatch {
+    lane: WriteLane,
+    /// Each write, and the number of its operations.
+    writes: Vec<(WriteTag, usize)>,
+    operations: Arc<[TransactionOperation]>,
 }
 
 #[derive(Debug, Default)]
@@ -94,13 +106,10 @@ impl WriteOutbox {
                 };
                 self.last_batch += 1;
                 let batch = BatchId(self.last_batch);
-                let operations = writes
-                    .iter()
-                    .flat_map(|write| write.operations.iter().cloned())
-                    .collect();
-                effects.push(Effect::Submit(batch, operations));
+                let submitted = SubmittedBatch::new(*lane, writes);
+                effects.push(Effect::Submit(batch, Arc::clone(&submitted.operations)));
                 queue.in_flight += 1;
-                self.in_flight.insert(batch, (*lane, writes));
+                self.in_flight.insert(batch, submitted);
             }
         }
         effects
@@ -112,14 +121,16 @@ impl WriteOutbox {
         batch: BatchId,
         response: BatchResponse,
     ) -> Vec<CompletedWrite> {
-        let Some((lane, writes)) = self.in_flight.remove(&batch) else {
+        let Some(submitted) = self.in_flight.remove(&batch) else {
             return Vec::new();
         };
-        let queue = self.lanes.entry(lane).or_default();
+        let queue = self.lanes.entry(submitted.lane).or_default();
         queue.in_flight -= 1;
         match response {
-            BatchResponse::Applied(results) => split_results(writes, results),
-            BatchResponse::Rejected(rejection) => queue.on_rejected(writes, rejection),
+            BatchResponse::Applied(results) => submitted.split_results(results),
+            BatchResponse::Rejected(rejection) => {
+                queue.on_rejected(submitted.into_writes(), rejection)
+            }
         }
     }
 }
@@ -205,16 +216,39 @@ fn write_containing(writes: &[QueuedWrite], operation: usize) -> Option<usize> {
     })
 }
 
-fn split_results(writes: Vec<QueuedWrite>, results: Vec<WrittenObject>) -> Vec<CompletedWrite> {
-    let mut results = results.into_iter();
-    let settled = |write: QueuedWrite| {
-        let mine = results.by_ref().take(write.operations.len()).collect();
-        CompletedWrite {
-            tag: write.tag,
-            result: Ok(mine),
+impl SubmittedBatch {
+    fn new(lane: WriteLane, queued: Vec<QueuedWrite>) -> Self {
+        let mut writes = Vec::with_capacity(queued.len());
+        let mut operations = Vec::with_capacity(queued.len());
+        for write in queued {
+            writes.push((write.tag, write.operations.len()));
+            operations.extend(write.operations);
         }
-    };
-    writes.into_iter().map(settled).collect()
+        Self {
+            lane,
+            writes,
+            operations: operations.into(),
+        }
+    }
+
+    fn into_writes(self) -> Vec<QueuedWrite> {
+        let mut operations = self.operations.iter().cloned();
+        let write = |(tag, count)| QueuedWrite {
+            tag,
+            lane: self.lane,
+            operations: operations.by_ref().take(count).collect(),
+        };
+        self.writes.into_iter().map(write).collect()
+    }
+
+    fn split_results(self, results: Vec<WrittenObject>) -> Vec<CompletedWrite> {
+        let mut results = results.into_iter();
+        let completed = |(tag, count)| CompletedWrite {
+            tag,
+            result: Ok(results.by_ref().take(count).collect()),
+        };
+        self.writes.into_iter().map(completed).collect()
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::kinds::API_VERSION;
 /// Several writes that are applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Transaction {
+pub struct Transaction<Operations = Vec<TransactionOperation>> {
     /// `stoa.dev/v1`.
     pub api_version: String,
     /// `Transaction`.
@@ -21,7 +21,7 @@ pub struct Transaction {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guards: Vec<TransactionGuard>,
     /// The writes, in order. Each sees the effects of the earlier ones.
-    pub operations: Vec<TransactionOperation>,
+    pub operations: Operations,
 }
 
 impl Transaction {
@@ -33,6 +33,18 @@ impl Transaction {
             kind: "Transaction".to_owned(),
             request_id: None,
             guards,
+            operations,
+        }
+    }
+
+    /// Replaces the operations with borrowed ones, which can be sent without a copy.
+    #[must_use]
+    pub fn borrowing<T>(self, operations: &[T]) -> Transaction<&[T]> {
+        Transaction {
+            api_version: self.api_version,
+            kind: self.kind,
+            request_id: self.request_id,
+            guards: self.guards,
             operations,
         }
     }

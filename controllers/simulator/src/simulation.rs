@@ -157,7 +157,7 @@ impl ControllerSimulation {
                     // those: they were audited when they were first planned.
                     let tasks = bindings(&operations).map(bound_task);
                     fresh.extend(tasks.filter(|task| !before.contains(task)));
-                    self.sent.push_back((batch, operations));
+                    self.sent.push_back((batch, operations.to_vec()));
                 }
                 Effect::VerifyOwners(owners) => {
                     let verified = owners.into_iter().map(|owner| self.verify(owner));

@@ -66,12 +66,7 @@ async fn delete(
 ) -> Result<(), Deposed> {
     while !operations.is_empty() {
         *number += 1;
-        let sent = submit(
-            client,
-            fence.guards(),
-            request_id(*number),
-            operations.clone(),
-        );
+        let sent = submit(client, fence.guards(), request_id(*number), &operations);
         match sent.await? {
             BatchResponse::Applied(_) => return Ok(()),
             BatchResponse::Rejected(rejection) => match rejection

@@ -63,7 +63,7 @@ impl Fence {
             client,
             std::slice::from_ref(&epoch),
             request_id,
-            vec![operation],
+            std::slice::from_ref(&operation),
         );
         let results = match response.await {
             Ok(BatchResponse::Applied(results)) => results,

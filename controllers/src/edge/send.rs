@@ -17,11 +17,11 @@ pub(super) async fn submit(
     client: &Client,
     guards: &[TransactionGuard],
     request_id: String,
-    operations: Vec<TransactionOperation>,
+    operations: &[TransactionOperation],
 ) -> Result<BatchResponse, Deposed> {
     let transaction = Transaction {
         request_id: Some(request_id),
-        ..Transaction::new(guards.to_vec(), operations)
+        ..Transaction::new(guards.to_vec(), Vec::new()).borrowing(operations)
     };
     let backoff = Backoff::exponential(20, 1_000);
     match client::submit_as::<WrittenObjects>(client, PATH, transaction, backoff, |_| true).await {

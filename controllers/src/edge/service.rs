@@ -1,10 +1,12 @@
 //! `Service`: runs the controllers while this replica is the leader.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::ObjectSource;
 use kube::{Api, Client};
+use manifests::bundle::TransactionOperation;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -269,13 +271,13 @@ impl ControllerLoop {
         }
     }
 
-    fn submit(&mut self, batch: BatchId, operations: Vec<manifests::bundle::TransactionOperation>) {
+    fn submit(&mut self, batch: BatchId, operations: Arc<[TransactionOperation]>) {
         let (client, epoch) = (self.options.client.clone(), self.options.epoch);
         let fence = self.fence.clone();
         let (inbox, deposed) = (self.inbox.clone(), self.deposed.clone());
         let request_id = request_id(self.run_id, epoch, batch);
         self.tasks.spawn(async move {
-            match send::submit(&client, fence.guards(), request_id, operations).await {
+            match send::submit(&client, fence.guards(), request_id, &operations).await {
                 Ok(response) => {
                     // If the channel is closed, the loop has ended and the response is not needed.
                     inbox

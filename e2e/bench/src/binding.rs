@@ -108,7 +108,7 @@ pub(super) async fn create(client: &Client, tasks: impl Iterator<Item = Task>) -
         kind: "Transaction".to_owned(),
         request_id: None,
         guards: Vec::new(),
-        operations: tasks.map(operation).collect::<TestResult<_>>()?,
+        operations: tasks.map(operation).collect::<TestResult<Vec<_>>>()?,
     };
     let body = serde_json::to_vec(&transaction)?;
     let path = "/apis/stoa.dev/v1/transactions";

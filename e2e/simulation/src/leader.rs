@@ -211,7 +211,7 @@ impl LeaderControllers {
         match effect {
             Effect::Submit(BatchId(id), operations) => {
                 let guards = vec![TransactionGuard::Epoch(self.epoch)];
-                let transaction = Transaction::new(guards, operations);
+                let transaction = Transaction::new(guards, operations.to_vec());
                 network.submit(ApiClient::Controllers(self.epoch), id, transaction);
             }
             Effect::VerifyOwners(owners) => {

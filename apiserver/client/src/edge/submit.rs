@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::{Request, header};
 use kube::client::Body;
 use manifests::bundle::Transaction;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ pub async fn submit(
 pub async fn submit_as<R: DeserializeOwned>(
     client: &kube::Client,
     path: &str,
-    mut transaction: Transaction,
+    mut transaction: Transaction<impl Serialize>,
     mut backoff: Backoff,
     should_retry: impl Fn(&UnresolvedTransaction) -> bool + Send,
 ) -> TransactionOutcome<R> {

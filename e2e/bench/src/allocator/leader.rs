@@ -1,6 +1,7 @@
 //! Runs the real controllers as a leader does, but without I/O: a fake API server applies their
 //! writes and produces their events. Only the controllers' own CPU time is measured.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use controllers::core::{ControllerCore, CoreSettings};
@@ -34,7 +35,7 @@ const EPOCH: u64 = 1;
 pub(super) struct SimulatedLeader {
     pub(super) server: FakeApiServer,
     timed: TimedControllers,
-    sent: Vec<(BatchId, Vec<TransactionOperation>)>,
+    sent: Vec<(BatchId, Arc<[TransactionOperation]>)>,
     responses: Vec<Event>,
 }
 
@@ -109,7 +110,10 @@ impl SimulatedLeader {
         let mut plan = CycleResult::default();
         for turn in 0..STEPS_MAX {
             self.step();
-            let operations = self.sent.iter().flat_map(|(_, operations)| operations);
+            let operations = self
+                .sent
+                .iter()
+                .flat_map(|(_, operations)| operations.iter());
             let placed = operations
                 .filter(|operation| is_placement(operation))
                 .count();
