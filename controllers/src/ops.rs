@@ -177,13 +177,13 @@ pub(crate) fn preconditions(meta: &CachedMeta) -> Value {
 /// Formats a `MicroTime`: RFC 3339 with microseconds.
 #[must_use]
 pub fn format_micro_time(ms: u64) -> String {
-    timestamp(ms).strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
+    format!("{:.6}", timestamp(ms))
 }
 
 /// Formats a `Time`: RFC 3339 in whole seconds.
 #[must_use]
 pub fn format_time(ms: u64) -> String {
-    timestamp(ms).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    format!("{:.0}", timestamp(ms))
 }
 
 /// Returns a `Time` truncated to whole seconds, as used in conditions.

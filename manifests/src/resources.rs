@@ -9,15 +9,17 @@ mod list;
 mod quantity;
 mod ranges;
 mod ratio;
+mod scalar_map;
 
 pub(crate) use bytes::suspicious_amount_warning;
-pub use exact::{ResourceShortfall, Resources, amount_text, position};
+pub use exact::{ResourceShortfall, Resources, amount_text};
 pub(crate) use list::Amount;
 pub use list::{ResourceEntryError, ResourceList};
 pub use quantity::{Milli, QuantityError};
 pub(crate) use ranges::RangeError;
 pub use ranges::Ranges;
 pub use ratio::Ratio;
+pub use scalar_map::ScalarMap;
 
 /// CPU cores.
 pub const CPUS: &str = "cpus";

@@ -156,7 +156,7 @@ impl PoolNode {
         let withheld = if self.lends() {
             self.child_totals.withheld.clone()
         } else {
-            self.missing.clone().max(&self.child_totals.withheld)
+            self.missing.max(&self.child_totals.withheld)
         };
         (withheld != self.withheld).then(|| {
             (

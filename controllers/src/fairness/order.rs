@@ -16,7 +16,9 @@
 //! less than one task, the one with the least past usage is served, as in Slurm's fair share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hash;
 
+use foldhash::HashMap;
 use manifests::resources::{Ratio, Resources};
 
 use super::claim::{DrfClaim, DrfRank};
@@ -69,13 +71,13 @@ impl ShareBasis {
     /// Returns the dominant resource and share. Ties go to the first resource by name.
     pub(super) fn dominant(&self, has: &ExactSum) -> (ResourceBucket, Ratio) {
         let mut max = (None, Ratio::ZERO);
-        for (resource, _) in has.iter() {
-            let part = self.resource_share(Some(resource), has);
+        for (resource, amount) in has.iter() {
+            let part = Ratio::new(amount, self.total.get(resource)).unwrap_or(Ratio::ZERO);
             if part > max.1 {
-                max = (Some(resource.clone()), part);
+                max = (Some(resource), part);
             }
         }
-        max
+        (max.0.cloned(), max.1)
     }
 
     /// Returns the total of a resource in thousandths, or zero if it is excluded.
@@ -104,26 +106,30 @@ type ResourceBucket = Option<ObjectName>;
 /// The clients (frameworks or pools) that have demand, in DRF order.
 #[derive(Debug)]
 pub(super) struct DrfOrder<K> {
-    claims: BTreeMap<K, (DrfClaim, ResourceBucket)>,
+    claims: HashMap<K, (DrfClaim, ResourceBucket)>,
+    /// Empty buckets are kept, because most are used again at once.
     buckets: BTreeMap<ResourceBucket, BTreeSet<(DrfRank, K)>>,
 }
 
 impl<K> Default for DrfOrder<K> {
     fn default() -> Self {
         Self {
-            claims: BTreeMap::new(),
+            claims: HashMap::default(),
             buckets: BTreeMap::new(),
         }
     }
 }
 
-impl<K: Ord + Clone> DrfOrder<K> {
+impl<K: Ord + Hash + Clone> DrfOrder<K> {
     pub(super) fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }
 
     /// Sets a client's claim, or removes the client if `claim` is `None`.
     pub(super) fn set(&mut self, client: &K, claim: Option<DrfClaim>, basis: &ShareBasis) {
+        if self.claims.get(client).map(|(known, _)| known) == claim.as_ref() {
+            return;
+        }
         self.remove(client);
         if let Some(claim) = claim {
             let (bucket, _) = basis.dominant(&claim.allocated);
@@ -134,7 +140,7 @@ impl<K: Ord + Clone> DrfOrder<K> {
     /// Returns the client to serve next, and its claim.
     pub(super) fn first(&mut self, basis: &ShareBasis) -> Option<(&K, &DrfClaim)> {
         if self.claims.len() < 2 {
-            let (client, (claim, _)) = self.claims.first_key_value()?;
+            let (client, (claim, _)) = self.claims.iter().next()?;
             return Some((client, claim));
         }
         let (client, may_be_overtaken) = self.smallest_rank(basis)?;
@@ -230,9 +236,6 @@ impl<K: Ord + Clone> DrfOrder<K> {
         };
         if let Some(ranks) = self.buckets.get_mut(&bucket) {
             ranks.remove(&(bucket_rank(&claim, &bucket), client.clone()));
-            if ranks.is_empty() {
-                self.buckets.remove(&bucket);
-            }
         }
     }
 }

@@ -2,24 +2,19 @@
 //! saturates at the largest amount that an object may specify, so a subtraction after saturation
 //! would be wrong.
 
-use manifests::resources::{Milli, Resources, position};
+use manifests::resources::{Milli, Resources, ScalarMap};
 
 use crate::model::ObjectName;
 
-/// Amounts in thousandths, sorted by resource name. No entry is zero.
+/// Amounts in thousandths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ExactSum(Vec<(ObjectName, u128)>);
+pub(super) struct ExactSum(ScalarMap<u128>);
 
 impl ExactSum {
     /// Takes the scalars of `resources`. Ports are dropped, since they cannot be summed across
     /// agents.
     pub(super) fn from_resources(resources: &Resources) -> Self {
-        let scalars = resources.scalars();
-        Self(
-            scalars
-                .map(|(name, n)| (name.into(), n.as_u128()))
-                .collect(),
-        )
+        Self(ScalarMap::default().zip_with(resources.scalar_map(), |_, amount| amount.as_u128()))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -27,30 +22,21 @@ impl ExactSum {
     }
 
     pub(super) fn get(&self, resource: &str) -> u128 {
-        let entry = self.find(resource).ok().and_then(|at| self.0.get(at));
-        entry.map_or(0, |(_, amount)| *amount)
+        self.0.get(resource)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&ObjectName, u128)> {
-        self.0.iter().map(|(resource, amount)| (resource, *amount))
+        self.0.iter()
     }
 
     /// Adds `other`.
     pub(super) fn add_sum(&mut self, other: &Self) {
-        if self.is_empty() {
-            self.0.clone_from(&other.0);
-            return;
-        }
-        for (resource, more) in other.iter() {
-            self.set(resource, self.get(resource).saturating_add(more));
-        }
+        self.0 = self.0.zip_with(&other.0, u128::saturating_add);
     }
 
     /// Subtracts `other`, saturating at zero.
     pub(super) fn sub_sum(&mut self, other: &Self) {
-        for (resource, less) in other.iter() {
-            self.set(resource, self.get(resource).saturating_sub(less));
-        }
+        *self = self.saturating_sub(other);
     }
 
     /// Adds `by` if `is_add`, otherwise subtracts it.
@@ -64,17 +50,12 @@ impl ExactSum {
 
     /// Returns `self - other`, saturating at zero.
     pub(super) fn saturating_sub(&self, other: &Self) -> Self {
-        let mut left = self.clone();
-        left.sub_sum(other);
-        left
+        Self(self.0.zip_with(&other.0, u128::saturating_sub))
     }
 
     /// Returns the per-resource maximum.
-    pub(super) fn max(mut self, other: &Self) -> Self {
-        for (resource, amount) in other.iter() {
-            self.set(resource, self.get(resource).max(amount));
-        }
-        self
+    pub(super) fn max(&self, other: &Self) -> Self {
+        Self(self.0.zip_with(&other.0, u128::max))
     }
 
     /// Converts to `Resources`, saturating each amount.
@@ -84,21 +65,8 @@ impl ExactSum {
     }
 
     /// Sets the amount of one resource.
-    pub(super) fn set(&mut self, resource: &ObjectName, amount: u128) {
-        match (self.find(resource), amount) {
-            (Ok(at), 0) => _ = self.0.remove(at),
-            (Ok(at), _) => {
-                if let Some((_, known)) = self.0.get_mut(at) {
-                    *known = amount;
-                }
-            }
-            (Err(_), 0) => {}
-            (Err(at), _) => self.0.insert(at, (resource.clone(), amount)),
-        }
-    }
-
-    fn find(&self, resource: &str) -> Result<usize, usize> {
-        position(&self.0, resource)
+    pub(super) fn set(&mut self, resource: &str, amount: u128) {
+        self.0.set(resource, amount);
     }
 }
 

@@ -1,15 +1,13 @@
 //! `ClusterTotal`: the sum of scalar resources over many agents, updated incrementally.
 
-use std::collections::BTreeMap;
-
-use manifests::resources::{Milli, Resources};
+use manifests::resources::{Milli, Resources, ScalarMap};
 
 /// The sum of scalar resources over many agents.
 #[derive(Debug, Default)]
 pub(super) struct ClusterTotal {
     /// The exact sum per resource. It uses a wider type than `Milli`, because a large cluster's
     /// total in bytes would saturate `Milli` and make later subtractions wrong.
-    exact: BTreeMap<String, i128>,
+    exact: ScalarMap<i128>,
     saturated: Resources,
 }
 
@@ -37,14 +35,8 @@ impl ClusterTotal {
         if by == 0 {
             return;
         }
-        let sum = self.exact.get(name).copied().unwrap_or_default() + by;
-        if sum == 0 {
-            self.exact.remove(name);
-        } else if let Some(known) = self.exact.get_mut(name) {
-            *known = sum;
-        } else {
-            self.exact.insert(name.to_owned(), sum);
-        }
+        let sum = self.exact.get(name) + by;
+        self.exact.set(name, sum);
         let saturated = i64::try_from(sum).ok().and_then(Milli::new);
         self.saturated.set(name, saturated.unwrap_or(Milli::MAX));
     }

@@ -3,8 +3,6 @@
 
 mod task;
 
-use std::sync::Arc;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::kinds::{self, AbilitySet};
@@ -12,7 +10,7 @@ use manifests::resources::{ResourceList, Resources, canonical};
 
 use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
-    ObjectKey, ReservedParts,
+    ObjectKey, ObjectName, ReservedParts,
 };
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
@@ -46,7 +44,7 @@ fn unsigned_ms(since_1970: i64) -> u64 {
     u64::try_from(since_1970).unwrap_or(0)
 }
 
-fn name(from: &ObjectMeta) -> Arc<str> {
+fn name(from: &ObjectMeta) -> ObjectName {
     from.name.as_deref().unwrap_or_default().into()
 }
 

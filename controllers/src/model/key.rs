@@ -3,10 +3,10 @@
 
 use std::fmt::{self, Debug};
 use std::hash::Hash;
-use std::sync::Arc;
 
-/// A reference-counted name.
-pub type ObjectName = Arc<str>;
+/// A name. Up to 23 bytes are stored inline, so that comparing keys follows no pointer. Longer names
+/// are reference-counted.
+pub type ObjectName = smol_str::SmolStr;
 
 /// Namespace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

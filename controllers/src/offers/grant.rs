@@ -289,7 +289,7 @@ fn agent_slice(total: &Resources, free: &Resources, minimum: &Resources) -> Reso
         let slice = Milli::new(total.get(name).get() / i64::from(SLICES_PER_AGENT) / unit * unit);
         let slice = slice.filter(|slice| !slice.is_zero());
         (
-            name.to_owned(),
+            ObjectName::from(name),
             slice.map_or(amount, |slice| slice.max(minimum.get(name)).min(amount)),
         )
     };

@@ -6,8 +6,9 @@
 //! before the acceptance. Its resources are subtracted from the offer's charge, so that nothing is
 //! counted twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use foldhash::HashMap;
 use manifests::kinds::Launched;
 use manifests::resources::Resources;
 
@@ -20,10 +21,11 @@ use crate::model::{ObjectKey, ObjectName, saturating_add};
 #[derive(Debug, Default)]
 pub struct OfferIndex {
     entries: InternedMap<ObjectKey, TrackedOffer>,
-    launched: BTreeMap<String, ObjectKey>,
-    early_tasks: BTreeMap<String, ObjectKey>,
-    agents: BTreeMap<ObjectName, BTreeSet<ObjectKey>>,
-    frameworks: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    launched: HashMap<String, ObjectKey>,
+    early_tasks: HashMap<String, ObjectKey>,
+    /// Sorted. Most agents have one offer, for which a set would take ten times the memory.
+    agents: HashMap<ObjectName, Vec<ObjectKey>>,
+    frameworks: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// Expiry times of the outstanding offers.
     expiries: BTreeSet<(u64, ObjectKey)>,
 }
@@ -70,7 +72,9 @@ impl OfferIndex {
     /// Adds an offer.
     pub fn insert(&mut self, entry: TrackedOffer) {
         let same_agent = self.agents.entry(entry.target.agent.clone()).or_default();
-        same_agent.insert(entry.key.clone());
+        if let Err(at) = same_agent.binary_search(&entry.key) {
+            same_agent.insert(at, entry.key.clone());
+        }
         let same_framework = self.frameworks.entry(entry.target.framework.clone());
         same_framework.or_default().insert(entry.key.clone());
         self.expiries.insert((entry.expires_ms, entry.key.clone()));
@@ -118,8 +122,18 @@ impl OfferIndex {
     pub fn remove(&mut self, key: &ObjectKey) -> Option<TrackedOffer> {
         self.close(key)?;
         let entry = self.entries.remove(key)?;
-        unlink(&mut self.agents, &entry.target.agent, key);
-        unlink(&mut self.frameworks, &entry.target.framework, key);
+        if let Some(keys) = self.agents.get_mut(&entry.target.agent) {
+            keys.retain(|other| other != key);
+            if keys.is_empty() {
+                self.agents.remove(&entry.target.agent);
+            }
+        }
+        if let Some(keys) = self.frameworks.get_mut(&entry.target.framework) {
+            keys.remove(key);
+            if keys.is_empty() {
+                self.frameworks.remove(&entry.target.framework);
+            }
+        }
         for uid in entry.early_tasks.keys() {
             self.early_tasks.remove(uid);
         }
@@ -244,15 +258,5 @@ impl OfferIndex {
     #[must_use]
     pub fn next_ms(&self) -> Option<u64> {
         self.expiries.first().map(|(at, _)| *at)
-    }
-}
-
-fn unlink<K: Ord>(index: &mut BTreeMap<K, BTreeSet<ObjectKey>>, at: &K, key: &ObjectKey) {
-    let Some(keys) = index.get_mut(at) else {
-        return;
-    };
-    keys.remove(key);
-    if keys.is_empty() {
-        index.remove(at);
     }
 }

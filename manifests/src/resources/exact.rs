@@ -1,43 +1,15 @@
 //! `Resources`: exact amounts with checked arithmetic.
 
-use std::borrow::Cow;
 use std::fmt;
 
-use super::{CPUS, DISK, GPUS, MEM, Milli, PORTS, Ranges, Ratio, ResourceList, is_byte_resource};
-
-/// The name of a scalar resource. Well-known names are not allocated.
-type ScalarName = Cow<'static, str>;
+use super::{Milli, PORTS, Ranges, Ratio, ResourceList, ScalarMap, is_byte_resource};
 
 /// Exact resource amounts. Zero entries are never stored, so equal amounts compare equal. There is
 /// no `Ord`, because neither of two values need contain the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Resources {
-    /// Sorted by name. A map would take four times the memory, and controllers keep several of
-    /// these per agent and task.
-    scalars: Vec<(ScalarName, Milli)>,
+    scalars: ScalarMap<Milli>,
     ports: Ranges,
-}
-
-/// Converts a name, without allocating for well-known ones.
-fn scalar_name(name: impl AsRef<str> + Into<String>) -> ScalarName {
-    let well_known = [CPUS, MEM, DISK, GPUS];
-    match well_known
-        .into_iter()
-        .find(|well_known| *well_known == name.as_ref())
-    {
-        Some(well_known) => Cow::Borrowed(well_known),
-        None => Cow::Owned(name.into()),
-    }
-}
-
-/// Binary-searches a list sorted by name. Compares bytes inline: the names are short, and calling
-/// `memcmp` for each took a third of the allocator's time.
-///
-/// # Errors
-/// Returns the insertion index if the name is not found.
-#[inline]
-pub fn position<N: AsRef<str>, T>(list: &[(N, T)], name: &str) -> Result<usize, usize> {
-    list.binary_search_by(|(known, _)| known.as_ref().bytes().cmp(name.bytes()))
 }
 
 /// A resource that is insufficient.
@@ -73,9 +45,7 @@ pub enum ResourceArithmeticError {
 
 impl Resources {
     /// Creates resources from scalars, without ports.
-    pub fn new<N: AsRef<str> + Into<String>>(
-        scalars: impl IntoIterator<Item = (N, Milli)>,
-    ) -> Self {
+    pub fn new<N: AsRef<str>>(scalars: impl IntoIterator<Item = (N, Milli)>) -> Self {
         let mut resources = Self::default();
         for (name, amount) in scalars {
             resources.set(name, amount);
@@ -85,44 +55,27 @@ impl Resources {
 
     /// Returns the amount of a scalar, or 0 if it is absent.
     #[must_use]
+    #[inline]
     pub fn get(&self, name: &str) -> Milli {
-        let known = self.find(name).ok().and_then(|at| self.scalars.get(at));
-        known.map(|(_, amount)| *amount).unwrap_or_default()
+        self.scalars.get(name)
     }
 
     /// Sets a scalar.
-    pub fn set(&mut self, name: impl AsRef<str> + Into<String>, amount: Milli) {
-        self.put(scalar_name(name), amount);
-    }
-
-    /// Returns the index of a scalar, or its insertion index.
-    fn find(&self, name: &str) -> Result<usize, usize> {
-        position(&self.scalars, name)
-    }
-
-    fn put(&mut self, name: ScalarName, amount: Milli) {
-        match self.find(&name) {
-            Ok(at) if amount.is_zero() => _ = self.scalars.remove(at),
-            Ok(at) => {
-                if let Some((_, known)) = self.scalars.get_mut(at) {
-                    *known = amount;
-                }
-            }
-            Err(at) if !amount.is_zero() => self.scalars.insert(at, (name, amount)),
-            Err(_) => {}
-        }
+    pub fn set(&mut self, name: impl AsRef<str>, amount: Milli) {
+        self.scalars.set(name.as_ref(), amount);
     }
 
     /// Returns the non-zero scalars, sorted by name.
     pub fn scalars(&self) -> impl Iterator<Item = (&str, Milli)> {
-        self.scalars.iter().map(|(name, amount)| (&**name, *amount))
+        self.scalars
+            .iter()
+            .map(|(name, amount)| (name.as_str(), amount))
     }
 
-    /// Maps each scalar's amount, dropping those that become zero.
-    fn map_scalars(&self, amount: impl Fn(&str, Milli) -> Milli) -> Vec<(ScalarName, Milli)> {
-        let all = self.scalars.iter();
-        let all = all.map(|(name, before)| (name.clone(), amount(name, *before)));
-        all.filter(|(_, amount)| !amount.is_zero()).collect()
+    /// Returns the scalars as a map.
+    #[must_use]
+    pub const fn scalar_map(&self) -> &ScalarMap<Milli> {
+        &self.scalars
     }
 
     /// Returns the ports.
@@ -158,12 +111,12 @@ impl Resources {
     /// A scalar overflows, or a port is in both operands.
     pub fn checked_add(&self, other: &Self) -> Result<Self, ResourceArithmeticError> {
         let mut sum = self.clone();
-        for (name, amount) in &other.scalars {
-            let total = sum.get(name).checked_add(*amount);
+        for (name, amount) in other.scalars() {
+            let total = sum.get(name).checked_add(amount);
             let total = total.ok_or_else(|| ResourceArithmeticError::Overflow {
                 resource: name.to_string(),
             })?;
-            sum.put(name.clone(), total);
+            sum.set(name, total);
         }
         let twice = self.ports.intersection(&other.ports);
         if !twice.is_empty() {
@@ -188,7 +141,7 @@ impl Resources {
     #[must_use]
     pub fn saturating_sub(&self, other: &Self) -> Self {
         Self {
-            scalars: self.map_scalars(|name, amount| amount.saturating_sub(other.get(name))),
+            scalars: self.scalars.zip_with(&other.scalars, Milli::saturating_sub),
             ports: self.ports.difference(&other.ports),
         }
     }
@@ -197,7 +150,7 @@ impl Resources {
     #[must_use]
     pub fn min(&self, other: &Self) -> Self {
         Self {
-            scalars: self.map_scalars(|name, amount| amount.min(other.get(name))),
+            scalars: self.scalars.zip_with(&other.scalars, Milli::min),
             ports: self.ports.intersection(&other.ports),
         }
     }
@@ -205,12 +158,10 @@ impl Resources {
     /// Returns the maximum of each scalar and the union of the ports.
     #[must_use]
     pub fn max(&self, other: &Self) -> Self {
-        let mut max = self.clone();
-        for (name, amount) in other.scalars() {
-            max.set(name, amount.max(self.get(name)));
+        Self {
+            scalars: self.scalars.zip_with(&other.scalars, Milli::max),
+            ports: self.ports.union(&other.ports),
         }
-        max.ports = self.ports.union(&other.ports);
-        max
     }
 
     /// Multiplies the scalars by `count`. Ports cannot be multiplied and are dropped.

@@ -215,9 +215,10 @@ impl FromStr for Milli {
     }
 }
 
-/// A decimal number as digits and a count of decimal places, so that parsing cannot overflow.
+/// A decimal number as its digits and a count of decimal places.
 struct Decimal {
-    digits: String,
+    /// `None` if they overflow.
+    digits: Option<u128>,
     decimals: i64,
 }
 
@@ -233,9 +234,14 @@ impl Decimal {
             return None;
         }
         let fraction = fraction.trim_end_matches('0');
-        let digits = format!("{whole}{fraction}")
-            .trim_start_matches('0')
-            .to_owned();
+        let digits = whole
+            .chars()
+            .chain(fraction.chars())
+            .try_fold(0_u128, |number, digit| {
+                number
+                    .checked_mul(10)?
+                    .checked_add(digit.to_digit(10)?.into())
+            });
         Some(Self {
             digits,
             decimals: i64::try_from(fraction.len()).ok()?,
@@ -243,16 +249,11 @@ impl Decimal {
     }
 
     fn number(&self) -> Result<u128, DecimalRangeError> {
-        if self.digits.is_empty() {
-            return Ok(0);
-        }
         // A number with too many digits for `u128` is either too large or too precise.
-        self.digits
-            .parse()
-            .map_err(|_too_many| match self.decimals {
-                ..=3 => DecimalRangeError::TooLarge,
-                4.. => DecimalRangeError::TooPrecise,
-            })
+        self.digits.ok_or(match self.decimals {
+            ..=3 => DecimalRangeError::TooLarge,
+            4.. => DecimalRangeError::TooPrecise,
+        })
     }
 
     /// Digits × 10^(exponent - decimals), in thousandths.

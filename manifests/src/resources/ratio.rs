@@ -55,42 +55,16 @@ impl Ratio {
 }
 
 impl Ord for Ratio {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        let left = self.numerator.checked_mul(other.denominator);
-        let right = other.numerator.checked_mul(self.denominator);
-        match (left, right) {
-            (Some(left), Some(right)) => left.cmp(&right),
-            (Some(_) | None, None) | (None, Some(_)) => by_continued_fraction(*self, *other),
+        if self.denominator == other.denominator {
+            return self.numerator.cmp(&other.numerator);
         }
-    }
-}
-
-/// Compares by continued fractions (Euclid's algorithm): integer parts first, then the inverted
-/// remainders. No intermediate value grows.
-fn by_continued_fraction(mut a: Ratio, mut b: Ratio) -> Ordering {
-    loop {
-        let whole = (a.numerator / a.denominator).cmp(&(b.numerator / b.denominator));
-        if whole != Ordering::Equal {
-            return whole;
-        }
-        let rest = (a.numerator % a.denominator, b.numerator % b.denominator);
-        match rest {
-            (0, 0) => return Ordering::Equal,
-            (0, _) => return Ordering::Less,
-            (_, 0) => return Ordering::Greater,
-            (left, right) => {
-                // a < b exactly when the inverse of b's remainder is less than that of a's.
-                let next = Ratio {
-                    numerator: b.denominator,
-                    denominator: right,
-                };
-                b = Ratio {
-                    numerator: a.denominator,
-                    denominator: left,
-                };
-                a = next;
-            }
-        }
+        let product = |a: u128, b| {
+            let (low, high) = a.carrying_mul(b, 0);
+            (high, low)
+        };
+        product(self.numerator, other.denominator).cmp(&product(other.numerator, self.denominator))
     }
 }
 
