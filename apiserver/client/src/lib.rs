@@ -24,6 +24,8 @@ pub mod transaction;
 
 pub mod list_watch;
 
+mod managed_fields;
+
 mod servers;
 
 pub mod pin;

@@ -38,7 +38,7 @@ const TABLES: &[LayerTable] = &[
             &[
                 "clock", "error", "backoff", "servers", "pin", "proxy", "channel",
             ],
-            &["transaction", "list_watch"],
+            &["transaction", "list_watch", "managed_fields"],
             &["edge"],
         ],
     ),

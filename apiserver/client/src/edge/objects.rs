@@ -1,16 +1,18 @@
-//! List-watch sources for the objects of one kind, either full objects or metadata only.
+//! List-watch sources for the objects of one kind, either full objects or metadata only. Both
+//! omit `metadata.managedFields`.
 
 use std::fmt::Debug;
 
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use kube::api::{Api, DynamicObject, ListParams, ObjectList, WatchEvent, WatchParams};
-use kube::core::PartialObjectMeta;
-use kube::{Resource, ResourceExt};
+use kube::core::{PartialObjectMeta, Request};
+use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use super::list_watch::{ListWatchSource, WatchEventStream};
 use crate::error::{ApiRequestError, FailureStatus};
 use crate::list_watch::{Event, ListWatchUpdate, ListedPage};
+use crate::managed_fields::WithoutManagedFields;
 
 /// Page size of a list. A page of 500 tasks is about a megabyte.
 const PAGE_SIZE: u32 = 500;
@@ -58,13 +60,18 @@ where
     async fn list(&self, token: Option<&str>) -> Result<ListedPage<K>, ApiRequestError> {
         let mut params = list_params(token);
         params.field_selector.clone_from(&self.field_selector);
-        Ok(to_page(self.api.list(&params).await?))
+        list(
+            self.api.clone().into(),
+            Request::new(self.name()).list(&params),
+        )
+        .await
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<K>, ApiRequestError> {
         let mut params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
         params.field_selector.clone_from(&self.field_selector);
-        Ok(to_event_stream(self.api.watch(&params, version).await?))
+        let request = Request::new(self.name()).watch(&params, version);
+        watch(self.api.clone().into(), request).await
     }
 }
 
@@ -80,14 +87,14 @@ impl ListWatchSource for MetadataSource {
     }
 
     async fn list(&self, token: Option<&str>) -> Result<ListedPage<Self::Item>, ApiRequestError> {
-        Ok(to_page(self.0.list_metadata(&list_params(token)).await?))
+        let request = Request::new(self.name()).list_metadata(&list_params(token));
+        list(self.0.clone().into(), request).await
     }
 
     async fn watch(&self, version: &str) -> Result<WatchEventStream<Self::Item>, ApiRequestError> {
         let params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
-        Ok(to_event_stream(
-            self.0.watch_metadata(&params, version).await?,
-        ))
+        let request = Request::new(self.name()).watch_metadata(&params, version);
+        watch(self.0.clone().into(), request).await
     }
 }
 
@@ -99,18 +106,27 @@ fn list_params(token: Option<&str>) -> ListParams {
     }
 }
 
-fn to_page<K: Clone>(list: ObjectList<K>) -> ListedPage<K> {
-    let metadata = list.metadata;
-    ListedPage {
-        items: list.items,
-        version: metadata.resource_version.unwrap_or_default(),
-        next: metadata.continue_.filter(|token| !token.is_empty()),
-    }
+type BuiltRequest = Result<http::Request<Vec<u8>>, kube::core::request::Error>;
+
+async fn list<K: Clone + DeserializeOwned>(
+    client: Client,
+    request: BuiltRequest,
+) -> Result<ListedPage<K>, ApiRequestError> {
+    let request = request.map_err(kube::Error::BuildRequest)?;
+    let list: ObjectList<WithoutManagedFields<K>> = client.request(request).await?;
+    Ok(ListedPage {
+        items: list.items.into_iter().map(|item| item.0).collect(),
+        version: list.metadata.resource_version.unwrap_or_default(),
+        next: list.metadata.continue_.filter(|token| !token.is_empty()),
+    })
 }
 
-fn to_event_stream<K: ResourceExt + Send + 'static>(
-    changes: impl Stream<Item = kube::Result<WatchEvent<K>>> + Send + 'static,
-) -> WatchEventStream<K> {
+async fn watch<K: ResourceExt + Clone + DeserializeOwned + Send + 'static>(
+    client: Client,
+    request: BuiltRequest,
+) -> Result<WatchEventStream<K>, ApiRequestError> {
+    let request = request.map_err(kube::Error::BuildRequest)?;
+    let changes = client.request_events(request).await?;
     let events = changes.map(|event| match event? {
         WatchEvent::Added(object) | WatchEvent::Modified(object) => {
             Ok(to_event(object, ListWatchUpdate::Item))
@@ -122,10 +138,13 @@ fn to_event_stream<K: ResourceExt + Send + 'static>(
         }),
         WatchEvent::Error(status) => Err(FailureStatus::from(*status).into()),
     });
-    events.boxed()
+    Ok(events.boxed())
 }
 
-fn to_event<K: ResourceExt>(object: K, change: fn(K) -> ListWatchUpdate<K>) -> Event<K> {
+fn to_event<K: ResourceExt>(
+    WithoutManagedFields(object): WithoutManagedFields<K>,
+    change: fn(K) -> ListWatchUpdate<K>,
+) -> Event<K> {
     Event {
         version: object.resource_version().unwrap_or_default(),
         change: Some(change(object)),
