@@ -41,7 +41,7 @@ use objects::params::Params;
 use objects::status::StatusError;
 use objects::user::User;
 use serde_json::Value;
-use store::{KeyChange, StoreView};
+use store::{HistoryRecord, StoreView};
 
 use crate::ambient;
 use crate::authn::issuer::Issuer;
@@ -156,8 +156,11 @@ impl StoreReconcilers {
                     .into_iter()
                     .for_each(|item| queue.add(item.into()));
             }
-            if let Ok(mut cursor) = store.changes(view.revision()) {
-                while let Ok(changes) = cursor.next().await {
+            let revision = view.revision();
+            // A view keeps every object that is replaced later in memory.
+            drop(view);
+            if let Ok(mut cursor) = store.changes(revision) {
+                while let Ok(changes) = cursor.next_records().await {
                     changes.iter().for_each(|change| self.enqueue(change));
                     tokio::time::sleep(INTERVAL).await;
                 }
@@ -166,14 +169,14 @@ impl StoreReconcilers {
         }
     }
 
-    fn enqueue(&self, change: &KeyChange) {
-        let Some(parts) = keys::parse(&change.key) else {
+    fn enqueue(&self, change: &HistoryRecord) {
+        let Some(parts) = keys::parse(change.key()) else {
             return;
         };
         let observed = ObservedChange {
             parts,
-            is_new: change.old.is_none(),
-            is_removed: change.new.is_none(),
+            is_new: change.is_creation(),
+            is_removed: change.is_deletion(),
         };
         for (one, queue) in &self.reconcilers {
             if let Some(item) = one.key_for(&observed) {

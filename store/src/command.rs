@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 
 use crate::item::NodeId;
@@ -76,7 +77,8 @@ impl Proposal {
 
 /// Encodes a transaction for forwarding and logging.
 pub(crate) fn encode(txn: &Txn) -> Result<Bytes, postcard::Error> {
-    postcard::to_stdvec(txn).map(Bytes::from)
+    let size = postcard::serialize_with_flavor(txn, Size::default())?;
+    postcard::to_io(txn, Vec::with_capacity(size)).map(Bytes::from)
 }
 
 /// Returns true if the bytes are exactly one transaction. Every replica must be able to decode what

@@ -36,9 +36,10 @@ pub struct Compacted {
 /// A change as the history keeps it. It shares its slots with the map, so what the map still holds
 /// costs one word here.
 #[derive(Clone, Debug)]
-pub(crate) struct HistoryRecord {
+pub struct HistoryRecord {
     pub(crate) revision: Revision,
-    pub(crate) stamp_ms: u64,
+    /// The proposer's stamp of the transaction, in milliseconds since 1970.
+    pub stamp_ms: u64,
     /// None for a deletion.
     pub(crate) new: Option<ItemSlot>,
     /// None for a creation.
@@ -50,16 +51,30 @@ pub(crate) struct HistoryRecord {
 }
 
 impl HistoryRecord {
-    pub(crate) fn key(&self) -> &[u8] {
+    /// Returns the key that changed.
+    pub fn key(&self) -> &[u8] {
         let slot = self.new.as_ref().or(self.old.as_ref());
         slot.map_or(&[], ItemSlot::key)
     }
 
-    /// The change as readers see it.
+    /// Returns true if the key did not exist before.
+    pub fn is_creation(&self) -> bool {
+        self.old.is_none()
+    }
+
+    /// Returns true if the key was deleted.
+    pub fn is_deletion(&self) -> bool {
+        self.new.is_none()
+    }
+
+    /// Returns the item after the change. Blocks if its value is on disk.
+    pub fn new_item(&self) -> Option<KvItem> {
+        self.new.as_ref().map(load)
+    }
+
+    /// The change with both its values.
     pub(crate) fn change(&self) -> KeyChange {
-        let item = |slot: &ItemSlot| slot.item().unwrap_or_else(|unread| unread.unwind());
-        let new = self.new.as_ref().map(item);
-        let old = self.old.as_ref().map(item);
+        let (new, old) = (self.new_item(), self.old.as_ref().map(load));
         let key = new.as_ref().or(old.as_ref()).map(|item| item.key.clone());
         KeyChange {
             revision: self.revision,
@@ -69,6 +84,10 @@ impl HistoryRecord {
             stamp_ms: self.stamp_ms,
         }
     }
+}
+
+fn load(slot: &ItemSlot) -> KvItem {
+    slot.item().unwrap_or_else(|unread| unread.unwind())
 }
 
 /// Changes `(base, last]`, without a gap: the n-th kept change has revision `base + 1 + n`.

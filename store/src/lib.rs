@@ -62,7 +62,7 @@ pub use edge::options::{Options, PEER_SERVER_NAME, PeerTls, StoreBootstrap, Stor
 pub use error::{StartError, TooNew, TxnError};
 pub use faults::Faults;
 pub use health::StoreHealthCheck;
-pub use history::{Compacted, KeyChange};
+pub use history::{Compacted, HistoryRecord, KeyChange};
 pub use item::{KvItem, NodeId, Revision};
 pub use member::{NewMember, RaftLeadership, RaftMember, RaftRole, Reachability, ReplicaStatus};
 pub use memory::MemoryStore;

@@ -356,12 +356,14 @@ impl MissingKeys {
     /// Takes all keys that this generation lacks. From now on, the other one lacks the recent keys
     /// too.
     fn take(&mut self, target: usize, recent: &HashSet<Box<[u8]>>) -> Option<DirtyKeys> {
+        // Merging sorted sets is several times as fast as inserting in random order.
+        let mut recent: DirtyKeys = recent.iter().cloned().collect();
         if let Some(other) = &mut self.0[1 - target] {
-            other.extend(recent.iter().cloned());
+            other.append(&mut recent.clone());
         }
         let mut changed = self.0[target].take();
         if let Some(changed) = &mut changed {
-            changed.extend(recent.iter().cloned());
+            changed.append(&mut recent);
         }
         changed
     }

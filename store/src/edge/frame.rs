@@ -3,6 +3,7 @@
 
 use std::io;
 
+use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -13,18 +14,18 @@ const HEADER_BYTES: usize = 12;
 
 /// Encodes a frame.
 pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> {
-    let mut frame = vec![0; HEADER_BYTES];
-    frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
-    let len = frame.len() - HEADER_BYTES;
+    let len =
+        postcard::serialize_with_flavor(message, Size::default()).map_err(io::Error::other)?;
     if len > FRAME_MAX {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
             format!("a message of {len} bytes is too large"),
         ));
     }
-    frame[..4].copy_from_slice(&(len as u32).to_be_bytes());
-    frame[4..HEADER_BYTES].copy_from_slice(&id.to_be_bytes());
-    Ok(frame)
+    let mut frame = Vec::with_capacity(HEADER_BYTES + len);
+    frame.extend((len as u32).to_be_bytes());
+    frame.extend(id.to_be_bytes());
+    postcard::to_io(message, frame).map_err(io::Error::other)
 }
 
 /// Reads one frame. Not cancel safe: a cancelled read loses its place.

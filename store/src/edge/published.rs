@@ -283,6 +283,12 @@ impl ChangeCursor {
     /// while there are none. Fails once the history no longer reaches back to the position.
     /// Cancelling loses nothing.
     pub async fn next(&mut self) -> Result<Vec<Arc<KeyChange>>, Compacted> {
+        let records = self.next_records().await?;
+        Ok(records.iter().map(|it| Arc::new(it.change())).collect())
+    }
+
+    /// Like [`Self::next`], but loads no value. For readers that ignore most changes.
+    pub async fn next_records(&mut self) -> Result<Vec<HistoryRecord>, Compacted> {
         loop {
             self.progress.borrow_and_update();
             let changes = self.take()?;
@@ -297,7 +303,7 @@ impl ChangeCursor {
     }
 
     /// Returns the available changes and advances the position past them.
-    fn take(&mut self) -> Result<Vec<Arc<KeyChange>>, Compacted> {
+    fn take(&mut self) -> Result<Vec<HistoryRecord>, Compacted> {
         let published = Arc::clone(&self.published);
         let latest = published
             .latest
@@ -313,7 +319,6 @@ impl ChangeCursor {
         if !latest.concealed.is_empty() {
             steps.retain(|step| !latest.concealed.contains(&step.revision));
         }
-        drop(latest);
-        Ok(steps.iter().map(|step| Arc::new(step.change())).collect())
+        Ok(steps)
     }
 }

@@ -236,10 +236,10 @@ impl AuthChangeReader {
                 changed = AuthChanges::ALL;
                 break;
             };
-            match cursor.next().now_or_never() {
+            match cursor.next_records().now_or_never() {
                 Some(Ok(changes)) => changes
                     .iter()
-                    .for_each(|change| record_change(&mut changed, &change.key)),
+                    .for_each(|change| record_change(&mut changed, change.key())),
                 // The history was replaced, so anything may have changed.
                 Some(Err(_compacted)) => self.changes = None,
                 None => break,

@@ -10,7 +10,7 @@ use futures::{FutureExt, StreamExt, stream};
 use manifests::kinds::GROUP;
 use manifests::wire::ResourceUsageSample;
 use objects::keys;
-use store::KeyChange;
+use store::HistoryRecord;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until, timeout};
 use usage_history::{INTERVAL_S, UsageInterval, UsageReading};
 
@@ -113,7 +113,7 @@ impl<'a> UsageCollector<'a> {
             let end_ms = start_ms + INTERVAL_MS;
             while self.now_ms() < end_ms {
                 let Ok(changes) =
-                    tokio::time::timeout_at(self.instant(end_ms), cursor.next()).await
+                    tokio::time::timeout_at(self.instant(end_ms), cursor.next_records()).await
                 else {
                     break;
                 };
@@ -128,7 +128,7 @@ impl<'a> UsageCollector<'a> {
             if Instant::now() > deadline {
                 return Err("the server was stalled".into());
             }
-            while let Some(changes) = cursor.next().now_or_never() {
+            while let Some(changes) = cursor.next_records().now_or_never() {
                 if self.apply(&changes?, end_ms) < FULL_BATCH {
                     break;
                 }
@@ -147,13 +147,13 @@ impl<'a> UsageCollector<'a> {
 
     /// Applies each change at the time of its stamp, which is the same on all replicas. Returns
     /// their number.
-    fn apply(&self, changes: &[Arc<KeyChange>], end_ms: u64) -> usize {
+    fn apply(&self, changes: &[HistoryRecord], end_ms: u64) -> usize {
         let (view, now_ms) = (self.context.store().view(), self.now_ms());
         let mut cluster = self.cluster.borrow_mut();
         for change in changes {
             let stamp_ms = change.stamp_ms.saturating_add_signed(-self.origin.1);
             let at_ms = stamp_ms.clamp(now_ms.saturating_sub(CLOCK_TOLERANCE_MS), now_ms);
-            cluster.apply(at_ms.min(end_ms), &change.key, change.new.as_ref(), &view);
+            cluster.apply(at_ms.min(end_ms), change.key(), || change.new_item(), &view);
         }
         changes.len()
     }

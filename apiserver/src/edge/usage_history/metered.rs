@@ -54,16 +54,22 @@ impl ClusterMeter {
         };
         for (group, plural) in [("", "namespaces"), (GROUP, "agents"), (GROUP, "tasks")] {
             for item in view.prefix(&keys::resource_prefix(group, plural)) {
-                own.apply(now_ms, &item.key, Some(&item), view);
+                own.apply(now_ms, &item.key, || Some(item.clone()), view);
             }
         }
         own
     }
 
-    /// Notes the new value of a key, or its deletion.
-    pub(super) fn apply(&mut self, at_ms: u64, key: &[u8], new: Option<&KvItem>, view: &StoreView) {
+    /// Notes the new value of a key, or its deletion. Loads only the values that are metered.
+    pub(super) fn apply(
+        &mut self,
+        at_ms: u64,
+        key: &[u8],
+        new: impl FnOnce() -> Option<KvItem>,
+        view: &StoreView,
+    ) {
         let Some(key) = keys::parse(key) else { return };
-        let parsed = || new.and_then(parse);
+        let parsed = || parse(&new()?);
         match (key.group, key.plural, key.namespace) {
             ("", "namespaces", None) => match parsed() {
                 Some(new) => _ = self.namespaces.insert(key.name.to_owned(), new.uid),
@@ -130,7 +136,9 @@ pub(crate) fn namespace_uid(view: &StoreView, name: &str) -> Option<String> {
 }
 
 fn parse(item: &KvItem) -> Option<MeteredObject> {
-    let parsed = serde_json::from_slice(&object::json_without_metadata(item)).ok()?;
+    let json = object::json_without_metadata(item);
+    // From bytes, the parser would check the encoding of each string on its own.
+    let parsed = serde_json::from_str(std::str::from_utf8(&json).ok()?).ok()?;
     Some(MeteredObject {
         uid: object::uid(item).unwrap_or_default().to_owned(),
         ..parsed
