@@ -8,12 +8,14 @@ pub(crate) mod roles;
 mod storage;
 
 use jiff::Timestamp;
+use manifests::bundle::Transaction;
 use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
 use objects::registry::builtin::CRD_PLURAL;
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use crate::call::{Annotations, EngineReply, TransactionCall};
@@ -65,14 +67,14 @@ pub(crate) async fn ensure_system_objects(
             Some(operation(&format!("{GROUP}/v1"), plural, &name, &body))
         });
     let operations = namespaces.chain(pod_classes()).chain(definitions);
-    let operations: Vec<Value> = operations.chain(roles).collect();
-    let bundle = json!({
-        "apiVersion": manifests::kinds::API_VERSION, "kind": "Transaction", "operations": operations,
-    });
+    let operations: Vec<_> = operations.chain(roles).collect();
+    let bundle = Transaction::new(Vec::new(), Vec::new()).borrowing(&operations);
     let call = TransactionCall {
         user: User::controllers(),
         body: RawBody {
-            bytes: bundle.to_string().into(),
+            bytes: serde_json::to_vec(&bundle)
+                .expect("JSON texts encode")
+                .into(),
             media: BodyMediaType::Json,
         },
         params: Params::default(),
@@ -84,8 +86,10 @@ pub(crate) async fn ensure_system_objects(
     Ok(())
 }
 
-fn operation(api_version: &str, resource: &str, name: &str, body: &Value) -> Value {
-    json!({"apiVersion": api_version, "resource": resource, "name": name, "verb": "apply", "body": body})
+/// Returns an operation as text, because the trees of all definitions together take megabytes.
+fn operation(api_version: &str, resource: &str, name: &str, body: &Value) -> Box<RawValue> {
+    let operation = json!({"apiVersion": api_version, "resource": resource, "name": name, "verb": "apply", "body": body});
+    to_raw_value(&operation).expect("a JSON value encodes")
 }
 
 fn namespace(name: &str) -> Value {
@@ -93,7 +97,7 @@ fn namespace(name: &str) -> Value {
 }
 
 /// The PriorityClasses that charts expect, and the RuntimeClass of host processes.
-fn pod_classes() -> impl Iterator<Item = Value> {
+fn pod_classes() -> impl Iterator<Item = Box<RawValue>> {
     let priorities = SYSTEM_PRIORITIES.map(|(name, value)| {
         let body = json!({"metadata": {"name": name}, "value": value});
         operation("scheduling.k8s.io/v1", "priorityclasses", name, &body)

@@ -1,11 +1,14 @@
-//! Reduces resident memory (RSS) by unmapping program text that only startup needs.
+//! Reduces resident memory (RSS) by unmapping program text that only startup needs, and free pages
+//! of the heap.
 //!
 //! The kernel's fault-around maps 16 pages for each one touched, so startup leaves most of the
 //! binary mapped: two thirds of an idle agent's RSS. Dropping the mappings costs only a minor fault
 //! for each window that is used again, because the file stays in the page cache.
 
+use std::cell::Cell;
 use std::ffi::c_void;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Delay before the first release. By then the process has registered, started its watches and sent
@@ -14,6 +17,9 @@ const FIRST_RELEASE_DELAY: Duration = Duration::from_secs(3);
 
 /// Interval between releases, which drop the text that later work has touched.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The number of releases so far.
+static RELEASES: AtomicU64 = AtomicU64::new(0);
 
 /// Disables transparent huge pages for this process. With them, an idle server and its allocator
 /// hold tens of megabytes that they never touched. Child processes inherit the setting, so a task's
@@ -27,8 +33,20 @@ pub(crate) fn disable_huge_pages() {
 pub(crate) async fn release_text_periodically() {
     tokio::time::sleep(FIRST_RELEASE_DELAY).await;
     loop {
+        RELEASES.fetch_add(1, Ordering::Relaxed);
         release_text();
+        release_heap_if_due();
         tokio::time::sleep(RELEASE_INTERVAL).await;
+    }
+}
+
+/// Releases the free pages of this thread's heap, once for each release of the text. Only the thread
+/// itself can do that, so each worker calls this before it sleeps.
+pub(crate) fn release_heap_if_due() {
+    thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
+    let releases = RELEASES.load(Ordering::Relaxed);
+    if SEEN.replace(releases) != releases {
+        usage_history::release_free_pages();
     }
 }
 

@@ -15,6 +15,12 @@ const LAZY_BYTES_MIN: usize = 512 << 10;
 /// A multiple of the page size on all supported hosts.
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
+// SAFETY: these are their signatures in `mimalloc.h`. Any thread may call them at any time.
+unsafe extern "C" {
+    safe fn mi_malloc(size: usize) -> *mut u8;
+    safe fn mi_collect(force: bool);
+}
+
 /// mimalloc, except that the kernel zeroes large blocks, page by page as they are used.
 #[derive(Debug)]
 pub struct LazyZeroing;
@@ -23,6 +29,10 @@ pub struct LazyZeroing;
 unsafe impl GlobalAlloc for LazyZeroing {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // Every block is aligned to a word, and this entry point skips the checks for more.
+        if layout.align() <= align_of::<usize>() {
+            return mi_malloc(layout.size());
+        }
         unsafe { MiMalloc.alloc(layout) }
     }
 
@@ -63,11 +73,7 @@ unsafe impl GlobalAlloc for LazyZeroing {
 
 /// Returns the pages that this thread has freed to the kernel. mimalloc otherwise does that only when
 /// the thread allocates again, so a thread that sleeps would keep 6 MB after a scan.
-pub(super) fn release_free_pages() {
-    // SAFETY: this is its signature in `mimalloc.h`. Any thread may call it at any time.
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
+pub fn release_free_pages() {
     mi_collect(true);
 }
 
