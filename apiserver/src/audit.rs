@@ -10,3 +10,5 @@ pub(crate) use event::AuditData;
 pub use event::Event;
 pub(crate) use policy::AuditLevel;
 pub use policy::AuditPolicy;
+
+mod json;

@@ -27,6 +27,7 @@ pub(crate) mod connect;
 use std::sync::Arc;
 use std::time::Duration;
 
+use manifests::bundle::Transaction;
 use objects::body::{self, ParsedBody, RawBody};
 use objects::derived::Derived;
 use objects::keys;
@@ -332,11 +333,21 @@ impl ApiEngine {
         &self,
         call: TransactionCall,
     ) -> Result<EngineReply, StatusError> {
+        self.audited_transaction(call, |_, _| {}).await
+    }
+
+    /// Like [`Self::transaction`], but shows the decoded transaction to `audit` before any check.
+    pub(crate) async fn audited_transaction(
+        &self,
+        call: TransactionCall,
+        audit: impl FnOnce(&Transaction, &ResourceRegistry),
+    ) -> Result<EngineReply, StatusError> {
         let input = parse_body(&call.body, TRANSACTION_BYTES_MAX)?;
         let has_id = input.value["requestId"].is_string();
         let named = has_id.then(|| ids::transaction_seed(&call.user.name, &input.value));
         let bundle = transaction::decode(input.value)?;
         let registry = self.registry();
+        audit(&bundle, &registry);
         let validation = call.params.field_validation;
         let parsed = transaction::plan(
             bundle,

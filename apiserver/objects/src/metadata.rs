@@ -86,7 +86,7 @@ pub fn map_mut(object: &mut Value) -> &mut Map<String, Value> {
 /// Formats a time as Kubernetes does: RFC 3339, whole seconds, `Z`.
 #[must_use]
 pub fn format_time(now: Timestamp) -> String {
-    now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    format!("{now:.0}")
 }
 
 /// Decodes metadata as Go does: nulls count as absent, wrong types fail, and unknown fields are

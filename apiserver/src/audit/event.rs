@@ -5,8 +5,12 @@ use jiff::Timestamp;
 use objects::user::{RequestAttributes, User};
 use serde_json::{Map, Value, json};
 
+use super::json::{AuditEventJson, AuditStatusJson, AuditUserJson};
 use super::policy::{AuditDecision, AuditLevel, AuditStage};
 use crate::call::Annotations;
+
+/// A record without bodies fits.
+const TYPICAL_LINE_BYTES: usize = 1_024;
 
 /// Larger bodies are left out of records.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -74,60 +78,46 @@ impl Event<'_> {
     /// The record as a line of JSON, with its newline.
     #[must_use]
     pub fn to_line(&self, data: &AuditData) -> Vec<u8> {
-        let mut line = Value::from(self.to_json(data)).to_string().into_bytes();
+        let mut line = Vec::with_capacity(TYPICAL_LINE_BYTES);
+        serde_json::to_writer(&mut line, &self.to_json(data)).expect("all keys are strings");
         line.push(b'\n');
         line
     }
 
-    fn to_json(&self, data: &AuditData) -> Map<String, Value> {
-        let verb = data.attributes.as_ref().map_or_else(
-            || self.method.to_lowercase(),
-            |attributes| attributes.verb.clone(),
-        );
-        let mut event = Map::new();
-        let mut set = |key: &str, value: Value| event.insert(key.to_owned(), value);
-        set("kind", "Event".into());
-        set("apiVersion", "audit.k8s.io/v1".into());
-        set("level", level_name(data.level()).into());
-        set("auditID", self.id.into());
-        set("stage", self.stage.as_str().into());
-        set("requestURI", self.uri.into());
-        set("verb", verb.into());
-        set("user", user_json(data.user.as_ref()));
-        if let Some(user) = &data.impersonated {
-            set("impersonatedUser", user_json(Some(user)));
-        }
-        if !self.source.is_empty() {
-            set("sourceIPs", json!([self.source]));
-        }
-        set("userAgent", self.user_agent.into());
-        if let Some(attributes) = &data.attributes {
-            set("objectRef", object_ref(attributes));
-        }
-        set("responseStatus", json!({"metadata": {}, "code": self.code}));
+    fn to_json<'a>(&'a self, data: &'a AuditData) -> AuditEventJson<'a> {
         let omits = data
             .decision
             .is_some_and(|decision| decision.omits_managed_fields);
-        if data.level() >= AuditLevel::Request {
-            set(
-                "requestObject",
-                body_json(data.request_body.as_ref(), omits),
-            );
+        let body = |bytes: &Option<Bytes>, level| {
+            body_json(bytes.as_ref().filter(|_| data.level() >= level), omits)
+        };
+        let attributes = data.attributes.as_ref();
+        AuditEventJson {
+            annotations: data.annotations.get(),
+            api_version: "audit.k8s.io/v1",
+            audit_id: self.id,
+            impersonated_user: data.impersonated.as_ref().map(Into::into),
+            kind: "Event",
+            level: level_name(data.level()),
+            object_ref: attributes.map(Into::into),
+            request_object: body(&data.request_body, AuditLevel::Request),
+            request_received_timestamp: micro_time(self.received),
+            request_uri: self.uri,
+            response_object: body(&data.response_body, AuditLevel::RequestResponse),
+            response_status: AuditStatusJson {
+                code: self.code,
+                metadata: Map::new(),
+            },
+            source_ips: (!self.source.is_empty()).then_some([self.source]),
+            stage: self.stage.as_str(),
+            stage_timestamp: micro_time(self.now),
+            user: data
+                .user
+                .as_ref()
+                .map_or_else(AuditUserJson::anonymous, Into::into),
+            user_agent: self.user_agent,
+            verb: attributes.map_or_else(|| self.method.to_lowercase(), |it| it.verb.clone()),
         }
-        if data.level() >= AuditLevel::RequestResponse {
-            set(
-                "responseObject",
-                body_json(data.response_body.as_ref(), omits),
-            );
-        }
-        let annotations = data.annotations.get();
-        if !annotations.is_empty() {
-            set("annotations", json!(annotations));
-        }
-        set("requestReceivedTimestamp", micro_time(self.received).into());
-        set("stageTimestamp", micro_time(self.now).into());
-        event.retain(|_, value| !value.is_null() && value != "");
-        event
     }
 }
 
@@ -138,31 +128,6 @@ const fn level_name(level: AuditLevel) -> &'static str {
         AuditLevel::Request => "Request",
         AuditLevel::RequestResponse => "RequestResponse",
     }
-}
-
-fn user_json(user: Option<&User>) -> Value {
-    let Some(user) = user else {
-        return json!({"username": "system:anonymous", "groups": ["system:unauthenticated"]});
-    };
-    let mut shown = json!({"username": user.name, "groups": user.groups});
-    if !user.uid.is_empty() {
-        shown["uid"] = user.uid.as_str().into();
-    }
-    if !user.extra.is_empty() {
-        shown["extra"] = json!(user.extra);
-    }
-    shown
-}
-
-fn object_ref(request: &RequestAttributes) -> Value {
-    let mut reference = json!({
-        "resource": request.resource, "namespace": request.namespace, "name": request.name,
-        "apiGroup": request.group, "apiVersion": request.version, "subresource": request.subresource,
-    });
-    if let Some(map) = reference.as_object_mut() {
-        map.retain(|_, value| value != "");
-    }
-    reference
 }
 
 /// A body as JSON. Other text and large bodies are replaced by their length.

@@ -2,6 +2,7 @@
 
 pub(crate) mod agent_config;
 pub(crate) mod agent_proxy;
+mod blocking;
 pub(crate) mod ca_rotation;
 pub(crate) mod console;
 pub(crate) mod csi;

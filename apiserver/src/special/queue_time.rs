@@ -49,7 +49,7 @@ pub(crate) fn assign(
         None => {
             let time = context.now + SignedDuration::from_micros(context.queued_count);
             context.queued_count += 1;
-            time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
+            format!("{time:.6}")
         }
     };
     object["status"][FIELD] = time.into();

@@ -20,6 +20,7 @@ use objects::metadata;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use objects::user::{MASTERS, User};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// Fields of the spec that only the verb `accept` and the controllers write.
@@ -139,10 +140,7 @@ pub(crate) fn on_status(
 }
 
 fn state(object: &Value) -> TaskState {
-    object
-        .pointer("/status/state")
-        .and_then(|s| serde_json::from_value(s.clone()).ok())
-        .unwrap_or_default()
+    TaskState::deserialize(&object["status"]["state"]).unwrap_or_default()
 }
 
 /// Events that an agent may report.

@@ -94,36 +94,37 @@ pub(crate) fn plan(
 /// Returns each guard and operation as the equivalent request: its position in the transaction, its
 /// authorization attributes, and its body. Parts that name an unknown resource are left out.
 #[must_use]
-pub(crate) fn requests(
-    transaction: Transaction,
+pub(crate) fn requests<'a>(
+    transaction: &'a Transaction,
     registry: &ResourceRegistry,
-) -> Vec<(TransactionPart, RequestAttributes, Value)> {
-    let guards = transaction.guards.into_iter().enumerate();
+) -> Vec<(TransactionPart, RequestAttributes, &'a Value)> {
+    let guards = transaction.guards.iter().enumerate();
     let guards = guards.filter_map(|(n, guard)| {
         let (TransactionGuard::Exists(target, _) | TransactionGuard::Absent(target)) = guard else {
             return None;
         };
-        let resource = resolve(&target, registry).ok()?;
-        let attrs = attributes("get", &resource, &target, "");
-        Some((TransactionPart::Guard(n), attrs, Value::Null))
+        let resource = resolve(target, registry).ok()?;
+        let attrs = attributes("get", &resource, target, "");
+        Some((TransactionPart::Guard(n), attrs, &Value::Null))
     });
-    let operations = transaction.operations.into_iter().enumerate();
-    let operations = operations.filter_map(|(n, mut operation)| {
-        default_target_name(&mut operation);
-        let resource = resolve(&operation.target, registry).ok()?;
-        let subresource = operation.subresource.unwrap_or_default();
+    let operations = transaction.operations.iter().enumerate();
+    let operations = operations.filter_map(|(n, operation)| {
+        let target = with_default_name(operation.target.clone(), &operation.body);
+        let resource = resolve(&target, registry).ok()?;
+        let subresource = operation.subresource.as_deref().unwrap_or_default();
         let verb = verbs(operation.verb).last()?;
-        let attrs = attributes(verb, &resource, &operation.target, &subresource);
-        Some((TransactionPart::Operation(n), attrs, operation.body))
+        let attrs = attributes(verb, &resource, &target, subresource);
+        Some((TransactionPart::Operation(n), attrs, &operation.body))
     });
     guards.chain(operations).collect()
 }
 
 /// Takes the name from the body if the operation has none.
-fn default_target_name(operation: &mut TransactionOperation) {
-    if operation.target.name.is_empty() {
-        metadata::text(&operation.body, "name").clone_into(&mut operation.target.name);
+fn with_default_name(mut target: TransactionTarget, body: &Value) -> TransactionTarget {
+    if target.name.is_empty() {
+        metadata::text(body, "name").clone_into(&mut target.name);
     }
+    target
 }
 
 fn check_envelope(transaction: &Transaction) -> Result<(), StatusError> {
@@ -214,16 +215,15 @@ fn attributes(
 }
 
 fn resolve_write(
-    mut operation: TransactionOperation,
+    operation: TransactionOperation,
     registry: &ResourceRegistry,
     validation: FieldValidation,
     user: &User,
     authorizer: &Authorizer,
 ) -> Result<ObjectWrite, StatusError> {
     let resource = resolve(&operation.target, registry)?;
-    default_target_name(&mut operation);
     let subresource = operation.subresource.unwrap_or_default();
-    let target = operation.target;
+    let target = with_default_name(operation.target, &operation.body);
     for verb in verbs(operation.verb) {
         authorizer.authorize(user, &attributes(verb, &resource, &target, &subresource))?;
     }

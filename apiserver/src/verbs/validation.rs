@@ -239,7 +239,7 @@ fn status_errors(
     if is_stoa_kind(resource) && resource.kind == "Agent" {
         return validate::validate_with_schema(schema, &resource.kind, object);
     }
-    let (Some(schema), Some(status)) = (schema.pointer("/properties/status"), object.get("status"))
+    let (Some(schema), Some(status)) = (schema["properties"].get("status"), object.get("status"))
     else {
         return Vec::new();
     };

@@ -160,17 +160,16 @@ pub(crate) fn compare_maps(
     include: impl Fn(&str) -> bool,
 ) -> FieldChanges {
     let mut changes = FieldChanges::default();
-    let get = |fields: Option<&'_ Fields<String, Value>>, name: &str| {
-        fields.and_then(|fields| fields.get(name)).is_some()
-    };
-    let before = old.into_iter().flat_map(Fields::keys);
-    let added = new.into_iter().flat_map(Fields::keys);
-    let names = before.chain(added.filter(|name| !get(old, name)));
-    for name in names.filter(|name| include(name)) {
-        let (was, is) = (
-            old.and_then(|fields| fields.get(name)),
-            new.and_then(|fields| fields.get(name)),
-        );
+    let before = old
+        .into_iter()
+        .flatten()
+        .map(|(name, was)| (name, Some(was), new.and_then(|new| new.get(name))));
+    let added = new
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| old.is_none_or(|old| !old.contains_key(*name)));
+    let all = before.chain(added.map(|(name, is)| (name, None, Some(is))));
+    for (name, was, is) in all.filter(|(name, was, is)| include(name) && was != is) {
         let difference = compare(map.field(name), was, is);
         if difference.change.is_some() || !difference.below.is_empty() {
             changes.add(&Element::field(name), difference);

@@ -107,8 +107,10 @@ impl ManagerEntry {
     pub fn encode(&self) -> Value {
         let mut entry = json!({
             "manager": self.manager, "operation": self.operation.as_str(), "apiVersion": self.api_version,
-            "fieldsType": "FieldsV1", "fieldsV1": fields::encode(&self.fields),
+            "fieldsType": "FieldsV1",
         });
+        // `json!` would copy the tree.
+        entry["fieldsV1"] = fields::encode(&self.fields);
         if let Some(time) = &self.time {
             entry["time"] = time.as_str().into();
         }

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use manifests::bundle::{Transaction, TransactionResult};
-use objects::body::{self, RawBody};
+
 use objects::metadata;
 use objects::registry::ResourceRegistry;
 use objects::user::RequestAttributes;
@@ -30,25 +30,21 @@ pub(super) struct AuditedOperation {
 }
 
 impl AuditRecord {
-    /// Records the parts of a transaction. A malformed or oversized one is rejected as a whole, so
-    /// it has no parts.
-    pub(crate) fn record_transaction(&self, body: &RawBody, registry: &ResourceRegistry) {
-        let user = {
-            let mut data = self.lock();
-            if let Some(decision) = &mut data.decision {
-                decision.level = decision.level.min(AuditLevel::Metadata);
-            }
-            data.user.clone()
-        };
-        let policy = &self.audit.policy;
-        if policy.ignores(user.as_ref()) {
+    /// Limits the record of a transaction to its metadata.
+    pub(crate) fn omit_bodies(&self) {
+        if let Some(decision) = &mut self.lock().decision {
+            decision.level = decision.level.min(AuditLevel::Metadata);
+        }
+    }
+
+    /// Records the parts of a transaction. An oversized one is rejected as a whole, so it has no parts.
+    pub(crate) fn record_transaction(&self, parsed: &Transaction, registry: &ResourceRegistry) {
+        let (user, policy) = (self.lock().user.clone(), &self.audit.policy);
+        if policy.ignores(user.as_ref())
+            || parsed.operations.len().max(parsed.guards.len()) > OPERATIONS_MAX
+        {
             return;
         }
-        let parsed = body::parse(body).and_then(|input| transaction::decode(input.value));
-        let fits = |one: &Transaction| one.operations.len().max(one.guards.len()) <= OPERATIONS_MAX;
-        let Some(parsed) = parsed.ok().filter(fits) else {
-            return;
-        };
         let requests = transaction::requests(parsed, registry).into_iter();
         let operations = requests.filter_map(|(part, attributes, body)| {
             let decision = policy.decide(user.as_ref(), AuditedRequest::Resource(&attributes));
@@ -57,7 +53,7 @@ impl AuditRecord {
                 part,
                 attributes,
                 decision,
-                request_body: encode(&body, decision.level >= AuditLevel::Request),
+                request_body: encode(body, decision.level >= AuditLevel::Request),
                 response_body: None,
             })
         });

@@ -2,10 +2,12 @@
 //! heartbeats, members, tokens, tunnels, task configuration, and requests that are proxied to
 //! agents.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::Response;
+use futures::future::Either;
 use http::header;
 use manifests::kinds::GROUP;
 use manifests::wire::{Heartbeat, HeartbeatAck, HeartbeatAges};
@@ -17,6 +19,7 @@ use objects::status::{GroupResource, StatusError};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use super::blocking::poll_blocking;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
@@ -190,6 +193,9 @@ async fn handle_cluster_route(
     }
 }
 
+/// From this size on, a transaction takes milliseconds to parse and plan.
+const LARGE_TRANSACTION_BYTES: usize = 16 << 10;
+
 async fn transaction(
     context: &ApiContext,
     info: RequestInfo,
@@ -206,9 +212,7 @@ async fn transaction(
     let bytes = context.body_reader.read(request.into_body(), limit).await?;
     let annotations = record.as_ref().map(AuditRecord::annotations);
     let body = RawBody { bytes, media };
-    if let Some(record) = &record {
-        record.record_transaction(&body, &context.engine.registry());
-    }
+    let is_large = body.bytes.len() >= LARGE_TRANSACTION_BYTES;
     let call = TransactionCall {
         user: info.user,
         body,
@@ -218,12 +222,26 @@ async fn transaction(
         annotations: annotations.unwrap_or_default(),
     };
     let late = || StatusError::timeout("the transaction took too long; its outcome is unknown");
-    let reply = tokio::time::timeout(
-        context.limits.request_timeout,
-        context.engine.transaction(call),
-    )
-    .await
-    .map_err(|_elapsed| late())??;
+    if let Some(record) = &record {
+        record.omit_bodies();
+    }
+    let run = pin!(
+        context
+            .engine
+            .audited_transaction(call, |bundle, registry| {
+                if let Some(record) = &record {
+                    record.record_transaction(bundle, registry);
+                }
+            })
+    );
+    let run = if is_large {
+        Either::Left(poll_blocking(run))
+    } else {
+        Either::Right(run)
+    };
+    let reply = tokio::time::timeout(context.limits.request_timeout, run)
+        .await
+        .map_err(|_elapsed| late())??;
     if let Some(record) = &record {
         record.record_results(&reply);
     }

@@ -62,7 +62,9 @@ fn is_pod(task: &Value) -> bool {
 }
 
 fn replace(object: &mut Value, wanted: Option<Condition>) {
-    let present = object.pointer_mut("/status/conditions");
+    let present = object
+        .get_mut("status")
+        .and_then(|status| status.get_mut("conditions"));
     match present.and_then(Value::as_array_mut) {
         Some(conditions) => {
             conditions.retain(|one| one["type"] != RECONCILING && one["type"] != STALLED);

@@ -55,13 +55,13 @@ impl TaskPlacement<'_> {
         });
         let mut process = lifecycle::process_at_bind(spec, before);
         self.allocation.record_ports(&mut process);
-        let queued_at = task.pointer_mut("/status/queuedAt").map(Value::take);
+        let queued_at = task["status"].get_mut("queuedAt").map(Value::take);
         task["status"] = json!({
             "state": "Staging", "source": "Scheduler", "agent": self.agent, "attempt": before.attempt,
-            "boundAt": now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string(),
+            "boundAt": format!("{now:.6}"),
             "process": process,
-            "conditions": [condition],
         });
+        task["status"]["conditions"] = vec![condition].into();
         progress::on_state_change(&mut task, &Value::Null);
         if let Some(queued_at) = queued_at {
             task["status"]["queuedAt"] = queued_at;
