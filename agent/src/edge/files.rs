@@ -43,7 +43,10 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
         .mode(0o600)
         .open(path)?;
     file.write_all(bytes)?;
-    file.set_len(bytes.len() as u64)?;
+    // Truncating costs a journal entry even if the length stays the same.
+    if file.metadata()?.len() > bytes.len() as u64 {
+        file.set_len(bytes.len() as u64)?;
+    }
     Ok(file)
 }
 

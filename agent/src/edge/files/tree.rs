@@ -68,11 +68,11 @@ fn flatten_into(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()
     Ok(())
 }
 
-/// Unlinks the file `name` in `dir`. Returns false if `name` is a directory.
+/// Removes `name` from `dir`. Returns false if it is a directory that must be emptied first.
 fn unlink(dir: &OwnedFd, name: &std::ffi::CStr) -> io::Result<bool> {
     match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(true),
-        Err(Errno::ISDIR) => Ok(false),
+        Err(Errno::ISDIR) => Ok(unlinkat(dir, name, AtFlags::REMOVEDIR).is_ok()),
         Err(error) => Err(error.into()),
     }
 }

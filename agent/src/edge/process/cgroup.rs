@@ -314,6 +314,9 @@ fn own_pids(cgroup: &Path) -> Vec<i32> {
 /// Returns the scope of the memory shortage if the OOM killer killed a process in the cgroup, or
 /// `None` otherwise.
 pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
+    if oom_kills(cgroup) == 0 {
+        return None;
+    }
     let text = |file: &str| fs::read_to_string(cgroup.join(file)).unwrap_or_default();
     let number = |file: &str| text(file).trim().parse::<u64>().unwrap_or(0);
     // With swap accounting, a v1 cgroup hits the combined memory and swap limit first. Some kernels
@@ -349,6 +352,10 @@ const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// is left until the agent restarts.
 pub(crate) fn destroy(cgroups: &[PathBuf]) {
     for cgroup in cgroups {
+        // Most are empty by now.
+        if fs::remove_dir(cgroup).is_ok() {
+            continue;
+        }
         for attempt in 0..REMOVE_TRIES {
             super::kill::kill_all(&own_pids(cgroup));
             match fs::remove_dir(cgroup) {

@@ -179,6 +179,7 @@ pub(super) fn serve(single_threaded: SingleThreaded) -> io::Result<ExitCode> {
     // Set the process name. The process was executed through `/proc/self/fd/N`, so its name would
     // otherwise be the number N.
     set_name(c"stoa")?;
+    super::steps::compile_default_filters();
     match fork_loop(single_threaded)? {
         None => Ok(ExitCode::SUCCESS),
         Some(ForkRequest { dir, fds }) => {

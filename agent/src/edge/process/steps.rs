@@ -8,6 +8,7 @@ mod init_files;
 mod mount_points;
 mod rlimit;
 mod root;
+mod seccomp;
 mod user_namespace;
 mod writable_layer;
 
@@ -33,6 +34,7 @@ pub(super) use self::devices::reopen_dev_null;
 pub(super) use self::identity::{drop_init_capabilities, drop_privileges, home_dir};
 pub(super) use self::init_files::replace_init_files;
 pub(super) use self::root::enter_empty_root;
+pub(super) use self::seccomp::compile_default_filters;
 pub(super) use self::user_namespace::UserNamespace;
 
 /// Applies a step to this process. The effect is inherited across exec. `users` is the run's user
@@ -83,7 +85,7 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
         IsolationStep::Identity(identity) => identity::switch_to(identity)?,
         IsolationStep::NamespaceUser { id } => identity::become_unprivileged(*id)?,
         IsolationStep::NoNewPrivileges => set_no_new_privs(true)?,
-        IsolationStep::SystemCalls { profile } => raw::install_seccomp_filter(&profile.compile())?,
+        IsolationStep::SystemCalls { profile } => seccomp::install(profile)?,
         IsolationStep::Unknown => return Err(ErrorKind::Unsupported.into()),
     }
     Ok(())

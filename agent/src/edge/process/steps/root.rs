@@ -159,8 +159,9 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
             private_mounts,
         });
     };
-    let [upper, work, root, empty] = reset_overlay_dirs(changes)?;
-    let none = vec![empty];
+    let [upper, work, root] = reset_overlay_dirs(changes)?;
+    // overlayfs needs a lower layer, and the mount point is an empty directory.
+    let none = vec![root.clone()];
     let lower = if layers.is_empty() { &none } else { layers };
     // Refer to the layers by `/proc/self/fd` paths. These are short enough for about 200 layers to
     // fit in the mount options, and they need no escaping. They also hide the layers' host paths
@@ -223,14 +224,13 @@ fn idmap_layer(
     attach_at(&idmapped, &layer).map(|()| idmapped)
 }
 
-/// Creates the directories `upper`, `work`, `root` and `empty`, after removing those of an earlier
-/// start.
-fn reset_overlay_dirs(changes: &Path) -> io::Result<[PathBuf; 4]> {
+/// Creates the directories `upper`, `work` and `root`, after removing those of an earlier start.
+fn reset_overlay_dirs(changes: &Path) -> io::Result<[PathBuf; 3]> {
     match tree::remove(changes) {
         Err(e) if e.kind() != ErrorKind::NotFound => return Err(with_path(changes, &e)),
         Ok(()) | Err(_) => {}
     }
-    let dirs = ["upper", "work", "root", "empty"].map(|name| changes.join(name));
+    let dirs = ["upper", "work", "root"].map(|name| changes.join(name));
     for dir in &dirs {
         let created = DirBuilder::new().recursive(true).mode(0o755).create(dir);
         created.map_err(|e| with_path(dir, &e))?;
