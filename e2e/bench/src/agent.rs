@@ -196,6 +196,13 @@ impl TaskWorkload {
         let prefix = format!("{}-{phase}-", self.name);
         let waited = format!("{count} tasks {prefix}* to finish");
         let ends = wait::until(&waited, binding::BACKLOG_TIMEOUT, async || {
+            // Listing all tasks again and again would take CPU time from the agent.
+            let last = objects::tasks(client)
+                .get(&format!("{prefix}{:05}", count.saturating_sub(1)))
+                .await?;
+            error::ensure(objects::state(&last).is_terminal(), || {
+                format!("the last has the status {:?}", last.status)
+            })?;
             let mut tasks = objects::list_tasks(client).await?;
             tasks.retain(|task| task.name_any().starts_with(&prefix));
             let is_over = |task: &&Task| objects::state(task).is_terminal();
