@@ -238,6 +238,7 @@ fn object_requests(resource: &Resource) -> Vec<IsolationRequest> {
     };
     // The body names namespace A, whatever the path.
     let body = json!({"metadata": {"name": name, "namespace": A, "labels": {"app": "taken"}}});
+    let json_patch = json!([{"op": "add", "path": "/metadata/labels", "value": {"app": "taken"}}]);
     for namespace in [Some(B), Some(A), None] {
         let query = if namespace == Some(B) && resource.namespaced {
             "?dryRun=All"
@@ -268,7 +269,8 @@ fn object_requests(resource: &Resource) -> Vec<IsolationRequest> {
                 body,
             ));
         }
-        for verb in ["create", "update", "patch", "apply", "delete"] {
+        let verbs = ["create", "update", "patch", "apply", "delete"].map(|verb| (verb, &body));
+        for (verb, body) in verbs.into_iter().chain([("patch", &json_patch)]) {
             let operation = json!({
                 "apiVersion": resource.group_version, "resource": resource.plural, "namespace": namespace,
                 "name": name, "subresource": resource.subresource, "verb": verb, "body": body,
