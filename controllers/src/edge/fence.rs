@@ -136,7 +136,7 @@ mod tests {
         let fence = Fence::acquire(&client, 4, "id".to_owned(), "now")
             .await
             .unwrap();
-        let sent = submit(&client, fence.guards(), "other".to_owned(), Vec::new()).await;
+        let sent = submit(&client, fence.guards(), "other".to_owned(), &[]).await;
         assert!(sent.is_ok());
         let seen = seen.lock().unwrap();
         assert_eq!(seen[0]["guards"], json!([{ "epoch": 4 }]));
@@ -152,13 +152,9 @@ mod tests {
     async fn run_is_deposed_when_its_lease_is_overwritten() {
         let seen = Arc::default();
         let client = server(&seen, 409, rejection("guards[1]"));
-        let sent = submit(&client, &[], "id".to_owned(), Vec::new()).await;
+        let sent = submit(&client, &[], "id".to_owned(), &[]).await;
         assert_eq!(sent, Err(Deposed));
         let client = server(&seen, 409, rejection("operations[0]"));
-        assert!(
-            submit(&client, &[], "id".to_owned(), Vec::new())
-                .await
-                .is_ok()
-        );
+        assert!(submit(&client, &[], "id".to_owned(), &[]).await.is_ok());
     }
 }
