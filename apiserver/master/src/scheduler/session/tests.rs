@@ -321,7 +321,7 @@ fn inverse_offers_are_sent_for_agents_that_run_the_frameworks_tasks() {
     assert_eq!(over, ["RESCIND_INVERSE_OFFER "]);
 }
 
-/// RECONCILE looks up only the tasks that have no name here, and would not answer for the others.
+/// RECONCILE looks up only the tasks that have no name here, and would send no update for this one.
 #[test]
 fn the_id_of_a_deleted_task_is_unknown() {
     let mut session = session();
