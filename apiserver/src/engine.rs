@@ -239,6 +239,7 @@ impl ApiEngine {
                 return Err(StatusError::expired_continue(read::continue_token(
                     None,
                     &wanted.start,
+                    None,
                 )));
             }
             other => other?,

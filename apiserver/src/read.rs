@@ -60,6 +60,9 @@ struct ContinueToken {
     rv: i64,
     /// The next key, without the list's prefix.
     start: String,
+    /// The number of objects from `start` on, so that only the first page has to count them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    remaining: Option<u64>,
 }
 
 /// The validated options of a list.
@@ -74,6 +77,8 @@ pub struct ListRequest {
     /// True for a continued list. If its revision has expired, the error response contains a new
     /// token.
     pub continued: bool,
+    /// The number of objects from `start` on, if an earlier page has counted them.
+    pub remaining: Option<u64>,
 }
 
 /// Parses the options of a list.
@@ -124,6 +129,7 @@ pub fn list_request(params: &Params) -> Result<ListRequest, StatusError> {
         limit,
         start: String::new(),
         continued: false,
+        remaining: None,
     })
 }
 
@@ -155,17 +161,19 @@ fn continued_request(params: &Params) -> Result<ListRequest, StatusError> {
         limit: params.limit,
         start: token.start,
         continued: true,
+        remaining: token.remaining,
     })
 }
 
 /// A continue token for `start`; without a revision, at the latest state.
 #[must_use]
-pub fn continue_token(revision: Option<u64>, start: &str) -> String {
+pub fn continue_token(revision: Option<u64>, start: &str, remaining: Option<u64>) -> String {
     let rv = revision.and_then(|n| i64::try_from(n).ok()).unwrap_or(-1);
     let token = ContinueToken {
         v: "meta.k8s.io/v1".to_owned(),
         rv,
         start: start.to_owned(),
+        remaining,
     };
     URL_SAFE_NO_PAD.encode(
         serde_json::to_vec(&token).expect("a token of strings and a number always serializes"),
@@ -205,11 +213,14 @@ pub fn list(
     };
     let start = String::from_utf8_lossy(&next.key[prefix.len()..]).into_owned();
     // The number of remaining items is known only without selectors.
-    let remaining = selector.is_everything().then(|| 1 + found.count() as u64);
+    let remaining = selector.is_everything().then(|| match wanted.remaining {
+        Some(before) => before.saturating_sub(wanted.limit).max(1),
+        None => view.count_from(&prefix, &next.key) as u64,
+    });
     ListPage {
         items,
         revision,
-        continue_: Some(continue_token(Some(revision), &start)),
+        continue_: Some(continue_token(Some(revision), &start, remaining)),
         remaining,
     }
 }
@@ -294,9 +305,10 @@ mod tests {
                 limit,
                 start: String::new(),
                 continued: false,
+                remaining: None,
             })
         };
-        let token = format!("continue={}", continue_token(Some(7), "a/x"));
+        let token = format!("continue={}", continue_token(Some(7), "a/x", Some(9)));
         for (query, expected) in [
             ("", page(ReadRevision::Latest, 0)),
             ("resourceVersion=0&limit=5", page(ReadRevision::Any, 0)),
@@ -322,6 +334,7 @@ mod tests {
                     limit: 0,
                     start: "a/x".into(),
                     continued: true,
+                    remaining: Some(9),
                 }),
             ),
             (&format!("{token}&resourceVersion=7"), Err(400)),

@@ -67,6 +67,14 @@ impl StoreView {
         slots.map(|slot| (slot.shared_key(), slot.revisions().mod_revision))
     }
 
+    /// Number of keys that start with the prefix and are not less than `first`, which has the prefix
+    /// too. Reads no value.
+    pub fn count_from(&self, prefix: &[u8], first: &[u8]) -> usize {
+        let end = prefix_end(prefix);
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.slots_between(Bound::Included(first), end).count()
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ItemSlot> {
         self.slots.iter()
     }

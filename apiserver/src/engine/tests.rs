@@ -605,6 +605,29 @@ async fn bootstrap_is_idempotent() {
 }
 
 #[tokio::test]
+async fn each_page_has_the_number_of_remaining_objects_at_its_revision() {
+    let fixture = EngineFixture::start().await;
+    let create = async |name: &str| {
+        let created = fixture.create("configmaps", config_map(name, "1"));
+        created.await.unwrap();
+    };
+    for n in 0..7 {
+        create(&format!("c{n}")).await;
+    }
+    let mut page = fixture.list("configmaps", "limit=1").await.unwrap();
+    let mut left = fixture.list("configmaps", "").await.unwrap().names().len() as u64 - 1;
+    create("later").await;
+    for limit in [2, 3, 1].into_iter().cycle() {
+        assert_eq!(page.remaining, (left > 0).then_some(left));
+        let Some(token) = page.continue_ else { break };
+        let query = format!("limit={limit}&continue={token}");
+        page = fixture.list("configmaps", &query).await.unwrap();
+        left -= page.names().len() as u64;
+    }
+    assert_eq!(left, 0);
+}
+
+#[tokio::test]
 async fn an_expired_continue_token_returns_a_new_one() {
     let limits = store::StoreLimits {
         history_bytes: 0,

@@ -337,3 +337,19 @@ fn an_unreadable_value_fails_only_transactions_that_need_it() {
     let refused = txn(0, vec![TxnGuard::Absent(key("a"))], vec![]);
     state.apply(3, &refused, &mut Vec::new()).unwrap_err();
 }
+
+#[test]
+fn keys_are_counted_without_reading_their_values() {
+    let mut state = KvState::default();
+    let ops = ["a", "b/1", "b/2", "b/3", "c"].map(|name| put(name, "value"));
+    apply(&mut state, txn(0, vec![], ops.into()));
+    let file = ValueFile::in_memory(b"value", 7);
+    for slot in state.view().iter() {
+        slot.evict(&file, 0);
+    }
+    for (first, expected) in [("b/", 3), ("b/2", 2), ("b/25", 1), ("b/4", 0)] {
+        let count = state.view().count_from(b"b/", key(first));
+        assert_eq!(count, expected, "{first}");
+    }
+    assert_eq!(file.reads(), 0);
+}
