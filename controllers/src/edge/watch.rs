@@ -5,12 +5,17 @@ use std::time::Duration;
 use client::edge::list_watch::ListWatchSource;
 use client::{Backoff, ListWatchUpdate, ListWatcher};
 use tokio::sync::mpsc;
+use tokio::task::{unconstrained, yield_now};
 
 use crate::event::Event;
 use crate::object_cache::ListWatchEvent;
 
 /// Retry delay after a failure, so that a struggling server is not flooded.
 const RETRY_DELAY_MS: u64 = 200;
+
+/// Events that a watch forwards before it yields. With Tokio's budget it would yield after 128. The
+/// tasks that run in between write hundreds each, so the watch would fall behind until it expires.
+const EVENTS_PER_YIELD: usize = 2_048;
 
 /// The sending side of the core's event channel.
 pub(super) type Inbox = mpsc::Sender<Event>;
@@ -33,12 +38,18 @@ pub(super) async fn watch_kind_batched<S: ListWatchSource>(
     delay: Duration,
 ) {
     let mut watcher = ListWatcher::new(source, Backoff::constant(RETRY_DELAY_MS));
+    let mut forwarded = 0;
     loop {
         // Failures are already logged, and the next call retries.
         let mut next = watcher.next().await.ok();
         while let Some(change) = next {
-            if inbox.send(wrap(to_event(change))).await.is_err() {
+            let sent = unconstrained(inbox.send(wrap(to_event(change))));
+            if sent.await.is_err() {
                 return;
+            }
+            forwarded = (forwarded + 1) % EVENTS_PER_YIELD;
+            if forwarded == 0 {
+                yield_now().await;
             }
             next = if delay.is_zero() {
                 None

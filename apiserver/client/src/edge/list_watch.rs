@@ -16,7 +16,7 @@ use crate::list_watch::{Event, ListWatchCursor, ListWatchUpdate, ListedPage};
 /// even where pings do not get through.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(290);
 
-/// A watch that ends sooner than this is reopened only after a backoff.
+/// A watch that ends sooner than this, and without a change, is reopened only after a backoff.
 const SHORT_WATCH: Duration = Duration::from_secs(1);
 
 /// The events of one watch.
@@ -63,6 +63,7 @@ pub struct ListWatcher<S: ListWatchSource> {
 struct ActiveWatch<T> {
     events: WatchEventStream<T>,
     started: Instant,
+    has_delivered: bool,
 }
 
 impl<S: ListWatchSource> std::fmt::Debug for ListWatcher<S> {
@@ -148,8 +149,11 @@ impl<S: ListWatchSource> ListWatcher<S> {
         let token = match &self.cursor {
             ListWatchCursor::Watching(version) => {
                 let events = self.source.watch(version).await?;
-                let started = Instant::now();
-                self.watch = Some(ActiveWatch { events, started });
+                self.watch = Some(ActiveWatch {
+                    events,
+                    started: Instant::now(),
+                    has_delivered: false,
+                });
                 self.failures = 0;
                 return Ok(());
             }
@@ -164,14 +168,18 @@ impl<S: ListWatchSource> ListWatcher<S> {
     }
 
     fn on_event(&mut self, event: Event<S::Item>) {
+        if let Some(watch) = &mut self.watch {
+            watch.has_delivered |= event.change.is_some();
+        }
         self.backoff.reset();
         self.cursor.advance(event.version);
         self.buffered.extend(event.change);
     }
 
-    /// Backs off if the server closed the watch immediately, to avoid a hot loop.
+    /// Backs off if the server closed the watch immediately, to avoid a hot loop. The server also
+    /// closes a watch that is behind. That one must resume at once, before its changes expire.
     fn on_watch_closed(&mut self) {
-        let watch = self.watch.take();
+        let watch = self.watch.take().filter(|watch| !watch.has_delivered);
         if watch.is_some_and(|watch| watch.started.elapsed() < SHORT_WATCH) {
             self.back_off();
         }

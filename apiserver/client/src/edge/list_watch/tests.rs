@@ -188,6 +188,21 @@ async fn backs_off_when_watches_close_immediately() {
 }
 
 #[tokio::test]
+async fn a_watch_that_delivered_changes_resumes_without_a_backoff() {
+    let script = Script::new([
+        ScriptedResponse::Page(&[], None),
+        ScriptedResponse::Watch(vec![(Some(ListWatchUpdate::Item(1)), "6")]),
+        ScriptedResponse::Watch(vec![(Some(ListWatchUpdate::Item(2)), "7")]),
+    ]);
+    let mut follow = ListWatcher::new(&script, Backoff::constant(3_600_000));
+    for _ in 0..3 {
+        follow.next().await.unwrap();
+    }
+    let next = tokio::time::timeout(Duration::from_secs(10), follow.next()).await;
+    assert_eq!(next.unwrap().unwrap(), ListWatchUpdate::Item(2));
+}
+
+#[tokio::test]
 async fn idle_watch_is_reopened() {
     let script = Script::new([
         ScriptedResponse::Page(&[], None),
