@@ -26,6 +26,9 @@ const HEADER_BYTES: usize = 8;
 /// Most objects are smaller, so their buffer never grows.
 const TYPICAL_BYTES: usize = 2_048;
 
+/// The most that inserting the resourceVersion adds to an object.
+pub const VERSION_BYTES_MAX: usize = 48;
+
 /// Maximum nesting depth. serde_json could not read a deeper object back from the store.
 pub const DEPTH_MAX: usize = 127;
 
@@ -160,7 +163,7 @@ pub fn has_type(item: &KvItem, kind: &str, group: &str, version: &str) -> bool {
 /// Appends the object's JSON, resourceVersion included.
 pub fn append_to(out: &mut Vec<u8>, item: &KvItem) {
     if let Some((json, start, _)) = parts(&item.value) {
-        out.reserve(json.len() + 48);
+        out.reserve(json.len() + VERSION_BYTES_MAX);
         out.extend_from_slice(&json[..start]);
         append_version(out, item.mod_revision, &json[start..]);
         out.extend_from_slice(&json[start..]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use manifests::kinds::API_VERSION;
 use objects::metadata;
-use objects::object::ResponseObject;
+use objects::object::{ResponseObject, VERSION_BYTES_MAX};
 use objects::order;
 use objects::registry::ResourceDescriptor;
 use serde_json::{Value, json};
@@ -210,6 +210,12 @@ impl CommittedResults {
             self.revision
         )
         .into_bytes();
+        // Growing to a megabyte by doubling would copy and fault in twice as much.
+        let sizes = self.results.iter().map(|result| match &result.object {
+            ResponseObject::Stored(item) => item.value.len() + VERSION_BYTES_MAX,
+            ResponseObject::Value(_) => 0,
+        });
+        out.reserve(sizes.sum());
         for (n, result) in self.results.iter().enumerate() {
             if n > 0 {
                 out.push(b',');

@@ -6,6 +6,7 @@
 //! clock.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::mem;
 
 use crate::sample::{UsageQuantities, UsageSample};
@@ -94,28 +95,32 @@ impl UsageMeter {
     /// has used CPU before, so its first reading only sets the baseline.
     pub fn set_task(&mut self, at_ms: u64, task: (String, String), run: Option<ChargedRun>) {
         let at_ms = at_ms.max(self.start_ms);
-        if self.runs.get(&task).map(|account| &account.run) == run.as_ref() {
-            return;
-        }
-        let mut counter = UsageCounter {
-            last: (at_ms > self.start_ms).then_some((at_ms, 0)),
-            ..UsageCounter::default()
-        };
-        if let Some(mut account) = self.runs.remove(&task) {
-            account.charge(at_ms);
-            if run.as_ref().is_some_and(|run| account.run.is_same_run(run)) {
-                counter = mem::take(&mut account.counter);
-            }
-            self.ended.push(account);
-        }
-        let Some(run) = run else { return };
-        let account = RunAccount {
+        let new = run.map(|run| RunAccount {
             run,
             charged_ms: at_ms,
             accrued: UsageSample::default(),
-            counter,
+            counter: UsageCounter {
+                last: (at_ms > self.start_ms).then_some((at_ms, 0)),
+                ..UsageCounter::default()
+            },
+        });
+        let mut ended = match (self.runs.entry(task), new) {
+            (Entry::Vacant(_), None) => return,
+            (Entry::Vacant(entry), Some(new)) => {
+                entry.insert(new);
+                return;
+            }
+            (Entry::Occupied(entry), None) => entry.remove(),
+            (Entry::Occupied(entry), Some(new)) if entry.get().run == new.run => return,
+            (Entry::Occupied(mut entry), Some(mut new)) => {
+                if entry.get().run.is_same_run(&new.run) {
+                    new.counter = mem::take(&mut entry.get_mut().counter);
+                }
+                entry.insert(new)
+            }
         };
-        self.runs.insert(task, account);
+        ended.charge(at_ms);
+        self.ended.push(ended);
     }
 
     /// Notes an agent with its number of cores, or that it was deleted.

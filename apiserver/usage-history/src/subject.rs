@@ -81,7 +81,12 @@ impl UsageScope {
 }
 
 fn join(fields: &[&str]) -> String {
-    fields.iter().map(|field| format!("{field}{END}")).collect()
+    let mut key = String::with_capacity(fields.iter().map(|field| field.len() + 1).sum());
+    for field in fields {
+        key.push_str(field);
+        key.push(END);
+    }
+    key
 }
 
 /// Returns the namespace, name and uid in a key.

@@ -12,6 +12,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 pub(crate) const FRAME_MAX: usize = 64 << 20;
 const HEADER_BYTES: usize = 12;
 
+/// Enough for a few batches of bindings. The buffer of a larger frame grows with the received
+/// bytes, not with the announced length.
+const PREALLOCATED_BYTES_MAX: usize = 2 << 20;
+
 /// Encodes a frame.
 pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> {
     let len =
@@ -41,8 +45,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u
         ));
     }
     let id = id.iter().fold(0, |id, byte| id << 8 | u64::from(*byte));
-    // Grow the buffer with the received bytes, not the announced length.
-    let mut body = Vec::with_capacity(len.min(64 << 10));
+    let mut body = Vec::with_capacity(len.min(PREALLOCATED_BYTES_MAX));
     let read = stream.take(len as u64).read_to_end(&mut body).await?;
     if read == len {
         Ok((id, body))

@@ -1,7 +1,7 @@
 //! Writes one state file durably, throttled so that it does not delay the log.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,6 @@ use crate::edge::files;
 use crate::faults::{Faults, Point};
 use crate::values::ValueReadError;
 
-const BUFFER_BYTES: usize = 1 << 20;
 /// Dirty pages never exceed this, because the log's fdatasync would have to wait for them.
 const UNSYNCED_BYTES: usize = 512 << 10;
 /// Sleep after each sync, as a multiple of the sync's duration.
@@ -44,7 +43,7 @@ pub(super) fn write(
     faults: &Faults,
     throttle: &CheckpointThrottle,
 ) -> io::Result<u64> {
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, File::create(path)?);
+    let mut out = File::create(path)?;
     let (mut bytes, mut unsynced) = (0, 0);
     let mut began = Instant::now();
     for block in blocks {
@@ -54,16 +53,14 @@ pub(super) fn write(
         bytes += block.len() as u64;
         unsynced += block.len();
         if unsynced >= UNSYNCED_BYTES {
-            out.flush()?;
-            out.get_ref().sync_data()?;
+            out.sync_data()?;
             unsynced = 0;
             throttle.sleep_after(began.elapsed());
             began = Instant::now();
         }
     }
-    out.flush()?;
     faults.hit(Point::CheckpointSync)?;
-    out.get_ref().sync_all()?;
+    out.sync_all()?;
     files::sync_dir(files::parent(path))?;
     Ok(bytes)
 }
