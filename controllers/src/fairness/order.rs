@@ -99,6 +99,12 @@ fn bucket_rank(claim: &DrfClaim, bucket: &ResourceBucket) -> DrfRank {
     claim.rank(Ratio::new(has, 1).unwrap_or(Ratio::ZERO))
 }
 
+/// Whether a client with less past usage could go first. An offer has no known size, so only equal
+/// shares are near that of its framework.
+fn may_be_overtaken(rank: &DrfRank, claim: &DrfClaim) -> bool {
+    rank.past > 0 && claim.next.amount.is_some()
+}
+
 /// The resource that a bucket is sorted by. The `None` bucket holds the clients whose dominant
 /// share is zero.
 type ResourceBucket = Option<ObjectName>;
@@ -107,7 +113,8 @@ type ResourceBucket = Option<ObjectName>;
 #[derive(Debug)]
 pub(super) struct DrfOrder<K> {
     claims: HashMap<K, (DrfClaim, ResourceBucket)>,
-    /// Empty buckets are kept, because most are used again at once.
+    /// Built when there are more than `NEAR_MAX` clients; fewer are compared directly. Empty buckets
+    /// are kept, because most are used again at once.
     buckets: BTreeMap<ResourceBucket, BTreeSet<(DrfRank, K)>>,
 }
 
@@ -127,14 +134,26 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
 
     /// Sets a client's claim, or removes the client if `claim` is `None`.
     pub(super) fn set(&mut self, client: &K, claim: Option<DrfClaim>, basis: &ShareBasis) {
-        if self.claims.get(client).map(|(known, _)| known) == claim.as_ref() {
+        let Some(claim) = claim else {
+            return self.remove(client);
+        };
+        let known = self.claims.get_mut(client);
+        if known.as_ref().is_some_and(|(known, _)| *known == claim) {
             return;
         }
-        self.remove(client);
-        if let Some(claim) = claim {
-            let (bucket, _) = basis.dominant(&claim.allocated);
-            self.insert(client, claim, bucket);
+        let (bucket, _) = basis.dominant(&claim.allocated);
+        let Some((old, old_bucket)) = known else {
+            return self.insert(client, claim, bucket);
+        };
+        let (before, after) = (bucket_rank(old, old_bucket), bucket_rank(&claim, &bucket));
+        if !self.buckets.is_empty() && (before != after || *old_bucket != bucket) {
+            if let Some(ranks) = self.buckets.get_mut(old_bucket) {
+                ranks.remove(&(before, client.clone()));
+            }
+            let ranks = self.buckets.entry(bucket.clone()).or_default();
+            ranks.insert((after, client.clone()));
         }
+        (*old, *old_bucket) = (claim, bucket);
     }
 
     /// Returns the client to serve next, and its claim.
@@ -143,14 +162,30 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
             let (client, (claim, _)) = self.claims.iter().next()?;
             return Some((client, claim));
         }
+        if self.buckets.is_empty() {
+            let ranked = self
+                .claims
+                .iter()
+                .map(|(client, (claim, _))| (claim.dominant_rank(basis), client, claim));
+            let (rank, first, claim) = ranked.min_by_key(|(rank, client, _)| (*rank, *client))?;
+            return match may_be_overtaken(&rank, claim) {
+                true => self.least_used(self.claims.keys(), basis),
+                false => Some((first, claim)),
+            };
+        }
         let (client, may_be_overtaken) = self.smallest_rank(basis)?;
-        let overtaking = may_be_overtaken.then(|| self.least_used(basis)).flatten();
-        let (client, (claim, _)) = self.claims.get_key_value(overtaking.unwrap_or(&client))?;
+        if may_be_overtaken {
+            let heads = self
+                .buckets
+                .values()
+                .flat_map(|ranks| ranks.iter().take(NEAR_MAX));
+            return self.least_used(heads.map(|(_, client)| client), basis);
+        }
+        let (client, (claim, _)) = self.claims.get_key_value(&client)?;
         Some((client, claim))
     }
 
-    /// Returns the client with the smallest rank, and whether one with less past usage could go
-    /// first. An offer has no known size, so only equal shares are near that of its framework.
+    /// Returns the client with the smallest rank, and whether it may be overtaken.
     fn smallest_rank(&mut self, basis: &ShareBasis) -> Option<(K, bool)> {
         self.leave_vanished_resources(basis);
         loop {
@@ -163,7 +198,7 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
             let (rank, client, claim) = heads.min_by_key(|(rank, client, _)| (*rank, *client))?;
             let (bucket, share) = basis.dominant(&claim.allocated);
             if share.per_weight(claim.weight_milli) == rank.share {
-                return Some((client.clone(), rank.past > 0 && claim.next.amount.is_some()));
+                return Some((client.clone(), may_be_overtaken(&rank, claim)));
             }
             let (client, claim) = (client.clone(), claim.clone());
             self.remove(&client);
@@ -173,19 +208,20 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
 
     /// Returns the client with the least past usage among those that are less than one task above
     /// every client before them.
-    fn least_used(&self, basis: &ShareBasis) -> Option<&K> {
-        let heads = self
-            .buckets
-            .values()
-            .flat_map(|ranks| ranks.iter().take(NEAR_MAX));
-        let heads = heads.filter_map(|(_, client)| {
+    fn least_used<'a>(
+        &'a self,
+        heads: impl Iterator<Item = &'a K>,
+        basis: &ShareBasis,
+    ) -> Option<(&'a K, &'a DrfClaim)> {
+        let heads = heads.filter_map(|client| {
             let (claim, _) = self.claims.get(client)?;
             Some((claim.dominant_rank(basis), client, claim))
         });
         let mut heads: Vec<(DrfRank, &K, &DrfClaim)> = heads.collect();
         heads.sort_unstable_by_key(|(rank, client, _)| (*rank, *client));
         heads.truncate(NEAR_MAX);
-        let (first, mut best, claim) = *heads.first()?;
+        let (first, client, claim) = *heads.first()?;
+        let mut best = (client, claim);
         // Equal shares are already in order of past usage.
         if heads
             .last()
@@ -199,7 +235,7 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
                 break;
             }
             if rank.past < least {
-                (least, best) = (rank.past, client);
+                (least, best) = (rank.past, (client, claim));
             }
             ceiling = ceiling.min(claim.share_after(basis));
         }
@@ -225,9 +261,21 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
     }
 
     fn insert(&mut self, client: &K, claim: DrfClaim, bucket: ResourceBucket) {
-        let rank = (bucket_rank(&claim, &bucket), client.clone());
-        self.buckets.entry(bucket.clone()).or_default().insert(rank);
-        self.claims.insert(client.clone(), (claim, bucket));
+        let has_buckets = !self.buckets.is_empty();
+        let mut add_rank = |client: &K, (claim, bucket): &(DrfClaim, ResourceBucket)| {
+            let ranks = self.buckets.entry(bucket.clone()).or_default();
+            ranks.insert((bucket_rank(claim, bucket), client.clone()));
+        };
+        let entry = (claim, bucket);
+        if has_buckets {
+            add_rank(client, &entry);
+        }
+        self.claims.insert(client.clone(), entry);
+        if !has_buckets && self.claims.len() > NEAR_MAX {
+            self.claims
+                .iter()
+                .for_each(|(client, entry)| add_rank(client, entry));
+        }
     }
 
     fn remove(&mut self, client: &K) {
@@ -242,11 +290,38 @@ impl<K: Ord + Hash + Clone> DrfOrder<K> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn resources(text: &str) -> Resources {
         let list: manifests::resources::ResourceList = text.parse().unwrap();
         list.exact().unwrap()
+    }
+
+    proptest! {
+        /// There are enough clients for the order to change to buckets on the way.
+        #[test]
+        fn the_first_client_has_the_smallest_share(
+            steps in prop::collection::vec((0..2 * NEAR_MAX, any::<[u8; 4]>()), 1..80),
+        ) {
+            let (mut order, mut basis) = (DrfOrder::default(), ShareBasis::default());
+            let mut model = BTreeMap::new();
+            let amounts = |cpus, gpus| resources(&format!("cpus={};gpus={}", cpus % 8, gpus % 8));
+            for (client, [cpus, gpus, all_cpus, all_gpus]) in steps {
+                let allocated = ExactSum::from_resources(&amounts(cpus, gpus));
+                let claim = DrfClaim::unweighted(allocated, 0.0, &std::sync::Arc::default());
+                let claim = (cpus < 200).then_some(claim);
+                model.insert(client, claim.clone());
+                order.set(&client, claim, &basis);
+                basis.set_total(&amounts(all_cpus, all_gpus));
+                let shares = model.iter().filter_map(|(client, claim)| {
+                    Some((basis.share(&claim.as_ref()?.allocated), client))
+                });
+                let expected = shares.min().map(|(_, client)| client);
+                prop_assert_eq!(order.first(&basis).map(|(client, _)| client), expected);
+            }
+        }
     }
 
     #[test]
