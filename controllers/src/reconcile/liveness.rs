@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use foldhash::HashMap;
 use manifests::condition::{self, Condition};
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent::TASKS_REPLACED;
@@ -67,7 +68,7 @@ impl AgentLivenessReconciler {
     /// Queues the phase transitions that this heartbeat report requires.
     fn apply_heartbeats(&mut self, cache: &ObjectCache, heartbeats: &HeartbeatAges, now_ms: u64) {
         let by_agent = heartbeats.items.iter();
-        let by_agent: BTreeMap<&str, &HeartbeatAge> = by_agent
+        let by_agent: HashMap<&str, &HeartbeatAge> = by_agent
             .map(|heartbeat| (&*heartbeat.agent, heartbeat))
             .collect();
         for agent in cache.agents.iter() {
@@ -81,7 +82,8 @@ impl AgentLivenessReconciler {
                     heartbeat.is_some_and(|heartbeat| self.has_returned(agent, heartbeat, now_ms));
                 transition_after_stop(agent.phase, returned && !silent)
             } else {
-                let used = cache.tasks_on(&agent.name).next().is_some();
+                // Only a silent agent needs the lookup.
+                let used = silent && cache.tasks_on(&agent.name).next().is_some();
                 transition(agent.phase, heartbeat.is_some(), silent, used)
             };
             if let Some(next) = next {

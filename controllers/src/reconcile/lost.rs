@@ -22,6 +22,7 @@ mod timers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use manifests::kinds::AgentPhase;
 use manifests::lifecycle::{AGENT_LOST, TaskState, terminal_conditions};
 use serde_json::{Value, json};
@@ -179,7 +180,7 @@ impl Reconciler for LostTaskReconciler {
         self.leader_since_ms = Some(now_ms.saturating_sub(heartbeats.leading_ms));
         let recent = heartbeats.items.iter();
         let recent = recent.filter(|heartbeat| heartbeat.age_ms <= self.window_ms);
-        let recent: BTreeMap<&str, u64> = recent
+        let recent: HashMap<&str, u64> = recent
             .map(|heartbeat| (&*heartbeat.agent, now_ms.saturating_sub(heartbeat.age_ms)))
             .collect();
         self.returning.clear();
