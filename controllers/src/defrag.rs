@@ -16,7 +16,7 @@ use manifests::resources::{Ratio, Resources};
 use crate::budgets::DisruptionBudgets;
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, self_and_ancestors};
-use crate::model::{CachedTask, ObjectName, saturating_add};
+use crate::model::{CachedTask, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::placement::{HoldBypass, PlacementRequest, check_fit, choose};
 
@@ -184,7 +184,7 @@ impl<'a> DefragSearch<'a> {
             leaving.push(here.remove(at));
         }
         let all = leaving.iter().fold(Resources::default(), |sum, task| {
-            saturating_add(&sum, &task.charged_resources().without_ports())
+            sum.saturating_add(&task.charged_resources().without_ports())
         });
         let stopped: Vec<&CachedTask> = leaving.iter().map(|task| &***task).collect();
         if self.share(&all) > max || self.budgets.may_stop_all(&stopped).is_err() {

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::model::CachedTask;
 use crate::model::{ObjectKey, ObjectRef, OwnerRef};
+use crate::operation::WriteOperation;
 
 /// Sequence number of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +57,7 @@ pub struct QueuedWrite {
     /// The outbox queue to use.
     pub lane: WriteLane,
     /// What to write.
-    pub operations: Vec<TransactionOperation>,
+    pub operations: Vec<WriteOperation>,
 }
 
 impl QueuedWrite {
@@ -66,7 +67,7 @@ impl QueuedWrite {
         Self {
             tag,
             lane: WriteLane::Background,
-            operations,
+            operations: operations.into_iter().map(WriteOperation::Json).collect(),
         }
     }
 }
@@ -148,7 +149,7 @@ impl EventRecord {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Submit these operations as one transaction, and reply with `Event::BatchCompleted`.
-    Submit(BatchId, Arc<[TransactionOperation]>),
+    Submit(BatchId, Arc<[WriteOperation]>),
     /// Check which of these owners still exist, and reply with `Event::OwnersVerified`.
     VerifyOwners(Vec<OwnerRef>),
     /// Delete everything in a namespace, and reply with `Event::NamespacePurged`.

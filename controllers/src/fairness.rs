@@ -251,6 +251,18 @@ impl Shares {
         self.outdated.extend(active.map(|node| node.name.clone()));
     }
 
+    /// Whether the framework is in the pool's DRF order with such a request.
+    pub(crate) fn is_active(
+        &self,
+        framework: &ObjectKey,
+        pool: &ObjectName,
+        next: &NextRequest,
+    ) -> bool {
+        let entry = self.frameworks.get(framework);
+        let known = entry.and_then(|entry| entry.active_pools.get(pool));
+        known.is_some_and(|known| known.is_like(next))
+    }
+
     /// Adds the framework to the pool's DRF order, or updates what it requests next.
     pub(crate) fn activate(
         &mut self,
@@ -258,14 +270,10 @@ impl Shares {
         pool: &ObjectName,
         next: Arc<NextRequest>,
     ) {
-        let entry = self.frameworks.entry(framework.clone()).or_default();
-        if entry
-            .active_pools
-            .get(pool)
-            .is_some_and(|known| known.is_like(&next))
-        {
+        if self.is_active(framework, pool, &next) {
             return;
         }
+        let entry = self.frameworks.entry(framework.clone()).or_default();
         let node = self.pools.get_mut(pool);
         entry.accrue(
             node.as_ref().and_then(|node| node.half_life_ms()),

@@ -25,6 +25,8 @@ pub mod event;
 
 pub mod effect;
 
+pub mod operation;
+
 pub mod object_cache;
 
 pub mod model;

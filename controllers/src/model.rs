@@ -20,7 +20,6 @@ use std::fmt::Debug;
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
-pub use amount::saturating_add;
 pub(crate) use amount::sum_scalars;
 pub use framework::CachedFramework;
 pub(crate) use framework::OfferRequirements;

@@ -3,10 +3,9 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
-use manifests::resources::Ranges;
 use serde_json::{Value, json};
 
-use crate::model::{CachedMeta, CachedTask, ObjectKey, ObjectName, ObjectRef};
+use crate::model::{CachedMeta, CachedTask, ObjectKey, ObjectRef};
 
 /// Returns the target for a `stoa.dev/v1` object.
 fn target(resource: &str, namespace: Option<&str>, name: &str) -> TransactionTarget {
@@ -123,43 +122,6 @@ pub(crate) fn delete_target(
         target,
         subresource: None,
         verb: TransactionVerb::Delete,
-        body,
-    }
-}
-
-/// The parameters of a task binding.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BindingSpec<'a> {
-    /// The agent.
-    pub(crate) agent: &'a ObjectName,
-    /// The pool that is charged.
-    pub(crate) pool: Option<&'a ObjectName>,
-    /// The reservation whose resources the task uses, if any.
-    pub(crate) reservation: Option<&'a ObjectKey>,
-    /// The host ports assigned to the task.
-    pub(crate) ports: &'a Ranges,
-}
-
-/// Binds a task to an agent, on condition that its resourceVersion is unchanged.
-pub(crate) fn bind(task: &CachedTask, binding: BindingSpec<'_>) -> TransactionOperation {
-    let mut body = json!({
-        "agent": &**binding.agent,
-        "resourceVersion": task.meta.version.to_string(),
-    });
-    if let Some(pool) = binding.pool {
-        body["pool"] = (**pool).into();
-    }
-    if let Some(reservation) = binding.reservation {
-        body["reservation"] = reservation.to_string().into();
-    }
-    if !binding.ports.is_empty() {
-        body["ports"] = binding.ports.to_string().into();
-    }
-    let target = target("tasks", Some(&task.key.namespace), &task.key.name);
-    TransactionOperation {
-        target,
-        subresource: Some("binding".to_owned()),
-        verb: TransactionVerb::Create,
         body,
     }
 }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use client::transaction::WrittenObject;
-use manifests::bundle::TransactionOperation;
 
 use crate::effect::{
     BatchId, BatchResponse, Effect, QueuedWrite, WriteLane, WriteOutcome, WriteRejection, WriteTag,
 };
+use crate::operation::WriteOperation;
 
 /// Maximum operations per transaction. The server allows 10,000, but small transactions keep
 /// latency low. Event batches are smaller still, so that they do not delay other writes.
@@ -39,7 +39,7 @@ struct SubmittedBatch {
     lane: WriteLane,
     /// Each write, and the number of its operations.
     writes: Vec<(WriteTag, usize)>,
-    operations: Arc<[TransactionOperation]>,
+    operations: Arc<[WriteOperation]>,
 }
 
 #[derive(Debug, Default)]
@@ -319,8 +319,12 @@ mod tests {
         let mut pending_bindings = outbox.flush();
         while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
             sent += operations.len();
-            let is_stale =
-                |one: &TransactionOperation| one.target.name.ends_with(['1', '3', '5', '7', '9']);
+            let is_stale = |one: &WriteOperation| {
+                one.to_json()
+                    .target
+                    .name
+                    .ends_with(['1', '3', '5', '7', '9'])
+            };
             let response = match operations.iter().position(is_stale) {
                 None => BatchResponse::Applied(vec![WrittenObject::default(); operations.len()]),
                 operation_index => BatchResponse::Rejected(WriteRejection {
@@ -345,7 +349,7 @@ mod tests {
         let (mut refused, mut applied) = (Vec::new(), Vec::new());
         let mut pending_bindings = outbox.flush();
         while let Some(Effect::Submit(batch, operations)) = pending_bindings.pop() {
-            let guilty = operations.iter().any(|o| o.target.name == "5");
+            let guilty = operations.iter().any(|o| o.to_json().target.name == "5");
             let response = if guilty {
                 BatchResponse::Rejected(WriteRejection::default())
             } else {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::effect::{EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
+use crate::operation::WriteOperation;
 use crate::ops;
 
 /// Token bucket size: enough for the full lifecycle of a few dozen tasks.
@@ -181,7 +182,7 @@ impl EventRecorder {
         QueuedWrite {
             tag: WriteTag::Event(key.0, key.1),
             lane: WriteLane::Events,
-            operations: vec![operation],
+            operations: vec![WriteOperation::Json(operation)],
         }
     }
 
@@ -297,7 +298,7 @@ mod tests {
                 "one batch at a time"
             );
             recorder.on_write_result("uid-t", "Started", well);
-            let operation = &writes[0].operations[0];
+            let operation = writes[0].operations[0].to_json();
             (operation.verb, operation.body["count"].as_u64().unwrap())
         };
         assert_eq!(report(1_000, true), (TransactionVerb::Create, 1));

@@ -152,12 +152,13 @@ impl ControllerSimulation {
         for effect in step.effects {
             match effect {
                 Effect::Submit(batch, operations) => {
+                    let operations: Vec<_> = operations.iter().map(|one| one.to_json()).collect();
                     fresh.extend(offers(&operations).map(|offer| key_of(&offer.body)));
                     // When a transaction is rejected, its remaining bindings are resent. Skip
                     // those: they were audited when they were first planned.
                     let tasks = bindings(&operations).map(bound_task);
                     fresh.extend(tasks.filter(|task| !before.contains(task)));
-                    self.sent.push_back((batch, operations.to_vec()));
+                    self.sent.push_back((batch, operations));
                 }
                 Effect::VerifyOwners(owners) => {
                     let verified = owners.into_iter().map(|owner| self.verify(owner));

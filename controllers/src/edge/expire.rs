@@ -12,6 +12,7 @@ use super::fence::Fence;
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
 use crate::expiry::{EventAge, delete_expired};
+use crate::operation::WriteOperation;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -62,8 +63,9 @@ async fn delete(
     fence: &Fence,
     request_id: &(impl Fn(u64) -> String + Send),
     number: &mut u64,
-    mut operations: Vec<TransactionOperation>,
+    operations: Vec<TransactionOperation>,
 ) -> Result<(), Deposed> {
+    let mut operations: Vec<_> = operations.into_iter().map(WriteOperation::Json).collect();
     while !operations.is_empty() {
         *number += 1;
         let sent = submit(client, fence.guards(), request_id(*number), &operations);

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::send::{Deposed, submit};
 use crate::effect::BatchResponse;
+use crate::operation::WriteOperation;
 
 const LEASE_NAME: &str = "stoa-controllers";
 const LEASE_NAMESPACE: &str = "kube-system";
@@ -52,12 +53,12 @@ impl Fence {
             "metadata": { "name": LEASE_NAME, "namespace": LEASE_NAMESPACE },
             "spec": { "holderIdentity": format!("epoch-{epoch}-{request_id}"), "acquireTime": now },
         });
-        let operation = TransactionOperation {
+        let operation = WriteOperation::Json(TransactionOperation {
             target: target.clone(),
             subresource: None,
             verb: TransactionVerb::Apply,
             body,
-        };
+        });
         let epoch = TransactionGuard::Epoch(epoch);
         let response = submit(
             client,

@@ -3,9 +3,10 @@
 use client::transaction::{PATH, WrittenObjects};
 use client::{Backoff, FailureStatus, TransactionOutcome};
 use kube::Client;
-use manifests::bundle::{Transaction, TransactionGuard, TransactionOperation};
+use manifests::bundle::{Transaction, TransactionGuard};
 
 use crate::effect::{BatchResponse, WriteRejection};
+use crate::operation::WriteOperation;
 
 /// This controller run was superseded: another replica is the leader, or a newer run has started.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub(super) async fn submit(
     client: &Client,
     guards: &[TransactionGuard],
     request_id: String,
-    operations: &[TransactionOperation],
+    operations: &[WriteOperation],
 ) -> Result<BatchResponse, Deposed> {
     let transaction = Transaction {
         request_id: Some(request_id),

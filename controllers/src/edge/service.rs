@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use client::ObjectSource;
 use kube::{Api, Client};
-use manifests::bundle::TransactionOperation;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +19,7 @@ use crate::effect::{BatchId, Effect};
 use crate::event::Event;
 use crate::model::{Cacheable, OwnerRef};
 use crate::object_cache::{KindVisitor, ListWatchEvent, WatchedEvent, follow_all};
+use crate::operation::WriteOperation;
 
 /// Capacity of the core's event channel, sized for a burst of tasks. When it is full, the watches
 /// block.
@@ -271,7 +271,7 @@ impl ControllerLoop {
         }
     }
 
-    fn submit(&mut self, batch: BatchId, operations: Arc<[TransactionOperation]>) {
+    fn submit(&mut self, batch: BatchId, operations: Arc<[WriteOperation]>) {
         let (client, epoch) = (self.options.client.clone(), self.options.epoch);
         let fence = self.fence.clone();
         let (inbox, deposed) = (self.inbox.clone(), self.deposed.clone());

@@ -93,7 +93,7 @@ impl ExplainerFixture {
             let (writes, _) = self.run_pass();
             written += writes.len();
             for write in writes {
-                let operation = &write.operations[0];
+                let operation = write.operations[0].to_json();
                 let key = ObjectKey::new("default", &operation.target.name);
                 self.waits.on_write_result(&key);
                 let spec = json!({ "framework": "f", "resources": { "cpus": "1" } });

@@ -10,9 +10,7 @@ use manifests::resources::{Ranges, Ratio, Resources};
 use super::affinity_index::AffinityIndex;
 use super::load_index::AgentLoad;
 use super::{ResourceSource, SoftHold, TopologyCounts, is_within};
-use crate::model::{
-    ObjectKey, ObjectName, ReservationHold, ReservedParts, TaskShape, saturating_add,
-};
+use crate::model::{ObjectKey, ObjectName, ReservationHold, ReservedParts, TaskShape};
 use crate::object_cache::ObjectCache;
 
 /// The task or offer that a charge belongs to.
@@ -158,7 +156,7 @@ impl AgentAccount {
                 .entry(reservation.clone())
                 .or_default(),
         };
-        *sum = saturating_add(sum, &resources.without_ports());
+        *sum = sum.saturating_add(&resources.without_ports());
         if !resources.ports().is_empty() {
             let entry = (owner.clone(), source.clone(), resources.ports().clone());
             match self.find_ports(owner, source) {
@@ -167,6 +165,8 @@ impl AgentAccount {
                         *known = entry;
                     }
                 }
+                // Most agents have one such charge, and `insert` would allocate four.
+                Err(_) if self.ports.capacity() == 0 => self.ports = vec![entry],
                 Err(at) => self.ports.insert(at, entry),
             }
         }
@@ -265,7 +265,7 @@ impl AgentAccount {
     pub fn total_charged(&self) -> Resources {
         let drawn = self.charged_by_reservation.values();
         let mut charged = drawn.fold(self.unreserved.clone(), |sum, part| {
-            saturating_add(&sum, part)
+            sum.saturating_add(part)
         });
         charged.set_ports(union_all(self.ports.iter().map(|(.., some)| some)));
         charged
@@ -409,7 +409,9 @@ impl AgentAccount {
     pub(crate) fn reservable(&self, reservation: &ObjectKey) -> Resources {
         let others = self.unused_holds(Some(reservation));
         let own = self.charged(&Some(reservation.clone()));
-        saturating_add(&self.uncharged().saturating_sub(&others), &own)
+        self.uncharged()
+            .saturating_sub(&others)
+            .saturating_add(&own)
     }
 
     /// Returns the unused resources of all reservations but `except`.
@@ -417,7 +419,7 @@ impl AgentAccount {
         let others = self.holds.iter().filter(|(key, _)| Some(*key) != except);
         others.fold(Resources::default(), |sum, (key, held)| {
             let used = self.charged(&Some(key.clone()));
-            saturating_add(&sum, &held.resources.saturating_sub(&used))
+            sum.saturating_add(&held.resources.saturating_sub(&used))
         })
     }
 

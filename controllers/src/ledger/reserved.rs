@@ -8,7 +8,7 @@ use manifests::resources::Resources;
 
 use super::sum::ClusterTotal;
 use super::{AgentAccount, Ledger, ResourceSource, is_within, self_and_ancestors};
-use crate::model::{ObjectName, saturating_add};
+use crate::model::ObjectName;
 
 /// The unused reserved resources of each pool, including its descendants.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl AgentAccount {
     pub(crate) fn unused_reserved(&self, pool: &str) -> Resources {
         let own = self.unused_by_pool().filter(|(of, _)| is_within(of, pool));
         own.fold(Resources::default(), |sum, (_, part)| {
-            saturating_add(&sum, &part)
+            sum.saturating_add(&part)
         })
     }
 

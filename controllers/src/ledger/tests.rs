@@ -3,7 +3,6 @@
 use manifests::resources::{ResourceList, Resources};
 
 use super::*;
-use crate::model::saturating_add;
 
 fn resources(text: &str) -> Resources {
     text.parse::<ResourceList>().unwrap().exact().unwrap()
@@ -45,7 +44,7 @@ fn totals_and_load_order_match_the_accounts() {
     let accounts = names.iter().filter_map(|name| ledger.get(name));
     let open = accounts.filter(|account| account.is_open());
     let free = open.fold(Resources::default(), |sum, account| {
-        saturating_add(&sum, &account.free(&None).without_ports())
+        sum.saturating_add(&account.free(&None).without_ports())
     });
     assert_eq!(*ledger.free(), free);
 }

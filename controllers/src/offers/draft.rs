@@ -1,15 +1,19 @@
 //! Builds draft offers during a round, and the writes that publish them.
 
-use manifests::kinds::{API_VERSION, Maintenance, OfferedReservation};
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::kinds::{Maintenance, OfferSpec, OfferedReservation};
 use manifests::resources::Resources;
-use serde_json::json;
+use smol_str::format_smolstr;
 
 use super::round::{AllocationRound, OfferRecipient};
 use super::{Allocator, TrackedOffer};
 use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::ChargeTarget;
-use crate::model::{ObjectKey, ObjectName, ReservedParts, saturating_add};
+use crate::model::{ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
+use crate::operation::WriteOperation;
 use crate::ops;
 
 impl AllocationRound<'_> {
@@ -19,17 +23,18 @@ impl AllocationRound<'_> {
         recipient: &OfferRecipient,
         target: &ChargeTarget,
     ) -> ObjectKey {
-        if let Some(key) = self.drafts.get(target) {
-            return key.clone();
+        let is_own = |offer: &&TrackedOffer| offer.is_draft && offer.target == *target;
+        if let Some(draft) = self.allocator.offers.on_agent(&target.agent).find(is_own) {
+            return draft.key.clone();
         }
         let key = self.allocator.next_offer_key(&target.framework.namespace);
         let timeout_ms = recipient.framework.offer_timeout_ms;
         let timeout_ms = timeout_ms.unwrap_or(self.allocator.offer_timeout_ms);
         self.allocator.offers.insert(TrackedOffer {
+            is_draft: true,
             expires_ms: self.now_ms.saturating_add(timeout_ms),
             ..TrackedOffer::new(key.clone(), target.clone(), recipient.pool.clone())
         });
-        self.drafts.insert(target.clone(), key.clone());
         self.created_offers.push(key.clone());
         key
     }
@@ -44,7 +49,7 @@ impl AllocationRound<'_> {
         let Some(entry) = self.allocator.offers.get_mut(key) else {
             return;
         };
-        entry.resources = saturating_add(&entry.resources, more);
+        entry.resources = entry.resources.saturating_add(more);
         entry.add_reserved(reserved);
         let due = entry.resources.clone();
         self.allocator.charge_offer(key, &due);
@@ -55,10 +60,9 @@ impl Allocator {
     /// Returns an offer name that is unique across all terms.
     fn next_offer_key(&mut self, namespace: &ObjectName) -> ObjectKey {
         self.sequence += 1;
-        let name = format!("{}{}", self.offer_name_prefix, self.sequence);
         ObjectKey {
             namespace: namespace.clone(),
-            name: name.as_str().into(),
+            name: format_smolstr!("{}{}", self.offer_name_prefix, self.sequence),
         }
     }
 
@@ -87,57 +91,39 @@ impl Allocator {
         key: &ObjectKey,
         now_ms: u64,
     ) -> Option<QueuedWrite> {
-        let sharers = self.sharers_of(cache, self.offers.get(key)?, now_ms);
-        let framework = cache
-            .frameworks
-            .get(&self.offers.get(key)?.target.framework);
-        let volumes = match framework.is_some_and(|framework| framework.is_mesos) {
-            true => self.offerable_volumes(cache, self.offers.get(key)?),
-            false => Vec::new(),
+        let offer = self.offers.get(key)?;
+        let (target, sharers) = (&offer.target, self.sharers_of(cache, offer, now_ms));
+        let (framework, agent) = (
+            cache.frameworks.get(&target.framework),
+            cache.agents.get(&target.agent),
+        );
+        let spec = OfferSpec {
+            framework: target.framework.name.to_string(),
+            shared_with: sharers.iter().map(|of| of.name.to_string()).collect(),
+            pool: offer.pool.to_string(),
+            agent: target.agent.to_string(),
+            resources: offer.resources.to_list(),
+            attributes: agent.map_or_else(BTreeMap::new, |of| of.offered_attributes.clone()),
+            reservation: target.source.as_ref().map(ToString::to_string),
+            reserved: self.offered_reservations(cache, offer),
+            volumes: match framework.is_some_and(|framework| framework.is_mesos) {
+                true => self.offerable_volumes(cache, offer),
+                false => Vec::new(),
+            },
+            maintenance: agent
+                .and_then(|of| Maintenance::next_window(&of.maintenance, now_ms))
+                .cloned(),
+            expires_at: Some(MicroTime(ops::timestamp(offer.expires_ms))),
         };
-        let reserved = self.offered_reservations(cache, self.offers.get(key)?);
         let entry = self.offers.get_mut(key)?;
-        entry.volumes = volumes.iter().map(|one| key.sibling(&one.name)).collect();
+        let volumes = spec.volumes.iter();
+        entry.volumes = volumes.map(|one| key.sibling(&one.name)).collect();
         entry.shared_with = sharers;
-        let target = &entry.target;
-        let agent = cache.agents.get(&target.agent);
-        let mut spec = json!({
-            "framework": &*target.framework.name,
-            "pool": &*entry.pool,
-            "agent": &*target.agent,
-            "resources": entry.resources.to_list(),
-            "expiresAt": ops::format_micro_time(entry.expires_ms),
-        });
-        if let Some(agent) = agent {
-            spec["attributes"] = json!(agent.offered_attributes);
-        }
-        if let Some(reservation) = &target.source {
-            spec["reservation"] = reservation.to_string().into();
-        }
-        if !reserved.is_empty() {
-            spec["reserved"] = json!(reserved);
-        }
-        if !volumes.is_empty() {
-            spec["volumes"] = json!(volumes);
-        }
-        if !entry.shared_with.is_empty() {
-            spec["sharedWith"] = entry.shared_with.iter().map(|of| &*of.name).collect();
-        }
-        if let Some(window) = agent.and_then(|of| Maintenance::next_window(&of.maintenance, now_ms))
-        {
-            spec["maintenance"] = json!(window);
-        }
-        let mut body = json!({
-            "apiVersion": API_VERSION,
-            "kind": "Offer",
-            "metadata": { "namespace": &*key.namespace, "name": &*key.name },
-        });
-        // `spec` is assigned separately because `json!` would clone it.
-        body["spec"] = spec;
+        entry.is_draft = false;
         Some(QueuedWrite {
             tag: WriteTag::CreateOffer(key.clone()),
             lane: WriteLane::Offer,
-            operations: vec![ops::create("offers", key, body)],
+            operations: vec![WriteOperation::create_offer(key, spec)],
         })
     }
 }

@@ -8,7 +8,7 @@ use manifests::resources::Resources;
 
 use super::filters::FilterKey;
 use crate::ledger::ChargeTarget;
-use crate::model::{ObjectKey, ObjectName, ReservedParts, saturating_add};
+use crate::model::{ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 
 /// The allocator's view of an offer's lifecycle.
@@ -54,6 +54,8 @@ pub struct TrackedOffer {
     pub conversions: Vec<Conversion>,
     /// Lifecycle state.
     pub phase: OfferState,
+    /// Whether the current round may still add resources to the offer.
+    pub is_draft: bool,
     /// Whether the offer was made in the current leadership term.
     pub is_current_term: bool,
     /// Expiry time.
@@ -99,6 +101,7 @@ impl TrackedOffer {
             conversions: Vec::new(),
             charged_reserved: ReservedParts::new(),
             phase: OfferState::Proposed,
+            is_draft: false,
             is_current_term: true,
             expires_ms: 0,
             must_rescind: false,
@@ -143,7 +146,7 @@ impl TrackedOffer {
         match &self.phase {
             OfferState::Proposed | OfferState::Open | OfferState::Rescinding => {
                 let early = self.early_tasks.values();
-                let early = early.fold(Resources::default(), |a, b| saturating_add(&a, b));
+                let early = early.fold(Resources::default(), |a, b| a.saturating_add(b));
                 (self.resources.saturating_sub(&early), false)
             }
             OfferState::Accepted(launched) => self.due_charge_after_accept(cache, launched),
@@ -164,9 +167,9 @@ impl TrackedOffer {
         let (mut all_seen, mut all_known) = (is_converted, is_converted);
         for task in launched {
             match self.launched_state(cache, task) {
-                LaunchedTaskState::Bound(resources) => seen = saturating_add(&seen, &resources),
+                LaunchedTaskState::Bound(resources) => seen = seen.saturating_add(&resources),
                 LaunchedTaskState::Pending(resources) => {
-                    known = saturating_add(&known, &resources);
+                    known = known.saturating_add(&resources);
                     all_seen = false;
                 }
                 LaunchedTaskState::Unknown => (all_seen, all_known) = (false, false),
@@ -196,7 +199,7 @@ impl TrackedOffer {
     pub(super) fn add_reserved(&mut self, more: &ReservedParts) {
         for (key, part) in more {
             let known = self.reserved.entry(key.clone()).or_default();
-            *known = saturating_add(known, part);
+            *known = known.saturating_add(part);
         }
     }
 
@@ -235,7 +238,7 @@ impl TrackedOffer {
         let taken = launched.iter().fold(Resources::default(), |sum, task| {
             match self.launched_state(cache, task) {
                 LaunchedTaskState::Bound(resources) | LaunchedTaskState::Pending(resources) => {
-                    saturating_add(&sum, &resources)
+                    sum.saturating_add(&resources)
                 }
                 LaunchedTaskState::Unknown => sum,
             }

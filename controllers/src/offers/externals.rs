@@ -44,9 +44,11 @@ impl ExternalOfferState {
         match self.stamp.and_then(|stamp| ledger.freed_since(stamp)) {
             Some(agents) => self.offerable.extend(agents.cloned()),
             None => {
-                let agents = cache.agents.iter();
-                self.offerable
-                    .extend(agents.map(|agent| agent.name.clone()));
+                self.offerable = cache
+                    .agents
+                    .iter()
+                    .map(|agent| agent.name.clone())
+                    .collect()
             }
         }
         self.stamp = Some(stamp);
@@ -123,6 +125,11 @@ impl AllocationRound<'_> {
                 continue;
             }
             for pool in framework.unsuppressed_pools() {
+                // An active framework stays active, and `fill` checks it when it is served.
+                if allocator.shares.is_active(key, pool, &next) {
+                    self.has_externals = true;
+                    continue;
+                }
                 let checked_stamp = external_state
                     .exhausted_at
                     .get(&(key.clone(), pool.clone()));

@@ -12,7 +12,6 @@ use crate::fairness::{Contender, Shares};
 use crate::ledger::{ChargeTarget, ResourceSource, is_within, self_and_ancestors};
 use crate::model::{
     CachedAgent, CachedFramework, ObjectKey, ObjectName, OfferRequirements, ReservedParts,
-    saturating_add,
 };
 
 /// Number of slices per agent. While built-in frameworks compete for resources, an offer grows by
@@ -117,7 +116,7 @@ impl AllocationRound<'_> {
         }
         let base = reserved
             .values()
-            .fold(Resources::default(), |sum, part| saturating_add(&sum, part));
+            .fold(Resources::default(), |sum, part| sum.saturating_add(part));
         for source in sources {
             let target = to.charge_target(&agent.name, source);
             let only_reserved = || is_offerable(&base, minimum).then(Resources::default);
@@ -140,7 +139,7 @@ impl AllocationRound<'_> {
                 let free = self.allocator.ledger.account(&agent.name).free(&None);
                 amount.set_ports(slice_ports(&agent.allocatable, &free));
             }
-            let amount = saturating_add(&amount, &base);
+            let amount = amount.saturating_add(&base);
             if !self.is_declined(to, agent, &amount) {
                 let key = self.ensure_draft(to, &target);
                 self.extend_draft(&key, &amount, &reserved);
@@ -156,7 +155,7 @@ impl AllocationRound<'_> {
         let entries = self.allocator.offers.for_framework(&framework.key);
         let outstanding = entries.filter(|entry| entry.may_be_accepted());
         let outstanding = outstanding.fold(Resources::default(), |sum, entry| {
-            saturating_add(&sum, &entry.resources.without_ports())
+            sum.saturating_add(&entry.resources.without_ports())
         });
         Some(total.saturating_sub(&outstanding).without_ports())
     }
@@ -200,7 +199,7 @@ impl AllocationRound<'_> {
             .into_owned();
         let is_enough = |amount: &Resources| {
             is_offerable(amount, minimum)
-                || !base.is_zero() && is_offerable(&saturating_add(amount, base), minimum)
+                || !base.is_zero() && is_offerable(&amount.saturating_add(base), minimum)
         };
         // Fast path: most agents are full.
         if !is_enough(&free) {

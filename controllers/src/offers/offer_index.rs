@@ -15,7 +15,7 @@ use manifests::resources::Resources;
 use super::entry::{OfferState, TrackedOffer};
 use crate::ledger::ChargeTarget;
 use crate::model::InternedMap;
-use crate::model::{ObjectKey, ObjectName, saturating_add};
+use crate::model::{ObjectKey, ObjectName};
 
 /// All unsettled offers, indexed by agent, framework and launched task.
 #[derive(Debug, Default)]
@@ -71,7 +71,8 @@ impl OfferIndex {
 
     /// Adds an offer.
     pub fn insert(&mut self, entry: TrackedOffer) {
-        let same_agent = self.agents.entry(entry.target.agent.clone()).or_default();
+        let same_agent = self.agents.entry(entry.target.agent.clone());
+        let same_agent = same_agent.or_insert_with(|| Vec::with_capacity(1));
         if let Err(at) = same_agent.binary_search(&entry.key) {
             same_agent.insert(at, entry.key.clone());
         }
@@ -191,7 +192,7 @@ impl OfferIndex {
         else {
             return;
         };
-        entry.resources = saturating_add(&entry.resources, &resources);
+        entry.resources = entry.resources.saturating_add(&resources);
         entry.add_reserved(&reserved);
         entry.volumes.extend(volumes);
         for uid in early.keys() {

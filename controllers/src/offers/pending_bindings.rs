@@ -15,7 +15,7 @@ use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
 use crate::model::{CachedTask, ObjectKey, ReservedParts};
 use crate::object_cache::ObjectCache;
-use crate::ops;
+use crate::operation::{BindingBody, WriteOperation};
 
 /// How often a binding is sent again after a conflict, before its capacity goes to other tasks.
 const RESENDS_MAX: u32 = 3;
@@ -151,13 +151,14 @@ impl Allocator {
     pub(super) fn binding_write(&self, tasks: &[Arc<CachedTask>]) -> QueuedWrite {
         let operations = tasks.iter().filter_map(|task| {
             let PendingBinding { target, amount, .. } = self.pending_bindings.get(&task.key)?;
-            let binding = ops::BindingSpec {
-                agent: &target.agent,
-                pool: target.pool.as_ref(),
-                reservation: target.source.as_ref(),
-                ports: amount.ports(),
+            let body = BindingBody {
+                agent: target.agent.clone(),
+                pool: target.pool.clone(),
+                reservation: target.source.as_ref().map(ToString::to_string),
+                ports: (!amount.ports().is_empty()).then(|| amount.ports().to_string()),
+                resource_version: task.meta.version.to_string(),
             };
-            Some(ops::bind(task, binding))
+            Some(WriteOperation::bind(&task.key, body))
         });
         QueuedWrite {
             tag: WriteTag::Bind(tasks.iter().map(|task| task.key.clone()).collect()),

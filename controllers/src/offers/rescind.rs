@@ -9,7 +9,7 @@ use super::round::AllocationRound;
 use super::{Allocator, OfferState, TrackedOffer};
 use crate::effect::QueuedWrite;
 use crate::ledger::ChargeOwner;
-use crate::model::{ObjectKey, saturating_add};
+use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
 use crate::placement::{PlacementRequest, check_fit};
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
@@ -106,7 +106,10 @@ impl Allocator {
             return false;
         };
         self.shares.sub(&offer.target, &offer.charged);
-        let free = saturating_add(self.ledger.free(), &offer.charged.without_ports());
+        let free = self
+            .ledger
+            .free()
+            .saturating_add(&offer.charged.without_ports());
         let reserved_for = self.ledger.account(&offer.target.agent).reserved_for(&None);
         let within = self
             .shares
@@ -146,7 +149,7 @@ impl Allocator {
         let Some((agent, account)) = found else {
             return false;
         };
-        let capacity: Resources = saturating_add(&account.free(&None), &offer.charged);
+        let capacity: Resources = account.free(&None).saturating_add(&offer.charged);
         // Fast path: most offers are on agents that are too small.
         if !capacity
             .without_ports()

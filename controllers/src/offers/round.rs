@@ -35,8 +35,6 @@ pub(super) struct AllocationRound<'a> {
     pub(super) now_ms: u64,
     /// Number of tasks that may still be placed.
     budget: usize,
-    /// The draft offers: one for each framework, pool, agent and source.
-    pub(super) drafts: HashMap<ChargeTarget, ObjectKey>,
     /// All offers of the round, in creation order.
     pub(super) created_offers: Vec<ObjectKey>,
     /// The writes that bind the tasks of built-in frameworks to agents.
@@ -112,7 +110,6 @@ impl Allocator {
             allocator: self,
             now_ms,
             budget,
-            drafts: HashMap::default(),
             created_offers: Vec::new(),
             writes: Vec::new(),
             last_granted: HashMap::default(),

@@ -27,7 +27,7 @@ use super::candidate::VictimGroup;
 use crate::evict::EvictionCause;
 use crate::fairness::Shares;
 use crate::ledger::{is_within, self_and_ancestors};
-use crate::model::{CachedPool, ObjectName, RequeueCause, saturating_add, sum_scalars};
+use crate::model::{CachedPool, ObjectName, RequeueCause, sum_scalars};
 use crate::object_cache::{ObjectCache, VictimRank};
 use crate::queue::SchedulingUnit;
 
@@ -352,5 +352,5 @@ fn is_covered(amount: &Resources, guarantee: &Resources, used: &Resources) -> bo
 /// Records that the pool loses `amount`.
 pub(super) fn add_lost<'a>(lost: &mut LostByPool<'a>, pool: &'a ObjectName, amount: &Resources) {
     let sum = lost.entry(pool).or_default();
-    *sum = saturating_add(sum, &amount.without_ports());
+    *sum = sum.saturating_add(&amount.without_ports());
 }

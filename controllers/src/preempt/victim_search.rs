@@ -17,7 +17,7 @@ use crate::budgets::DisruptionBudgets;
 use crate::evict::{EvictionCause, evicted_together};
 use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
-use crate::model::{CachedTask, ObjectKey, ObjectName, saturating_add, sum_scalars};
+use crate::model::{CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::placement::{ColocatedRequest, HoldBypass};
 use crate::queue::SchedulingUnit;
@@ -260,7 +260,10 @@ impl<'a> VictimSearch<'a> {
         {
             return None;
         }
-        let free = saturating_add(self.ledger.free(), &sum_scalars(draft.lost.values()));
+        let free = self
+            .ledger
+            .free()
+            .saturating_add(&sum_scalars(draft.lost.values()));
         let shortage = self.shares.withheld_excess(pool, &free, &self.policy.total);
         draft.evict(self.select_anywhere(&draft, &shortage, |_| true)?);
         Some(draft)

@@ -10,7 +10,7 @@ use manifests::resources::Resources;
 
 use crate::fairness::Shares;
 use crate::ledger::{Ledger, is_within};
-use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, saturating_add, sum_scalars};
+use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
     ColocatedRequest, HoldBypass, PackingResult, PackingSlot, check_suitability, pack,
@@ -151,7 +151,7 @@ impl<'a> ForecastInput<'a> {
         let mut agents: BTreeMap<ObjectName, Resources> = BTreeMap::new();
         for (agent, member) in pack_after(ended)?.into_iter().zip(self.members) {
             let sum = agents.entry(agent.clone()).or_default();
-            *sum = saturating_add(sum, &member.resources.without_ports());
+            *sum = sum.saturating_add(&member.resources.without_ports());
         }
         // Of the tasks that end by then, those that the unit fits beside need not be waited for.
         let mut spare: Vec<Resources> = empty.iter().map(|slot| slot.free.clone()).collect();

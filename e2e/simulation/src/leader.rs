@@ -211,7 +211,8 @@ impl LeaderControllers {
         match effect {
             Effect::Submit(BatchId(id), operations) => {
                 let guards = vec![TransactionGuard::Epoch(self.epoch)];
-                let transaction = Transaction::new(guards, operations.to_vec());
+                let operations = operations.iter().map(|one| one.to_json()).collect();
+                let transaction = Transaction::new(guards, operations);
                 network.submit(ApiClient::Controllers(self.epoch), id, transaction);
             }
             Effect::VerifyOwners(owners) => {

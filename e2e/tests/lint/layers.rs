@@ -94,6 +94,7 @@ const TABLES: &[LayerTable] = &[
         "controllers/src",
         &[
             &["model"],
+            &["operation"],
             &["effect", "object_cache", "select"],
             &["event", "ops"],
             &[

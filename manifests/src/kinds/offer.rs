@@ -57,7 +57,9 @@ pub struct OfferSpec {
     /// The offered resources.
     pub resources: ResourceList,
     /// The agent's attributes, so that a framework can choose placements without reading Agents.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    // Schedulers rely on the field even if it is empty. The schema needs no default for that.
+    #[serde(default)]
+    #[schemars(skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
     /// The reservation (`namespace/name`) these resources come from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]

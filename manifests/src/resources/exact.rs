@@ -137,6 +137,17 @@ impl Resources {
         Ok(self.saturating_sub(other))
     }
 
+    /// Adds the scalars, each up to its maximum, and unites the ports. Only totals over many objects
+    /// can saturate, and those are only used in comparisons.
+    #[must_use]
+    pub fn saturating_add(&self, other: &Self) -> Self {
+        let add = |own: Milli, more| own.checked_add(more).unwrap_or(Milli::MAX);
+        Self {
+            scalars: self.scalars.zip_with(&other.scalars, add),
+            ports: self.ports.union(&other.ports),
+        }
+    }
+
     /// Returns the difference, clamping each resource at zero.
     #[must_use]
     pub fn saturating_sub(&self, other: &Self) -> Self {
@@ -188,10 +199,9 @@ impl Resources {
     /// Returns true if this includes all of `other`.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
-        self.ports.contains(&other.ports)
-            && other
-                .scalars()
-                .all(|(name, amount)| amount <= self.get(name))
+        self.scalars
+            .all_with(&other.scalars, |own, theirs| own >= theirs)
+            && self.ports.contains(&other.ports)
     }
 
     /// Checks that these resources fit in `available`.

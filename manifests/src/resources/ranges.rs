@@ -24,16 +24,14 @@ impl Ranges {
             .filter(|(first, last)| first <= last)
             .collect();
         sorted.sort_unstable();
-        let mut merged: Vec<(u16, u16)> = Vec::with_capacity(sorted.len());
-        for (first, last) in sorted {
-            match merged.last_mut() {
-                Some(before) if first <= before.1.saturating_add(1) => {
-                    before.1 = before.1.max(last)
-                }
-                Some(_) | None => merged.push((first, last)),
+        sorted.dedup_by(|next, before| {
+            let is_adjacent = next.0 <= before.1.saturating_add(1);
+            if is_adjacent {
+                before.1 = before.1.max(next.1);
             }
-        }
-        Self(merged)
+            is_adjacent
+        });
+        Self(sorted)
     }
 
     /// Returns true if the set is empty.
@@ -81,12 +79,18 @@ impl Ranges {
     /// Returns the ports that are in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
-        Self::new(self.0.iter().chain(&other.0).copied())
+        match (self.as_slice(), other.as_slice()) {
+            (only, []) | ([], only) => Self(only.to_vec()),
+            (own, others) => Self::new(own.iter().chain(others).copied()),
+        }
     }
 
     /// Returns the ports that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
+        if self.is_empty() || other.is_empty() {
+            return Self::default();
+        }
         let overlap = |a: &(u16, u16), b: &(u16, u16)| (a.0.max(b.0), a.1.min(b.1));
         Self::new(
             self.0
@@ -98,6 +102,9 @@ impl Ranges {
     /// Returns the ports that are not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
+        if self == other {
+            return Self::default();
+        }
         let mut left = self.0.clone();
         for (first, last) in &other.0 {
             left = left

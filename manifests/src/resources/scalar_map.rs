@@ -105,6 +105,15 @@ impl<T: Copy + Default + PartialEq> ScalarMap<T> {
         combined
     }
 
+    /// Returns true if `holds` is true for the two numbers of each resource. For two zeros it must
+    /// return true.
+    pub fn all_with(&self, other: &Self, holds: impl Fn(T, T) -> bool) -> bool {
+        let mut standard = self.standard.iter().zip(&other.standard);
+        let mut custom = self.custom.iter().chain(&other.custom);
+        standard.all(|(own, theirs)| holds(*own, *theirs))
+            && custom.all(|(name, _)| holds(self.get(name), other.get(name)))
+    }
+
     fn find(&self, name: &str) -> Result<usize, usize> {
         self.custom
             .binary_search_by(|(known, _)| known.as_str().cmp(name))
@@ -148,6 +157,8 @@ mod tests {
             prop_assert_eq!(&found.collect::<Vec<_>>(), &expected);
             prop_assert_eq!(combined.is_empty(), expected.is_empty());
             prop_assert_eq!(maps[0] == maps[1], expected.is_empty());
+            let is_larger = model.values().all(|[a, b]| a >= b);
+            prop_assert_eq!(maps[0].all_with(&maps[1], |a, b| a >= b), is_larger);
         }
     }
 }

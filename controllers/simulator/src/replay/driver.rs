@@ -291,6 +291,7 @@ impl<'a> ReplayDriver<'a> {
     fn perform(&mut self, effect: Effect) {
         let response = match effect {
             Effect::Submit(batch, operations) => {
+                let operations: Vec<_> = operations.iter().map(|one| one.to_json()).collect();
                 Event::BatchCompleted(batch, self.transact(&operations))
             }
             Effect::VerifyOwners(owners) => {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use controllers::model::{ObjectKey, ObjectName, saturating_add};
+use controllers::model::{ObjectKey, ObjectName};
 use manifests::duration::Span;
 use manifests::resources::Resources;
 
@@ -51,7 +51,7 @@ impl JobWaits {
         at_ms: u64,
     ) {
         if let Some(job) = self.job(key).filter(|job| job.arrived_ms == at_ms) {
-            job.amount = saturating_add(&job.amount, amount);
+            job.amount = job.amount.saturating_add(amount);
             return;
         }
         self.indices.insert(key.clone(), self.jobs.len());

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use controllers::model::{ObjectKey, ObjectName, saturating_add};
+use controllers::model::{ObjectKey, ObjectName};
 use controllers::object_cache::ObjectCache;
 use manifests::duration::Span;
 use manifests::resources::{Ratio, Resources};
@@ -58,7 +58,7 @@ impl ReplayMeter {
     /// Records that a task of the pool entered this state.
     pub(super) fn enter(&mut self, pool: &ObjectName, amount: &Resources, state: MeteredState) {
         let (sum, count) = self.entry(pool, state);
-        *sum = saturating_add(sum, amount);
+        *sum = sum.saturating_add(amount);
         *count += 1;
     }
 
@@ -127,12 +127,12 @@ impl ReplayMeter {
     ) -> (ReportSample, Option<f64>) {
         let totals = self.totals.values();
         let used = totals.fold(Resources::default(), |sum, book| {
-            saturating_add(&sum, &book.running)
+            sum.saturating_add(&book.running)
         });
         let usages = self.totals.iter().map(|(pool, book)| {
             let usage = PoolUsage {
                 allocated: share(&book.running, total),
-                demand: share(&saturating_add(&book.running, &book.pending), total),
+                demand: share(&book.running.saturating_add(&book.pending), total),
             };
             (pool.clone(), usage)
         });

@@ -6,7 +6,7 @@ use manifests::resources::Resources;
 
 use super::{PlanDraft, Victim, VictimSearch};
 use crate::ledger::{AgentAccount, is_within};
-use crate::model::{CachedAgent, CachedTask, ObjectName, saturating_add, sum_scalars};
+use crate::model::{CachedAgent, CachedTask, ObjectName, sum_scalars};
 use crate::placement::{
     ColocatedRequest, PackingResult, PackingSlot, PlacementRequest, check_fit, check_suitability,
     choose, pack,
@@ -92,7 +92,7 @@ impl<'a> VictimSearch<'a> {
         let capacity = draft.needed.entry(agent.name.clone()).or_default();
         // Resources from the pool's reservation are already held.
         if source.is_none() {
-            *capacity = saturating_add(capacity, &member.with_static_ports());
+            *capacity = capacity.saturating_add(&member.with_static_ports());
         }
         Some(())
     }

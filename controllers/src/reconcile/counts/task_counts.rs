@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::resources::Resources;
 
 use crate::ledger::self_and_ancestors;
-use crate::model::{CachedTask, ObjectKey, ObjectName, saturating_add};
+use crate::model::{CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectDelta;
 
 /// Numbers of running and pending tasks.
@@ -143,7 +143,7 @@ impl TaskCountIndex {
         let before = self.used.remove(&task.framework).unwrap_or_default();
         let taken = task.charged_resources().without_ports();
         let after = if add {
-            saturating_add(&before, &taken)
+            before.saturating_add(&taken)
         } else {
             before.saturating_sub(&taken)
         };

@@ -8,9 +8,7 @@ use manifests::resources::{ResourceShortfall, Resources, amount_text};
 use super::nested::ReservationOrigin;
 use crate::fairness::LimitExceeded;
 use crate::ledger::{AgentAccount, Ledger, is_within};
-use crate::model::{
-    CachedAgent, CachedReservation, CachedTask, ObjectKey, ObjectName, saturating_add,
-};
+use crate::model::{CachedAgent, CachedReservation, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::pending_evictions::restarts_elsewhere;
 
@@ -315,7 +313,7 @@ pub(super) fn evictions_needed(
             return None;
         }
         count += 1;
-        freed = saturating_add(&freed, task.charged_resources());
+        freed = freed.saturating_add(task.charged_resources());
     }
     freed.contains(&reservation.resources).then_some(count)
 }

@@ -6,7 +6,7 @@ use manifests::resources::{Milli, Resources};
 use super::agent_fit::{ReservationObstacle, foreign_tasks};
 use crate::fairness::LimitExceeded;
 use crate::ledger::{AgentAccount, is_within, self_and_ancestors};
-use crate::model::{CachedPool, CachedReservation, ObjectName, ReservationHold, saturating_add};
+use crate::model::{CachedPool, CachedReservation, ObjectName, ReservationHold};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
 
@@ -35,14 +35,16 @@ impl<'a> ReservationHeadroom<'a> {
                 };
                 let others = account_without(cluster, reservation, account, agent)
                     .unused_reserved(&pool.name);
-                unused = saturating_add(
-                    &unused.saturating_sub(&account.unused_reserved(&pool.name)),
-                    &others,
-                );
+                unused = unused
+                    .saturating_sub(&account.unused_reserved(&pool.name))
+                    .saturating_add(&others);
             }
             (
                 &**pool,
-                saturating_add(&cluster.shares.subtree_allocation(&pool.name), &unused),
+                cluster
+                    .shares
+                    .subtree_allocation(&pool.name)
+                    .saturating_add(&unused),
             )
         });
         Self {
@@ -73,11 +75,11 @@ impl<'a> ReservationHeadroom<'a> {
         // once those tasks end.
         let leaving = foreign_tasks(cache, reservation, agent).filter(|_| reservation.exclusive);
         let leaving = leaving.fold(Resources::default(), |sum, task| {
-            saturating_add(&sum, &task.charged_resources().without_ports())
+            sum.saturating_add(&task.charged_resources().without_ports())
         });
         let mut sums = Vec::new();
         for (pool, has) in &self.levels {
-            let more = saturating_add(&after.unused_reserved(&pool.name), &leaving);
+            let more = after.unused_reserved(&pool.name).saturating_add(&leaving);
             let more = more.saturating_sub(&before.unused_reserved(&pool.name));
             let without_offers = |limit| match reservation.mesos.is_empty() {
                 true => Err(limit),
@@ -89,7 +91,7 @@ impl<'a> ReservationHeadroom<'a> {
             };
             let within = check_limits(pool, has, &more).or_else(without_offers);
             within.map_err(ReservationObstacle::Limit)?;
-            sums.push((*pool, saturating_add(has, &more)));
+            sums.push((*pool, has.saturating_add(&more)));
         }
         self.levels = sums;
         Ok(())
@@ -108,7 +110,7 @@ fn offered_to(cache: &ObjectCache, pool: &str) -> Resources {
         let rest = reserved.fold(offer.resources.clone(), |rest, part| {
             rest.saturating_sub(part)
         });
-        saturating_add(&sum, &rest.without_ports())
+        sum.saturating_add(&rest.without_ports())
     })
 }
 
@@ -128,7 +130,7 @@ fn account_without(
         // A nested reservation's resources return to its parent.
         Some(parent) => resize_parent(&rest, reservation, |held| {
             Resources::min(
-                &saturating_add(held, &reservation.resources),
+                &held.saturating_add(&reservation.resources),
                 &parent.resources,
             )
         }),

@@ -1,7 +1,6 @@
 //! Runs the real controllers as a leader does, but without I/O: a fake API server applies their
 //! writes and produces their events. Only the controllers' own CPU time is measured.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use controllers::core::{ControllerCore, CoreSettings};
@@ -35,7 +34,7 @@ const EPOCH: u64 = 1;
 pub(super) struct SimulatedLeader {
     pub(super) server: FakeApiServer,
     timed: TimedControllers,
-    sent: Vec<(BatchId, Arc<[TransactionOperation]>)>,
+    sent: Vec<(BatchId, Vec<TransactionOperation>)>,
     responses: Vec<Event>,
 }
 
@@ -182,7 +181,10 @@ impl SimulatedLeader {
     fn step(&mut self) {
         for effect in self.timed.step() {
             match effect {
-                Effect::Submit(batch, operations) => self.sent.push((batch, operations)),
+                Effect::Submit(batch, operations) => {
+                    let operations = operations.iter().map(|one| one.to_json());
+                    self.sent.push((batch, operations.collect()));
+                }
                 Effect::VerifyOwners(owners) => {
                     let verified = owners.into_iter().map(|owner| (owner, Some(true)));
                     self.responses
