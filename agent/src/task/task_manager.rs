@@ -125,6 +125,8 @@ pub struct TaskManager {
     /// Runs that may have something to report.
     dirty: VecDeque<RunId>,
     in_flight: bool,
+    /// During a burst of launches, no batch of reports is sent before this time.
+    next_batch_ms: u64,
     /// Whether the agent is shutting down, so that nothing new is started.
     is_shutting_down: bool,
 }
@@ -141,6 +143,7 @@ impl TaskManager {
             executors: DefaultExecutors::default(),
             dirty: VecDeque::new(),
             in_flight: false,
+            next_batch_ms: 0,
             is_shutting_down: false,
         }
     }

@@ -986,6 +986,24 @@ fn concurrent_launches_are_limited_and_fifo() {
 }
 
 #[test]
+fn reports_are_delayed_only_while_runs_wait_for_a_launch_slot() {
+    let mut fixture = ManagerFixture::new();
+    bind(&mut fixture, LAUNCHES_MAX + 4);
+    let start = |fixture: &mut ManagerFixture, n: usize| {
+        let id = RunId::new(&format!("t{n:02}"), 0).unwrap();
+        fixture.handle(Event::Prepared(id.clone(), vec![]));
+        fixture.handle(Event::Run(id, RunEvent::Started(STARTED)));
+        fixture.report(11).matches("Running").count()
+    };
+    assert_eq!([0, 1, 2].map(|n| start(&mut fixture, n)), [1, 0, 0]);
+    fixture.now_ms += 100;
+    assert_eq!(fixture.manager.wake_ms(), Some(fixture.now_ms));
+    fixture.handle(Event::Tick);
+    assert_eq!(fixture.report(11).matches("Running").count(), 2);
+    assert_eq!([3, 4].map(|n| start(&mut fixture, n)), [1, 1]);
+}
+
+#[test]
 fn a_kill_does_not_wait_for_a_launch_slot() {
     let mut fixture = ManagerFixture::running();
     let last = format!("t{LAUNCHES_MAX:02}");

@@ -21,6 +21,12 @@ pub(super) struct LaunchQueue {
     launching: BTreeMap<RunId, u64>,
 }
 
+impl LaunchQueue {
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+}
+
 impl TaskManager {
     /// Queues a run, unless an earlier attempt of its task is still active. The earlier attempt may
     /// be in its grace period and still using the task's resources and ports.

@@ -9,11 +9,20 @@ use crate::task::run_entry::{ReportDue, ReportResponse, StatusReport};
 /// thousands of reports per second.
 const BATCH_MAX: usize = 256;
 
+/// Minimum interval between batches while runs wait for a launch slot. Each batch costs all servers
+/// a log entry and an fsync, and a launch in such a burst takes longer than this anyway.
+const BURST_INTERVAL_MS: u64 = 100;
+
 impl TaskManager {
     /// Returns the next batch of reports, or `None` if no report is due or a batch is already in
     /// flight. A batch stays in flight until [`super::Event::ReportResponses`] arrives.
     pub fn take_reports(&mut self, now_ms: u64) -> Option<Vec<StatusReport>> {
         if self.in_flight {
+            return None;
+        }
+        if now_ms < self.next_batch_ms && self.launch_queue.has_waiting() {
+            let first = self.dirty.front()?;
+            self.timers.insert((self.next_batch_ms, first.clone()));
             return None;
         }
         let mut batch = Vec::new();
@@ -29,6 +38,9 @@ impl TaskManager {
                 ReportDue::Later(at_ms) => _ = self.timers.insert((at_ms, id)),
                 ReportDue::Nothing => {}
             }
+        }
+        if (1..BATCH_MAX).contains(&batch.len()) {
+            self.next_batch_ms = now_ms + BURST_INTERVAL_MS;
         }
         self.in_flight = !batch.is_empty();
         self.in_flight.then_some(batch)
