@@ -171,6 +171,7 @@ impl ContainerExec {
             steps::reopen_dev_null()?;
         }
         if self.plan.runs_as_namespace_user() {
+            launch::restore_huge_pages();
             // Drop privileges before chdir. The task controls the path and its symlinks, and root
             // would bypass directory permissions.
             launch::apply_steps(&self.plan, users, IsolationStep::is_per_process)?;

@@ -223,7 +223,7 @@ pub(super) fn apply_steps(
 /// Re-enables transparent huge pages. The agent disabled them for itself, and the command would
 /// inherit that. It is done late, so that this process zeroes none for its own allocations, but
 /// before a seccomp filter can forbid it.
-fn restore_huge_pages() {
+pub(super) fn restore_huge_pages() {
     // The call fails harmlessly on kernels without this feature.
     disable_transparent_huge_pages(false).ok();
 }
