@@ -8,6 +8,7 @@ use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 use crate::edge::subresources::{Dequeue, SubresourceClient, status_code};
 
@@ -19,7 +20,7 @@ const BATCH_MAX: usize = 128;
 
 /// How long a batch waits to fill while acknowledgements keep arriving. Each batch costs all
 /// replicas a log entry and an fsync.
-const BATCH_DELAY: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// An API write that a session requests.
 #[derive(Debug)]
@@ -79,15 +80,13 @@ async fn dequeue_in_batches(
     subresources: &SubresourceClient,
     mut removals: mpsc::Receiver<Dequeue>,
 ) {
-    while let Some(first) = removals.recv().await {
-        if (1..BATCH_MAX / 2).contains(&removals.len()) {
-            tokio::time::sleep(BATCH_DELAY).await;
-        }
-        let waiting = std::iter::from_fn(|| removals.try_recv().ok());
-        let batch: Vec<Dequeue> = std::iter::once(first)
-            .chain(waiting)
-            .take(BATCH_MAX)
-            .collect();
+    let mut delay = Duration::ZERO;
+    while let Some(batch) = next_batch(&mut removals, delay).await {
+        delay = if batch.len() > 1 {
+            BATCH_DELAY
+        } else {
+            Duration::ZERO
+        };
         if batch.len() > 1 && subresources.dequeue_all(&batch).await {
             continue;
         }
@@ -99,6 +98,22 @@ async fn dequeue_in_batches(
             .for_each_concurrent(WRITE_CONCURRENCY, dequeue)
             .await;
     }
+}
+
+/// Waits for a removal. Adds those that are queued, or that arrive within `delay` of the call.
+async fn next_batch(
+    removals: &mut mpsc::Receiver<Dequeue>,
+    delay: Duration,
+) -> Option<Vec<Dequeue>> {
+    let (deadline, mut batch) = (Instant::now() + delay, Vec::new());
+    removals.recv_many(&mut batch, BATCH_MAX).await;
+    while Instant::now() < deadline {
+        let limit = BATCH_MAX - batch.len();
+        if let Ok(0) | Err(_) = timeout_at(deadline, removals.recv_many(&mut batch, limit)).await {
+            break;
+        }
+    }
+    (!batch.is_empty()).then_some(batch)
 }
 
 fn log_failure(name: &str, done: kube::Result<()>) {

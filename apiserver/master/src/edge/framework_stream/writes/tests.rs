@@ -48,13 +48,9 @@ async fn acknowledge(updates: &[(&str, &str)]) -> Vec<Value> {
 
     let (sender, writes) = mpsc::channel(updates.len());
     for (task, uuid) in updates {
-        let removal = Dequeue {
-            task: (*task).to_owned(),
-            list: "updates",
-            field: "uuid",
-            value: (*uuid).to_owned(),
-        };
-        sender.try_send(SessionWrite::Dequeue(removal)).unwrap();
+        sender
+            .try_send(SessionWrite::Dequeue(removal(task, uuid)))
+            .unwrap();
     }
     drop(sender);
     let (subresources, frameworks) = (
@@ -82,4 +78,27 @@ async fn one_batch_removes_updates_in_order() {
 async fn invalid_acknowledgements_do_not_fail_the_others() {
     let left = acknowledge(&[("a", "1"), ("gone", "1"), ("b", "unknown"), ("b", "1")]).await;
     assert_eq!(left, [json!([{"uuid": "2"}]), json!([{"uuid": "2"}])]);
+}
+
+#[tokio::test]
+async fn a_batch_waits_for_more_removals_until_it_is_full() {
+    let (sender, mut removals) = mpsc::channel(1);
+    tokio::spawn(async move {
+        for _ in 0..=BATCH_MAX {
+            sender.send(removal("a", "1")).await.unwrap();
+        }
+    });
+    for expected in [Some(BATCH_MAX), Some(1), None] {
+        let batch = next_batch(&mut removals, Duration::from_secs(60)).await;
+        assert_eq!(batch.as_ref().map(Vec::len), expected);
+    }
+}
+
+fn removal(task: &str, uuid: &str) -> Dequeue {
+    Dequeue {
+        task: task.to_owned(),
+        list: "updates",
+        field: "uuid",
+        value: uuid.to_owned(),
+    }
 }
