@@ -228,14 +228,21 @@ async fn watch(
     }
 }
 
-/// Reports bound tasks as Running.
+/// Reports bound tasks as Running. One transaction at a time would fall behind the bindings, and
+/// block the watch until it expires.
 async fn report_running(client: Client, mut bound: mpsc::Receiver<String>) -> TestResult<()> {
-    let mut names = Vec::with_capacity(REPORT_BATCH);
-    while bound.recv_many(&mut names, REPORT_BATCH).await > 0 {
+    let report = |names: Vec<String>| {
         let now = MicroTime(Timestamp::now());
         let status = json!({"status": {"state": "Running", "source": "Agent", "startedAt": now}});
         let one = |name: String| operation("tasks", &name, Some("status"), status.clone());
-        commit(&client, names.drain(..).map(one).collect()).await?;
-    }
+        commit(&client, names.into_iter().map(one).collect())
+    };
+    let batches = futures::stream::poll_fn(|cx| {
+        let mut names = Vec::new();
+        let received = bound.poll_recv_many(cx, &mut names, REPORT_BATCH);
+        received.map(|count| (count > 0).then_some(names))
+    });
+    let reports = batches.map(report).buffer_unordered(CONCURRENT_WRITES);
+    reports.try_collect::<()>().await?;
     Err(TestError::new("the task watch has stopped"))
 }
