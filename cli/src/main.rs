@@ -33,6 +33,8 @@ mod runtime;
 
 mod resident;
 
+mod heap;
+
 mod quote;
 
 mod kubeconfig;
@@ -74,14 +76,14 @@ mod agent;
 mod up;
 
 fn main() -> ExitCode {
+    // The first allocation would take a huge page. A supervisor enables them again for its tasks.
+    usage_history::HeapMode::Compact.apply();
     let mut words = std::env::args_os();
     // A task's supervisor is long-lived and must stay small, so it starts no runtime and no
     // argument parser.
     if words.nth(1).is_some_and(|word| word == "supervise") {
         return ::agent::supervise(words);
     }
-    // Must run before any long-lived allocation. The supervisor re-enables huge pages for tasks.
-    resident::disable_huge_pages();
     ::agent::unblock_signals();
     runtime::main()
 }

@@ -21,27 +21,24 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of releases so far.
 static RELEASES: AtomicU64 = AtomicU64::new(0);
 
-/// Disables transparent huge pages for this process. With them, an idle server and its allocator
-/// hold tens of megabytes that they never touched. Child processes inherit the setting, so a task's
-/// supervisor reverts it before starting the command.
-pub(crate) fn disable_huge_pages() {
-    // This fails harmlessly on a kernel without huge pages.
-    rustix::thread::disable_transparent_huge_pages(true).ok();
-}
-
 /// Periodically releases unused program text. Never returns.
 pub(crate) async fn release_text_periodically() {
     tokio::time::sleep(FIRST_RELEASE_DELAY).await;
     loop {
-        RELEASES.fetch_add(1, Ordering::Relaxed);
+        release_heap();
         release_text();
-        release_heap_if_due();
         tokio::time::sleep(RELEASE_INTERVAL).await;
     }
 }
 
-/// Releases the free pages of this thread's heap, once for each release of the text. Only the thread
-/// itself can do that, so each worker calls this before it sleeps.
+/// Makes all workers release the free pages of their heaps.
+pub(crate) fn release_heap() {
+    RELEASES.fetch_add(1, Ordering::Relaxed);
+    release_heap_if_due();
+}
+
+/// Releases the free pages of this thread's heap, once for each `release_heap`. Only the thread itself
+/// can do that, so each worker calls this before it sleeps.
 pub(crate) fn release_heap_if_due() {
     thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
     let releases = RELEASES.load(Ordering::Relaxed);

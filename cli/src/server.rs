@@ -238,6 +238,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let shutdown = runtime::shutdown_token(args.exit_with_parent)?;
     let _text_releaser =
         AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
+    let _heap_policy = AbortOnDropHandle::new(tokio::spawn(crate::heap::follow_load()));
     runtime::raise_nofile_limit();
     let options = options(&args)?;
     let failed = |has_left: bool, e: Box<dyn std::error::Error + Send + Sync>| {

@@ -93,7 +93,7 @@ enum E2eCommand {
 }
 
 fn main() -> ExitCode {
-    host::disable_huge_pages();
+    usage_history::HeapMode::Compact.apply();
     match run(E2eCli::parse().command) {
         Ok(code) => code,
         Err(error) => {

@@ -20,6 +20,7 @@ use std::str::FromStr;
 
 use harness::Measurement;
 use harness::TestResult;
+use usage_history::HeapMode;
 
 use super::api::BenchProgress;
 
@@ -118,9 +119,12 @@ pub async fn run(options: &Options, progress: BenchProgress<'_>) -> TestResult<V
     if options.parts.contains(&AllocatorBenchPart::Memory) {
         // Runs first, so that reuse of freed memory cannot hide the growth.
         measurements.extend(waiting::measure(options, progress)?);
+        // The mode of a server that has just listed a large cluster.
+        HeapMode::Fast.apply();
         for frameworks in &options.frameworks {
             measurements.extend(cycles::measure(options, *frameworks, progress)?);
         }
+        HeapMode::Compact.apply();
     }
     if options.parts.contains(&AllocatorBenchPart::Api) {
         for round in &options.rounds {

@@ -86,13 +86,6 @@ fn find_sibling_binary(name: &str) -> TestResult<Option<PathBuf>> {
     Ok(candidates.find(|path| path.is_file()))
 }
 
-/// Disables transparent huge pages, as `stoa` does. With them, an idle replica holds tens of
-/// megabytes that it never touched.
-pub fn disable_huge_pages() {
-    // Fails harmlessly on a kernel without huge pages.
-    rustix::thread::disable_transparent_huge_pages(true).ok();
-}
-
 /// Raises the open file limit of this process and its children to the hard limit, for thousands of
 /// connections.
 pub fn raise_open_file_limit() {

@@ -123,6 +123,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-apiserver",
             "stoa-controllers",
             "stoa-harness",
+            "stoa-usage-history",
         ],
     ),
     (

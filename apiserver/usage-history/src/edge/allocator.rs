@@ -1,13 +1,15 @@
-//! An allocator that keeps sled's empty tables out of resident memory.
+//! The global allocator and its settings. It keeps sled's empty tables out of resident memory.
 //!
 //! sled allocates 22 MB of histograms that it never uses, and 6 MB of page tables of which it uses a
 //! little. mimalloc zeroes them by writing, which makes them resident.
 #![expect(unsafe_code, reason = "an allocator has no safe form")]
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::{c_int, c_long};
 
 use mimalloc::MiMalloc;
 use rustix::mm::{Advice, madvise};
+use rustix::thread::disable_transparent_huge_pages;
 
 /// The size of one histogram. Smaller blocks are not worth a system call.
 const LAZY_BYTES_MIN: usize = 512 << 10;
@@ -15,10 +17,40 @@ const LAZY_BYTES_MIN: usize = 512 << 10;
 /// A multiple of the page size on all supported hosts.
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
-// SAFETY: these are their signatures in `mimalloc.h`. Any thread may call them at any time.
+/// `mi_option_purge_delay`: for how many milliseconds mimalloc keeps free pages.
+const PURGE_DELAY_OPTION: c_int = 15;
+
+// SAFETY: these are their signatures in `mimalloc.h`. Any thread may call them at any time. Setting
+// an option stores one aligned word, of which other threads read the old or the new value.
 unsafe extern "C" {
     safe fn mi_malloc(size: usize) -> *mut u8;
     safe fn mi_collect(force: bool);
+    safe fn mi_option_set(option: c_int, value: c_long);
+}
+
+/// Whether the heap saves memory or CPU time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeapMode {
+    /// Small pages, which return to the kernel soon after they are freed.
+    Compact,
+    /// Transparent huge pages. Free memory is kept longer, because returning it splits them.
+    Fast,
+}
+
+impl HeapMode {
+    /// Sets the mode of this process. Its children inherit whether huge pages are disabled.
+    pub fn apply(self) {
+        mi_option_set(PURGE_DELAY_OPTION, self.purge_delay_ms());
+        // This fails harmlessly on a kernel without huge pages.
+        disable_transparent_huge_pages(self == Self::Compact).ok();
+    }
+
+    const fn purge_delay_ms(self) -> c_long {
+        match self {
+            Self::Compact => 10,
+            Self::Fast => 1_000,
+        }
+    }
 }
 
 /// mimalloc, except that the kernel zeroes large blocks, page by page as they are used.
@@ -80,6 +112,18 @@ pub fn release_free_pages() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // SAFETY: this is its signature in `mimalloc.h`.
+    unsafe extern "C" {
+        safe fn mi_option_get(option: c_int) -> c_long;
+    }
+
+    /// Fails if a new release of mimalloc renumbers its options.
+    #[test]
+    fn the_compact_mode_has_the_default_purge_delay() {
+        let default_ms = mi_option_get(PURGE_DELAY_OPTION);
+        assert_eq!(default_ms, HeapMode::Compact.purge_delay_ms());
+    }
 
     #[test]
     fn reused_blocks_are_zeroed() {
