@@ -60,9 +60,16 @@ struct ContinueToken {
     rv: i64,
     /// The next key, without the list's prefix.
     start: String,
-    /// The number of objects from `start` on, so that only the first page has to count them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    remaining: Option<u64>,
+    remaining: Option<RemainingCount>,
+}
+
+/// The number of objects that a list has left, so that only its first page has to count them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemainingCount {
+    /// The list's key prefix. A client may use a token for another namespace or resource.
+    prefix: String,
+    count: u64,
 }
 
 /// The validated options of a list.
@@ -78,7 +85,7 @@ pub struct ListRequest {
     /// token.
     pub continued: bool,
     /// The number of objects from `start` on, if an earlier page has counted them.
-    pub remaining: Option<u64>,
+    pub remaining: Option<RemainingCount>,
 }
 
 /// Parses the options of a list.
@@ -167,7 +174,11 @@ fn continued_request(params: &Params) -> Result<ListRequest, StatusError> {
 
 /// A continue token for `start`; without a revision, at the latest state.
 #[must_use]
-pub fn continue_token(revision: Option<u64>, start: &str, remaining: Option<u64>) -> String {
+pub fn continue_token(
+    revision: Option<u64>,
+    start: &str,
+    remaining: Option<RemainingCount>,
+) -> String {
     let rv = revision.and_then(|n| i64::try_from(n).ok()).unwrap_or(-1);
     let token = ContinueToken {
         v: "meta.k8s.io/v1".to_owned(),
@@ -213,14 +224,17 @@ pub fn list(
     };
     let start = String::from_utf8_lossy(&next.key[prefix.len()..]).into_owned();
     // The number of remaining items is known only without selectors.
-    let remaining = selector.is_everything().then(|| match wanted.remaining {
-        Some(before) => before.saturating_sub(wanted.limit).max(1),
+    let known = wanted.remaining.as_ref().filter(|it| it.prefix == prefix);
+    let remaining = selector.is_everything().then(|| match known {
+        Some(before) => before.count.saturating_sub(wanted.limit).max(1),
         None => view.count_from(&prefix, &next.key) as u64,
     });
+    let prefix = String::from_utf8_lossy(&prefix).into_owned();
+    let counted = remaining.map(|count| RemainingCount { prefix, count });
     ListPage {
         items,
         revision,
-        continue_: Some(continue_token(Some(revision), &start, remaining)),
+        continue_: Some(continue_token(Some(revision), &start, counted)),
         remaining,
     }
 }
@@ -308,7 +322,7 @@ mod tests {
                 remaining: None,
             })
         };
-        let token = format!("continue={}", continue_token(Some(7), "a/x", Some(9)));
+        let token = format!("continue={}", continue_token(Some(7), "a/x", None));
         for (query, expected) in [
             ("", page(ReadRevision::Latest, 0)),
             ("resourceVersion=0&limit=5", page(ReadRevision::Any, 0)),
@@ -334,7 +348,7 @@ mod tests {
                     limit: 0,
                     start: "a/x".into(),
                     continued: true,
-                    remaining: Some(9),
+                    remaining: None,
                 }),
             ),
             (&format!("{token}&resourceVersion=7"), Err(400)),

@@ -614,9 +614,16 @@ async fn each_page_has_the_number_of_remaining_objects_at_its_revision() {
     for n in 0..7 {
         create(&format!("c{n}")).await;
     }
+    for name in ["x", "y", "z"] {
+        let secret = json!({"metadata": {"name": name}});
+        fixture.create("secrets", secret).await.unwrap();
+    }
     let mut page = fixture.list("configmaps", "limit=1").await.unwrap();
     let mut left = fixture.list("configmaps", "").await.unwrap().names().len() as u64 - 1;
     create("later").await;
+    let reused = format!("limit=1&continue={}", page.continue_.as_ref().unwrap());
+    let other = fixture.list("secrets", &reused).await.unwrap();
+    assert_eq!(other.remaining, Some(2), "another list has its own count");
     for limit in [2, 3, 1].into_iter().cycle() {
         assert_eq!(page.remaining, (left > 0).then_some(left));
         let Some(token) = page.continue_ else { break };

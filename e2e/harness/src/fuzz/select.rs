@@ -57,7 +57,7 @@ pub(super) fn query(data: &[u8]) {
             | read::ReadRevision::NotOlderThan(_) => None,
         };
         let again = Params {
-            continue_: read::continue_token(revision, &wanted.start, wanted.remaining),
+            continue_: read::continue_token(revision, &wanted.start, wanted.remaining.clone()),
             ..params
         };
         assert_eq!(read::list_request(&again).ok().as_ref(), Some(&wanted));
