@@ -140,6 +140,34 @@ async fn check_updates_resent(
     Ok(now)
 }
 
+/// A scheduler that resubscribes right after its acknowledgements does not get their updates again.
+pub(crate) fn acknowledged_updates_are_not_resent() {
+    host::run_test(async || {
+        let (cluster, address) = start_small_cluster().await?;
+        let info = scheduler::framework_info("burst", 600.0);
+        let mut before = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
+        let offer = before.next_offer().await?;
+        let ids: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
+        let tasks = ids
+            .iter()
+            .map(|id| scheduler::command_task(id, &offer, "true"));
+        before.launch(&offer, &tasks.collect::<Vec<_>>()).await?;
+        let mut updates = Vec::new();
+        for id in &ids {
+            updates.push(before.next_update(id).await?);
+        }
+        for update in updates.iter().flat_map(|update| [update, update]) {
+            before.acknowledge(update).await?;
+        }
+        let mut now = before.resubscribe(&address).await?;
+        for (id, acknowledged) in ids.iter().zip(&updates) {
+            assert_ne!(now.next_update(id).await?["uuid"], acknowledged["uuid"]);
+        }
+        cluster.finish();
+        Ok(())
+    });
+}
+
 async fn check_reconciliation(framework: &mut TestScheduler) -> TestResult<()> {
     framework.call("RECONCILE", json!({"tasks": []})).await?;
     let known = framework.next_update("stays").await?;

@@ -32,9 +32,13 @@ fn main() -> ExitCode {
 
 /// All tests.
 fn trials() -> Vec<Trial> {
-    let own: [(&str, fn()); 13] = [
+    let own: [(&str, fn()); 14] = [
         ("lifecycle::in_json", lifecycle::in_json),
         ("lifecycle::in_protobuf", lifecycle::in_protobuf),
+        (
+            "lifecycle::acknowledged_updates_are_not_resent",
+            lifecycle::acknowledged_updates_are_not_resent,
+        ),
         (
             "lifecycle::task_group_is_atomic",
             lifecycle::task_group_is_atomic,

@@ -237,7 +237,7 @@ impl SchedulerCallContext<'_> {
         let uuid = body["uuid"].as_str().unwrap_or_default();
         if let Some(name) = self
             .stream
-            .with_session(|session| session.task_name(id).map(str::to_owned))
+            .with_session(|session| session.task_with_update(id, uuid).map(str::to_owned))
         {
             self.stream.acknowledge(name, uuid.to_owned());
         }

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 pub(super) use self::writes::kill;
 use self::writes::{SessionWrite, run_writes};
@@ -42,6 +43,9 @@ const ERROR_LINGER: Duration = Duration::from_secs(3);
 /// but for at most this long.
 const FIRST_OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a new stream waits until the acknowledgements of the previous one are stored.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Maximum backoff between watch attempts.
 const BACKOFF_MAX_MS: u64 = 1_000;
 
@@ -62,6 +66,8 @@ pub(crate) struct FrameworkStream {
     session: Mutex<SchedulerSession>,
     sender: RecordSender,
     writes: mpsc::Sender<SessionWrite>,
+    /// The acknowledgements of updates and messages that are not stored yet.
+    pending_removals: TaskTracker,
     /// Cancelled once the session has seen the initial list of tasks.
     tasks_synced: CancellationToken,
     /// Cancelled once the last event has been sent.
@@ -101,6 +107,7 @@ impl FrameworkStream {
             format: params.format,
             sender,
             writes,
+            pending_removals: TaskTracker::new(),
             tasks_synced: CancellationToken::new(),
             ended: CancellationToken::new(),
         };
@@ -139,6 +146,7 @@ impl FrameworkStream {
                 list: "outbox",
                 field: "id",
                 value: message_id,
+                _pending: self.pending_removals.token(),
             }),
             SessionEffect::Kill(task) => SessionWrite::Kill(task),
             SessionEffect::MarkConnected(version) => SessionWrite::MarkConnected {
@@ -156,7 +164,15 @@ impl FrameworkStream {
             list: "updates",
             field: "uuid",
             value: uuid,
+            _pending: self.pending_removals.token(),
         }));
+    }
+
+    /// Waits until the acknowledgements are stored, so that the next stream does not resend their
+    /// updates. After the timeout it may, which Mesos allows.
+    pub(super) async fn flush_acknowledgements(&self) {
+        self.pending_removals.close();
+        _ = tokio::time::timeout(FLUSH_TIMEOUT, self.pending_removals.wait()).await;
     }
 
     fn queue_write(&self, write: SessionWrite) {

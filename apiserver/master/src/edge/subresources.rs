@@ -8,6 +8,7 @@ use manifests::kinds::{API_VERSION, Offer, Refusal};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 const JSON: &str = "application/json";
 const JSON_PATCH: &str = "application/json-patch+json";
@@ -20,6 +21,8 @@ pub(crate) struct Dequeue {
     pub(crate) list: &'static str,
     pub(crate) field: &'static str,
     pub(crate) value: String,
+    /// Dropped once the removal has been stored, or has failed.
+    pub(crate) _pending: TaskTrackerToken,
 }
 
 impl Dequeue {

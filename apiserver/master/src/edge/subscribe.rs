@@ -344,11 +344,15 @@ fn open_stream(
     framework_stream.send_event(&events::subscribed(&framework_stream.id, master));
     // Some clients handle an event only when the next one starts.
     framework_stream.send_event(&events::heartbeat());
-    if let Some(earlier) = state.register(Arc::clone(&framework_stream)) {
+    let earlier = state.register(Arc::clone(&framework_stream));
+    if let Some(earlier) = &earlier {
         earlier.end_with_error("Framework failed over");
     }
     let (state, agents) = (Arc::clone(state), state.agents().subscribe());
     tokio::spawn(async move {
+        if let Some(earlier) = earlier {
+            earlier.flush_acknowledgements().await;
+        }
         framework_stream::run(
             Arc::clone(&framework_stream),
             writes,
@@ -357,6 +361,7 @@ fn open_stream(
             state.stop.clone(),
         )
         .await;
+        framework_stream.flush_acknowledgements().await;
         state.unregister(&framework_stream);
         tracing::info!(
             framework = framework_stream.framework,

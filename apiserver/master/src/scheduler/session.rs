@@ -320,6 +320,15 @@ impl SchedulerSession {
         self.names_by_id.get(id).map(String::as_str)
     }
 
+    /// Like `task_name`, but only while this update is unacknowledged. An outdated acknowledgement
+    /// would fail the transaction of its whole batch.
+    #[must_use]
+    pub(crate) fn task_with_update(&self, id: &str, uuid: &str) -> Option<&str> {
+        let name = self.task_name(id)?;
+        let mut updates = self.tasks.get(name)?.updates.iter();
+        updates.any(|update| update["uuid"] == uuid).then_some(name)
+    }
+
     /// Returns true if the Task with this name is terminal.
     #[must_use]
     pub(crate) fn is_terminal(&self, name: &str) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use apiserver::{Options, Service};
 use kube::api::PostParams;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::*;
 
@@ -100,5 +101,6 @@ fn removal(task: &str, uuid: &str) -> Dequeue {
         list: "updates",
         field: "uuid",
         value: uuid.to_owned(),
+        _pending: TaskTracker::new().token(),
     }
 }
