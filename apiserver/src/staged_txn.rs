@@ -34,6 +34,8 @@ struct TouchedKey {
     before: Option<KvItem>,
     after: StagedValue,
     written: bool,
+    /// A state that is stored before `after`, as a revision of its own.
+    interim: Option<StagedValue>,
 }
 
 #[derive(Debug)]
@@ -198,6 +200,15 @@ impl StagedTxn {
         self.write(key, StagedValue::Put(Arc::new(object)));
     }
 
+    /// Gives the object's staged state a revision of its own, so that watchers see it even though
+    /// the plan goes on to remove the object.
+    pub(crate) fn keep_revision(&mut self, key: &Bytes) {
+        let touched = self.touch(key);
+        if let (Some(_), StagedValue::Put(object)) = (&touched.before, &touched.after) {
+            touched.interim = Some(StagedValue::Put(Arc::clone(object)));
+        }
+    }
+
     /// Plans to remove the object.
     pub fn remove(&mut self, key: &Bytes) {
         self.write(key, StagedValue::Removed);
@@ -249,6 +260,7 @@ impl StagedTxn {
                 before: view.get(key).map(|item| vault.open(item)),
                 after: StagedValue::Unread,
                 written: false,
+                interim: None,
             })
     }
 
@@ -301,7 +313,11 @@ impl StagedTxn {
                 continue;
             };
             let sealer = sealer.as_deref().filter(|_| self.vault.covers(&key));
-            if let Some(op) = operation(&key, touched, sealer)? {
+            if let Some(interim) = &touched.interim {
+                // A state that is too large to store must not prevent the removal.
+                ops.extend(operation(&key, interim, touched, sealer).unwrap_or_default());
+            }
+            if let Some(op) = operation(&key, &touched.after, touched, sealer)? {
                 op_indices.insert(key, ops.len());
                 ops.push(op);
             }
@@ -339,10 +355,11 @@ fn guard(key: &Bytes, before: Option<&KvItem>) -> TxnGuard {
 
 fn operation(
     key: &Bytes,
+    staged: &StagedValue,
     touched: &TouchedKey,
     sealer: Option<&DataKey>,
 ) -> Result<Option<TxnOp>, StatusError> {
-    let value = match &touched.after {
+    let value = match staged {
         StagedValue::Put(object) => object::encode(object),
         StagedValue::Encoded(item) => item.value.clone(),
         StagedValue::Removed if touched.before.is_some() => {

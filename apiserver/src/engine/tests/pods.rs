@@ -81,6 +81,8 @@ async fn a_pod_shows_its_task_until_both_are_removed() {
         assert_eq!(spec["killed"], true);
         assert_eq!(spec["killPolicy"]["gracePeriod"], granted);
     }
+    let store = &fixture.engine.store;
+    let mut cursor = store.changes(store.view().revision()).unwrap();
     report(
         &fixture,
         "p",
@@ -89,6 +91,16 @@ async fn a_pod_shows_its_task_until_both_are_removed() {
     )
     .await;
     assert_gone(&fixture, "p").await;
+    let key = objects::keys::object("", "pods", Some("default"), "p");
+    let changes = cursor.next().await.unwrap();
+    let deletion = changes.iter().rfind(|change| change.key == key).unwrap();
+    let last = objects::object::decode(deletion.old.as_ref().unwrap());
+    assert_eq!(
+        last["status"]["phase"], "Failed",
+        "watchers see how it ended"
+    );
+    let state = &last["status"]["containerStatuses"][0]["state"];
+    assert_eq!(state["terminated"]["exitCode"], 143);
 }
 
 #[tokio::test]

@@ -74,6 +74,10 @@ pub(super) fn sync(
     }
     put(staged, &pod_key, &pod);
     if is_stopped && pod.metadata.finalizers.is_none() {
+        // Watchers learn from this status how the containers ended.
+        if is_task_written {
+            staged.keep_revision(&pod_key);
+        }
         remove(staged, &pod_key, removed);
         remove(staged, &task_key, removed);
     }
