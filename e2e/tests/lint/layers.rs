@@ -33,7 +33,7 @@ const TABLES: &[LayerTable] = &[
         ],
     ),
     (
-        "apiserver/client/src",
+        "manifests/client/src",
         &[
             &[
                 "clock", "error", "backoff", "servers", "pin", "proxy", "channel",
@@ -81,7 +81,7 @@ const TABLES: &[LayerTable] = &[
         ],
     ),
     (
-        "apiserver/master/src",
+        "apiserver/mesos/src",
         &[
             &["scheduler", "storage", "zk"],
             &["context"],

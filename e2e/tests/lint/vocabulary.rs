@@ -107,10 +107,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("agent/src/edge/sync/identity.rs", "authority"),
     ("apiserver/http2/", "authority"),
     (
-        "apiserver/master/src/operator/change/maintenance.rs",
+        "apiserver/mesos/src/operator/change/maintenance.rs",
         "machine",
     ),
-    ("apiserver/master/src/operator/tests/changes.rs", "machine"),
+    ("apiserver/mesos/src/operator/tests/changes.rs", "machine"),
     (
         "apiserver/src/edge/auth/cert_rotation/record.rs",
         "authorities",
