@@ -53,6 +53,8 @@ pub mod wire;
 
 pub mod token;
 
+pub mod codec;
+
 pub mod decode;
 
 pub mod schema;
