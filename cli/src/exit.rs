@@ -4,7 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::process::ExitCode;
 
-/// The exit codes. `docs/cli.md` documents them.
+/// The exit codes. `docs/reference/cli.md` documents them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CliExitCode {
     /// The command failed.

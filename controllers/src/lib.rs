@@ -8,8 +8,8 @@
 //! in-memory state from list requests.
 //!
 //! Start reading at `core.rs`, then `reconcile.rs`, `offers/round.rs`, `offers/entry.rs`,
-//! `placement.rs`. `docs/adding-a-kind.md` shows how to add a controller for a new kind. Everything
-//! outside `edge/` is pure: it takes events and `now`, and returns effects.
+//! `placement.rs`. `docs/develop/adding-a-kind.md` shows how to add a controller for a new kind.
+//! Everything outside `edge/` is pure: it takes events and `now`, and returns effects.
 //!
 //! Tests are scenarios (`tests/scenarios`) in the language of `sim.rs`. They run against a model of
 //! the API server, audit the resource accounting after every step, and also run with events in

@@ -1,5 +1,5 @@
-//! Applies the steps of `docs/adding-a-kind.md` to a copy of the sources, and runs the tests of the
-//! affected crates.
+//! Applies the steps of `docs/develop/adding-a-kind.md` to a copy of the sources, and runs the
+//! tests of the affected crates.
 #![expect(
     clippy::disallowed_methods,
     reason = "the sources are compiled by cargo, which is another process"
@@ -46,7 +46,7 @@ struct DocEdit {
 
 fn add_kind() -> Result<(), Failed> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page = fs::read_to_string(root.join("docs/adding-a-kind.md"))?;
+    let page = fs::read_to_string(root.join("docs/develop/adding-a-kind.md"))?;
     let edits = edits(&page)?;
     let files: BTreeSet<&str> = edits.iter().map(|edit| &*edit.file).collect();
     if edits.len() > EDITS_MAX || files.len() > FILES_MAX {

@@ -51,7 +51,7 @@ async function shootOverview(page) {
   await page.setViewportSize({ width: 1400, height: 935 });
   await page.reload();
   await open(page, "#/", "Leader");
-  await page.screenshot({ path: join(REPOSITORY, "docs/console.png") });
+  await page.screenshot({ path: join(REPOSITORY, "docs/use/console.png") });
 }
 
 /**

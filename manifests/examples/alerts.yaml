@@ -1,5 +1,5 @@
 # Prometheus alerting rules for Stoa's servers. List this file in `rule_files`, and scrape all servers as described in
-# docs/runbook.md. Every alert links to its section there.
+# docs/operate/runbook.md. Every alert links to its section there.
 groups:
   - name: stoa
     rules:
@@ -10,7 +10,7 @@ groups:
         annotations:
           summary: The cluster has no leader, so writes fail
           description: Running tasks are not affected. No new task is placed, and no write is accepted.
-          runbook_url: docs/runbook.md#no-leader
+          runbook_url: docs/operate/runbook.md#no-leader
 
       - alert: StoaServerLost
         expr: max by (name) (stoa_store_peer_reachable) == 0
@@ -19,7 +19,7 @@ groups:
         annotations:
           summary: Server {{ $labels.name }} is unreachable from all other servers
           description: The cluster keeps working without it. Losing another server may stop it.
-          runbook_url: docs/runbook.md#lost-server
+          runbook_url: docs/operate/runbook.md#lost-server
 
       - alert: StoaServerCutOff
         expr: stoa_store_has_majority == 0 and on () (max(stoa_store_has_majority) == 1)
@@ -28,7 +28,7 @@ groups:
         annotations:
           summary: The server at {{ $labels.instance }} is partitioned from the majority
           description: It rejects writes. Agents and stoa use the other servers.
-          runbook_url: docs/runbook.md#lost-server
+          runbook_url: docs/operate/runbook.md#lost-server
 
       - alert: StoaMajorityLost
         expr: max(stoa_store_has_majority) == 0
@@ -37,7 +37,7 @@ groups:
         annotations:
           summary: No server can reach a majority of the servers
           description: Writes fail until enough servers are back.
-          runbook_url: docs/runbook.md#lost-majority
+          runbook_url: docs/operate/runbook.md#lost-majority
 
       - alert: StoaServerDiskFull
         expr: stoa_store_log_space_level > 0
@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: The disk of the server at {{ $labels.instance }} is full
           description: It rejects writes that need disk space.
-          runbook_url: docs/runbook.md#full-disk
+          runbook_url: docs/operate/runbook.md#full-disk
 
       - alert: StoaServerDiskFillsUp
         expr: stoa_disk_free_bytes < 2e9 and stoa_disk_free_bytes < 0.1 * stoa_disk_size_bytes
@@ -54,7 +54,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The server at {{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk'
-          runbook_url: docs/runbook.md#full-disk
+          runbook_url: docs/operate/runbook.md#full-disk
 
       - alert: StoaAgentDiskFull
         expr: max(stoa_agents_disk_pressure) > 0
@@ -62,7 +62,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} agents get no tasks, because their disks are nearly full'
-          runbook_url: docs/runbook.md#full-disk
+          runbook_url: docs/operate/runbook.md#full-disk
 
       - alert: StoaAgentLost
         expr: max(stoa_agents{phase="Unreachable"}) > 0
@@ -70,7 +70,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} agents are unreachable'
-          runbook_url: docs/runbook.md#lost-agent
+          runbook_url: docs/operate/runbook.md#lost-agent
 
       - alert: StoaWorkWaits
         expr: max(stoa_tasks_longest_wait_seconds) > 900
@@ -78,7 +78,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'A task has been pending for {{ $value | humanizeDuration }}'
-          runbook_url: docs/runbook.md#waiting-work
+          runbook_url: docs/operate/runbook.md#waiting-work
 
       - alert: StoaCertificateExpires
         # Certificates are valid for a year and renewed in the last third, so with 30 days left the renewal has failed.
@@ -87,7 +87,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
-          runbook_url: docs/runbook.md#expiring-certificate
+          runbook_url: docs/operate/runbook.md#expiring-certificate
 
       - alert: StoaAuthorityExpires
         expr: min(stoa_certificate_expiry_timestamp_seconds{certificate="ca"}) - time() < 180 * 86400
@@ -95,4 +95,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The cluster CA expires in {{ $value | humanizeDuration }}'
-          runbook_url: docs/runbook.md#expiring-certificate
+          runbook_url: docs/operate/runbook.md#expiring-certificate

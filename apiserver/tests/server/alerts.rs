@@ -66,14 +66,14 @@ async fn every_metric_of_an_alert_is_exported() {
 
 #[test]
 fn every_alert_links_to_its_section() {
-    let runbook = read("docs/runbook.md");
+    let runbook = read("docs/operate/runbook.md");
     let anchor = |title: &str| title.to_lowercase().replace(' ', "-");
     let sections = runbook.lines().filter_map(|line| line.strip_prefix("## "));
     let sections: BTreeSet<String> = sections.map(anchor).collect();
     for rule in rules() {
         let name = rule["alert"].as_str().unwrap();
         let link = rule["annotations"]["runbook_url"].as_str().unwrap();
-        let section = link.strip_prefix("docs/runbook.md#");
+        let section = link.strip_prefix("docs/operate/runbook.md#");
         assert!(
             section.is_some_and(|it| sections.contains(it)),
             "{name}: {link}"

@@ -1,6 +1,6 @@
 //! Multi-host tests of operator procedures. Three servers and two agents on five hosts are set up
-//! as in `docs/operations.md`, then restarted, upgraded, lost, partitioned and restored while
-//! clients write objects and run tasks.
+//! as in `docs/operate/operations.md`, then restarted, upgraded, lost, partitioned and restored
+//! while clients write objects and run tasks.
 //!
 //! Each host is a network namespace with its own directories. All are nested in namespaces owned by
 //! this process (`namespaces.rs`), so nothing outlives it. `cluster.rs` starts the hosts and

@@ -1,6 +1,6 @@
-//! Compatibility tests: real, unmodified clients against three replicas over TLS. `docs/api.md`
-//! lists what they may rely on. A test whose client is not installed is ignored, with the reason in
-//! its name, so that every test runner shows it.
+//! Compatibility tests: real, unmodified clients against three replicas over TLS.
+//! `docs/reference/api.md` lists what they may rely on. A test whose client is not installed is
+//! ignored, with the reason in its name, so that every test runner shows it.
 #![allow(
     clippy::unwrap_used,
     clippy::large_futures,

@@ -117,7 +117,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ),
     ("apiserver/src/edge/handlers/stoa_routes.rs", "authorities"),
     ("cli/src/command/simulate.rs", "machine"),
-    ("docs/simulate.md", "told"),
+    ("docs/use/simulate.md", "told"),
     ("e2e/bench/src/api/http2_client/headers.rs", "authority"),
     ("e2e/src/", "machine"),
     ("e2e/src/cli/bench_api.rs", "door"),

@@ -1,4 +1,4 @@
-# kubernetes-csi/csi-driver-host-path on every agent, and the StorageClass `host-path` (docs/csi.md).
+# kubernetes-csi/csi-driver-host-path on every agent, and the StorageClass `host-path` (docs/operate/csi.md).
 # Replace the image by the plugin's, and /var/lib/stoa-agent by the data directory of your agents.
 apiVersion: apps/v1
 kind: DaemonSet

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Prints one of the examples in this directory with your distribution in it. See docs/stateful.md.
+# Prints one of the examples in this directory with your distribution in it. See docs/use/stateful.md.
 set -eu
 usage="usage: $0 SYSTEM DISTRIBUTION [IMAGE] | stoa apply --wait -f -
 

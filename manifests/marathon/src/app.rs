@@ -79,7 +79,9 @@ fn reject_unsupported(app: &SourceField<'_>) {
     let container = app.get("container");
     let executor = app.get("executor");
     if executor.text().is_some_and(|text| text != "//cmd") {
-        executor.unsupported("run the program with cmd, or as a Mesos framework (docs/mesos.md)");
+        executor.unsupported(
+            "run the program with cmd, or as a Mesos framework (docs/mesos/migrating.md)",
+        );
     }
     for (field, advice) in [
         (app.get("residency"), NO_CLAIMS),

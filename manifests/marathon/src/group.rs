@@ -56,7 +56,7 @@ impl<'a> GroupTree<'a> {
     ) {
         if source.has("run") {
             return source.error(
-                "is a Metronome job, which is not converted; write a CronJob (docs/workloads.md)",
+                "is a Metronome job, which is not converted; write a CronJob (docs/use/workloads.md)",
             );
         }
         let field = source.get("id");

@@ -4,7 +4,7 @@
 //! setting silently: each is converted, or reported with its path.
 //!
 //! Start reading at `app.rs`. `field.rs` reads the input, and `template.rs` builds the Pod that all
-//! formats share. `docs/marathon.md` lists what each field becomes.
+//! formats share. `docs/mesos/marathon.md` lists what each field becomes.
 //!
 //! Tests are tables of inputs, and of parts of their manifests or problems (`tests.rs`).
 #![cfg_attr(

@@ -30,7 +30,7 @@ const AMOUNT_MAX: i32 = 1 << 30;
 
 /// The advice for volumes that outlive a task.
 pub(crate) const NO_CLAIMS: &str = "Pods cannot claim persistent volumes. Use a hostPath with a \
-    hostname constraint, or a Task with a Volume (docs/volumes.md)";
+    hostname constraint, or a Task with a Volume (docs/use/volumes.md)";
 
 /// A Pod template in the making.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! The effect of changing each spec field on waiting, running and ended objects.
 //!
-//! `docs/changes.md` shows this table. The server and controller tests verify it row by row.
+//! `docs/use/changes.md` shows this table. The server and controller tests verify it row by row.
 
 /// The effect of changing one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// All effects, in the order in which `docs/changes.md` explains them.
+    /// All effects, in the order in which `docs/use/changes.md` explains them.
     pub const ALL: [Self; 9] = [
         Self::Applies,
         Self::Replaced,

@@ -129,6 +129,6 @@ pub(crate) fn call_response(value: &Value, format: MesosWireFormat) -> MesosResp
 
 pub(crate) fn unsupported_call(kind: &str) -> MesosResponse {
     let reason =
-        format!("a Stoa agent does not support {kind} on this port: see docs/mesos-agent.md");
+        format!("a Stoa agent does not support {kind} on this port: see docs/mesos/agent-api.md");
     text(StatusCode::NOT_IMPLEMENTED, reason)
 }

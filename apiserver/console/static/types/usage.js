@@ -1,6 +1,6 @@
 // The usage history: `GET /apis/stoa.dev/v1/usage/{tasks|agents|pools}` and
 // `GET /apis/stoa.dev/v1/namespaces/NS/usage/tasks`, with `?name=&since=1h&until=&points=&continue=`.
-// A Pod is recorded as the task of the same name, and a Node as the agent. See docs/usage.md.
+// A Pod is recorded as the task of the same name, and a Node as the agent. See docs/use/usage.md.
 
 /**
  * What `usageCharts(options, signal)` of components/usage_chart.js draws.

@@ -1,4 +1,4 @@
-// The responses of views and of the overview. docs/api.md describes the requests.
+// The responses of views and of the overview. docs/reference/api.md describes the requests.
 //
 // With `watch=true` each message is one JSON line. A stream that fails ends with the line
 // `{"type": "ERROR", "object": Status}`, like any watch.

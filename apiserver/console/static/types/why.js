@@ -1,4 +1,4 @@
-// The responses of the subresources `why` and `whatif` (docs/api.md).
+// The responses of the subresources `why` and `whatif` (docs/reference/api.md).
 
 /**
  * `GET <object path>/why`, for any kind. It needs the permission to get the object.

@@ -153,7 +153,7 @@ fn validate_reserved_parameters(causes: &mut FieldCauses, all: &BTreeMap<String,
                 causes.unsupported(
                     path,
                     true,
-                    "docs/csi.md lists the parameters with this prefix",
+                    "docs/operate/csi.md lists the parameters with this prefix",
                 );
                 continue;
             }

@@ -1,4 +1,5 @@
-//! The rules of `docs/scheduling.md`, in situations that users of other schedulers have reported.
+//! The rules of `docs/use/scheduling.md`, in situations that users of other schedulers have
+//! reported.
 
 use controllers::model::ObjectKey;
 use serde_json::json;

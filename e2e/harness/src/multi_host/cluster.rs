@@ -1,6 +1,6 @@
 //! The multi-host cluster: servers `s1` to `s3` on hosts `m1` to `m3`, and agents `a4` and `a5` on
-//! `m4` and `m5`. Nodes are started with the commands of `docs/operations.md`, and faults are
-//! injected by node name.
+//! `m4` and `m5`. Nodes are started with the commands of `docs/operate/operations.md`, and faults
+//! are injected by node name.
 
 mod command_lines;
 mod ready;

@@ -1,4 +1,4 @@
-//! Checks the table against the protocol's definitions and against `docs/mesos.md`.
+//! Checks the table against the protocol's definitions and against `docs/mesos/migrating.md`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -102,8 +102,8 @@ fn docs_page_lists_the_rejected_fields() {
         let (message, path, value) = (row.message, row.path, value.unwrap_or_default());
         writeln!(table, "| `{message}.{path}`{value} | {reason} |").unwrap();
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/mesos.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/mesos/migrating.md");
     let page = std::fs::read_to_string(path).unwrap();
     let is_shown = page.contains(&format!("{table}\n"));
-    assert!(is_shown, "docs/mesos.md lacks:\n{table}");
+    assert!(is_shown, "docs/mesos/migrating.md lacks:\n{table}");
 }

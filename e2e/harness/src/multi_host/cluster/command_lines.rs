@@ -1,4 +1,4 @@
-//! The command lines and directories from `docs/operations.md`.
+//! The command lines and directories from `docs/operate/operations.md`.
 
 use std::path::{Path, PathBuf};
 
