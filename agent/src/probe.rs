@@ -1,15 +1,13 @@
-//! Startup, readiness and liveness probes: which probe is due, what its result means, and each
-//! container's status.
+//! Startup, readiness and liveness probes: which probe is due, what its result means, and whether
+//! the run is ready.
 //!
-//! This module is pure. `edge/probe.rs` runs the probes and reports to the task manager.
+//! This module is pure. `edge/probe.rs` runs the probes.
 
 pub(crate) mod grpc;
 pub(crate) mod redirect;
 pub(crate) mod spec;
 
 pub(crate) mod container_prober;
-
-pub(crate) mod container_status;
 
 pub(crate) mod run_prober;
 

@@ -51,7 +51,6 @@ pub(crate) use spec::{FetchSpec, HostAccount, NamespaceUser, parent_volumes};
 pub use spec::{LogRotation, RunSpec};
 pub(crate) use start_blocker::StartBlocker;
 pub use status::RunNote;
-pub(crate) use stop::POD_KILL_MARGIN_MS;
 pub use stop::{Kill, StopReason};
 pub use task_manager::{Effect, Event, TaskManager, TaskManagerSettings};
 pub(crate) use task_manager::{LAUNCHES_MAX, RunFailure};

@@ -1,5 +1,5 @@
-//! Manages the containers of Pods. Each Pod has one worker (`worker.rs`) from its checkpoint until
-//! it ends. The decisions are made in `crate::pod`.
+//! Manages the containers of Tasks, Pods and Mesos tasks. Each run has one worker (`worker.rs`) from
+//! its checkpoint until it ends, unless it is a plain command. The decisions are made in `crate::pod`.
 
 mod event_writer;
 mod jobs;
@@ -22,7 +22,7 @@ use crate::pod::state::PodState;
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec};
 use event_writer::PodEventWriter;
 
-/// The workers of all Pods.
+/// The workers of all runs.
 #[derive(Debug)]
 pub(crate) struct PodWorkers {
     services: Arc<PodServices>,
@@ -67,7 +67,7 @@ impl PodWorkers {
         }
     }
 
-    /// Registers a Pod's worker and returns it. The worker yields a cause if the Pod cannot start.
+    /// Registers a run's worker and returns it. The worker yields a cause if the run cannot start.
     pub(crate) fn manage(&self, id: &RunId) -> impl Future<Output = Option<ExitCause>> + use<> {
         let (wanted, updates) = watch::channel(None);
         let stop = CancellationToken::new();
@@ -80,17 +80,26 @@ impl PodWorkers {
     }
 
     pub(crate) fn is_managed(&self, id: &RunId) -> bool {
-        self.workers().contains_key(id)
+        self.workers()
+            .get(id)
+            .is_some_and(|handle| !handle.wanted.is_closed())
     }
 
-    /// Passes a newer spec to the Pod's worker, if it has one.
+    /// Makes the run's worker read the records now. Without inotify, it would only poll them.
+    pub(crate) fn wake(&self, id: &RunId) {
+        if let Some(handle) = self.workers().get(id) {
+            handle.wanted.send_modify(|_unchanged| {});
+        }
+    }
+
+    /// Passes a newer spec to the run's worker, if it has one.
     pub(crate) fn update(&self, id: &RunId, spec: Box<RunSpec>) {
         if let Some(handle) = self.workers().get(id) {
             handle.wanted.send_replace(Some(spec));
         }
     }
 
-    /// Stops the Pod's worker, if it has one. Afterwards, it writes and reports nothing more.
+    /// Stops the run's worker, if it has one. Afterwards, it writes and reports nothing more.
     pub(crate) async fn stop(&self, id: &RunId) {
         let Some(handle) = self.workers().remove(id) else {
             return;
@@ -104,19 +113,31 @@ impl PodWorkers {
     }
 }
 
-/// Reads the container status of any run from its records.
+/// Reads the container status of a run from its records. A plain command has none.
 ///
 /// # Errors
 /// The records cannot be read.
 pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
-    if !dir.has_pod_directives() {
-        return probe::status_notes(dir);
+    if !dir.has_pod_directives() && !dir.has_plans() {
+        return Ok(Vec::new());
     }
     let mut stored = records::load(dir)?;
-    let failure = stored.directives.failure.take().map(RunNote::Failure);
+    if stored.spec.container_spec.is_none() {
+        // The checkpoint is lost. An empty list would erase the reported status.
+        return Ok(Vec::new());
+    }
+    let failure = stored
+        .directives
+        .failure
+        .take()
+        .or(stored.probes.fault.take());
+    let failure = failure.map(RunNote::Failure);
     let mut state = PodState::new(stored, 0, probe::now());
     records::observe(&mut state, dir)?;
     let status = state.status(dir.exit()?.is_some(), probe::now());
     let status = RunNote::Containers(Arc::new(status));
     Ok(failure.into_iter().chain([status]).collect())
 }
+
+#[cfg(test)]
+mod tests;

@@ -33,15 +33,15 @@ use super::image::ImageManager;
 use super::keyed_mutex::KeyedMutex;
 use super::network::NetworkManager;
 use super::service_network::ServiceNetwork;
-use super::volume::{LazyClient, PreparedVolumes, VolumeManager};
+use super::volume::{LazyClient, VolumeManager};
 use crate::disk_space::{DiskThreshold, shortage};
 use crate::image::image_store::ImageGcPressure;
 use crate::image::sources::RegistryOptions;
 use crate::network::NetworkOptions;
 use crate::task::container_spec::{PreparedResources, RunContainers};
-use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec, StartBlocker};
+use crate::task::{Event, ExitCause, RunId, RunSpec, StartBlocker};
 
-pub(crate) use pod::{ContainerPlanRequest, PodProgress};
+pub(crate) use pod::{ContainerPlanRequest, PodProgress, PreparedRun};
 
 /// Interval between disk pressure checks for image garbage collection.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -156,81 +156,24 @@ impl RunPreparer {
         })
     }
 
-    /// Prepares a run and writes its launch plans. If preparation is cancelled, the current step
-    /// still completes, so that [`Self::release`] finds everything that was created.
-    pub(crate) async fn prepare(&self, id: &RunId, stop: &CancellationToken) -> PrepareOutcome {
-        let _guard = self.locks.lock(&id.to_string()).await;
-        let outcome = self.prepare_all(id, stop).await;
+    /// Fetches the files of a plain command, which needs nothing else.
+    pub(crate) async fn prepare_command(
+        &self,
+        id: &RunId,
+        stop: &CancellationToken,
+    ) -> PrepareOutcome {
+        let outcome = match self.data_dir.run(id).spec() {
+            Ok(spec) => self.fetch_files(id, &spec.unwrap_or_default(), stop).await,
+            Err(error) => PrepareOutcome::Failed(ExitCause::NotPrepared {
+                message: format!("the agent cannot read the run's spec: {error}"),
+            }),
+        };
         self.fetcher.unregister(id);
         if stop.is_cancelled() {
             PrepareOutcome::Stopped
         } else {
             outcome
         }
-    }
-
-    async fn prepare_all(&self, id: &RunId, stop: &CancellationToken) -> PrepareOutcome {
-        let failed = |message: String| PrepareOutcome::Failed(ExitCause::NotPrepared { message });
-        let spec = match self.data_dir.run(id).spec() {
-            Ok(spec) => spec.unwrap_or_default(),
-            Err(error) => return failed(format!("the agent cannot read the run's spec: {error}")),
-        };
-        let fetched = self.fetch_files(id, &spec, stop).await;
-        if !matches!(fetched, PrepareOutcome::Ready) {
-            return fetched;
-        }
-        let Some(pod) = &spec.container_spec else {
-            return PrepareOutcome::Ready;
-        };
-        if matches!(self.data_dir.run(id).read_claim(), Ok(Some(_))) {
-            // A supervisor that was spawned before the agent restarted has already claimed the run.
-            // Do not recreate resources that the run's processes are using.
-            return PrepareOutcome::Ready;
-        }
-        let outcome = Box::pin(self.prepare_containers(id, &spec, pod, stop)).await;
-        outcome.map_or_else(PrepareOutcome::Failed, |()| PrepareOutcome::Ready)
-    }
-
-    async fn prepare_containers(
-        &self,
-        id: &RunId,
-        spec: &RunSpec,
-        pod: &RunContainers,
-        stop: &CancellationToken,
-    ) -> Result<(), ExitCause> {
-        // Volumes come first, because this step also loads the image pull secrets.
-        let prepared = self.prepare_volumes(id, spec, pod, stop).await?;
-        let images = self
-            .pull_images(id, pod, &prepared.pull_secrets, stop)
-            .await?;
-        let wrong = |message| prepare_failure(StartBlocker::HostSetup, message);
-        let mut resources = PreparedResources {
-            images,
-            volumes: prepared.volumes,
-            env: prepared.env,
-            ports: pod.ports.clone(),
-            changes: self.data_dir.run(id).writable_layers(),
-            profiles: self.read_seccomp_profiles(pod).map_err(wrong)?,
-            ..PreparedResources::default()
-        };
-        self.assign_gpus(id, spec, &mut resources).map_err(wrong)?;
-        let spec = &self
-            .share_with_parent(spec, &mut resources)
-            .map_err(wrong)?;
-        let attached = self.attach_network(id, spec, &mut resources).await;
-        attached.map_err(wrong)?;
-        self.complete_env(&mut resources);
-        let plans = persistent::plans(id, spec, &resources).await;
-        let plans = plans.map_err(wrong)?;
-        let dir = self.data_dir.run(id);
-        let written = dir
-            .write_prepared(&resources)
-            .and_then(|()| dir.write_plans(&plans));
-        written.map_err(|e| {
-            wrong(format!(
-                "the agent cannot write the run's launch plans: {e}"
-            ))
-        })
     }
 
     /// Allocates the run's GPUs.
@@ -250,20 +193,6 @@ impl RunPreparer {
         Ok(())
     }
 
-    async fn prepare_volumes(
-        &self,
-        id: &RunId,
-        spec: &RunSpec,
-        pod: &RunContainers,
-        stop: &CancellationToken,
-    ) -> Result<PreparedVolumes, ExitCause> {
-        let report = self.reporter(id, |message| {
-            RunNote::Blocked(StartBlocker::Config, message)
-        });
-        let prepared = self.volumes.prepare(id, spec, pod, &report, stop).await;
-        prepared.map_err(|message| prepare_failure(StartBlocker::Config, message))
-    }
-
     /// Reads the run's seccomp profiles from the agent's `seccomp` directory.
     fn read_seccomp_profiles(
         &self,
@@ -279,20 +208,6 @@ impl RunPreparer {
             Ok((name.to_owned(), text))
         });
         texts.collect()
-    }
-
-    /// Returns a non-blocking callback that reports a status message for the run. If the channel is
-    /// full, the callback drops the message, since the next message supersedes it.
-    fn reporter(&self, id: &RunId, note: fn(String) -> RunNote) -> impl Fn(String) + Send + Sync {
-        let (id, events) = (id.clone(), self.events.clone());
-        move |message| {
-            let _busy = events.try_send(Event::Note(id.clone(), note(message)));
-        }
-    }
-
-    async fn send_note(&self, id: &RunId, note: RunNote) {
-        // The send only fails while the agent is shutting down.
-        let _stopping = self.events.send(Event::Note(id.clone(), note)).await;
     }
 
     /// Releases the host resources of a finished run. Idempotent.
@@ -396,12 +311,12 @@ mod tests {
         };
         data_dir.run(&id).create(&spec).unwrap();
         let stop = CancellationToken::new();
-        let mut preparing = std::pin::pin!(gatherer.prepare(&id, &stop));
+        let mut preparing = std::pin::pin!(gatherer.prepare(&id, &spec, &|_| {}, &stop));
         assert!(preparing.as_mut().now_or_never().is_none());
         let guard = || gatherer.locks.lock("u.0").now_or_never();
         assert!(guard().is_none());
         stop.cancel();
-        assert!(matches!(preparing.await, PrepareOutcome::Stopped));
+        assert!(matches!(preparing.await, Ok(None)));
         assert!(guard().is_some());
         gatherer.release(&id).await;
     }

@@ -1,36 +1,29 @@
-//! Runs liveness, readiness and startup probes, and reports container status to the task manager.
-//! Runs that are only a plain command are not probed.
-//!
-//! The decisions are made in `crate::probe`. Each run has one [`ProbeWorker`], which sleeps until a
-//! process starts or exits or a probe is due.
+//! Runs liveness, readiness and startup probes. Each run's worker schedules them, and the decisions
+//! are made in `crate::probe`.
 
 mod handler;
-mod mesos_checks;
+pub(crate) mod mesos_checks;
 pub(crate) mod namespace;
 
 use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
-use tracing::{debug, warn};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tracing::warn;
 
 use super::files::data_dir::AgentDataDir;
 use super::files::run::RunDir;
 use super::kernel::clock;
-use super::kernel::inotify::FileWatcher;
 use super::kernel::readonly_exe::ReadOnlyExe;
 use super::process::kill;
-use crate::probe::run_prober::{DueProbe, ProbeTime, ProbeVerdict, RunProber, SavedProbeState};
+use crate::probe::run_prober::{DueProbe, ProbeTime};
 use crate::probe::spec::{ProbeAction, ProbeKind, ProbeSpec};
-use crate::task::container_spec::{HookAction, RunNetwork};
-use crate::task::{ContainersReport, Event, RunId, RunNote};
+use crate::task::Event;
+use crate::task::container_spec::{HookAction, LifecyclePolicy, RunNetwork};
 use handler::{ProbeEndpoint, ProbeTarget};
 
 /// Maximum concurrent exec probes. Each spawns a process.
@@ -51,10 +44,7 @@ const DEFAULT_GRACE_MS: u64 = 3_000;
 /// the kubelet.
 const GRACE_AFTER_HOOK_MIN: Duration = Duration::from_secs(2);
 
-/// Delay before retrying after a host error such as EMFILE.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
-
-/// State shared by the probe workers of all runs.
+/// State shared by the workers of all runs.
 #[derive(Debug)]
 pub(crate) struct Prober {
     data_dir: Arc<AgentDataDir>,
@@ -94,39 +84,19 @@ impl Prober {
         }
     }
 
-    /// Reports the container status of a started or recovered run and spawns the run's probe
-    /// worker. Does nothing for a plain command.
-    ///
-    /// Call this just before notifying the task manager that the run has started, so that one
-    /// status update carries both the start and the container status.
-    pub(crate) async fn start(self: &Arc<Self>, id: &RunId) {
-        if self.data_dir.run(id).has_plans() {
-            self.report_status(id).await;
-            let shared = Arc::clone(self);
-            let watch = ProbeWorker {
-                shared,
-                id: id.clone(),
-            };
-            let (shared, id) = (Arc::clone(self), id.clone());
-            tokio::spawn(async move {
-                tokio::select! {
-                    () = Box::pin(watch.run()) => {}
-                    () = Box::pin(mesos_checks::run(&shared, &id)) => {}
-                }
-            });
-        }
-    }
-
-    /// Reports a run's container status to the task manager.
-    async fn report_status(&self, id: &RunId) {
-        match status_notes(&self.data_dir.run(id)) {
-            Ok(notes) => {
-                for note in notes {
-                    self.send(Event::Note(id.clone(), note)).await;
-                }
-            }
-            Err(error) => warn!(run = %id, %error, "cannot read the run's container status"),
-        }
+    /// Returns a future that stops an unhealthy container whose supervisor follows no directives.
+    pub(crate) fn stop_undirected(
+        &self,
+        dir: &RunDir,
+        failed: &DueProbe,
+        grace_ms: Option<u64>,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let grace = Duration::from_millis(grace_ms.unwrap_or(DEFAULT_GRACE_MS));
+        stop_process(
+            self.probe_target(None, dir, &failed.name),
+            failed.running,
+            grace,
+        )
     }
 
     async fn send(&self, event: Event) {
@@ -141,7 +111,7 @@ impl Prober {
             dir: dir.clone(),
             name: name.to_owned(),
             supervisor: Arc::clone(&self.supervisor),
-            follows_redirects: dir.has_pod_directives(),
+            follows_redirects: false,
         }
     }
 
@@ -150,10 +120,14 @@ impl Prober {
         self: &Arc<Self>,
         network: Option<&RunNetwork>,
         dir: &RunDir,
+        policy: &LifecyclePolicy,
         due_probe: DueProbe,
     ) -> impl Future<Output = (DueProbe, Result<(), String>)> + Send + use<> {
         let shared = Arc::clone(self);
-        let target = self.probe_target(network, dir, &due_probe.name);
+        let target = ProbeTarget {
+            follows_redirects: policy.probes_follow_redirects,
+            ..self.probe_target(network, dir, &due_probe.name)
+        };
         let was_paused = dir.is_paused();
         async move {
             // An exec probe in a frozen cgroup would be frozen too and never finish.
@@ -198,194 +172,6 @@ async fn with_permit<T>(slots: &Semaphore, probe: impl Future<Output = T>) -> T 
             probe.await
         }
     }
-}
-
-/// Reads a run's container status from its records. Returns an empty list for a plain command. Also
-/// used for runs that finished while the agent was restarting.
-///
-/// # Errors
-/// The records cannot be read.
-pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
-    let Some(ProbedRun { mut state, .. }) = load_run(dir, 0)? else {
-        return Ok(vec![]);
-    };
-    refresh(&mut state, dir)?;
-    let failure = state.saved_state().fault.map(RunNote::Failure);
-    let status = state.status(dir.exit()?.is_some(), now());
-    let status = RunNote::Containers(Arc::new(status));
-    Ok(failure.into_iter().chain([status]).collect())
-}
-
-/// Probes one run until it finishes.
-#[derive(Debug)]
-pub(crate) struct ProbeWorker {
-    shared: Arc<Prober>,
-    id: RunId,
-}
-
-/// The status last reported to the task manager and the probe results last written to disk.
-#[derive(Debug)]
-struct LastProbeReport {
-    status: Arc<ContainersReport>,
-    saved_state: SavedProbeState,
-}
-
-impl ProbeWorker {
-    /// Monitors the run until it finishes. Returns immediately for a plain command.
-    pub(crate) async fn run(self) {
-        let dir = self.shared.data_dir.run(&self.id);
-        while let Err(error) = self.monitor(&dir).await {
-            if !dir.path().exists() {
-                return;
-            }
-            warn!(run = %self.id, %error, "cannot monitor the run's processes; retrying");
-            sleep(RETRY_DELAY).await;
-        }
-    }
-
-    async fn monitor(&self, dir: &RunDir) -> io::Result<()> {
-        let mut hasher = DefaultHasher::new();
-        self.id.to_string().hash(&mut hasher);
-        let Some(opened) = load_run(dir, hasher.finish())? else {
-            return Ok(());
-        };
-        let ProbedRun {
-            mut state,
-            network,
-            grace_ms,
-        } = opened;
-        dir.ensure_process_dir()?;
-        let changes = FileWatcher::new();
-        changes.add_dir(dir.path())?;
-        changes.add_dir(&dir.path().join("members"))?;
-        let (mut probes, mut stops) = (JoinSet::new(), JoinSet::new());
-        let mut last_report = None;
-        refresh(&mut state, dir)?;
-        while !is_finished(dir)? {
-            let expired = state.check_deadline(now());
-            for due_probe in state.due_probes(now()) {
-                probes.spawn(self.shared.probe_in(network.as_ref(), dir, due_probe));
-            }
-            self.report_changes(&mut state, dir, &mut last_report).await;
-            if let Some(failure) = expired {
-                self.shared
-                    .send(Event::Failing(self.id.clone(), failure))
-                    .await;
-            }
-            let finished = tokio::select! {
-                () = changes.wait() => {
-                    refresh(&mut state, dir)?;
-                    continue;
-                }
-                () = clock::sleep_until(state.wake_ms()) => continue,
-                Some(finished) = probes.join_next() => finished,
-                Some(_stopped) = stops.join_next() => continue,
-            };
-            let (due_probe, result) = finished.map_err(io::Error::other)?;
-            debug!(run = %self.id, process = due_probe.name, ?result, "probe finished");
-            match state.on_result(&due_probe, result, now()) {
-                None => {}
-                Some(ProbeVerdict::StopRun(failure)) => {
-                    // Persist the probe failure before stopping the run, so that the reason
-                    // survives an agent restart.
-                    self.report_changes(&mut state, dir, &mut last_report).await;
-                    self.shared
-                        .send(Event::Failing(self.id.clone(), failure))
-                        .await;
-                }
-                Some(ProbeVerdict::RestartContainer {
-                    running,
-                    grace_ms: own_ms,
-                }) => {
-                    let grace = Duration::from_millis(own_ms.unwrap_or(grace_ms));
-                    let target = self
-                        .shared
-                        .probe_target(network.as_ref(), dir, &due_probe.name);
-                    stops.spawn(stop_process(target, running, grace));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Persists the probe results and reports any status change to the task manager.
-    async fn report_changes(
-        &self,
-        state: &mut RunProber,
-        dir: &RunDir,
-        last_report: &mut Option<LastProbeReport>,
-    ) {
-        if !state.has_started() {
-            return;
-        }
-        let (status, saved_state) = (state.status(false, now()), state.saved_state());
-        let before = last_report.as_ref();
-        if before.is_none_or(|before| before.saved_state != saved_state)
-            && let Err(error) = dir.write_probe_state(&saved_state)
-        {
-            debug!(run = %self.id, %error, "cannot persist probe results");
-        }
-        let has_changed = before.is_none_or(|before| *before.status != status);
-        let status = Arc::new(status);
-        if has_changed {
-            let note = RunNote::Containers(Arc::clone(&status));
-            self.shared.send(Event::Note(self.id.clone(), note)).await;
-        }
-        *last_report = Some(LastProbeReport {
-            status,
-            saved_state,
-        });
-    }
-}
-
-/// The probe state and settings of a run, loaded from its records.
-struct ProbedRun {
-    state: RunProber,
-    network: Option<RunNetwork>,
-    /// Grace period between the stop signal and SIGKILL.
-    grace_ms: u64,
-}
-
-/// Loads a run for probing. Returns `None` for a plain command.
-fn load_run(dir: &RunDir, jitter_seed: u64) -> io::Result<Option<ProbedRun>> {
-    // Check for launch plans first. There may be thousands of plain commands, and this check is
-    // cheaper than reading their specs.
-    if !dir.has_plans() {
-        return Ok(None);
-    }
-    let spec = dir.spec()?.unwrap_or_default();
-    let Some(pod) = spec.container_spec else {
-        return Ok(None);
-    };
-    let prepared = dir.prepared()?.unwrap_or_default();
-    let network = prepared.network.clone();
-    let earlier = dir.probe_state()?.unwrap_or_default();
-    Ok(Some(ProbedRun {
-        state: RunProber::new(pod, prepared, earlier, jitter_seed),
-        network,
-        grace_ms: spec.grace_ms.unwrap_or(DEFAULT_GRACE_MS),
-    }))
-}
-
-/// Feeds the supervisor's records into the probe state.
-fn refresh(state: &mut RunProber, dir: &RunDir) -> io::Result<()> {
-    if let Some(started) = dir.started()? {
-        state.on_started(started.at_us, now());
-    }
-    if dir.kill_record()?.is_some() {
-        state.on_stopping();
-    }
-    for name in state.names() {
-        let progress = dir.process_record(&name)?.unwrap_or_default();
-        state.observe(&name, progress, now());
-    }
-    Ok(())
-}
-
-/// Returns true if the run has exited or its directory is gone. The directory can be gone without
-/// an exit record if the disk was full and the exit was reported from memory.
-fn is_finished(dir: &RunDir) -> io::Result<bool> {
-    Ok(dir.exit()?.is_some() || !dir.path().exists())
 }
 
 /// Stops a process that failed a probe: runs its preStop hook, sends the stop signal, and sends
@@ -444,124 +230,27 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::{Child, Command};
 
-    use rustix::process::getpid;
     use serde_json::json;
     use tokio::net::TcpListener;
+    use tokio::task::JoinSet;
 
     use super::*;
     use crate::edge::kernel::procs;
     use crate::probe::spec::probe_specs;
-    use crate::task::container_spec::{LifecycleHooks, ProcessPlan, ProcessRecord, RunContainers};
-    use crate::task::{ExitCause, RunExit, RunSpec, StopReason};
+    use crate::task::container_spec::{LifecycleHooks, ProcessPlan};
+    use crate::task::{RunId, RunSpec};
 
     /// A timeout that even a slow host does not reach.
     const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-    struct ProbeFixture {
-        data_dir: Arc<AgentDataDir>,
-        id: RunId,
-        inbox: mpsc::Receiver<Event>,
-        _root: tempfile::TempDir,
-    }
-
-    impl ProbeFixture {
-        /// Creates a run whose processes have not started yet, and its probe worker.
-        fn new(members: &serde_json::Value) -> (Self, ProbeWorker) {
-            let root = tempfile::tempdir().unwrap();
-            let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
-            let id = RunId::new("u", 0).unwrap();
-            let pod: RunContainers = serde_json::from_value(json!({"members": members})).unwrap();
-            let spec = RunSpec {
-                container_spec: Some(pod),
-                ..RunSpec::default()
-            };
-            data_dir.run(&id).create(&spec).unwrap();
-            data_dir.run(&id).write_plans(&[]).unwrap();
-            data_dir.run(&id).ensure_process_dir().unwrap();
-            let (events, inbox) = mpsc::channel(64);
-            let shared = Arc::new(Prober::new(Arc::clone(&data_dir), &[], events));
-            let watch = ProbeWorker {
-                shared,
-                id: id.clone(),
-            };
-            let stage = Self {
-                data_dir,
-                id,
-                inbox,
-                _root: root,
-            };
-            (stage, watch)
-        }
-
-        fn started(&self, name: &str, pid: i32) {
-            let progress = ProcessRecord {
-                running: Some((pid, procs::stat(pid).unwrap().start_ticks)),
-                started_us: Some(clock::now_us()),
-                ..ProcessRecord::default()
-            };
-            self.data_dir
-                .run(&self.id)
-                .write_process_record(name, &progress)
-                .unwrap();
-        }
-
-        /// Returns the first event that matches `is_it`.
-        async fn wait_for(&mut self, is_it: impl Fn(&Event) -> bool) -> Event {
-            let found = timeout(TEST_TIMEOUT, async {
-                loop {
-                    let event = self.inbox.recv().await.unwrap();
-                    if is_it(&event) {
-                        return event;
-                    }
-                }
-            });
-            found.await.unwrap()
-        }
-    }
-
-    fn is_ready(event: &Event, wanted: bool) -> bool {
-        let Event::Note(_, RunNote::Containers(status)) = event else {
-            return false;
-        };
-        status
-            .ready
-            .as_ref()
-            .is_some_and(|ready| ready.is_ready == wanted)
-    }
-
-    #[tokio::test]
-    async fn server_is_ready_while_it_responds_and_its_run_fails_when_it_stops() {
-        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = server.local_addr().unwrap().port();
-        let check = json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": 1});
-        let container = json!({"name": "main", "readinessProbe": check, "livenessProbe": check});
-        let (mut stage, watch) =
-            ProbeFixture::new(&json!([{"role": "main", "container": container}]));
-        let watch = tokio::spawn(watch.run());
-        stage.started("main", getpid().as_raw_nonzero().get());
-        stage.wait_for(|event| is_ready(event, true)).await;
-        drop(server);
-        let failure = stage
-            .wait_for(|event| matches!(event, Event::Failing(..)))
-            .await;
-        let Event::Failing(_, failure) = failure else {
-            unreachable!()
-        };
-        assert_eq!(failure.stop, StopReason::Unhealthy);
-        assert!(
-            failure.message.contains("cannot connect to 127.0.0.1"),
-            "{failure:?}"
-        );
-        let dir = stage.data_dir.run(&stage.id);
-        let notes = status_notes(&dir).unwrap();
-        assert_eq!(
-            notes[0],
-            RunNote::Failure(failure.message),
-            "the next agent knows, too"
-        );
-        let end = RunExit::without_start(ExitCause::SupervisorLost, 0);
-        dir.write_exit(&end).unwrap();
-        timeout(TEST_TIMEOUT, watch).await.unwrap().unwrap();
+    fn prober(root: &Path) -> (Arc<Prober>, RunDir) {
+        let data_dir = Arc::new(AgentDataDir::open(root).unwrap());
+        let dir = data_dir.run(&RunId::new("u", 0).unwrap());
+        dir.create(&RunSpec::default()).unwrap();
+        (
+            Arc::new(Prober::new(data_dir, &[], mpsc::channel(1).0)),
+            dir,
+        )
     }
 
     #[tokio::test]
@@ -578,16 +267,17 @@ mod tests {
         tokio::spawn(taking);
         let hangs = json!({"httpGet": {"port": port}, "timeoutSeconds": 3_600});
         let responses = json!({"tcpSocket": {"port": port}, "timeoutSeconds": 60});
-        let (_stage, watch) = ProbeFixture::new(&json!([]));
+        let root = tempfile::tempdir().unwrap();
+        let (prober, dir) = prober(root.path());
         let request = |probe: &serde_json::Value| {
             let container = json!({"name": "main", "livenessProbe": probe});
             let container = serde_json::from_value(container).unwrap();
             let check = probe_specs(&container, &[], true).remove(0);
-            let shared = Arc::clone(&watch.shared);
+            let shared = Arc::clone(&prober);
             let target = ProbeTarget {
                 follows_redirects: false,
                 endpoint: ProbeEndpoint::from_network(None),
-                dir: shared.data_dir.run(&watch.id),
+                dir: dir.clone(),
                 name: "main".to_owned(),
                 supervisor: Arc::new([]),
             };
@@ -598,7 +288,7 @@ mod tests {
             hanging.spawn(request(&hangs));
         }
         // These probes take their permits before any other.
-        while watch.shared.network_slots.available_permits() > 0 {
+        while prober.network_slots.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
         assert_eq!(
@@ -608,31 +298,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn failed_probe_stops_only_the_sidecar_and_marks_it_failed() {
-        let check = json!({"exec": {}, "periodSeconds": 1, "failureThreshold": 1});
-        let container = json!({"name": "beside", "livenessProbe": check});
-        let (stage, watch) =
-            ProbeFixture::new(&json!([{"role": "sidecar", "container": container}]));
-        let mut sidecar = KillOnDrop(Command::new("sleep").arg("1000").spawn().unwrap());
-        stage.started("beside", i32::try_from(sidecar.0.id()).unwrap());
-        let watch = tokio::spawn(watch.run());
-        let ended = tokio::task::spawn_blocking(move || sidecar.0.wait().unwrap());
-        let ended = timeout(TEST_TIMEOUT, ended).await.unwrap().unwrap();
-        assert!(!ended.success());
-        assert!(
-            stage
-                .data_dir
-                .run(&stage.id)
-                .failure_marker("beside")
-                .exists()
-        );
-        watch.abort();
-    }
-
-    #[tokio::test]
     async fn pre_stop_hook_runs_before_a_failed_probe_stops_the_process() {
-        let (stage, watch) = ProbeFixture::new(&json!([]));
-        let dir = stage.data_dir.run(&stage.id);
+        let root = tempfile::tempdir().unwrap();
+        let (prober, dir) = prober(root.path());
         let mark = dir.path().join("mark");
         let plan = ProcessPlan {
             name: "main".to_owned(),
@@ -646,7 +314,7 @@ mod tests {
             ..ProcessPlan::default()
         };
         dir.write_plans(&[plan]).unwrap();
-        let mut target = watch.shared.probe_target(None, &dir, "main");
+        let mut target = prober.probe_target(None, &dir, "main");
         // A stand-in for the supervisor that creates the file named by its last argument.
         let script = r#"for word; do :; done; echo > "$word""#;
         target.supervisor = Arc::new(["/bin/sh", "-c", script].map(str::to_owned));

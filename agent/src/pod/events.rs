@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::probe::container_status::time;
+use super::status::time;
 use crate::probe::run_prober::ProbeTime;
 use crate::task::RunSpec;
 use crate::task::container_spec::{

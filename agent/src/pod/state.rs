@@ -1,6 +1,8 @@
-//! `PodState`: what the agent knows about one Pod, and what follows from it.
+//! `PodState`: what the agent knows about the containers of one run, and what follows from it.
 
 use std::collections::BTreeMap;
+
+use manifests::duration::Span;
 
 use super::events::PodEvent;
 use super::status::PodContainerView;
@@ -15,7 +17,7 @@ use crate::task::{ContainersReport, RunFailure, RunSpec, StartBlocker, StopReaso
 /// How long before a restart its plan is built, if the supervisor does not wait for that plan.
 const PLAN_LEAD_MS: u64 = 1_000;
 
-/// The records of a Pod's run that only the agent writes.
+/// The records of a run that only the agent writes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PodRecords {
     pub(crate) spec: RunSpec,
@@ -27,7 +29,7 @@ pub(crate) struct PodRecords {
     pub(crate) probes: SavedProbeState,
 }
 
-/// The state of one Pod.
+/// The state of the containers of one run.
 #[derive(Debug)]
 pub(crate) struct PodState {
     own: PodRecords,
@@ -36,28 +38,36 @@ pub(crate) struct PodState {
     /// Why containers have no up-to-date plan.
     blockers: BTreeMap<String, (StartBlocker, String)>,
     pub(crate) prober: RunProber,
-    /// Whether the whole Pod is being stopped.
-    pub(crate) is_stopping: bool,
+    /// Whether the whole run is being stopped.
+    is_stopping: bool,
+    /// The time from which the deadline counts, on the monotonic clock. It is negative if it lies
+    /// before the host's boot.
+    active_since_ms: Option<i64>,
     /// The events that have not been recorded yet.
     pub(crate) events: Vec<PodEvent>,
 }
 
 impl PodState {
-    /// Restores a Pod from its records. `spread` staggers the probes of different Pods.
+    /// Restores a run from its records. `spread` staggers the probes of different runs.
     pub(crate) fn new(mut own: PodRecords, spread: u64, now: ProbeTime) -> Self {
         if own.directives.since_us == 0 {
             own.directives.since_us = now.us;
         }
         let saved = own.probes.clone();
         let mut state = Self {
-            prober: RunProber::new(Default::default(), Default::default(), saved, spread),
+            prober: RunProber::new(Default::default(), saved, spread),
             own,
             processes: BTreeMap::new(),
             blockers: BTreeMap::new(),
             is_stopping: false,
+            active_since_ms: None,
             events: Vec::new(),
         };
         state.on_change();
+        if state.own.spec.pod().is_some() {
+            // Unlike `maxRunTime`, `activeDeadlineSeconds` includes the preparation.
+            state.on_started(state.own.directives.since_us, now);
+        }
         state
     }
 
@@ -87,15 +97,38 @@ impl PodState {
         }
     }
 
-    /// Records the Pod's volumes and network.
-    pub(crate) fn on_prepared(&mut self, prepared: PreparedResources) {
+    /// Records the run's volumes and network, and the plans that were built with them.
+    pub(crate) fn on_prepared(&mut self, prepared: PreparedResources, plans: Vec<ProcessPlan>) {
+        self.own.plans.extend(plans);
         self.own.prepared = Some(prepared);
         self.on_change();
     }
 
+    /// Records the run's start time, in Unix microseconds. Only the first call counts.
+    pub(crate) fn on_started(&mut self, at_us: i64, now: ProbeTime) {
+        let active_ms = now.us.saturating_sub(at_us).max(0) / 1_000;
+        self.active_since_ms
+            .get_or_insert(now.ms.cast_signed() - active_ms);
+    }
+
+    /// Records that the whole run is being stopped.
+    pub(crate) fn on_stopping(&mut self) {
+        self.is_stopping = true;
+        if !self.own.spec.policy().probes_while_stopping {
+            self.prober.on_stopping();
+        }
+    }
+
+    /// Whether the supervisor is known to follow directives. That of a Task from Stoa 0.1 does not,
+    /// and may die of the signal that announces them.
+    pub(crate) fn is_directed(&self) -> bool {
+        self.own.spec.pod().is_some() || self.processes.values().any(|record| record.is_directed)
+    }
+
     /// Returns the containers that need a new plan, each with the origin of that plan.
     pub(crate) fn wanted_plans(&self, now: ProbeTime) -> BTreeMap<String, PlanOrigin> {
-        let containers = self.containers().iter().filter(|_| !self.is_stopping);
+        let may_plan = !self.is_stopping && !self.own.spec.policy().plans_together;
+        let containers = self.containers().iter().filter(|_| may_plan);
         let wanted = containers.filter_map(|container| {
             let name = &container.spec.name;
             let due = self
@@ -145,22 +178,34 @@ impl PodState {
 
     /// Takes the supervisor's record of a container. The first record causes no events, since an
     /// earlier agent process may have recorded them.
-    pub(crate) fn observe(&mut self, name: &str, record: ProcessRecord, now: ProbeTime) {
+    pub(crate) fn observe(&mut self, name: &str, mut record: ProcessRecord, now: ProbeTime) {
+        if !record.is_directed
+            && !self.is_directed()
+            && let Some(directive) = self.directive(name)
+        {
+            record.infer_history(&directive.restart);
+        }
         if let Some(before) = self.processes.get(name) {
             self.events.extend(PodEvent::between(name, before, &record));
         }
         let mut probed = record.clone();
         probed.running = record.running.filter(|_| !record.history.is_in_post_start);
         self.prober.observe(name, probed, now);
+        self.direct_startup(name, record.restarts);
         self.processes.insert(name.to_owned(), record);
     }
 
-    /// Takes a probe's result.
-    pub(crate) fn on_probe(&mut self, due: &DueProbe, result: Result<(), String>, now: ProbeTime) {
+    /// Takes a probe's result. Returns a verdict that the supervisor does not carry out.
+    pub(crate) fn on_probe(
+        &mut self,
+        due: &DueProbe,
+        result: Result<(), String>,
+        now: ProbeTime,
+    ) -> Option<ProbeVerdict> {
         let record = self.processes.get(&due.name);
-        let Some(record) = record.filter(|record| record.running == Some(due.running)) else {
-            return;
-        };
+        let instance = record
+            .filter(|record| record.running == Some(due.running))?
+            .restarts;
         if let Err(reason) = &result {
             let kind = match due.probe.kind {
                 ProbeKind::Startup => "Startup",
@@ -172,33 +217,36 @@ impl PodState {
             self.events.push(event);
         }
         let verdict = self.prober.on_result(due, result, now);
-        let mut directives = self.own.directives.containers.iter_mut();
-        let Some(directive) = directives.find(|directive| directive.name == due.name) else {
-            return;
-        };
-        let (instance, results) = (record.restarts, self.prober.results(&due.name));
-        if directive.has_startup_probe && results.is_some_and(|results| results.is_started) {
-            directive.started_instance = Some(instance);
+        self.direct_startup(&due.name, instance);
+        match verdict {
+            Some(ProbeVerdict::RestartContainer { grace_ms, .. }) if self.is_directed() => {
+                self.directive(&due.name)?.unhealthy =
+                    Some(UnhealthyInstance { instance, grace_ms });
+                return None;
+            }
+            Some(ProbeVerdict::StopRun(_)) => self.on_stopping(),
+            Some(ProbeVerdict::RestartContainer { .. }) | None => {}
         }
-        if let Some(ProbeVerdict::RestartContainer { grace_ms, .. }) = verdict {
-            directive.unhealthy = Some(UnhealthyInstance { instance, grace_ms });
-        }
+        verdict
     }
 
-    /// Returns a failure if the Pod has just exceeded its deadline.
+    /// Returns a failure if the run has just exceeded its deadline.
     pub(crate) fn check_deadline(&mut self, now: ProbeTime) -> Option<RunFailure> {
-        self.deadline_ms(now).filter(|at_ms| *at_ms <= now.ms)?;
-        let deadline = self.own.spec.pod()?.active_deadline?;
-        let message = format!("the Pod was active for longer than its deadline of {deadline}");
+        self.deadline_ms().filter(|at_ms| *at_ms <= now.ms)?;
+        let limit = self.time_limit()?;
+        let message = match self.own.spec.pod() {
+            Some(_) => format!("the Pod was active for longer than its deadline of {limit}"),
+            None => format!("ran longer than its maxRunTime of {limit}"),
+        };
         let stop = StopReason::DeadlineExceeded;
         let event = PodEvent::warning(None, stop.reason(), &message);
         self.events.push(event);
         self.own.directives.failure = Some(message.clone());
-        self.is_stopping = true;
+        self.on_stopping();
         Some(RunFailure {
             stop,
             message,
-            grace_ms: None,
+            grace_ms: self.own.spec.policy().deadline_grace_ms,
         })
     }
 
@@ -210,26 +258,30 @@ impl PodState {
             let left_us = u64::try_from(at_us - since.us).ok().filter(|us| *us > 0)?;
             Some(since.ms + left_us.div_ceil(1_000))
         });
-        let times = [self.prober.wake_ms(), self.deadline_ms(since)];
+        let times = [self.prober.wake_ms(), self.deadline_ms()];
         restarts.chain(times).flatten().min()
     }
 
     /// Returns the status to report. `has_ended` means that the run has ended.
     pub(crate) fn status(&mut self, has_ended: bool, now: ProbeTime) -> ContainersReport {
-        let report = self.prober.status(has_ended, now);
-        let is_init = |role| matches!(role, ContainerRole::Init | ContainerRole::Sidecar);
-        let has_init_containers = self.containers().iter().any(|one| is_init(one.role));
+        let ready = self.prober.readiness(now);
+        let (policy, prepared) = (self.own.spec.policy(), self.prepared());
+        let has = |role| self.containers().iter().any(|one| one.role == role);
+        let (has_init, has_sidecar) = (has(ContainerRole::Init), has(ContainerRole::Sidecar));
         let (never_started, mut is_turn) = (ProcessRecord::default(), true);
         let statuses = self.containers().iter().map(|container| {
             let (name, role) = (&container.spec.name, container.role);
             let is_due = is_turn || role == ContainerRole::Ephemeral;
             let view = PodContainerView {
+                policy,
+                image: prepared.and_then(|all| all.images.get(name)),
                 pod_uid: self.own.spec.pod().map_or("", |pod| &pod.uid),
                 container,
                 record: self.processes.get(name).unwrap_or(&never_started),
                 blocker: self.blockers.get(name).filter(|_| is_due),
                 results: self.prober.results(name),
-                has_init_containers,
+                is_initializing: (has_init || has_sidecar)
+                    && (policy.reports_as_kubelet || role == ContainerRole::Main),
                 has_ended,
             };
             let status = view.status();
@@ -242,8 +294,11 @@ impl PodState {
         });
         ContainersReport {
             containers: statuses.collect(),
-            pod_since_us: Some(self.own.directives.since_us),
-            ..report
+            pod_since_us: policy
+                .reports_as_kubelet
+                .then_some(self.own.directives.since_us),
+            ready,
+            address: prepared.and_then(|all| all.network.as_ref()?.address),
         }
     }
 
@@ -267,14 +322,33 @@ impl PodState {
         plan.map(|plan| &plan.origin)
     }
 
-    /// Returns the Pod's deadline on the monotonic clock, unless the Pod is already being stopped.
-    fn deadline_ms(&self, now: ProbeTime) -> Option<u64> {
-        let deadline = self.own.spec.pod()?.active_deadline?;
-        let active_ms = now.us.saturating_sub(self.own.directives.since_us) / 1_000;
-        let left_ms = deadline
-            .ms()
-            .saturating_sub(active_ms.try_into().unwrap_or(0));
-        (!self.is_stopping).then_some(now.ms.saturating_add(left_ms))
+    /// Returns the run's deadline on the monotonic clock, unless the run is already being stopped.
+    fn deadline_ms(&self) -> Option<u64> {
+        let since_ms = self.active_since_ms.filter(|_| !self.is_stopping)?;
+        Some(self.time_limit()?.ms().saturating_add_signed(since_ms))
+    }
+
+    fn time_limit(&self) -> Option<Span> {
+        let run = self.own.spec.container_spec.as_ref()?;
+        let of_task = run.run_max_ms.map(Span::from_ms);
+        run.pod.as_ref().map_or(of_task, |pod| pod.active_deadline)
+    }
+
+    fn directive(&mut self, name: &str) -> Option<&mut ContainerDirective> {
+        let mut directives = self.own.directives.containers.iter_mut();
+        directives.find(|directive| directive.name == name)
+    }
+
+    /// Lets the later containers start, if this instance has passed its startup probe.
+    fn direct_startup(&mut self, name: &str, instance: u32) {
+        if self
+            .prober
+            .results(name)
+            .is_some_and(|results| results.is_started)
+            && let Some(directive) = self.directive(name).filter(|one| one.has_startup_probe)
+        {
+            directive.started_instance = Some(instance);
+        }
     }
 
     /// Brings the directives and the prober up to date with the spec and the resources.
@@ -282,11 +356,9 @@ impl PodState {
         let pod = self.own.spec.container_spec.clone().unwrap_or_default();
         self.own.directives.limits = self.own.spec.limits;
         let directives = &mut self.own.directives.containers;
-        if let Some(settings) = &pod.pod {
-            let added = pod.containers.iter().skip(directives.len());
-            directives.extend(added.map(|one| ContainerDirective::new(one, settings)));
-        }
-        let prepared = self.own.prepared.clone().unwrap_or_default();
-        self.prober.update(pod, prepared);
+        let added = pod.containers.iter().skip(directives.len());
+        directives.extend(added.map(|one| ContainerDirective::new(one, &pod)));
+        let is_on_host = self.prepared().is_none_or(|all| all.network.is_none());
+        self.prober.update(pod, is_on_host);
     }
 }

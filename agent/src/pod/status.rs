@@ -1,31 +1,39 @@
-//! Builds the status of a Pod's container, as the kubelet reports it.
+//! Builds the status of a container from its supervisor's record.
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus,
-    ResourceRequirements, VolumeMount, VolumeMountStatus,
+    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
+    ContainerStatus, ResourceRequirements, VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::duration::Span;
 use sha2::{Digest, Sha256};
 
 use crate::probe::container_prober::ProbeResults;
-use crate::probe::container_status::{terminated, time, waiting};
 use crate::task::StartBlocker;
 use crate::task::container_spec::{
-    ContainerRole, InstanceExit, InstanceExitCause, ProcessRecord, RunContainer,
+    ContainerRole, InstanceExit, InstanceExitCause, LifecyclePolicy, ProcessRecord, RunContainer,
+    UnpackedImage,
 };
+
+/// Signal n is recorded as this exit code plus n.
+const SIGNAL_BASE: i32 = 128;
 
 /// Everything that determines the status of one container.
 pub(super) struct PodContainerView<'a> {
+    pub(super) policy: &'a LifecyclePolicy,
+    pub(super) image: Option<&'a UnpackedImage>,
     pub(super) pod_uid: &'a str,
     pub(super) container: &'a RunContainer,
     pub(super) record: &'a ProcessRecord,
     /// Why the container cannot start, although it is its turn.
     pub(super) blocker: Option<&'a (StartBlocker, String)>,
     pub(super) results: Option<ProbeResults>,
-    pub(super) has_init_containers: bool,
+    /// Whether the container shows as `PodInitializing` until it starts.
+    pub(super) is_initializing: bool,
     /// Whether the whole run has ended.
     pub(super) has_ended: bool,
 }
@@ -33,7 +41,6 @@ pub(super) struct PodContainerView<'a> {
 impl PodContainerView<'_> {
     pub(super) fn status(&self) -> ContainerStatus {
         let (record, spec) = (self.record, &self.container.spec);
-        let has_instance = record.has_instance();
         let (state, last_state) = self.states();
         let results = self.results.filter(|_| state.running.is_some());
         let is_started = results.is_some_and(|results| results.is_started);
@@ -44,23 +51,39 @@ impl PodContainerView<'_> {
                 is_started && results.is_some_and(|results| results.is_ready)
             }
         };
+        let status = ContainerStatus {
+            name: spec.name.clone(),
+            image: spec.image.clone().unwrap_or_default(),
+            image_id: self.image.map(|one| one.id.clone()).unwrap_or_default(),
+            ready: is_ready,
+            started: Some(is_started),
+            restart_count: i32::try_from(record.restarts).unwrap_or(i32::MAX),
+            state: Some(state),
+            last_state,
+            ..ContainerStatus::default()
+        };
+        if self.policy.reports_as_kubelet {
+            self.with_instance(status)
+        } else {
+            status
+        }
+    }
+
+    /// Adds what the current instance started from, which may differ from the spec.
+    fn with_instance(&self, status: ContainerStatus) -> ContainerStatus {
+        let (record, spec) = (self.record, &self.container.spec);
+        let has_instance = record.has_instance();
         let origin = Some(&record.history.origin).filter(|_| has_instance);
         let image = origin.map(|origin| origin.image.clone());
         let mounts = spec.volume_mounts.as_ref();
         ContainerStatus {
-            name: spec.name.clone(),
-            image: image.or(spec.image.clone()).unwrap_or_default(),
+            image: image.unwrap_or(status.image),
             image_id: origin.map(|one| one.image_id.clone()).unwrap_or_default(),
             container_id: has_instance.then(|| self.instance_id(record.restarts)),
-            ready: is_ready,
-            started: Some(is_started),
-            restart_count: i32::try_from(record.restarts).unwrap_or(i32::MAX),
             allocated_resources: spec.resources.as_ref().and_then(|all| all.requests.clone()),
             resources: has_instance.then(|| self.resources()),
             volume_mounts: mounts.map(|all| all.iter().map(mount_status).collect()),
-            state: Some(state),
-            last_state,
-            ..ContainerStatus::default()
+            ..status
         }
     }
 
@@ -102,6 +125,10 @@ impl PodContainerView<'_> {
         let exited = self.exited(exit, record.restarts);
         match history.backoff_ms.filter(|_| !self.has_ended) {
             None => (exited, previous),
+            Some(_) if !self.policy.reports_as_kubelet => {
+                let message = "it has exited, and will restart after a backoff".to_owned();
+                (waiting("CrashLoopBackOff", Some(message)), Some(exited))
+            }
             Some(backoff_ms) if backoff_ms == 0 || self.blocker.is_some() => {
                 (self.not_started(), Some(exited))
             }
@@ -116,7 +143,7 @@ impl PodContainerView<'_> {
     fn not_started(&self) -> ContainerState {
         match self.blocker {
             Some((blocker, message)) => waiting(blocker.reason(), Some(message.clone())),
-            None if self.has_init_containers => waiting("PodInitializing", None),
+            None if self.is_initializing => waiting("PodInitializing", None),
             None => waiting("ContainerCreating", None),
         }
     }
@@ -129,14 +156,16 @@ impl PodContainerView<'_> {
             InstanceExitCause::StartError => "StartError",
             InstanceExitCause::Unknown => "ContainerStatusUnknown",
         };
+        let is_kubelet = self.policy.reports_as_kubelet;
+        let has_signal = exit.code > SIGNAL_BASE && exit.cause != InstanceExitCause::Unknown;
         terminated(ContainerStateTerminated {
             exit_code: exit.code,
             reason: Some(reason.to_owned()),
             message: exit.message.clone(),
             started_at: exit.started_us.and_then(time),
             finished_at: exit.finished_us.and_then(time),
-            container_id: Some(self.instance_id(instance)),
-            signal: None,
+            container_id: is_kubelet.then(|| self.instance_id(instance)),
+            signal: (has_signal && !is_kubelet).then(|| exit.code - SIGNAL_BASE),
         })
     }
 
@@ -166,4 +195,28 @@ fn quantities(texts: &BTreeMap<String, String>) -> Option<BTreeMap<String, Quant
     let amounts = texts.iter();
     let amounts = amounts.map(|(name, text)| (name.clone(), Quantity(text.clone())));
     (!texts.is_empty()).then(|| amounts.collect())
+}
+
+fn waiting(reason: &str, message: Option<String>) -> ContainerState {
+    let waiting = ContainerStateWaiting {
+        reason: Some(reason.to_owned()),
+        message,
+    };
+    ContainerState {
+        waiting: Some(waiting),
+        ..ContainerState::default()
+    }
+}
+
+fn terminated(end: ContainerStateTerminated) -> ContainerState {
+    ContainerState {
+        terminated: Some(end),
+        ..ContainerState::default()
+    }
+}
+
+/// Converts Unix microseconds to a `Time`, truncated to whole seconds as in Kubernetes.
+pub(super) fn time(at_us: i64) -> Option<Time> {
+    let at = Timestamp::from_second(at_us.div_euclid(1_000_000));
+    at.ok().map(Time)
 }

@@ -97,6 +97,11 @@ impl ContainerProber {
         }
     }
 
+    /// Whether the container has any probe.
+    pub(crate) const fn has_probes(&self) -> bool {
+        !self.probes.is_empty()
+    }
+
     /// Returns the current probe results.
     pub(crate) const fn results(&self) -> ProbeResults {
         self.results

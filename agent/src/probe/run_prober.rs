@@ -1,18 +1,16 @@
 //! Probe state of one run. It takes the supervisor's records and probe results. It returns the
-//! probes that are due, probe failures, and each container's status.
+//! probes that are due, probe failures, and the run's readiness.
 
 use std::collections::BTreeMap;
 
-use manifests::duration::Span;
 use serde::{Deserialize, Serialize};
 
 use super::container_prober::{ContainerProber, ProbeFailure, ProbeResults};
-use super::container_status::{ContainerObservation, is_restarted, statuses};
 use super::spec::{ProbeSpec, probe_specs};
 use crate::task::container_spec::{
-    ContainerRole, PreparedResources, ProcessRecord, RunContainer, RunContainers,
+    ContainerRole, ProcessRecord, ProcessRestartPolicy, RunContainer, RunContainers,
 };
-use crate::task::{ContainersReport, Readiness, RunFailure, StopReason};
+use crate::task::{Readiness, RunFailure, StopReason};
 
 /// The current time on the monotonic and wall clocks.
 #[derive(Clone, Copy, Debug)]
@@ -35,15 +33,14 @@ impl ProbeTime {
 #[derive(Clone, Debug)]
 pub(crate) struct RunProber {
     pod: RunContainers,
-    prepared: PreparedResources,
+    /// Whether the containers use the host network.
+    is_on_host: bool,
     /// The state saved by the previous agent process.
     saved_state: SavedProbeState,
     /// A number that differs between runs. It staggers the probes that resume after an agent
     /// restart.
     spread: u64,
     containers: BTreeMap<String, ProbedContainer>,
-    /// The run's deadline, from `maxRunTime`.
-    deadline_ms: Option<u64>,
     is_stopping: bool,
     readiness: Option<Readiness>,
     failure_message: Option<String>,
@@ -73,7 +70,7 @@ impl ProbedContainer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct SavedProbeState {
-    /// The running containers, by name.
+    /// The running containers that have probes, by name.
     processes: BTreeMap<String, SavedContainerProbes>,
     /// Why the agent is stopping the run.
     pub(crate) fault: Option<String>,
@@ -118,18 +115,12 @@ pub(crate) enum ProbeVerdict {
 impl RunProber {
     /// Creates the probe state of a run. `saved_state` is the state saved by the previous agent
     /// process.
-    pub(crate) fn new(
-        pod: RunContainers,
-        prepared: PreparedResources,
-        saved_state: SavedProbeState,
-        spread: u64,
-    ) -> Self {
+    pub(crate) fn new(pod: RunContainers, saved_state: SavedProbeState, spread: u64) -> Self {
         Self {
             pod,
-            prepared,
+            is_on_host: true,
             spread,
             containers: BTreeMap::new(),
-            deadline_ms: None,
             is_stopping: false,
             readiness: None,
             failure_message: saved_state.fault.clone(),
@@ -137,9 +128,9 @@ impl RunProber {
         }
     }
 
-    /// Replaces the containers and resources, which can change while a Pod runs.
-    pub(crate) fn update(&mut self, pod: RunContainers, prepared: PreparedResources) {
-        (self.pod, self.prepared) = (pod, prepared);
+    /// Replaces the containers and their network, which can change while a Pod runs.
+    pub(crate) fn update(&mut self, pod: RunContainers, is_on_host: bool) {
+        (self.pod, self.is_on_host) = (pod, is_on_host);
     }
 
     /// Returns a container's probe results, or `None` while it is not running.
@@ -153,22 +144,6 @@ impl RunProber {
         containers
             .map(|container| container.spec.name.clone())
             .collect()
-    }
-
-    /// Records the run's start time, in Unix microseconds.
-    pub(crate) fn on_started(&mut self, at_us: i64, now: ProbeTime) {
-        if self.deadline_ms.is_none() {
-            let max_ms = self.pod.run_max_ms;
-            self.deadline_ms =
-                max_ms.map(|max_ms| now.to_monotonic_ms(at_us).saturating_add(max_ms));
-        }
-    }
-
-    /// Whether any container has started or failed to start.
-    pub(crate) fn has_started(&self) -> bool {
-        let mut probed_containers = self.containers.values();
-        probed_containers
-            .any(|probed_container| probed_container.record != ProcessRecord::default())
     }
 
     /// Records that the run is being stopped. From now on, a failed probe stops neither the run nor
@@ -190,8 +165,7 @@ impl RunProber {
         if is_new {
             probed_container.has_failed = false;
             probed_container.prober = record.running.map(|running| {
-                let is_on_host = self.prepared.network.is_none();
-                let probes = probe_specs(&container.spec, &self.pod.ports, is_on_host);
+                let probes = probe_specs(&container.spec, &self.pod.ports, self.is_on_host);
                 let saved = self.saved_state.processes.remove(name);
                 match saved.filter(|saved| saved.running == running) {
                     Some(saved) => {
@@ -209,8 +183,7 @@ impl RunProber {
         probed_container.record = record;
     }
 
-    /// Returns the time of the next probe or of the run's deadline, whichever is earlier, in
-    /// milliseconds.
+    /// Returns the time of the next probe, in milliseconds.
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         if self.is_stopping {
             return None;
@@ -219,10 +192,7 @@ impl RunProber {
             .containers
             .values()
             .filter_map(|probed_container| probed_container.prober.as_ref());
-        probers
-            .filter_map(ContainerProber::wake_ms)
-            .chain(self.deadline_ms)
-            .min()
+        probers.filter_map(ContainerProber::wake_ms).min()
     }
 
     /// Returns the probes that are due.
@@ -249,22 +219,6 @@ impl RunProber {
         due_probes
     }
 
-    /// Returns a failure if the run has exceeded its deadline. The failure is returned only once.
-    pub(crate) fn check_deadline(&mut self, now: ProbeTime) -> Option<RunFailure> {
-        self.deadline_ms
-            .filter(|at_ms| *at_ms <= now.ms && !self.is_stopping)?;
-        let max = Span::from_ms(self.pod.run_max_ms?);
-        let message = format!("ran longer than its maxRunTime of {max}");
-        self.is_stopping = true;
-        self.failure_message = Some(message.clone());
-        Some(RunFailure {
-            stop: StopReason::DeadlineExceeded,
-            message,
-            // Mesos gives such a task no grace period.
-            grace_ms: self.pod.mesos.as_ref().map(|_| 0),
-        })
-    }
-
     /// Handles a probe result.
     pub(crate) fn on_result(
         &mut self,
@@ -286,7 +240,8 @@ impl RunProber {
         probed_container.has_failed = true;
         let mut containers = self.pod.containers.iter();
         let container = containers.find(|container| container.spec.name == due_probe.name)?;
-        if self.pod.pod.is_some() || is_restarted(container, true) {
+        let restarts = self.pod.restart_rules(container).policy != ProcessRestartPolicy::Never;
+        if restarts || !self.pod.policy().fails_together {
             return Some(ProbeVerdict::RestartContainer { running, grace_ms });
         }
         let message = if self.pod.containers.len() == 1 {
@@ -309,9 +264,10 @@ impl RunProber {
             .containers
             .iter()
             .filter_map(|(name, probed_container)| {
+                let prober = probed_container.prober.as_ref();
                 let saved = SavedContainerProbes {
                     running: probed_container.record.running?,
-                    known: probed_container.prober.as_ref()?.results(),
+                    known: prober.filter(|prober| prober.has_probes())?.results(),
                 };
                 Some((name.clone(), saved))
             });
@@ -321,28 +277,10 @@ impl RunProber {
         }
     }
 
-    /// Returns the status to report to the servers. `has_ended` means that the run has ended.
-    pub(crate) fn status(&mut self, has_ended: bool, now: ProbeTime) -> ContainersReport {
-        let observations = self.containers.iter().map(|(name, probed_container)| {
-            let observations = ContainerObservation {
-                record: probed_container.record.clone(),
-                results: probed_container.results(),
-            };
-            (name.clone(), observations)
-        });
-        let observations: BTreeMap<String, ContainerObservation> = observations.collect();
-        let containers = statuses(&self.pod, &self.prepared.images, &observations, has_ended);
+    /// Returns the readiness to report, if the run has readiness probes.
+    pub(crate) fn readiness(&mut self, now: ProbeTime) -> Option<Readiness> {
         self.readiness = self.compute_readiness(now);
-        ContainersReport {
-            ready: self.readiness.clone(),
-            address: self
-                .prepared
-                .network
-                .as_ref()
-                .and_then(|network| network.address),
-            containers,
-            pod_since_us: None,
-        }
+        self.readiness.clone()
     }
 
     /// Returns whether every container with a readiness probe is ready, and since when.
@@ -409,13 +347,8 @@ mod tests {
     /// Builds a run from containers given as name, role, and a readiness or liveness probe with a
     /// ten-second period.
     fn run_prober(containers: &Value, earlier: SavedProbeState) -> RunProber {
-        let pod = json!({"members": containers, "runMaxMs": 60_000});
-        RunProber::new(
-            serde_json::from_value(pod).unwrap(),
-            PreparedResources::default(),
-            earlier,
-            0,
-        )
+        let pod = json!({"members": containers});
+        RunProber::new(serde_json::from_value(pod).unwrap(), earlier, 0)
     }
 
     fn container(name: &str, role: &str, probe: &str) -> Value {
@@ -452,7 +385,7 @@ mod tests {
         ]);
         let mut prober = run_prober(&containers, SavedProbeState::default());
         let reported = |prober: &mut RunProber, second| {
-            let ready = prober.status(false, at(second)).ready.unwrap();
+            let ready = prober.readiness(at(second)).unwrap();
             (
                 ready.is_ready,
                 ready.reason.unwrap_or_default(),
@@ -536,24 +469,9 @@ mod tests {
         let written = serde_json::to_string(&first.saved_state()).unwrap();
         let mut next = run_prober(&containers, serde_json::from_str(&written).unwrap());
         next.observe("main", running(7, 0), at(500));
-        assert!(next.status(false, at(500)).ready.unwrap().is_ready);
+        assert!(next.readiness(at(500)).unwrap().is_ready);
         let mut another = run_prober(&containers, first.saved_state());
         another.observe("main", running(8, 400), at(500));
-        assert!(!another.status(false, at(500)).ready.unwrap().is_ready);
-    }
-
-    #[test]
-    fn an_exceeded_deadline_is_reported_once() {
-        let mut prober = run_prober(
-            &json!([{"container": {"name": "main"}, "role": "main"}]),
-            SavedProbeState::default(),
-        );
-        // The run started 30 seconds before this agent process.
-        prober.on_started(at(70).us, at(100));
-        assert_eq!(prober.wake_ms(), Some(130_000));
-        assert_eq!(prober.check_deadline(at(129)), None);
-        let fault = prober.check_deadline(at(130)).unwrap();
-        assert_eq!(fault.message, "ran longer than its maxRunTime of 1m");
-        assert_eq!(prober.check_deadline(at(131)), None);
+        assert!(!another.readiness(at(500)).unwrap().is_ready);
     }
 }

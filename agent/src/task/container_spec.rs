@@ -8,6 +8,7 @@
 
 mod from_task;
 mod pod;
+mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,6 +22,7 @@ pub use self::pod::{
     ContainerDirective, ContainerHistory, ExitCodeRule, InstanceExit, InstanceExitCause,
     PlanOrigin, PodDirectives, RestartRules, RestartScope, UnhealthyInstance,
 };
+pub(crate) use self::policy::LifecyclePolicy;
 use super::confine::IsolationStep;
 use super::confine::rootfs::RootfsMount;
 use super::limits::CgroupLimits;
@@ -380,7 +382,7 @@ pub struct LifecycleHooks {
     pub stopping: Option<HookAction>,
 }
 
-/// What a lifecycle hook does. Only a Pod's containers may have hooks other than commands.
+/// What a lifecycle hook does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, rename_all_fields = "camelCase")]
 pub enum HookAction {
@@ -432,7 +434,10 @@ pub struct ProcessRecord {
     pub refused: Option<String>,
     /// The number of restarts.
     pub restarts: u32,
-    /// For a Pod's container: its current and previous instance.
+    /// Whether the supervisor follows directives and writes `history`. Supervisors of Stoa 0.1 never
+    /// set this, and do both only for Pods.
+    pub is_directed: bool,
+    /// The container's current and previous instance.
     #[serde(skip_serializing_if = "is_default")]
     pub history: ContainerHistory,
 }

@@ -16,20 +16,18 @@ mod profile;
 
 use std::path::Path;
 
-use k8s_openapi::api::core::v1::LifecycleHandler;
-
 pub(crate) use self::account::{ResolvedUser, find as find_account};
 pub(crate) use self::command::port_variables;
 pub(crate) use self::expand::expand;
 pub(crate) use self::files::SANDBOX;
 pub(crate) use self::namespace_user::command_steps;
 pub(crate) use self::pod::forbidden_sysctl;
-pub(crate) use self::pod_lifecycle::pod_container_plan;
+pub(crate) use self::pod_lifecycle::complete_pod_plan;
 use self::privileges::ContainerPrivileges;
 use super::confine::{self, HostFeatures, IsolationStep, UnsharedNamespace};
 use super::container_spec::{
-    ContainerRole, HookAction, LifecycleHooks, PlanOrigin, PreparedResources, ProcessPlan,
-    ProcessRestartPolicy, RunContainer, RunContainers, UnpackedImage,
+    LifecycleHooks, PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers,
+    UnpackedImage,
 };
 use super::spec::{NamespaceUser, RunSpec};
 
@@ -59,8 +57,22 @@ pub fn plans(
     let Some(pod) = &spec.container_spec else {
         return Ok(vec![plain_command_plan(spec, features)?]);
     };
+    container_plans(spec, &pod.containers, prepared, features)
+}
+
+/// Like [`plans`], for some of the run's containers.
+pub(crate) fn container_plans(
+    spec: &RunSpec,
+    containers: &[RunContainer],
+    prepared: &PreparedResources,
+    features: &HostFeatures,
+) -> Result<Vec<ProcessPlan>, String> {
+    let pod = spec
+        .container_spec
+        .as_ref()
+        .ok_or("the task has no containers")?;
     let (mut plans, mut problems) = (Vec::new(), Vec::new());
-    for container in &pod.containers {
+    for container in containers {
         let name = &container.spec.name;
         let context = PlanContext {
             spec,
@@ -71,7 +83,7 @@ pub fn plans(
         };
         match context.plan(features) {
             Ok(plan) => plans.push(plan),
-            Err(problem) if name == MAIN => problems.push(problem),
+            Err(problem) if name == MAIN || !pod.policy().plans_together => problems.push(problem),
             Err(problem) => problems.push(format!("{name}: {problem}")),
         }
     }
@@ -125,7 +137,7 @@ impl PlanContext<'_> {
             pid_namespace: self.pid_namespace().filter(|_| !own_pids),
             limits: self.own_limits(privileges.privileged),
             stop_signal: self.stop_signal()?,
-            restart: self.restart_policy(),
+            restart: self.pod.restart_rules(self.container).policy,
             hooks: self.hooks()?,
             origin: PlanOrigin::default(),
             argv0: mesos.and_then(|run| run.argv0.clone()),
@@ -174,42 +186,19 @@ impl PlanContext<'_> {
         confine::check_supported(&steps, features).map(|()| steps)
     }
 
-    fn restart_policy(&self) -> ProcessRestartPolicy {
-        match (
-            self.container.spec.restart_policy.as_deref(),
-            self.container.role,
-        ) {
-            (Some("Always"), _) | (None, ContainerRole::Sidecar) => ProcessRestartPolicy::Always,
-            (Some("OnFailure"), _) => ProcessRestartPolicy::OnFailure,
-            (Some(_), _)
-            | (None, ContainerRole::Init | ContainerRole::Main | ContainerRole::Ephemeral) => {
-                ProcessRestartPolicy::Never
-            }
-        }
-    }
-
     fn hooks(&self) -> Result<LifecycleHooks, String> {
         let lifecycle = self.container.spec.lifecycle.as_ref();
         let started = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref());
         let stopping = lifecycle.and_then(|lifecycle| lifecycle.pre_stop.as_ref());
-        let action = |field, hook| match self.pod.pod {
-            Some(_) => Ok(self.pod_hook(hook)),
-            None => hook_command(field, hook).map(HookAction::Command),
-        };
         Ok(LifecycleHooks {
-            started: started.map(|hook| action("postStart", hook)).transpose()?,
-            stopping: stopping.map(|hook| action("preStop", hook)).transpose()?,
+            started: started
+                .map(|hook| self.hook("postStart", hook))
+                .transpose()?,
+            stopping: stopping
+                .map(|hook| self.hook("preStop", hook))
+                .transpose()?,
         })
     }
-}
-
-/// Returns the command of a lifecycle hook.
-fn hook_command(field: &str, hook: &LifecycleHandler) -> Result<Vec<String>, String> {
-    let command = hook.exec.as_ref().and_then(|exec| exec.command.clone());
-    let unsupported = || format!("lifecycle.{field}: the agent runs commands only; use exec");
-    command
-        .filter(|words| !words.is_empty())
-        .ok_or_else(unsupported)
 }
 
 #[cfg(test)]

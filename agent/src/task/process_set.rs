@@ -4,21 +4,22 @@
 //! The supervisor reports events to a [`ProcessSet`] and performs the actions from
 //! [`ProcessSet::take_actions`].
 
-mod pod;
+mod slot;
 
-use self::pod::PodSlot;
-use super::container_spec::{ContainerRole, ProcessPlan, ProcessRestartPolicy};
+use std::mem;
+
+use self::slot::{ProcessSlot, SlotState};
+use super::container_spec::{
+    ContainerDirective, ContainerRole, LifecyclePolicy, ProcessPlan, ProcessRecord, RestartScope,
+};
 use super::observed::DEFAULT_GRACE_MS;
 
-/// Backoff before the second restart. The first restart is immediate, and the backoff doubles with
-/// each restart after the second, as in the kubelet.
-const BACKOFF_MS: u64 = 10_000;
+/// Minimum time between the stop signal and SIGKILL, however long the preStop hook took.
+const GRACE_AFTER_SIGNAL_MS: u64 = 2_000;
 
-/// The maximum backoff.
-const BACKOFF_MAX_MS: u64 = 300_000;
-
-/// If a process runs for this long, its backoff is reset and its next restart is immediate.
-const BACKOFF_RESET_MS: u64 = 600_000;
+/// How long a restart waits for the agent to read the container's environment again. After that,
+/// the container gets its old one, so that it also restarts while the agent or the servers are down.
+const ENV_TIMEOUT_MS: u64 = 5_000;
 
 /// Interval between repeated SIGKILLs. The signal is repeated because the first one may be sent
 /// before the process exists.
@@ -32,7 +33,7 @@ pub(crate) enum ProcessAction {
     /// Send the process its stop signal.
     Terminate(usize),
     /// Send the stop signal now, because the grace period has ended before or during the preStop
-    /// hook. Only a Pod's containers get this last chance.
+    /// hook.
     Signal(usize),
     /// Kill the process.
     Kill(usize),
@@ -49,101 +50,97 @@ pub(crate) struct ProcessSet {
     first_failed: Option<usize>,
     /// The process that exited last, not counting sidecars.
     last_exited: Option<usize>,
-    is_pod: bool,
+    policy: &'static LifecyclePolicy,
     /// When all containers of a Pod start again, after a `RestartAllContainers` rule has matched.
     restart_all_ms: Option<u64>,
 }
 
-#[derive(Clone, Debug)]
-struct ProcessSlot {
-    role: ContainerRole,
-    restart: ProcessRestartPolicy,
-    state: SlotState,
-    /// Whether the process has exec'd its command at least once. A Pod's container must also have
-    /// passed its postStart hook and its startup probe.
-    has_started: bool,
-    /// The backoff before the process's next restart.
-    backoff_ms: u64,
-    pod: Option<PodSlot>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum SlotState {
-    /// Not started yet.
-    New,
-    /// Running.
-    Alive {
-        since_ms: u64,
-        /// The time at which to kill the process. It is set once the stop signal has been sent.
-        kill_ms: Option<u64>,
-    },
-    /// The process has exited, and restarts at `until_ms`.
-    BackingOff { until_ms: u64 },
-    /// The process will not be started again.
-    Done,
-}
-
 impl ProcessSet {
-    /// Creates the process set for these plans, with no process started. `grace_ms` is the grace
-    /// period that applies when the run stops without an outside request.
+    /// Creates a set without containers. `grace_ms` is the grace period that applies when the run
+    /// stops without an outside request.
     #[must_use]
-    pub(crate) fn new(plans: &[ProcessPlan], grace_ms: Option<u64>) -> Self {
-        let slot = |plan: &ProcessPlan| ProcessSlot {
-            role: plan.role,
-            restart: plan.restart,
-            state: SlotState::New,
-            has_started: false,
-            backoff_ms: 0,
-            pod: None,
-        };
+    pub(crate) fn new(policy: &'static LifecyclePolicy, grace_ms: Option<u64>) -> Self {
         Self {
-            slots: plans.iter().map(slot).collect(),
+            slots: Vec::new(),
             grace_ms: grace_ms.unwrap_or(DEFAULT_GRACE_MS),
             stop_deadline_ms: None,
             first_failed: None,
             last_exited: None,
-            is_pod: false,
+            policy,
             restart_all_ms: None,
         }
     }
 
-    /// Records that the process has exec'd its command.
-    pub(crate) fn on_started(&mut self, index: usize) {
-        let Some(slot) = self.slots.get_mut(index) else {
-            return;
-        };
-        match &slot.pod {
-            None => slot.has_started = true,
-            Some(pod) if pod.is_in_post_start() => {}
-            Some(_) => self.on_running(index),
-        }
-    }
-
-    /// Records that the process has exited or failed to exec.
-    pub(crate) fn on_exited(&mut self, index: usize, is_success: bool, now_ms: u64) {
-        let is_stopping = self.stop_deadline_ms.is_some();
-        let Some(slot) = self.slots.get_mut(index) else {
-            return;
-        };
-        let is_final = is_stopping || !slot.should_restart(is_success);
-        if is_final {
+    /// Appends a container. `record` is its record from before a reboot, or the default.
+    pub(crate) fn add(&mut self, directive: &ContainerDirective, record: &ProcessRecord) {
+        let mut slot = ProcessSlot::new(directive, record);
+        if self.stop_deadline_ms.is_some() {
             slot.state = SlotState::Done;
-        } else {
-            slot.back_off(now_ms);
         }
-        if slot.role != ContainerRole::Sidecar && self.first_failed.is_none() {
-            self.last_exited = Some(index);
-            self.first_failed = (is_final && !is_success).then_some(index);
+        self.slots.push(slot);
+    }
+
+    /// Applies the agent's current directive and plan for a container.
+    pub(crate) fn direct(
+        &mut self,
+        index: usize,
+        directive: &ContainerDirective,
+        plan: Option<&ProcessPlan>,
+        now_ms: u64,
+    ) {
+        let slot = &mut self.slots[index];
+        slot.awaits_post_start = plan.is_some_and(|plan| self.policy.awaits_post_start(plan));
+        slot.direct(directive, plan, self.grace_ms, now_ms);
+    }
+
+    /// Records that a container has exec'd its command.
+    pub(crate) fn on_started(&mut self, index: usize) {
+        if !self.slots[index].is_in_post_start() {
+            self.on_running(index);
         }
     }
 
-    /// Records that the supervisor itself sent this process its stop signal. The process may be
-    /// restarted.
-    pub(crate) fn on_terminating(&mut self, index: usize, now_ms: u64) {
-        let at_ms = now_ms.saturating_add(self.grace_ms);
-        if let Some(slot) = self.slots.get_mut(index) {
-            slot.kill_at(at_ms);
+    /// Records that a container has exec'd its command and finished its postStart hook.
+    pub(crate) fn on_running(&mut self, index: usize) {
+        self.slots[index].instance.is_running = true;
+        self.slots[index].check_started();
+    }
+
+    /// Records that a container's postStart hook has failed, which stops the container.
+    pub(crate) fn on_post_start_failed(&mut self, index: usize, now_ms: u64) {
+        self.slots[index].instance.is_unhealthy = true;
+        self.slots[index].stop_by(now_ms.saturating_add(self.grace_ms));
+    }
+
+    /// Records that a container was sent its stop signal.
+    pub(crate) fn on_signaled(&mut self, index: usize, now_ms: u64) {
+        let instance = &mut self.slots[index].instance;
+        if mem::take(&mut instance.awaits_signal) {
+            instance.kill_from_ms = now_ms.saturating_add(GRACE_AFTER_SIGNAL_MS);
         }
+    }
+
+    /// Whether a container is being stopped because a probe or its postStart hook failed.
+    pub(crate) fn is_unhealthy(&self, index: usize) -> bool {
+        self.slots[index].instance.is_unhealthy
+    }
+
+    /// Records that a container has exited or failed to exec. Returns the backoff before its restart
+    /// in milliseconds, or `None` if it does not restart.
+    pub(crate) fn on_exited(&mut self, index: usize, code: i32, now_ms: u64) -> Option<u64> {
+        let backoff_ms = self.schedule_restart(index, code, now_ms);
+        let slot = &mut self.slots[index];
+        slot.has_failed = code != 0;
+        if backoff_ms.is_none() {
+            slot.state = SlotState::Done;
+        }
+        if slot.role() != ContainerRole::Sidecar && self.first_failed.is_none() {
+            // The success of an init container is not that of the run.
+            self.last_exited =
+                (slot.has_failed || slot.role() == ContainerRole::Main).then_some(index);
+            self.first_failed = (backoff_ms.is_none() && slot.has_failed).then_some(index);
+        }
+        backoff_ms
     }
 
     /// Stops the run by this deadline. Later calls can only move the deadline earlier.
@@ -185,7 +182,7 @@ impl ProcessSet {
             if slot.kill_due_ms().is_none_or(|at_ms| at_ms > now_ms) {
                 continue;
             }
-            if slot.pod.as_ref().map(PodSlot::kill_from_ms) == Some(None) {
+            if slot.instance.awaits_signal {
                 self.on_signaled(index, now_ms);
                 actions.push(ProcessAction::Signal(index));
             } else if let SlotState::Alive { kill_ms, .. } = &mut slot.state {
@@ -201,9 +198,7 @@ impl ProcessSet {
     pub(crate) fn wake_ms(&self) -> Option<u64> {
         let times = self.slots.iter().filter_map(|slot| match slot.state {
             SlotState::Alive { .. } => slot.kill_due_ms().or(self.stop_deadline_ms),
-            SlotState::BackingOff { until_ms } => {
-                Some(until_ms).filter(|_| slot.pod.as_ref().is_none_or(PodSlot::has_plan))
-            }
+            SlotState::BackingOff { until_ms } => Some(until_ms).filter(|_| slot.has_plan()),
             SlotState::New | SlotState::Done => None,
         });
         times.chain(self.restart_all_due_ms()).min()
@@ -215,26 +210,75 @@ impl ProcessSet {
         self.stop_deadline_ms.is_some() && !self.slots.iter().any(ProcessSlot::is_alive)
     }
 
-    /// Returns the process that determines the run's exit status: the first process that failed, or
-    /// else the last one to exit. Returns `None` if no process started.
+    /// Returns the process that determines the run's exit status. If the containers fail together, it
+    /// is the first that failed, or else the last to exit. Otherwise it is the first in start order
+    /// whose last exit was a failure, or else a main container, provided that all of those have run.
     #[must_use]
     pub(crate) fn deciding_process(&self) -> Option<usize> {
-        if self.is_pod {
-            return self.deciding_container();
+        if self.policy.fails_together {
+            return self.first_failed.or(self.last_exited);
         }
-        self.first_failed.or(self.last_exited)
+        let is_main = |slot: &ProcessSlot| slot.role() == ContainerRole::Main;
+        let counts = |slot: &ProcessSlot| is_main(slot) || slot.role() == ContainerRole::Init;
+        let slots = || self.slots.iter();
+        let have_run = slots().all(|one| !is_main(one) || one.number.is_some());
+        let failed = slots().position(|one| counts(one) && one.has_failed);
+        failed.or(slots().position(is_main).filter(|_| have_run))
     }
 
-    /// Whether all main processes have exited, or a process has failed permanently. In a Pod, only
-    /// the failure of an init container counts.
+    /// Whether all main containers have exited, or a failure ends the run.
     fn should_stop(&self) -> bool {
-        let mut mains = self
-            .slots
-            .iter()
-            .filter(|slot| slot.role == ContainerRole::Main);
-        self.first_failed.is_some()
-            || self.slots.iter().any(ProcessSlot::fails_its_pod)
-            || mains.all(|slot| matches!(slot.state, SlotState::Done))
+        let with_role = |role| self.slots.iter().filter(move |slot| slot.role() == role);
+        (self.policy.fails_together && self.first_failed.is_some())
+            || with_role(ContainerRole::Init).any(|slot| slot.is_done() && slot.has_failed)
+            || with_role(ContainerRole::Main).all(ProcessSlot::is_done)
+    }
+
+    fn schedule_restart(&mut self, index: usize, code: i32, now_ms: u64) -> Option<u64> {
+        let slot = &mut self.slots[index];
+        if self.stop_deadline_ms.is_some() || slot.role() == ContainerRole::Ephemeral {
+            return None;
+        }
+        if self.restart_all_ms.is_some() {
+            slot.state = SlotState::New;
+            return Some(0);
+        }
+        if slot.is_outdated() {
+            slot.skip_backoff(now_ms);
+            return Some(0);
+        }
+        let scope = slot.restart_scope(code)?;
+        let until_ms = slot.back_off(now_ms);
+        if scope == RestartScope::Pod {
+            self.restart_all_ms = Some(until_ms);
+            self.slots.iter_mut().for_each(|slot| slot.reset(now_ms));
+        } else if slot.directive.rereads_env {
+            let until_ms = until_ms.saturating_add(ENV_TIMEOUT_MS);
+            slot.state = SlotState::BackingOff { until_ms };
+        }
+        Some(until_ms - now_ms)
+    }
+
+    /// Returns the time of a pending restart of all containers, once all of them have exited.
+    fn restart_all_due_ms(&self) -> Option<u64> {
+        let is_left =
+            |slot: &ProcessSlot| slot.is_alive() && slot.role() != ContainerRole::Ephemeral;
+        self.restart_all_ms
+            .filter(|_| !self.slots.iter().any(is_left))
+    }
+
+    /// Begins the stops of single containers.
+    fn single_stop_actions(&mut self) -> Vec<ProcessAction> {
+        let mut actions = Vec::new();
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            if let Some(by_ms) = slot.instance.stop_by_ms.take()
+                && matches!(slot.state, SlotState::Alive { kill_ms: None, .. })
+            {
+                slot.kill_at(by_ms);
+                actions.push(ProcessAction::Terminate(index));
+            }
+        }
+        actions
     }
 
     fn start_actions(&mut self, now_ms: u64) -> Vec<ProcessAction> {
@@ -245,14 +289,12 @@ impl ProcessSet {
         let mut is_unblocked = self.restart_all_ms.is_none();
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let is_due = match slot.state {
-                SlotState::New => is_unblocked || slot.role == ContainerRole::Ephemeral,
+                SlotState::New => is_unblocked || slot.role() == ContainerRole::Ephemeral,
                 SlotState::BackingOff { until_ms } => until_ms <= now_ms,
                 SlotState::Alive { .. } | SlotState::Done => false,
             };
-            if is_due && slot.pod.as_ref().is_none_or(PodSlot::has_plan) {
-                slot.pod.iter_mut().for_each(PodSlot::on_start);
-                let (since_ms, kill_ms) = (now_ms, None);
-                slot.state = SlotState::Alive { since_ms, kill_ms };
+            if is_due && slot.has_plan() {
+                slot.start(self.policy, now_ms);
                 actions.push(ProcessAction::Start(index));
             }
             is_unblocked &= slot.unblocks_next();
@@ -263,12 +305,12 @@ impl ProcessSet {
     /// Stops init and main processes together, then the sidecars one at a time in reverse order.
     fn stop_actions(&mut self, by_ms: u64, now_ms: u64) -> Vec<ProcessAction> {
         let is_late = by_ms <= now_ms;
-        let is_left = |slot: &ProcessSlot| slot.is_alive() && slot.role != ContainerRole::Sidecar;
+        let is_left = |slot: &ProcessSlot| slot.is_alive() && slot.role() != ContainerRole::Sidecar;
         let has_others = self.slots.iter().any(is_left);
         let last = self.slots.iter().rposition(ProcessSlot::is_alive);
         let mut actions = Vec::new();
         for (index, slot) in self.slots.iter_mut().enumerate() {
-            let is_turn = match slot.role {
+            let is_turn = match slot.role() {
                 ContainerRole::Init | ContainerRole::Main | ContainerRole::Ephemeral => true,
                 ContainerRole::Sidecar => is_late || (!has_others && last == Some(index)),
             };
@@ -283,61 +325,7 @@ impl ProcessSet {
     }
 }
 
-impl ProcessSlot {
-    const fn is_alive(&self) -> bool {
-        matches!(self.state, SlotState::Alive { .. })
-    }
-
-    /// Whether the process restarts after this exit.
-    fn should_restart(&self, is_success: bool) -> bool {
-        match self.restart {
-            ProcessRestartPolicy::Never => false,
-            ProcessRestartPolicy::OnFailure => !is_success,
-            // An init process that has succeeded is not run again.
-            ProcessRestartPolicy::Always => !is_success || self.role != ContainerRole::Init,
-        }
-    }
-
-    /// Whether the processes that come after this one in start order may start.
-    fn unblocks_next(&self) -> bool {
-        let is_done = matches!(self.state, SlotState::Done);
-        match self.role {
-            ContainerRole::Init => is_done,
-            ContainerRole::Sidecar => is_done || self.has_started,
-            ContainerRole::Main | ContainerRole::Ephemeral => {
-                !self.is_alive() || !self.pod.as_ref().is_some_and(PodSlot::is_in_post_start)
-            }
-        }
-    }
-
-    /// Returns the time at which the process's grace period ends, if it is being stopped.
-    fn kill_due_ms(&self) -> Option<u64> {
-        let SlotState::Alive { kill_ms, .. } = self.state else {
-            return None;
-        };
-        let from_ms = self.pod.as_ref().and_then(PodSlot::kill_from_ms);
-        Some(kill_ms?.max(from_ms.unwrap_or(0)))
-    }
-
-    /// Returns the time of the restart.
-    fn back_off(&mut self, now_ms: u64) -> u64 {
-        if let SlotState::Alive { since_ms, .. } = self.state
-            && now_ms.saturating_sub(since_ms) >= BACKOFF_RESET_MS
-        {
-            self.backoff_ms = 0;
-        }
-        let until_ms = now_ms.saturating_add(self.backoff_ms);
-        self.state = SlotState::BackingOff { until_ms };
-        self.backoff_ms = (2 * self.backoff_ms).clamp(BACKOFF_MS, BACKOFF_MAX_MS);
-        until_ms
-    }
-
-    fn kill_at(&mut self, at_ms: u64) {
-        if let SlotState::Alive { kill_ms, .. } = &mut self.state {
-            *kill_ms = Some(kill_ms.map_or(at_ms, |earlier| earlier.min(at_ms)));
-        }
-    }
-}
-
+#[cfg(test)]
+mod pod_tests;
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ pub(super) use self::mesos_run::{MESOS_LIBRARY, MESOS_SANDBOX};
 pub(crate) use self::parent::parent_volumes;
 use self::parent::{DEFAULT_EXECUTOR_COMMAND, ParentRun};
 use super::confine::{self, HostFeatures, IsolationStep, RlimitResource};
-use super::container_spec::RunContainers;
+use super::container_spec::{LifecyclePolicy, RunContainers};
 use super::id::RunId;
 use super::limits::CgroupLimits;
 use super::requests::RunRequests;
@@ -273,6 +273,13 @@ impl RunSpec {
     #[must_use]
     pub(crate) fn pod(&self) -> Option<&PodSettings> {
         self.container_spec.as_ref()?.pod.as_deref()
+    }
+
+    /// Returns the run's lifecycle policy.
+    #[must_use]
+    pub(crate) fn policy(&self) -> &'static LifecyclePolicy {
+        let containers = self.container_spec.as_ref();
+        containers.map_or(&LifecyclePolicy::TASK, RunContainers::policy)
     }
 
     /// Whether the run is a Pod that starts again after a reboot or the loss of its supervisor.

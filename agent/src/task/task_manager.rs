@@ -90,10 +90,9 @@ pub enum Effect {
     /// Create the directories and cgroups, and write the checkpoint. Reply with `Prepared`, or with
     /// `Ended` on failure.
     Checkpoint(RunId, RunSpec),
-    /// Prepare the run's files, images, volumes and network. Reply with `Fetched`, or with `Ended`
-    /// on failure.
+    /// Fetch the files of a plain command. Reply with `Fetched`, or with `Ended` on failure.
     Fetch(RunId),
-    /// Prepare what a Pod lacks, and manage its containers until it ends. Reply with `Fetched` once
+    /// Prepare what a run lacks, and manage its containers until it ends. Reply with `Fetched` once
     /// a container can start and with `Started` once one has, or with `Ended` on failure.
     ManagePod(RunId),
     /// Apply the changeable parts of this spec to a Pod that is being managed.
@@ -323,7 +322,7 @@ impl TaskManager {
             };
             match action {
                 RunAction::Checkpoint => effects.push(Effect::Checkpoint(id.clone(), spec())),
-                RunAction::Fetch if self.is_pod(&id) => self.manage_pod(&id, effects),
+                RunAction::Fetch if self.has_containers(&id) => self.manage_pod(&id, effects),
                 RunAction::Fetch => effects.push(Effect::Fetch(id)),
                 RunAction::Spawn => effects.push(Effect::Spawn(id)),
                 RunAction::Abort(cause) => effects.push(Effect::Abort(id.clone(), spec(), cause)),

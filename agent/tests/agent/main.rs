@@ -33,6 +33,7 @@ mod pod_streams;
 mod servers;
 mod service;
 mod supervisor;
+mod task_lifecycle;
 mod test_host;
 mod upgrade;
 mod wait;
@@ -146,6 +147,12 @@ fn trials() -> Vec<Trial> {
             leftover_children_are_killed_with_their_process
             a_failed_process_is_restarted
             exec_joins_the_environment_of_the_process
+        }
+        task_lifecycle {
+            the_startup_probe_of_a_sidecar_delays_later_containers
+            a_task_that_waits_for_its_sidecar_can_be_killed
+            sleep_hooks_delay_the_next_container_and_the_stop_signal
+            an_unhealthy_sidecar_restarts_and_an_unhealthy_main_container_fails_the_task
         }
         pod_lifecycle {
             a_container_restarts_alone_and_backs_off

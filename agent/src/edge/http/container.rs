@@ -29,7 +29,7 @@ pub(crate) fn resolve_log(
 ) -> io::Result<(String, Option<LogInstance>)> {
     let name = resolve_name(dir, named)?;
     let spec = dir.spec()?.unwrap_or_default();
-    if spec.container_spec.is_none_or(|run| run.pod.is_none()) {
+    if !spec.policy().has_instance_streams {
         return Ok((name, None));
     }
     let instances = LogInstances::new(dir.path(), &name).read()?;

@@ -57,7 +57,7 @@ pub(crate) enum SupervisorSignal {
     Stop,
     /// SIGCHLD: a child exited.
     Child,
-    /// SIGUSR1: the agent has changed the records of a Pod.
+    /// SIGUSR1: the agent has changed the directives or plans.
     Reload,
 }
 

@@ -1,4 +1,4 @@
-//! The slow work for a Pod, which runs beside its worker: preparing volumes and the network,
+//! The slow work for a run, which runs beside its worker: preparing volumes and the network,
 //! building the plans of containers, and probing.
 
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::PodServices;
-use crate::edge::prepare::{ContainerPlanRequest, PodProgress};
+use crate::edge::prepare::{ContainerPlanRequest, PodProgress, PreparedRun};
 use crate::edge::probe;
 use crate::pod::state::PodState;
 use crate::probe::run_prober::DueProbe;
-use crate::task::container_spec::{PlanOrigin, PreparedResources, ProcessPlan};
+use crate::task::container_spec::{PlanOrigin, ProcessPlan};
 use crate::task::{ExitCause, RunId};
 
 /// Capacity of the queue of progress reports. A job sends a few per second at most.
@@ -22,15 +22,17 @@ const PROGRESS_MAX: usize = 256;
 /// What a job reports.
 #[derive(Debug)]
 pub(super) enum PodJobReport {
-    /// The progress of a container's plan, or of the Pod's preparation if there is no name.
+    /// The progress of a container's plan, or of the run's preparation if there is no name.
     Progress(Option<String>, PodProgress),
-    /// The Pod's volumes and network, or `None` if their preparation was cancelled.
-    Prepared(Result<Option<Box<PreparedResources>>, ExitCause>),
+    /// The run's volumes and network, or `None` if their preparation was cancelled.
+    Prepared(Result<Option<PreparedRun>, ExitCause>),
     Planned(Box<(ContainerPlanRequest, ProcessPlan)>),
     Probed(DueProbe, Result<(), String>),
+    /// A job without a result has finished.
+    Done,
 }
 
-/// The jobs of one Pod. They are cancelled on drop.
+/// The jobs of one run. They are cancelled on drop.
 #[derive(Debug)]
 pub(super) struct PodJobs {
     services: Arc<PodServices>,
@@ -55,7 +57,7 @@ impl PodJobs {
         }
     }
 
-    /// Starts preparing the Pod's volumes and network. Only `stop` ends this job, so that it leaves
+    /// Starts preparing the run's volumes and network. Only `stop` ends this job, so that it leaves
     /// nothing half created.
     pub(super) fn prepare(&self, state: &PodState, stop: CancellationToken) {
         let (preparer, id) = (self.services.preparer.clone(), self.id.clone());
@@ -65,8 +67,7 @@ impl PodJobs {
             self.progress.clone(),
         );
         tokio::spawn(async move {
-            let prepared = Box::pin(preparer.prepare_pod(&id, &spec, &report, &stop)).await;
-            let prepared = prepared.map(|resources| resources.map(Box::new));
+            let prepared = Box::pin(preparer.prepare(&id, &spec, &report, &stop)).await;
             let _worker_has_stopped = done.send(PodJobReport::Prepared(prepared)).await;
         });
     }
@@ -76,7 +77,10 @@ impl PodJobs {
         let dir = self.services.data_dir.run(&self.id);
         for due in state.prober.due_probes(probe::now()) {
             let network = state.prepared().and_then(|all| all.network.as_ref());
-            let probe = self.services.prober.probe_in(network, &dir, due);
+            let probe = self
+                .services
+                .prober
+                .probe_in(network, &dir, state.spec().policy(), due);
             self.running.spawn(async move {
                 let (due, result) = probe.await;
                 PodJobReport::Probed(due, result)
@@ -106,6 +110,31 @@ impl PodJobs {
         }
     }
 
+    /// Starts the checks of a Mesos task.
+    pub(super) fn start_checks(&mut self, state: &PodState) {
+        let run = state.spec().container_spec.as_ref();
+        let Some(settings) = run.and_then(|run| run.mesos.clone()) else {
+            return;
+        };
+        let network = state.prepared().and_then(|all| all.network.as_ref());
+        let namespace = network.map(|own| own.namespace.clone());
+        let (prober, id) = (self.services.prober.clone(), self.id.clone());
+        self.running.spawn(async move {
+            Box::pin(probe::mesos_checks::run(&prober, &id, &settings, namespace)).await;
+            PodJobReport::Done
+        });
+    }
+
+    /// Stops a container that has failed a probe, in place of a supervisor of Stoa 0.1.
+    pub(super) fn stop_undirected(&mut self, failed: &DueProbe, grace_ms: Option<u64>) {
+        let dir = self.services.data_dir.run(&self.id);
+        let stop = self.services.prober.stop_undirected(&dir, failed, grace_ms);
+        self.running.spawn(async move {
+            stop.await;
+            PodJobReport::Done
+        });
+    }
+
     /// Waits for the next report of a job that has not been cancelled.
     pub(super) async fn next(&mut self) -> PodJobReport {
         loop {
@@ -127,6 +156,7 @@ impl PodJobs {
                 }
                 PodJobReport::Progress(None, _)
                 | PodJobReport::Prepared(_)
+                | PodJobReport::Done
                 | PodJobReport::Probed(..) => true,
             };
             if is_current {

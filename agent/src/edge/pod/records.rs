@@ -1,4 +1,4 @@
-//! Reads and writes the records of a Pod's run.
+//! Reads and writes the records of a run with containers.
 
 use std::io;
 
@@ -18,8 +18,11 @@ pub(super) fn load(dir: &RunDir) -> io::Result<PodRecords> {
     })
 }
 
-/// Passes the supervisor's records to the state.
+/// Passes the kill record and the supervisor's records to the state.
 pub(super) fn observe(state: &mut PodState, dir: &RunDir) -> io::Result<()> {
+    if dir.kill_record()?.is_some() {
+        state.on_stopping();
+    }
     for name in state.prober.names() {
         let record = or_default(dir.process_record(&name))?;
         state.observe(&name, record, probe::now());
@@ -27,8 +30,8 @@ pub(super) fn observe(state: &mut PodState, dir: &RunDir) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the records that differ from `stored`, and notifies the supervisor of those that it
-/// reads. The directives go last, because they refer to the others.
+/// Writes the records that differ from `stored`. The directives go last, because they refer to
+/// the others.
 pub(super) fn store(dir: &RunDir, stored: &PodRecords, wanted: &PodRecords) -> io::Result<()> {
     if let Some(pod) = &wanted.spec.container_spec
         && stored.spec != wanted.spec
@@ -49,9 +52,6 @@ pub(super) fn store(dir: &RunDir, stored: &PodRecords, wanted: &PodRecords) -> i
     }
     if stored.directives != wanted.directives {
         dir.write_pod_directives(&wanted.directives)?;
-    }
-    if stored.plans != wanted.plans || stored.directives != wanted.directives {
-        follow::notify_supervisor(dir)?;
     }
     Ok(())
 }

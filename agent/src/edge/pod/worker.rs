@@ -1,5 +1,5 @@
-//! The worker of one Pod. Whenever a record, the spec or a job's result changes, it compares what
-//! the Pod needs with what is on disk, and reports the Pod's status.
+//! The worker of one run. Whenever a record, the spec or a job's result changes, it compares what
+//! the run needs with what is on disk, and reports the run's status.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -22,7 +22,11 @@ use crate::edge::probe::now;
 use crate::edge::process::follow;
 use crate::pod::events::PodEventLimiter;
 use crate::pod::state::{PodRecords, PodState};
-use crate::task::{ContainersReport, Event, ExitCause, RunEvent, RunId, RunNote, RunSpec};
+use crate::probe::run_prober::ProbeVerdict;
+use crate::task::{
+    ContainersReport, Event, ExitCause, RunEvent, RunFailure, RunId, RunNote, RunSpec,
+    StartBlocker, Started,
+};
 
 /// Delay before retrying after a host error such as EMFILE or a full disk.
 const RETRY_DELAY_MS: u64 = 2_000;
@@ -40,20 +44,26 @@ struct PodWorker {
     /// The agent's own records, as they are on disk.
     stored: Arc<PodRecords>,
     /// What the preparation is doing or waiting for.
-    message: Option<String>,
+    progress: RunNote,
+    /// Why the run must be stopped. It is sent after the records are written, so that the reason
+    /// survives an agent restart.
+    failure: Option<RunFailure>,
+    /// Whether the supervisor may not have read the latest directives and plans.
+    must_notify: bool,
+    /// Whether the run had a supervisor before this worker.
+    is_claimed: bool,
     reported: ReportedPod,
 }
 
 /// What the worker has last sent to the task manager.
-#[derive(Default)]
 struct ReportedPod {
     status: Option<Arc<ContainersReport>>,
-    progress: Option<RunNote>,
+    progress: RunNote,
     can_start: bool,
     has_started: bool,
 }
 
-/// Manages a Pod until `stop` is cancelled. Returns a cause if the Pod cannot start.
+/// Manages a run until `stop` is cancelled. Returns a cause if the run cannot start.
 pub(super) async fn run(
     services: Arc<PodServices>,
     id: RunId,
@@ -61,23 +71,24 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) -> Option<ExitCause> {
     let mut worker = loop {
-        match PodWorker::open(&services, &id) {
+        match PodWorker::open(&services, &id, &stop) {
             Ok(worker) => break Box::new(worker),
-            Err(error) => warn!(run = %id, %error, "cannot read the Pod's records; retrying"),
+            Err(error) => warn!(run = %id, %error, "cannot read the run's records; retrying"),
         }
         let delay = Duration::from_millis(RETRY_DELAY_MS);
         stop.run_until_cancelled(sleep(delay)).await?;
     };
-    if worker.state.prepared().is_none() {
-        worker.jobs.prepare(&worker.state, stop.child_token());
-    }
     loop {
         if let Some(wanted) = updates.borrow_and_update().as_deref() {
             worker.state.update_spec(wanted);
         }
         let since = now();
-        let retry_ms = worker.reconcile().await.err().map(|error| {
-            warn!(run = %id, %error, "cannot manage the Pod; retrying");
+        let error = worker.reconcile().await.err();
+        if let Some(cause) = error.as_ref().and_then(|error| worker.start_failure(error)) {
+            return Some(cause);
+        }
+        let retry_ms = error.map(|error| {
+            warn!(run = %id, %error, "cannot manage the run; retrying");
             clock::now_ms() + RETRY_DELAY_MS
         });
         let wake_ms = retry_ms.or(worker.state.wake_ms(since));
@@ -96,45 +107,82 @@ pub(super) async fn run(
     if records::observe(&mut worker.state, &worker.dir).is_ok() {
         worker.record_events();
     }
+    // A run that has already ended has still been running.
+    if !worker.reported.has_started
+        && let (Ok(Some(started)), Ok(Some(_))) = (worker.dir.started(), worker.dir.exit())
+    {
+        worker.report_status().await;
+        worker.report_start(started).await;
+    }
     None
 }
 
 impl PodWorker {
-    fn open(services: &Arc<PodServices>, id: &RunId) -> io::Result<Self> {
+    fn open(services: &Arc<PodServices>, id: &RunId, stop: &CancellationToken) -> io::Result<Self> {
         let dir = services.data_dir.run(id);
         dir.ensure_process_dir()?;
         let changes = FileWatcher::new();
         changes.add_dir(dir.path())?;
         changes.add_dir(&dir.path().join("members"))?;
-        let stored = records::load(&dir)?;
-        // The previous agent process may have died between a write and its notification.
-        follow::notify_supervisor(&dir)?;
+        let mut stored = records::load(&dir)?;
+        let is_claimed = dir.read_claim()?.is_some();
+        let is_together = stored.spec.policy().plans_together;
+        if is_together && !is_claimed {
+            // What an earlier agent process has prepared may be incomplete or gone.
+            (stored.prepared, stored.plans) = (None, Vec::new());
+        }
         let mut hasher = DefaultHasher::new();
         id.hash(&mut hasher);
+        let state = PodState::new(stored.clone(), hasher.finish(), now());
+        let jobs = PodJobs::new(services.clone(), id.clone());
+        if stored.prepared.is_none() && !(is_together && is_claimed) {
+            jobs.prepare(&state, stop.child_token());
+        }
         Ok(Self {
-            state: PodState::new(stored.clone(), hasher.finish(), now()),
-            jobs: PodJobs::new(services.clone(), id.clone()),
+            state,
+            jobs,
+            is_claimed,
             services: services.clone(),
             id: id.clone(),
             dir,
             changes,
             limiter: PodEventLimiter::default(),
             stored: Arc::new(stored),
-            message: None,
-            reported: ReportedPod::default(),
+            progress: RunNote::Message(None),
+            failure: None,
+            // The previous agent process may have died between a write and its notification.
+            must_notify: is_claimed,
+            reported: ReportedPod {
+                progress: RunNote::Message(None),
+                can_start: false,
+                status: None,
+                has_started: false,
+            },
         })
     }
 
     async fn reconcile(&mut self) -> io::Result<()> {
+        let is_eager = self.state.spec().policy().reports_as_kubelet;
+        if !is_eager && !self.is_claimed && !self.state.can_start() {
+            // There is nothing to read or write yet.
+            self.state.events.clear();
+            self.report_progress().await;
+            return Ok(());
+        }
         // The supervisor records a container's start before the run's. Reading in the opposite
         // order puts both into one status.
         let started = self.dir.started()?;
-        self.state.is_stopping |= self.dir.kill_record()?.is_some();
+        if let Some(started) = started {
+            self.state.on_started(started.at_us, now());
+        }
         records::observe(&mut self.state, &self.dir)?;
-        let failure = self.state.check_deadline(now());
+        let failure = self.failure.take().or(self.state.check_deadline(now()));
         self.jobs.reconcile(&mut self.state);
-        let stored = self.store().await;
-        self.report_status().await;
+        let stored = self.store().await.and_then(|()| self.notify());
+        if is_eager || started.is_some() {
+            self.report_status().await;
+        }
+        self.report_progress().await;
         if let Some(failure) = failure {
             self.send(Event::Failing(self.id.clone(), failure)).await;
         }
@@ -144,12 +192,36 @@ impl PodWorker {
                 .await;
         }
         if let Some(started) = started.filter(|_| !self.reported.has_started) {
-            self.reported.has_started = true;
-            self.send(Event::Run(self.id.clone(), RunEvent::Started(started)))
-                .await;
+            self.report_start(started).await;
+            self.jobs.start_checks(&self.state);
         }
         self.record_events();
         stored
+    }
+
+    /// Returns a cause if this error ends a run that has no supervisor yet.
+    fn start_failure(&self, error: &io::Error) -> Option<ExitCause> {
+        let is_retried = self.state.spec().policy().retries_preparation;
+        (!is_retried && !self.is_claimed && !self.reported.can_start).then(|| {
+            ExitCause::NotProvisioned {
+                obstacle: StartBlocker::HostSetup,
+                message: format!("the agent cannot write the run's launch plans: {error}"),
+            }
+        })
+    }
+
+    fn notify(&mut self) -> io::Result<()> {
+        if self.must_notify && self.state.is_directed() {
+            follow::notify_supervisor(&self.dir)?;
+        }
+        self.must_notify = false;
+        Ok(())
+    }
+
+    async fn report_start(&mut self, started: Started) {
+        self.reported.has_started = true;
+        self.send(Event::Run(self.id.clone(), RunEvent::Started(started)))
+            .await;
     }
 
     async fn store(&mut self) -> io::Result<()> {
@@ -158,6 +230,7 @@ impl PodWorker {
             return Ok(());
         }
         let (dir, stored, wanted) = (self.dir.clone(), self.stored.clone(), wanted.clone());
+        self.must_notify |= stored.plans != wanted.plans || stored.directives != wanted.directives;
         let written =
             spawn_blocking(move || records::store(&dir, &stored, &wanted).map(|()| wanted));
         self.stored = Arc::new(written.await.map_err(io::Error::other)??);
@@ -171,18 +244,24 @@ impl PodWorker {
             self.send(Event::Note(self.id.clone(), RunNote::Containers(status)))
                 .await;
         }
-        // Until a container can start, the task's own reason and message say why.
+    }
+
+    /// Until a container can start, the task's own reason and message say why.
+    async fn report_progress(&mut self) {
         let progress = match self.state.first_blocker() {
             Some((blocker, message)) => RunNote::Blocked(*blocker, message.clone()),
-            None => RunNote::Message(self.message.clone()),
+            None => self.progress.clone(),
         };
-        if !self.state.can_start() && self.reported.progress.as_ref() != Some(&progress) {
-            self.reported.progress = Some(progress.clone());
+        if !self.state.can_start() && self.reported.progress != progress {
+            self.reported.progress = progress.clone();
             self.send(Event::Note(self.id.clone(), progress)).await;
         }
     }
 
     fn record_events(&mut self) {
+        if !self.state.spec().policy().reports_as_kubelet {
+            return self.state.events.clear();
+        }
         for event in std::mem::take(&mut self.state.events) {
             if let Some(event) = self.limiter.admit(event, self.state.spec(), now()) {
                 self.services.event_writer.enqueue(event);
@@ -190,30 +269,43 @@ impl PodWorker {
         }
     }
 
-    /// Returns a cause if the Pod cannot start.
+    /// Returns a cause if the run cannot start.
     fn on_report(&mut self, report: PodJobReport) -> Option<ExitCause> {
         match report {
             PodJobReport::Progress(_, PodProgress::Event(event)) => self.state.events.push(event),
             PodJobReport::Progress(Some(name), PodProgress::Blocked(blocker, message)) => {
                 self.state.set_blocker(&name, Some((blocker, message)));
             }
+            PodJobReport::Progress(None, PodProgress::Blocked(blocker, message))
+                if !self.state.spec().policy().reports_as_kubelet =>
+            {
+                self.progress = RunNote::Blocked(blocker, message);
+            }
             PodJobReport::Progress(
                 _,
                 PodProgress::Message(text) | PodProgress::Blocked(_, text),
             ) => {
-                self.message = Some(text);
+                self.progress = RunNote::Message(Some(text));
             }
-            PodJobReport::Prepared(Ok(Some(resources))) => {
-                self.message = None;
-                self.state.on_prepared(*resources);
+            PodJobReport::Prepared(Ok(Some(prepared))) => {
+                self.progress = RunNote::Message(None);
+                let (resources, plans) = *prepared;
+                self.state.on_prepared(resources, plans);
             }
-            PodJobReport::Prepared(Ok(None)) => {}
+            PodJobReport::Prepared(Ok(None)) | PodJobReport::Done => {}
             PodJobReport::Prepared(Err(cause)) => return Some(cause),
             PodJobReport::Planned(planned) => {
                 let (request, plan) = *planned;
                 self.state.on_planned(plan, &request.resources);
             }
-            PodJobReport::Probed(due, result) => self.state.on_probe(&due, result, now()),
+            PodJobReport::Probed(due, result) => match self.state.on_probe(&due, result, now()) {
+                Some(ProbeVerdict::StopRun(failure)) => self.failure = Some(failure),
+                Some(ProbeVerdict::RestartContainer { grace_ms, .. }) => {
+                    self.jobs
+                        .stop_undirected(&due, grace_ms.or(self.state.spec().grace_ms));
+                }
+                None => {}
+            },
         }
         None
     }

@@ -13,13 +13,14 @@ use rustix::fs::OFlags;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::pod::{PodProgress, ProgressFn};
 use super::{RunPreparer, prepare_failure};
 use crate::edge::fetch::sandbox::Sandbox;
 use crate::edge::image::{ImageRequest, PullProgressFn};
 use crate::image::login::PullSecret;
 use crate::image::name::PullPolicy;
 use crate::task::container_spec::{RunContainers, UnpackedImage};
-use crate::task::{ExitCause, RunId, RunNote, StartBlocker};
+use crate::task::{ExitCause, RunId, StartBlocker};
 
 /// Initial backoff after a transient pull failure. It doubles each time, as in the kubelet.
 pub(super) const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
@@ -58,17 +59,18 @@ impl RunPreparer {
         id: &RunId,
         pod: &RunContainers,
         secrets: &[PullSecret],
+        report: ProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
         let mut secrets = secrets.to_vec();
-        if pod.mesos.is_some() {
+        if pod.policy().has_sandbox_logins {
             secrets.extend(sandbox_logins(&self.data_dir.sandbox(id)));
         }
         let containers = pod.containers.iter().map(|member| &member.spec);
         let named = containers.filter_map(|container| {
             Some((container.name.clone(), pull_request(container, &secrets)?))
         });
-        self.pull_all(id, named.collect(), stop).await
+        self.pull_all(id, named.collect(), report, stop).await
     }
 
     /// Pulls the images of these containers. If one pull fails, cancels the other pulls and waits
@@ -77,20 +79,20 @@ impl RunPreparer {
         &self,
         id: &RunId,
         named: Vec<(String, ImageRequest)>,
+        report: ProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
         let stop = &stop.child_token();
         let progress = &Mutex::new(BTreeMap::new());
-        let report = &self.reporter(id, |message| RunNote::Message(Some(message)));
         let pulls = named.into_iter().map(|(name, wanted)| async move {
             let on_progress = |message: String| {
                 let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
                 progress.insert(wanted.name.clone(), message);
                 let all: Vec<&str> = progress.values().map(String::as_str).collect();
-                report(all.join("; "));
+                report(PodProgress::Message(all.join("; ")));
             };
             let image = self
-                .pull_with_backoff(id, &wanted, &on_progress, stop)
+                .pull_with_backoff(id, &wanted, &on_progress, report, stop)
                 .await;
             let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
             progress.remove(&wanted.name);
@@ -120,6 +122,7 @@ impl RunPreparer {
         id: &RunId,
         request: &ImageRequest,
         on_progress: PullProgressFn<'_>,
+        report: ProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<UnpackedImage, ExitCause> {
         let (mut request, mut backoff) = (request.clone(), BACKOFF_INITIAL);
@@ -137,8 +140,7 @@ impl RunPreparer {
             }
             let delay = backoff.max(error.retry_after());
             let message = format!("{error}; retrying in {} s", delay.as_secs());
-            self.send_note(id, RunNote::Blocked(StartBlocker::ImageBackOff, message))
-                .await;
+            report(PodProgress::Blocked(StartBlocker::ImageBackOff, message));
             // Cancellation ends this wait early, and the next pull attempt then returns
             // immediately.
             let (files, known): (Vec<_>, Vec<_>) = request
@@ -211,7 +213,7 @@ mod tests {
             (name, wanted)
         });
         let (id, stop) = (RunId::new("u", 0).unwrap(), CancellationToken::new());
-        let pulled = gatherer.pull_all(&id, named.into(), &stop);
+        let pulled = gatherer.pull_all(&id, named.into(), &|_| {}, &stop);
         let pulled = timeout(Duration::from_secs(30), pulled).await.unwrap();
         let Err(ExitCause::NotProvisioned { message, .. }) = pulled else {
             panic!("{pulled:?}");

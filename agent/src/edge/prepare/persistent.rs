@@ -4,8 +4,7 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::symlink;
-use std::path::{Component, Path, PathBuf};
-use std::slice;
+use std::path::{Component, Path};
 
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::process::{getegid, geteuid};
@@ -13,69 +12,40 @@ use tokio::task::spawn_blocking;
 
 use crate::edge::kernel::{host, resolve};
 use crate::edge::volume::{PersistentOwner, PersistentVolumes};
-use crate::task::container_spec::{
-    PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
-};
-use crate::task::isolate::{self, find_account, pod_container_plan};
+use crate::task::container_spec::{PreparedResources, ProcessPlan, RunContainers, UnpackedImage};
+use crate::task::isolate::{container_plans, find_account};
 use crate::task::{IsolationStep, RunId, RunSpec};
 
 /// Maximum number of bytes to read from `/etc/passwd` or `/etc/group`.
 const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Returns the plan of each container.
+/// Returns the plans of `selected`, which has some or all of the run's containers.
 pub(super) async fn plans(
     id: &RunId,
     spec: &RunSpec,
+    selected: &RunContainers,
     resources: &PreparedResources,
 ) -> Result<Vec<ProcessPlan>, String> {
-    let mut volumes = spec.container_spec.iter().flat_map(|pod| &pod.volumes);
-    if volumes.all(|volume| volume.persistent_read_only().is_none()) {
-        return isolate::plans(spec, resources, &host::features());
-    }
-    let (id, mut spec, resources) = (id.clone(), spec.clone(), resources.clone());
-    let planned = spawn_blocking(move || {
-        let features = host::features();
-        if let Some(pod) = spec.container_spec.as_mut().filter(|_| !features.mounts) {
-            replace_mounts_by_symlinks(pod, &spec.sandbox, &resources)?;
-        }
-        let plans = isolate::plans(&spec, &resources, &features)?;
-        if let Some(pod) = spec.container_spec.as_ref().filter(|_| features.users) {
-            let chown = |data: &Path, owner| PersistentVolumes::chown(&id, data, owner);
-            give_volumes(pod, &resources, &plans, chown)?;
-        }
-        Ok(plans)
-    });
-    planned.await.map_err(|error| error.to_string())?
-}
-
-/// Returns the plan of one container of a Pod.
-pub(super) async fn pod_plan(
-    spec: &RunSpec,
-    resources: &PreparedResources,
-    container: &RunContainer,
-    message_file: PathBuf,
-) -> Result<ProcessPlan, String> {
     let features = host::features();
-    let has_claims = |pod: &&RunContainers| pod.volumes.iter().any(|one| one.persistent.is_some());
-    let Some(pod) = spec.container_spec.as_ref().filter(has_claims) else {
-        return pod_container_plan(spec, resources, container, &message_file, &features);
-    };
-    let mut alone = RunContainers {
-        containers: vec![container.clone()],
-        ..pod.clone()
-    };
-    let (spec, resources) = (spec.clone(), resources.clone());
+    let mut volumes = selected.volumes.iter();
+    if volumes.all(|volume| volume.persistent_read_only().is_none()) {
+        return container_plans(spec, &selected.containers, resources, &features);
+    }
+    let (id, spec, resources) = (id.clone(), spec.clone(), resources.clone());
+    let mut selected = selected.clone();
     let planned = spawn_blocking(move || {
         if !features.mounts {
-            replace_mounts_by_symlinks(&mut alone, &spec.sandbox, &resources)?;
+            replace_mounts_by_symlinks(&mut selected, &spec.sandbox, &resources)?;
         }
-        let container = &alone.containers[0];
-        let plan = pod_container_plan(&spec, &resources, container, &message_file, &features)?;
+        let plans = container_plans(&spec, &selected.containers, &resources, &features)?;
+        let give = |data: &Path, owner| match spec.pod() {
+            Some(_) => PersistentVolumes::open_to_pod(data, owner),
+            None => PersistentVolumes::chown(&id, data, owner),
+        };
         if features.users {
-            let plans = slice::from_ref(&plan);
-            give_volumes(&alone, &resources, plans, PersistentVolumes::open_to_pod)?;
+            give_volumes(&selected, &resources, &plans, give)?;
         }
-        Ok(plan)
+        Ok(plans)
     });
     planned.await.map_err(|error| error.to_string())?
 }

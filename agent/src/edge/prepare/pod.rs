@@ -1,5 +1,5 @@
-//! Prepares a Pod in two stages, as the kubelet does: first what its containers share, then each
-//! container on its own. A Pod waits for what it lacks, where another task would fail.
+//! Prepares a run's containers in two stages: first what they share, then their plans. The run's
+//! policy says whether the plans are built together or each alone, and whether a failure is retried.
 
 use std::io;
 use std::path::Path;
@@ -13,14 +13,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::images::{BACKOFF_INITIAL, BACKOFF_MAX, pull_request};
-use super::{PrepareOutcome, RunPreparer};
+use super::{PrepareOutcome, RunPreparer, persistent, prepare_failure};
 use crate::edge::image::ImageRequest;
+use crate::edge::kernel::host;
 use crate::edge::process::interrupted;
 use crate::pod::events::PodEvent;
 use crate::task::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
-use crate::task::isolate::forbidden_sysctl;
+use crate::task::isolate::{complete_pod_plan, forbidden_sysctl};
 use crate::task::{ExitCause, RunId, RunSpec, StartBlocker};
 
 /// Initial and maximum backoff after a failure other than a failed pull, in milliseconds.
@@ -35,18 +36,21 @@ const IMAGE_HANDLERS: [&str; 3] = ["stoa", "runc", "crun"];
 /// Exists if the host's kernel has SELinux enabled.
 const SELINUX_STATE: &str = "/sys/fs/selinux/enforce";
 
-/// What the preparation of a Pod or of a container reports while it lasts.
+/// What the preparation of a run or of a container reports while it lasts.
 #[derive(Debug)]
 pub(crate) enum PodProgress {
     /// What is being done or waited for.
     Message(String),
-    /// Why the container cannot start.
+    /// Why the run or the container cannot start.
     Blocked(StartBlocker, String),
     /// An event to record.
     Event(PodEvent),
 }
 
-type ProgressFn<'a> = &'a (dyn Fn(PodProgress) + Send + Sync);
+/// What the containers share, and their plans if those are built together.
+pub(crate) type PreparedRun = Box<(PreparedResources, Vec<ProcessPlan>)>;
+
+pub(super) type ProgressFn<'a> = &'a (dyn Fn(PodProgress) + Send + Sync);
 
 /// Why an attempt to build a plan has failed.
 struct PlanFailure {
@@ -98,37 +102,51 @@ fn unsupported(containers: &RunContainers) -> Option<String> {
 }
 
 impl RunPreparer {
-    /// Prepares a Pod's fetched files, volumes, GPUs and network. Returns `None` if it is cancelled.
+    /// Prepares a run's fetched files, volumes and network. Returns `None` if it is cancelled. The
+    /// current step then still completes, so that [`Self::release`] finds all that was created.
     ///
     /// # Errors
-    /// This agent cannot run the Pod, or a file cannot be fetched.
-    pub(crate) async fn prepare_pod(
+    /// This agent cannot run the containers, or a step has failed and is not retried.
+    pub(crate) async fn prepare(
         &self,
         id: &RunId,
         spec: &RunSpec,
         report: ProgressFn<'_>,
         stop: &CancellationToken,
-    ) -> Result<Option<PreparedResources>, ExitCause> {
+    ) -> Result<Option<PreparedRun>, ExitCause> {
         if let Some(message) = spec.container_spec.as_ref().and_then(unsupported) {
             return Err(ExitCause::Invalid { message });
         }
         if let Some(message) = spec.container_spec.as_ref().and_then(forbidden_sysctl) {
-            let obstacle = StartBlocker::Sysctl;
-            return Err(ExitCause::NotProvisioned { obstacle, message });
+            return Err(prepare_failure(StartBlocker::Sysctl, message));
         }
         let _guard = self.locks.lock(&id.to_string()).await;
         self.fetcher.register(id, stop);
-        let fetched = self.fetch_files(id, spec, stop).await;
+        let prepared = match self.fetch_files(id, spec, stop).await {
+            PrepareOutcome::Ready => self.prepare_with_backoff(id, spec, report, stop).await,
+            PrepareOutcome::Stopped => Ok(None),
+            PrepareOutcome::Failed(cause) => Err(cause),
+        };
         self.fetcher.unregister(id);
-        match fetched {
-            PrepareOutcome::Ready => {}
-            PrepareOutcome::Stopped => return Ok(None),
-            PrepareOutcome::Failed(cause) => return Err(cause),
+        if stop.is_cancelled() {
+            Ok(None)
+        } else {
+            prepared
         }
+    }
+
+    async fn prepare_with_backoff(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        report: ProgressFn<'_>,
+        stop: &CancellationToken,
+    ) -> Result<Option<PreparedRun>, ExitCause> {
         let mut backoff = Backoff::exponential(RETRY_MS.0, RETRY_MS.1);
         while !stop.is_cancelled() {
-            if let Some(resources) = Box::pin(self.prepare_shared(id, spec, report, stop)).await {
-                return Ok(Some(resources));
+            let attempt = Box::pin(self.try_prepare(id, spec, report, stop)).await;
+            if attempt.is_ok() || !spec.policy().retries_preparation {
+                return attempt.map(Some);
             }
             stop.run_until_cancelled(backoff.sleep()).await;
         }
@@ -149,38 +167,68 @@ impl RunPreparer {
     }
 
     /// Makes one attempt, and reports its failure.
-    async fn prepare_shared(
+    async fn try_prepare(
         &self,
         id: &RunId,
         spec: &RunSpec,
         report: ProgressFn<'_>,
         stop: &CancellationToken,
-    ) -> Option<PreparedResources> {
-        let warn = |reason, message: String| {
+    ) -> Result<PreparedRun, ExitCause> {
+        let blocked = |blocker, reason, message: String| {
             if !stop.is_cancelled() {
                 report(PodProgress::Event(PodEvent::warning(
                     None, reason, &message,
                 )));
-                report(PodProgress::Message(message));
+                report(PodProgress::Blocked(blocker, message.clone()));
             }
+            prepare_failure(blocker, message)
         };
-        let failed_mount = |message| warn("FailedMount", message);
-        let volumes = self
-            .volumes
-            .prepare_volumes_only(id, spec, &failed_mount, stop);
-        let volumes = volumes.await.map_err(failed_mount).ok()?.volumes;
-        let pod = spec.container_spec.as_ref()?;
+        let config = |message| blocked(StartBlocker::Config, "FailedMount", message);
+        let setup = |message| blocked(StartBlocker::HostSetup, "FailedCreatePodSandBox", message);
+        let waiting = |message| drop(config(message));
+        // Volumes come first, because this step also loads the image pull secrets.
+        let content = self.volumes.prepare_shared(id, spec, &waiting, stop).await;
+        let content = content.map_err(config)?;
+        let run = spec.container_spec.as_ref();
         let mut resources = PreparedResources {
-            volumes,
-            ports: pod.ports.clone(),
+            volumes: content.volumes,
+            ports: run.map(|run| run.ports.clone()).unwrap_or_default(),
             changes: self.data_dir.run(id).writable_layers(),
             ..PreparedResources::default()
         };
+        let is_together = |run: &&RunContainers| run.policy().plans_together;
+        if let Some(run) = run.filter(is_together) {
+            // The run holds no address while it pulls.
+            let images = self.pull_images(id, run, &content.pull_secrets, report, stop);
+            (resources.images, resources.env) = (images.await?, content.env);
+        }
+        let spec = &self
+            .share_with_parent(spec, &mut resources)
+            .map_err(setup)?;
         let attached = self.attach_network(id, spec, &mut resources).await;
-        attached
-            .map_err(|message| warn("FailedCreatePodSandBox", message))
-            .ok()?;
-        Some(resources)
+        attached.map_err(setup)?;
+        let plans = match spec.container_spec.as_ref().filter(is_together) {
+            Some(run) => self.build_plans(id, spec, run, &mut resources).await,
+            None => Ok(Vec::new()),
+        };
+        let plans = plans.map_err(|failure| setup(failure.message))?;
+        Ok(Box::new((resources, plans)))
+    }
+
+    /// Builds the plans of `selected`, whose images and environments are in `resources`.
+    async fn build_plans(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        selected: &RunContainers,
+        resources: &mut PreparedResources,
+    ) -> Result<Vec<ProcessPlan>, PlanFailure> {
+        let setup = |message| PlanFailure::new(StartBlocker::HostSetup, message);
+        resources.profiles = self.read_seccomp_profiles(selected).map_err(setup)?;
+        self.assign_gpus(id, spec, resources).map_err(setup)?;
+        self.complete_env(resources);
+        let plans = persistent::plans(id, spec, selected, resources).await;
+        plans.map_err(|message| PlanFailure::new(StartBlocker::Config, message))
     }
 
     /// Builds a container's plan. Retries until it succeeds or the future is dropped.
@@ -236,7 +284,6 @@ impl RunPreparer {
             resources,
         } = request;
         let config = |message| PlanFailure::new(StartBlocker::Config, message);
-        let setup = |message| PlanFailure::new(StartBlocker::HostSetup, message);
         let name = &container.spec.name;
         let links = self.services.variables(spec, container);
         let content = self.volumes.resolve_container(id, spec, container, links);
@@ -252,18 +299,20 @@ impl RunPreparer {
             containers: vec![container.clone()],
             ..spec.container_spec.clone().unwrap_or_default()
         };
-        resources.profiles = self.read_seccomp_profiles(&alone).map_err(setup)?;
-        self.assign_gpus(id, spec, resources).map_err(setup)?;
-        self.complete_env(resources);
+        let mut plan = self
+            .build_plans(id, spec, &alone, resources)
+            .await?
+            .remove(0);
         let message_file = self.data_dir.run(id).termination_message_file(name);
-        let plan = super::persistent::pod_plan(spec, resources, container, message_file).await;
+        complete_pod_plan(&mut plan, container, &message_file, &host::features())
+            .map_err(config)?;
         let image_id = resources.images.get(name).map(|image| image.id.clone());
         Ok(ProcessPlan {
             origin: PlanOrigin {
                 image_id: image_id.unwrap_or_default(),
                 ..origin.clone()
             },
-            ..plan.map_err(config)?
+            ..plan
         })
     }
 

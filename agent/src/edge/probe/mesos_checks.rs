@@ -3,14 +3,12 @@
 //! Their state is not saved: the task's status keeps the last results, and after a restart the agent
 //! counts failures from 0.
 
-use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use manifests::kinds::MesosCheck;
+use manifests::kinds::{MesosCheck, MesosContainer};
 use tokio::time::{sleep, timeout};
-use tracing::warn;
 
 use super::handler::{ProbeEndpoint, ProbeTarget};
 use super::{Prober, with_permit};
@@ -39,33 +37,23 @@ struct MesosChecker<'a> {
     namespace: Option<PathBuf>,
 }
 
-/// Runs a run's checks, if it has any. Never returns; drop it when the run has finished.
-pub(super) async fn run(prober: &Prober, id: &RunId) {
-    let dir = prober.data_dir.run(id);
-    let records = dir.spec().and_then(|spec| {
-        let Some(settings) = spec.and_then(|spec| spec.container_spec?.mesos) else {
-            return Ok(None);
-        };
-        Ok(Some((settings, dir.prepared()?.unwrap_or_default())))
-    });
-    match records {
-        Ok(Some((settings, prepared))) => {
-            let namespace = prepared.network.map(|own| own.namespace);
-            let checker = MesosChecker {
-                prober,
-                id,
-                dir,
-                namespace,
-            };
-            tokio::join!(
-                checker.watch_health(settings.health_check.as_ref()),
-                checker.watch_result(settings.check.as_ref()),
-            );
-        }
-        Ok(None) => {}
-        Err(error) => warn!(run = %id, %error, "cannot read the run's Mesos checks"),
-    }
-    pending().await
+/// Runs a run's checks until it is being stopped. `namespace` is the file of its network namespace.
+pub(crate) async fn run(
+    prober: &Prober,
+    id: &RunId,
+    settings: &MesosContainer,
+    namespace: Option<PathBuf>,
+) {
+    let checker = MesosChecker {
+        prober,
+        id,
+        dir: prober.data_dir.run(id),
+        namespace,
+    };
+    tokio::join!(
+        checker.watch_health(settings.health_check.as_ref()),
+        checker.watch_result(settings.check.as_ref()),
+    );
 }
 
 impl MesosChecker<'_> {

@@ -195,7 +195,7 @@ pub(crate) fn kill_claimant(claim: &RunClaim) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a Pod's supervisor read its directives again. A supervisor that has not claimed the run
+/// Makes a supervisor read its directives again. A supervisor that has not claimed the run
 /// yet will read them anyway.
 pub(crate) fn notify_supervisor(dir: &RunDir) -> io::Result<()> {
     let claim = dir.read_claim()?;

@@ -43,9 +43,9 @@ pub(crate) fn reset(dir: &RunDir, downtime: DowntimeCause) -> io::Result<()> {
     }
     cgroup::destroy(&spec.cgroups);
     dir.ensure_process_dir()?;
-    if let (Some(run), Some(pod)) = (&spec.container_spec, spec.pod()) {
+    if let Some(run) = &spec.container_spec {
         for container in &run.containers {
-            let marked = mark_interrupted(dir, &ContainerDirective::new(container, pod));
+            let marked = mark_interrupted(dir, &ContainerDirective::new(container, run));
             unless_disk_full(marked, ())?;
         }
     }

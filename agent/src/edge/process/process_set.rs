@@ -22,7 +22,7 @@ use rustix::io::{Errno, ioctl_fionbio};
 use rustix::process::{Pid, WaitOptions, wait};
 
 use self::hooks::HookProcess;
-use self::pod::SupervisedPod;
+use self::pod::DirectedRun;
 use self::stdio::{ContainerStdio, StdioOverride};
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
@@ -33,11 +33,11 @@ use super::supervise::log_error;
 use super::{plain, steps};
 use crate::edge::files::output::pump::LogPump;
 use crate::edge::files::run::{RunClaim, RunDir};
-use crate::edge::files::segments::LogSegments;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::procs;
 use crate::edge::kernel::signals::SupervisorSignals;
+use crate::task::container_spec::{LifecyclePolicy, PodDirectives};
 use crate::task::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
 
 /// How soon input is offered again to a terminal whose buffer is full.
@@ -70,8 +70,8 @@ pub(super) struct SupervisedRun<'a> {
     hooks: Vec<(usize, HookKind)>,
     /// The run's OOM kill count at the previous process exit.
     oom_kills: u64,
-    /// Empty unless the run is a Pod.
-    pod: SupervisedPod,
+    policy: &'static LifecyclePolicy,
+    directed: DirectedRun,
     /// The standard streams of a Mesos task, which has one process.
     terminal: ContainerStdio,
 }
@@ -113,24 +113,16 @@ impl<'a> SupervisedRun<'a> {
             Some(plans) => plans,
             None => vec![plain::plan(spec)?],
         };
-        if has_plans {
+        let written = if has_plans {
             dir.ensure_process_dir()?;
-        }
+            dir.pod_directives()?
+        } else {
+            None
+        };
+        let directives = written.unwrap_or_else(|| PodDirectives::from_plans(&plans));
         let has_users = plans
             .iter()
             .any(|plan| plan.steps.contains(&IsolationStep::Users));
-        let lifecycle = if spec.pod().is_some() {
-            // The directives add a Pod's containers, since some may have no plan yet.
-            plans.clear();
-            ProcessSet::for_pod(spec.grace_ms)
-        } else {
-            ProcessSet::new(&plans, spec.grace_ms)
-        };
-        let mut pump = LogPump::default();
-        for plan in &plans {
-            let outputs = LogSegments::for_process(&spec.sandbox, dir.path(), &plan.name);
-            pump.open(outputs, spec.log_rotation)?;
-        }
         // Create the user namespace before leaving the host's network namespace, because runs
         // reserve their ID ranges with abstract sockets in that network namespace.
         let users = has_users
@@ -139,7 +131,10 @@ impl<'a> SupervisedRun<'a> {
         let users = users.map_err(|e| {
             io::Error::new(e.kind(), format!("cannot create a user namespace: {e}"))
         })?;
-        steps::apply_shared(&mut plans)?;
+        let policy = spec.policy();
+        if policy.plans_together {
+            steps::apply_shared(&mut plans)?;
+        }
         let mut run = Self {
             dir,
             spec,
@@ -148,21 +143,20 @@ impl<'a> SupervisedRun<'a> {
             users: users.map(Rc::new),
             pid_namespaces: PidNamespaces::default(),
             signals,
-            pump,
-            lifecycle,
+            pump: LogPump::default(),
+            lifecycle: ProcessSet::new(policy, spec.grace_ms),
             terminal: ContainerStdio::for_mesos(&plans, dir)?,
-            containers: plans.into_iter().map(SupervisedContainer::new).collect(),
+            containers: Vec::with_capacity(plans.len()),
             has_plans,
             started: None,
             is_shutting_down: false,
             stop_at_ms: None,
             hooks: Vec::new(),
             oom_kills: 0,
-            pod: SupervisedPod::default(),
+            policy,
+            directed: DirectedRun::default(),
         };
-        if run.is_pod() {
-            run.load_directives()?;
-        }
+        run.apply_directives(directives, plans)?;
         Ok(run)
     }
 
@@ -185,8 +179,8 @@ impl<'a> SupervisedRun<'a> {
                 }
             }
             if actions.is_empty() {
-                if self.is_pod() && self.containers.iter().all(|one| one.process.is_none()) {
-                    // Let the agent stop a Pod whose containers are all waiting.
+                if self.has_plans && self.containers.iter().all(|one| one.process.is_none()) {
+                    // Let the agent stop a run whose containers are all waiting.
                     self.record_supervisor_pid(clock::now_us())?;
                 }
                 self.wait()?;
@@ -215,8 +209,10 @@ impl<'a> SupervisedRun<'a> {
     fn start(&mut self, index: usize) -> io::Result<Option<LaunchStage>> {
         self.mark_log_start(index);
         self.begin_instance(index)?;
-        let own = self.pod.containers.get(index);
-        let own = own.map_or(&self.terminal, |own| &own.stdio);
+        let own = match self.containers[index].plan.terminal {
+            Some(_) => &self.terminal,
+            None => &self.directed.containers[index].stdio,
+        };
         let StdioOverride { stdin, outputs } = own.for_child()?;
         let container = &mut self.containers[index];
         let (failure, failure_writer) = io::pipe()?;
@@ -261,14 +257,14 @@ impl<'a> SupervisedRun<'a> {
     /// Waits for the next event and handles it.
     fn wait(&mut self) -> io::Result<()> {
         let now_ms = clock::now_ms();
-        let streams = || self.pod.containers.iter().map(|own| &own.stdio);
+        let streams = || self.directed.containers.iter().map(|own| &own.stdio);
         let has_input = streams().any(|stdio| stdio.has_pending_input());
         let retry_ms = has_input.then_some(now_ms + TERMINAL_RETRY_MS);
         let wake_ms = [
             self.lifecycle.wake_ms(),
             self.stop_at_ms,
             retry_ms,
-            self.pod.resize_at_ms,
+            self.directed.resize_at_ms,
         ];
         let wake_ms = wake_ms.into_iter().flatten().min();
         let timeout = wake_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)));
@@ -282,7 +278,7 @@ impl<'a> SupervisedRun<'a> {
         let others = others.chain(self.terminal.watched());
         self.pump.wait(&others.collect::<Vec<_>>(), timeout);
         self.terminal.copy(&mut self.pump, 0);
-        for (index, own) in self.pod.containers.iter_mut().enumerate() {
+        for (index, own) in self.directed.containers.iter_mut().enumerate() {
             own.stdio.copy(&mut self.pump, index);
         }
         for index in 0..self.containers.len() {
@@ -292,7 +288,7 @@ impl<'a> SupervisedRun<'a> {
             self.reap()?;
         }
         let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms());
-        if is_due(self.pod.resize_at_ms) {
+        if is_due(self.directed.resize_at_ms) {
             self.resize();
         }
         if is_due(self.stop_at_ms) {
@@ -348,9 +344,7 @@ impl<'a> SupervisedRun<'a> {
         };
         container.record.running = Some((pid, ticks));
         container.record.started_us = Some(at_us);
-        container.record.refused = None;
         if self.has_plans {
-            container.record.restarts += u32::from(container.termination.is_some());
             self.dir
                 .write_process_record(&container.plan.name, &container.record)?;
             self.record_supervisor_pid(at_us)?;

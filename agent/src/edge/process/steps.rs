@@ -98,8 +98,7 @@ pub(super) fn apply_shared(plans: &mut [ProcessPlan]) -> io::Result<()> {
     let Some((first, others)) = plans.split_first() else {
         return Ok(());
     };
-    // The namespaces of a Pod outlive its only container, and ephemeral containers join them.
-    if others.is_empty() && first.limits.is_none() {
+    if others.is_empty() {
         return Ok(());
     }
     let is_common = |step: &&IsolationStep| {

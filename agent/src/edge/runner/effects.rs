@@ -39,7 +39,6 @@ pub(crate) struct EffectRunner {
     streams: Arc<ExecutorStreams>,
     slots: Arc<BlockingJobSlots>,
     preparer: Arc<RunPreparer>,
-    prober: Arc<Prober>,
     pods: Arc<PodWorkers>,
 }
 
@@ -65,10 +64,9 @@ impl EffectRunner {
         let fork_server = ForkServer::new(supervisor.clone(), data_dir.root().to_path_buf());
         let prober = Arc::new(Prober::new(data_dir.clone(), &supervisor, events.clone()));
         let (dirs, sender) = (data_dir.clone(), events.clone());
-        let pods = PodWorkers::new(dirs, preparer.clone(), prober.clone(), sender, client);
+        let pods = PodWorkers::new(dirs, preparer.clone(), prober, sender, client);
         Self {
             preparer,
-            prober,
             pods: Arc::new(pods),
             data_dir,
             cgroups,
@@ -141,9 +139,6 @@ impl EffectRunner {
     pub(crate) fn monitor(&self, id: RunId) {
         let this = self.clone();
         tokio::spawn(async move {
-            if !this.pods.is_managed(&id) {
-                this.prober.start(&id).await;
-            }
             this.track(id).await;
         });
     }
@@ -170,7 +165,7 @@ impl EffectRunner {
     }
 
     async fn prepare(&self, id: RunId, stop: &CancellationToken) {
-        match self.preparer.prepare(&id, stop).await {
+        match self.preparer.prepare_command(&id, stop).await {
             PrepareOutcome::Ready => self.send(Event::Run(id, RunEvent::Fetched)).await,
             PrepareOutcome::Stopped => {}
             PrepareOutcome::Failed(cause) => {
@@ -227,11 +222,10 @@ impl EffectRunner {
         let mut supervisor = job.await?;
         let used_fork_server = supervisor.is_from_fork_server();
         let noted = supervisor.wait_for_start().await;
-        // A Pod's worker reports the start itself, together with the status of the containers.
-        if !self.pods.is_managed(id)
-            && let (Ok(()), Ok(Some(started))) = (noted, self.data_dir.run(id).started())
-        {
-            self.prober.start(id).await;
+        // A worker reports the start itself, together with the status of the containers.
+        if self.pods.is_managed(id) {
+            self.pods.wake(id);
+        } else if let (Ok(()), Ok(Some(started))) = (noted, self.data_dir.run(id).started()) {
             self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                 .await;
         }

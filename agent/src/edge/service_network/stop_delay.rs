@@ -8,7 +8,7 @@ use tracing::info;
 use super::ServiceNetwork;
 use crate::edge::kernel::clock;
 use crate::network::local_endpoints::LocalEndpointState;
-use crate::task::{Kill, POD_KILL_MARGIN_MS, RunId, RunSpec, StopReason};
+use crate::task::{Kill, RunId, RunSpec, StopReason};
 
 /// The longest delay. Only the leader removes an endpoint, so this allows for its replacement.
 const DELAY_MAX_MS: u64 = 30_000;
@@ -30,10 +30,8 @@ impl ServiceNetwork {
     /// Waits until all agents have removed the run from their Services, for at most half of its grace
     /// period. Returns at once if it is no endpoint.
     pub(crate) async fn wait_until_removed(&self, id: &RunId, spec: &RunSpec, kill: Kill) {
-        let (uid, margin_ms) = match spec.pod() {
-            Some(pod) => (pod.uid.as_str(), POD_KILL_MARGIN_MS),
-            None => (id.uid(), 0),
-        };
+        let uid = spec.pod().map_or(id.uid(), |pod| &pod.uid);
+        let margin_ms = spec.policy().kill_margin_ms;
         let grace_ms = kill.deadline_ms.saturating_sub(clock::now_ms() + margin_ms);
         let delay_ms = (grace_ms / 2).min(DELAY_MAX_MS);
         let removed = timeout(Duration::from_millis(delay_ms), self.removed(uid));

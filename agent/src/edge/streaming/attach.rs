@@ -43,7 +43,7 @@ pub(super) async fn run(
         _all = join_all(outputs) => {}
         () = forward_input(ws_reader, conn, input, terminal.as_ref()) => return None,
     }
-    if session.dir.has_pod_directives() {
+    if follow::spec_or_default(&session.dir).is_ok_and(|spec| spec.policy().reports_as_kubelet) {
         // As with the kubelet, clients take a container's exit code from the Pod's status.
         return Some(ExecResult::Exit(0));
     }
@@ -123,7 +123,7 @@ fn open_stdin(dir: &RunDir, process: &str) -> io::Result<pipe::Sender> {
         return Err(io::Error::new(ErrorKind::NotFound, message));
     }
     let sender = pipe::OpenOptions::new().open_sender(path)?;
-    if dir.has_pod_directives() {
+    if follow::spec_or_default(dir)?.policy().has_instance_streams {
         // With `stdinOnce`, the supervisor now closes its own end, so that the container reaches EOF
         // when this one is closed.
         File::create(dir.attach_marker(process))?;

@@ -12,8 +12,8 @@ use crate::task::{RunId, RunSpec};
 use crate::volume::{self, IssuedTokens, ResolvedContent, VolumeConfigError};
 
 impl VolumeManager {
-    /// Like [`Self::prepare`], but creates only the volumes.
-    pub(crate) async fn prepare_volumes_only(
+    /// Like [`Self::prepare`], but without the environments of containers that are planned alone.
+    pub(crate) async fn prepare_shared(
         &self,
         id: &RunId,
         spec: &RunSpec,
@@ -21,9 +21,11 @@ impl VolumeManager {
         stop: &CancellationToken,
     ) -> Result<PreparedVolumes, String> {
         let mut pod = spec.container_spec.clone().unwrap_or_default();
-        pod.pull_secrets.clear();
-        for container in &mut pod.containers {
-            (container.spec.env, container.spec.env_from) = (None, None);
+        if !pod.policy().plans_together {
+            pod.pull_secrets.clear();
+            for container in &mut pod.containers {
+                (container.spec.env, container.spec.env_from) = (None, None);
+            }
         }
         self.prepare(id, spec, &pod, report, stop).await
     }

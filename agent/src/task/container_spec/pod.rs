@@ -1,4 +1,4 @@
-//! The records through which the agent and the supervisor of a Pod's task cooperate.
+//! The records through which the agent and the supervisor of a run cooperate.
 //!
 //! The agent writes `PodDirectives` and a plan for each container that can start. The supervisor
 //! writes each container's `ContainerHistory`. All of them describe a state rather than a change,
@@ -8,24 +8,26 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::kinds::{PodSettings, RestartPolicy};
+use manifests::kinds::RestartPolicy;
 use manifests::references::TaskReferences;
 use serde::{Deserialize, Serialize};
 
-use super::{ContainerRole, ProcessRecord, ProcessRestartPolicy, RunContainer};
+use super::{
+    ContainerRole, ProcessPlan, ProcessRecord, ProcessRestartPolicy, RunContainer, RunContainers,
+};
 use crate::task::limits::CgroupLimits;
 
-/// What the agent requires of a Pod's supervisor: the content of `pod.json`.
+/// What the agent requires of a supervisor: the content of `pod.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodDirectives {
-    /// When the agent accepted the Pod, in Unix microseconds.
+    /// When the agent accepted the run, in Unix microseconds.
     pub since_us: i64,
     /// The containers, in start order. Ephemeral containers are appended.
     pub containers: Vec<ContainerDirective>,
-    /// The limits of the Pod as a whole.
+    /// The limits of the run as a whole.
     pub limits: CgroupLimits,
-    /// Why the agent is stopping the Pod.
+    /// Why the agent is stopping the run.
     pub failure: Option<String>,
 }
 
@@ -121,7 +123,7 @@ pub struct PlanOrigin {
     pub pod_limits: [Option<u64>; 2],
 }
 
-/// The part of a `ProcessRecord` that only a Pod's container has.
+/// The instances of a container, as its supervisor records them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ContainerHistory {
@@ -178,23 +180,64 @@ pub enum InstanceExitCause {
     Unknown,
 }
 
+impl PodDirectives {
+    /// Returns the directives of a run for which the agent has written none, such as a plain command.
+    #[must_use]
+    pub(crate) fn from_plans(plans: &[ProcessPlan]) -> Self {
+        let directive = |plan: &ProcessPlan| ContainerDirective {
+            name: plan.name.clone(),
+            role: plan.role,
+            restart: RestartRules {
+                policy: plan.restart.for_role(plan.role),
+                rules: Vec::new(),
+            },
+            ..ContainerDirective::default()
+        };
+        Self {
+            containers: plans.iter().map(directive).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl RunContainers {
+    /// Returns when a container restarts within the run. A Task's own `restartPolicy` does not
+    /// count, because the servers apply it.
+    #[must_use]
+    pub(crate) fn restart_rules(&self, container: &RunContainer) -> RestartRules {
+        let inherited = self.pod.as_ref().map(|pod| pod.restart_policy);
+        RestartRules::new(container, inherited.unwrap_or(RestartPolicy::Never))
+    }
+}
+
+impl ProcessRestartPolicy {
+    const fn for_role(self, role: ContainerRole) -> Self {
+        match (role, self) {
+            (ContainerRole::Ephemeral, _) => Self::Never,
+            (ContainerRole::Sidecar, _) => Self::Always,
+            (ContainerRole::Init, Self::Always) => Self::OnFailure,
+            (ContainerRole::Init | ContainerRole::Main, _) => self,
+        }
+    }
+}
+
 impl ContainerDirective {
     /// Returns the directive of a container that has not been probed yet.
     #[must_use]
-    pub(crate) fn new(container: &RunContainer, pod: &PodSettings) -> Self {
-        let spec = &container.spec;
+    pub(crate) fn new(container: &RunContainer, run: &RunContainers) -> Self {
+        let (spec, policy) = (&container.spec, run.policy());
         let message_policy = spec.termination_message_policy.as_deref();
         let mut references = TaskReferences::default();
         references.add_container(spec);
         Self {
             name: spec.name.clone(),
             role: container.role,
-            restart: RestartRules::new(container, pod.restart_policy),
+            restart: run.restart_rules(container),
             has_startup_probe: spec.startup_probe.is_some(),
             started_instance: None,
             unhealthy: None,
-            rereads_env: !references.is_empty(),
-            always_pulls: always_pulls(spec),
+            rereads_env: !policy.plans_together && !references.is_empty(),
+            always_pulls: !policy.plans_together && always_pulls(spec),
             has_terminal: spec.tty == Some(true),
             stdin_once: spec.stdin == Some(true) && spec.stdin_once == Some(true),
             falls_back_to_log: message_policy == Some("FallbackToLogsOnError"),
@@ -203,14 +246,54 @@ impl ContainerDirective {
 }
 
 impl ProcessRecord {
-    /// Whether a Pod's container has ever been started.
+    /// Whether the container has ever been started.
     #[must_use]
     pub(crate) const fn has_instance(&self) -> bool {
         self.running.is_some() || self.history.exit.is_some()
     }
+
+    /// Returns the last exit, without a termination message. A failed start counts as an exit.
+    #[must_use]
+    pub(crate) fn last_exit(&self) -> Option<InstanceExit> {
+        let refusal = self
+            .refused
+            .as_ref()
+            .map(|_| InstanceExit::START_ERROR_CODE);
+        let (code, finished_us) = self.ended.unzip();
+        Some(InstanceExit {
+            code: code.or(refusal)?,
+            cause: match (refusal, self.out_of_memory) {
+                (Some(_), _) => InstanceExitCause::StartError,
+                (None, true) => InstanceExitCause::OutOfMemory,
+                (None, false) => InstanceExitCause::Exited,
+            },
+            message: self.refused.clone(),
+            // A later start belongs to the next instance.
+            started_us: self.started_us.filter(|at_us| Some(*at_us) <= finished_us),
+            finished_us,
+        })
+    }
+
+    /// Adds the history that a Task's supervisor of Stoa 0.1 does not write. The length of a backoff
+    /// is unknown.
+    pub(crate) fn infer_history(&mut self, restart: &RestartRules) {
+        let Some(exit) = self.last_exit() else { return };
+        let ended = ContainerHistory {
+            backoff_ms: restart.after_exit(exit.code).map(|_| 0),
+            exit: Some(exit),
+            ..ContainerHistory::default()
+        };
+        match self.running {
+            Some(_) => self.history.previous = Some(Box::new(ended)),
+            None => self.history = ended,
+        }
+    }
 }
 
 impl InstanceExit {
+    /// The exit code of a container that could not be started, as under containerd.
+    pub(crate) const START_ERROR_CODE: i32 = 128;
+
     /// Returns the exit of a running instance whose end nobody observed.
     #[must_use]
     pub(crate) fn unknown(record: &ProcessRecord, finished_us: Option<i64>) -> Self {
@@ -235,11 +318,6 @@ impl RestartRules {
             }
             (Some(_), _) | (None, RestartPolicy::Never) => ProcessRestartPolicy::Never,
         };
-        let policy = match (container.role, policy) {
-            (ContainerRole::Ephemeral, _) => ProcessRestartPolicy::Never,
-            (ContainerRole::Init, ProcessRestartPolicy::Always) => ProcessRestartPolicy::OnFailure,
-            (ContainerRole::Init | ContainerRole::Sidecar | ContainerRole::Main, _) => policy,
-        };
         let rules = container.spec.restart_policy_rules.iter().flatten();
         let rules = rules.filter_map(|rule| {
             let codes = rule.exit_codes.as_ref()?;
@@ -254,7 +332,7 @@ impl RestartRules {
             })
         });
         Self {
-            policy,
+            policy: policy.for_role(container.role),
             rules: rules.collect(),
         }
     }

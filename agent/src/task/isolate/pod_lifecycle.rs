@@ -1,5 +1,4 @@
-//! The plan of a Pod's container, with its hooks and termination message. Unlike a Task's plans,
-//! each is built on its own, as soon as the container's image and environment are available.
+//! The hooks in a container's plan, and the termination message of a Pod's container.
 
 use std::path::Path;
 
@@ -10,31 +9,19 @@ use super::PlanContext;
 use super::files::mount;
 use crate::task::confine::rootfs::{BindMount, MountSource, MountTree};
 use crate::task::confine::{HostFeatures, IsolationStep};
-use crate::task::container_spec::{
-    HookAction, HttpHook, PreparedResources, ProcessPlan, RunContainer,
-};
-use crate::task::spec::RunSpec;
+use crate::task::container_spec::{HookAction, HttpHook, ProcessPlan, RunContainer};
 
-/// Returns the plan of one container of a Pod. `message_file` is the host file that holds the
+/// Completes the plan of one container of a Pod. `message_file` is the host file that holds the
 /// container's termination message.
 ///
 /// # Errors
-/// The container's spec is invalid, or this host cannot provide what it needs.
-pub(crate) fn pod_container_plan(
-    spec: &RunSpec,
-    prepared: &PreparedResources,
+/// The container may run as root, although it has `runAsNonRoot`.
+pub(crate) fn complete_pod_plan(
+    plan: &mut ProcessPlan,
     container: &RunContainer,
     message_file: &Path,
     features: &HostFeatures,
-) -> Result<ProcessPlan, String> {
-    let context = PlanContext {
-        spec,
-        pod: spec.container_spec.as_ref().ok_or("the task is no Pod")?,
-        prepared,
-        container,
-        image: prepared.images.get(&container.spec.name),
-    };
-    let mut plan = context.plan(features)?;
+) -> Result<(), String> {
     let message_path = container.spec.termination_message_path.as_deref();
     for step in &mut plan.steps {
         if let IsolationStep::Identity(identity) = step
@@ -50,7 +37,7 @@ pub(crate) fn pod_container_plan(
         let kind = plan.env.entry("TERM".to_owned());
         kind.or_insert_with(|| "xterm".to_owned());
     }
-    Ok(plan)
+    Ok(())
 }
 
 /// Checks `runAsNonRoot` before the container starts. As in the kubelet, a user name does not pass,
@@ -82,9 +69,9 @@ fn mount_message_file(tree: &mut MountTree, at: &Path, file: &Path) {
 }
 
 impl PlanContext<'_> {
-    /// Returns the action of a Pod's lifecycle hook. An unusable hook fails when it is due, as in
+    /// Returns the action of a lifecycle hook. A Pod's unusable hook fails when it is due, as in
     /// the kubelet.
-    pub(super) fn pod_hook(&self, hook: &LifecycleHandler) -> HookAction {
+    pub(super) fn hook(&self, field: &str, hook: &LifecycleHandler) -> Result<HookAction, String> {
         let command = hook.exec.as_ref().and_then(|exec| exec.command.clone());
         let action = if let Some(command) = command.filter(|words| !words.is_empty()) {
             Ok(HookAction::Command(command))
@@ -92,12 +79,16 @@ impl PlanContext<'_> {
             let seconds = u64::try_from(sleep.seconds).unwrap_or(0);
             let sleep_ms = seconds.saturating_mul(1_000);
             Ok(HookAction::Sleep { sleep_ms })
+        } else if !self.pod.policy().has_http_hooks {
+            return Err(format!(
+                "lifecycle.{field}: only a Pod can have this hook; use exec or sleep"
+            ));
         } else if let Some(http) = &hook.http_get {
             self.http_hook(http).map(HookAction::Http)
         } else {
             Err("it sets none of exec, httpGet and sleep".to_owned())
         };
-        action.unwrap_or_else(|problem| HookAction::Invalid { problem })
+        Ok(action.unwrap_or_else(|problem| HookAction::Invalid { problem }))
     }
 
     fn http_hook(&self, http: &HTTPGetAction) -> Result<HttpHook, String> {

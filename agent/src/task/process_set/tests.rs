@@ -1,6 +1,8 @@
 //! Scenarios for the processes of a task that is not a Pod.
 
+use super::slot::BACKOFF_RESET_MS;
 use super::*;
+use crate::task::container_spec::{PodDirectives, ProcessRestartPolicy};
 
 const GRACE: Option<u64> = Some(5_000);
 
@@ -10,7 +12,14 @@ fn process_set(slots: &[(ContainerRole, ProcessRestartPolicy)]) -> ProcessSet {
         restart,
         ..ProcessPlan::default()
     };
-    ProcessSet::new(&slots.iter().map(plan).collect::<Vec<_>>(), GRACE)
+    let plans: Vec<_> = slots.iter().map(plan).collect();
+    let mut set = ProcessSet::new(&LifecyclePolicy::TASK, GRACE);
+    let directives = PodDirectives::from_plans(&plans).containers;
+    for (index, directive) in directives.iter().enumerate() {
+        set.add(directive, &ProcessRecord::default());
+        set.direct(index, directive, plans.get(index), 0);
+    }
+    set
 }
 
 /// Runs a scenario with one step per line: `TIME EVENT [PROCESS] > ACTIONS`. Events: `begins`,
@@ -24,8 +33,8 @@ fn run_scenario(processes: &mut ProcessSet, scenario: &str) {
         let number = || words[2].parse::<usize>().unwrap();
         match words[1] {
             "begins" => processes.on_started(number()),
-            "ends" => processes.on_exited(number(), true, now_ms),
-            "fails" => processes.on_exited(number(), false, now_ms),
+            "ends" => _ = processes.on_exited(number(), 0, now_ms),
+            "fails" => _ = processes.on_exited(number(), 1, now_ms),
             "stop" => processes.stop(words[2].parse().unwrap()),
             word => assert_eq!(word, "-"),
         }
@@ -104,7 +113,7 @@ fn a_failing_process_restarts_with_exponential_backoff() {
     let mut now_ms = 0;
     for backoff_ms in [0, 10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000] {
         assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
-        processes.on_exited(0, false, now_ms);
+        processes.on_exited(0, 1, now_ms);
         assert_eq!(processes.wake_ms(), Some(now_ms + backoff_ms));
         now_ms += backoff_ms;
         let early_ms = now_ms.saturating_sub(1);
@@ -112,9 +121,9 @@ fn a_failing_process_restarts_with_exponential_backoff() {
     }
     assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
     now_ms += BACKOFF_RESET_MS;
-    processes.on_exited(0, false, now_ms);
+    processes.on_exited(0, 1, now_ms);
     assert_eq!(processes.take_actions(now_ms), [ProcessAction::Start(0)]);
-    processes.on_exited(0, true, now_ms);
+    processes.on_exited(0, 0, now_ms);
     assert!(processes.take_actions(now_ms).is_empty());
     assert!(processes.is_over());
 }
@@ -147,10 +156,11 @@ fn a_stopping_run_starts_nothing_and_uses_the_shortest_grace_period() {
 fn a_process_stopped_by_the_supervisor_may_restart() {
     let mut processes = process_set(&[(ContainerRole::Main, ProcessRestartPolicy::Always)]);
     run_scenario(&mut processes, "0 - > +0");
-    processes.on_terminating(0, 0);
+    processes.on_post_start_failed(0, 0);
     run_scenario(
         &mut processes,
-        "4999 - >
+        "0 - > ?0
+         4999 - >
          5000 - > !0
          5001 fails 0 > +0",
     );

@@ -1,5 +1,5 @@
-//! What the task manager does only for the tasks of Pods: it passes spec changes on, and starts an
-//! interrupted Pod again.
+//! What the task manager does for runs with containers: it starts their workers, passes a Pod's
+//! spec changes on, and starts an interrupted Pod again.
 
 use super::{Effect, TaskManager};
 use crate::task::id::RunId;
@@ -7,27 +7,27 @@ use crate::task::observed::ObservedTask;
 use crate::task::run::{RunEvent, RunState};
 use crate::task::run_entry::RunEntry;
 use crate::task::spec::RunSpec;
-use crate::task::stop::{Kill, POD_KILL_MARGIN_MS, StopReason};
+use crate::task::stop::{Kill, StopReason};
 
 impl TaskManager {
-    pub(super) fn is_pod(&self, id: &RunId) -> bool {
+    pub(super) fn has_containers(&self, id: &RunId) -> bool {
         let entry = self.runs.get(id);
-        entry.is_some_and(|entry| entry.spec.pod().is_some())
+        entry.is_some_and(|entry| entry.spec.container_spec.is_some())
     }
 
-    /// Starts managing a Pod. Its spec may have changed since the checkpoint.
+    /// Starts the run's worker. A Pod's spec may have changed since the checkpoint.
     pub(super) fn manage_pod(&self, id: &RunId, effects: &mut Vec<Effect>) {
-        if let Some(entry) = self.runs.get(id) {
+        effects.push(Effect::ManagePod(id.clone()));
+        if let Some(entry) = self.runs.get(id).filter(|entry| entry.spec.pod().is_some()) {
             let spec = Box::new(entry.spec.clone());
-            effects.push(Effect::ManagePod(id.clone()));
             effects.push(Effect::UpdatePod(id.clone(), spec));
         }
     }
 
-    /// Resumes managing a recovered Pod whose supervisor is alive.
+    /// Resumes managing a recovered run whose supervisor is alive.
     pub(super) fn adopt_pod(&self, id: &RunId, effects: &mut Vec<Effect>) {
         let is_live = |run: &RunState| !run.is_over() && *run != RunState::Held;
-        if self.is_pod(id) && self.run(id).is_some_and(is_live) {
+        if self.has_containers(id) && self.run(id).is_some_and(is_live) {
             self.manage_pod(id, effects);
         }
     }
@@ -86,10 +86,10 @@ pub(super) fn pod_kill(entry: &RunEntry) -> Option<Kill> {
     entry.spec.pod().map(|_| kill)
 }
 
-/// Extends the grace period of a Pod by [`POD_KILL_MARGIN_MS`].
+/// Extends the grace period by the margin of the run's policy.
 pub(super) fn with_kill_margin(entry: &RunEntry, mut event: RunEvent) -> RunEvent {
-    if let (RunEvent::Kill { grace_ms, .. }, Some(_)) = (&mut event, entry.spec.pod()) {
-        *grace_ms = grace_ms.saturating_add(POD_KILL_MARGIN_MS);
+    if let RunEvent::Kill { grace_ms, .. } = &mut event {
+        *grace_ms = grace_ms.saturating_add(entry.spec.policy().kill_margin_ms);
     }
     event
 }

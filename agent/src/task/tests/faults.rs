@@ -115,7 +115,7 @@ fn a_task_pulls_its_image_first_and_reports_what_it_waits_for() {
     let image = json!({"spec": {"image": "app", "command": []}});
     let bound = Event::Observed(Box::new(observed_task(0, 10, "Staging", &image)));
     assert_eq!(fixture.handle(bound), "checkpoint 0");
-    assert_eq!(fixture.prepared(0), "fetch 0");
+    assert_eq!(fixture.prepared(0), "manage 0");
     let reason = "no registry responds".to_owned();
     fixture.handle(Event::Note(
         id(),

@@ -1,4 +1,4 @@
-//! The records that only the run of a Pod has:
+//! The records with which the agent directs the containers of a run:
 //!
 //! - `pod.json`: the agent's directives for the supervisor
 //! - `members/NAME.message`: the file behind a container's `terminationMessagePath`
@@ -14,7 +14,7 @@ use crate::task::RunSpec;
 use crate::task::container_spec::PodDirectives;
 
 impl RunDir {
-    /// Returns true if the run is a Pod whose worker has started.
+    /// Returns true if the run's worker has written directives.
     pub(crate) fn has_pod_directives(&self) -> bool {
         self.0.join("pod.json").exists()
     }

@@ -32,9 +32,11 @@ impl SupervisedRun<'_> {
             let _nothing_left = kill_process_group(process.pid, Signal::KILL);
         }
         let termination = process.termination(status);
+        let is_unhealthy = self.lifecycle.is_unhealthy(index) && !self.policy.reports_as_kubelet;
         let termination = if !self.has_plans {
             termination.diagnosed(&container.plan)
-        } else if fs::remove_file(self.dir.failure_marker(&container.plan.name)).is_ok()
+        } else if (fs::remove_file(self.dir.failure_marker(&container.plan.name)).is_ok()
+            || is_unhealthy)
             && termination.is_success()
         {
             ContainerTermination::Terminated(ProcessExit::Signaled(container.plan.stop_signal))
@@ -46,9 +48,8 @@ impl SupervisedRun<'_> {
 
     /// Records a container's termination and passes it to the state machine.
     pub(super) fn record_termination(&mut self, index: usize, termination: ContainerTermination) {
-        if let Some(own) = self.pod.containers.get_mut(index) {
-            mem::replace(&mut own.stdio, ContainerStdio::Plain).copy(&mut self.pump, index);
-        }
+        let stdio = &mut self.directed.containers[index].stdio;
+        mem::replace(stdio, ContainerStdio::Plain).copy(&mut self.pump, index);
         self.mark_log_end(index);
         let container = &mut self.containers[index];
         container.record.running = None;
@@ -58,12 +59,7 @@ impl SupervisedRun<'_> {
             let is_oom = container.release_cgroups(&mut self.oom_kills);
             container.record.out_of_memory = !termination.is_success() && is_oom;
         }
-        if self.is_pod() {
-            self.end_instance(index, &termination);
-        } else {
-            self.lifecycle
-                .on_exited(index, termination.is_success(), clock::now_ms());
-        }
+        self.end_instance(index);
         let container = &mut self.containers[index];
         if self.has_plans {
             let written = self
@@ -74,13 +70,5 @@ impl SupervisedRun<'_> {
             }
         }
         container.termination = Some(termination);
-        // Record the supervisor's PID, so that the agent can stop the run while a process that
-        // failed to launch is waiting for its retry.
-        if self.has_plans
-            && self.lifecycle.wake_ms().is_some()
-            && let Err(error) = self.record_supervisor_pid(clock::now_us())
-        {
-            log_error(&format!("cannot record the supervisor's PID: {error}"));
-        }
     }
 }

@@ -108,7 +108,7 @@ impl SupervisedRun<'_> {
     /// A Task's hook writes to its container's log, because users look there first and the log's
     /// size limits then cover the hook too. A Pod's log holds only the container's own output.
     fn hook_outputs(&self, index: usize) -> io::Result<[OwnedFd; 2]> {
-        if !self.is_pod() {
+        if !self.policy.has_instance_streams {
             return self.pump.write_ends(index);
         }
         let null = File::options().write(true).open("/dev/null")?;
@@ -181,14 +181,13 @@ impl SupervisedRun<'_> {
     }
 
     fn on_post_start_failure(&mut self, index: usize, error: String) {
-        if self.is_pod() {
-            self.update_history(index, |history| history.post_start_error = Some(error));
-            return self.lifecycle.on_post_start_failed(index, clock::now_ms());
+        if let Some(process) = &mut self.containers[index].process
+            && !self.policy.reports_as_kubelet
+        {
+            // Without Events, only the exit can name the hook.
+            process.start_error = Some(error.clone());
         }
-        if let Some(process) = &mut self.containers[index].process {
-            process.start_error = Some(error);
-        }
-        self.lifecycle.on_terminating(index, clock::now_ms());
-        self.send_stop_signal(index);
+        self.update_history(index, |history| history.post_start_error = Some(error));
+        self.lifecycle.on_post_start_failed(index, clock::now_ms());
     }
 }

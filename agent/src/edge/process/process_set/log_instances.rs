@@ -24,8 +24,7 @@ impl SupervisedRun<'_> {
         index: usize,
         record: fn(&LogInstances, [LogPosition; 2]) -> io::Result<()>,
     ) {
-        let run = self.spec.container_spec.as_ref();
-        if run.is_none_or(|run| run.pod.is_none()) {
+        if !self.policy.has_instance_streams {
             return;
         }
         let name = &self.containers[index].plan.name;

@@ -1,5 +1,4 @@
-//! The supervisor's part in a Pod: it follows the agent's directives, and records each instance of
-//! each container.
+//! The supervisor follows the agent's directives, and records each instance of each container.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -16,22 +15,19 @@ use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::supervise::log_error;
 use crate::edge::process::{cgroup, interrupted, steps};
 use crate::task::container_spec::{
-    ContainerDirective, ContainerHistory, InstanceExit, InstanceExitCause, ProcessPlan,
-    ProcessRecord,
+    ContainerDirective, ContainerHistory, InstanceExit, InstanceExitCause, PodDirectives,
+    ProcessPlan, ProcessRecord,
 };
 use crate::task::{CgroupLimits, IsolationStep};
-
-/// The exit code of a container that could not be started, as under containerd.
-const START_ERROR_CODE: i32 = 128;
 
 /// Delay before a resize is tried again, for example because too much memory was in use.
 const RESIZE_RETRY_MS: u64 = 1_000;
 
-/// What the supervisor of a Pod knows in addition.
+/// What the agent has directed, and how much of it is applied.
 #[derive(Debug, Default)]
-pub(super) struct SupervisedPod {
+pub(super) struct DirectedRun {
     /// In the order of the run's containers.
-    pub(super) containers: Vec<SupervisedPodContainer>,
+    pub(super) containers: Vec<DirectedContainer>,
     /// The steps that the supervisor has applied to itself, so that all containers inherit them.
     shared_steps: Vec<IsolationStep>,
     /// The new limits of the Pod as a whole, until they are applied.
@@ -42,9 +38,9 @@ pub(super) struct SupervisedPod {
     pub(super) resize_at_ms: Option<u64>,
 }
 
-/// What the supervisor knows in addition about a Pod's container.
+/// What the agent has directed for one container, and the streams that follow from it.
 #[derive(Debug)]
-pub(super) struct SupervisedPodContainer {
+pub(super) struct DirectedContainer {
     directive: ContainerDirective,
     /// The plan for the next start. The running instance keeps the plan from which it started.
     next_plan: Option<ProcessPlan>,
@@ -52,10 +48,6 @@ pub(super) struct SupervisedPodContainer {
 }
 
 impl SupervisedRun<'_> {
-    pub(super) fn is_pod(&self) -> bool {
-        self.spec.pod().is_some()
-    }
-
     /// Whether the Pod's containers were stopped only because the agent or the host shuts down.
     /// The run then gets no exit record, so that the next agent process starts it again.
     pub(in crate::edge::process) fn is_suspended(&self) -> io::Result<bool> {
@@ -65,28 +57,45 @@ impl SupervisedRun<'_> {
         Ok(self.is_shutting_down || self.dir.kill_record()?.is_some())
     }
 
-    /// Reads the agent's directives and plans.
-    pub(super) fn load_directives(&mut self) -> io::Result<()> {
+    /// Reads the agent's directives again, and its plans if those can change.
+    pub(super) fn reload_directives(&mut self) -> io::Result<()> {
         let directives = self.dir.pod_directives()?.unwrap_or_default();
-        let plans = self.dir.plans()?.unwrap_or_default();
+        let plans = if self.policy.plans_together {
+            None
+        } else {
+            self.dir.plans()?
+        };
+        self.apply_directives(directives, plans.unwrap_or_default())
+    }
+
+    /// A container that is missing from `plans` keeps its plan, or waits for its first.
+    pub(super) fn apply_directives(
+        &mut self,
+        directives: PodDirectives,
+        mut plans: Vec<ProcessPlan>,
+    ) -> io::Result<()> {
         for (index, directive) in directives.containers.into_iter().enumerate() {
             if index == self.containers.len() {
                 self.add_container(&directive)?;
             }
-            let plan = plans.iter().find(|plan| plan.name == directive.name);
-            let plan = plan.map(|plan| self.share_steps(plan)).transpose()?;
+            if let Some(at) = plans.iter().position(|plan| plan.name == directive.name) {
+                let plan = self.share_steps(plans.swap_remove(at))?;
+                self.directed.containers[index].next_plan = Some(plan);
+            }
+            let own = &mut self.directed.containers[index];
             self.lifecycle
-                .direct(index, &directive, plan.as_ref(), clock::now_ms());
-            let own = &mut self.pod.containers[index];
-            if self.dir.attach_marker(&directive.name).exists() {
+                .direct(index, &directive, own.next_plan.as_ref(), clock::now_ms());
+            if directive.stdin_once && self.dir.attach_marker(&directive.name).exists() {
                 own.stdio.release_stdin();
             }
             own.directive = directive;
-            own.next_plan = plan;
         }
-        let applied = self.pod.applied_limits;
-        self.pod.pending_limits = Some(directives.limits).filter(|new| Some(*new) != applied);
-        self.resize();
+        if !self.policy.plans_together {
+            let applied = self.directed.applied_limits;
+            self.directed.pending_limits =
+                Some(directives.limits).filter(|new| Some(*new) != applied);
+            self.resize();
+        }
         Ok(())
     }
 
@@ -100,24 +109,24 @@ impl SupervisedRun<'_> {
             is_done &= self.resize_container(index);
         }
         is_done &= self.resize_pod();
-        self.pod.resize_at_ms = (!is_done).then(|| clock::now_ms() + RESIZE_RETRY_MS);
+        self.directed.resize_at_ms = (!is_done).then(|| clock::now_ms() + RESIZE_RETRY_MS);
     }
 
     /// Returns false if the Pod's limits are still pending.
     fn resize_pod(&mut self) -> bool {
-        if let Some(limits) = &self.pod.pending_limits
+        if let Some(limits) = &self.directed.pending_limits
             && cgroup::container::resize(&self.spec.cgroups, limits).is_ok()
         {
-            self.pod.applied_limits = self.pod.pending_limits.take();
+            self.directed.applied_limits = self.directed.pending_limits.take();
         }
-        self.pod.pending_limits.is_none()
+        self.directed.pending_limits.is_none()
     }
 
     /// Returns false if the container's limits are still pending.
     fn resize_container(&mut self, index: usize) -> bool {
         let container = &mut self.containers[index];
         let current = &container.plan.origin;
-        let next = self.pod.containers[index].next_plan.as_ref();
+        let next = self.directed.containers[index].next_plan.as_ref();
         let next = next.filter(|next| next.origin.revision == current.revision);
         let Some(next) = next.filter(|next| next.origin != *current) else {
             return true;
@@ -144,7 +153,11 @@ impl SupervisedRun<'_> {
 
     fn add_container(&mut self, directive: &ContainerDirective) -> io::Result<()> {
         let name = &directive.name;
-        let record = self.dir.process_record(name)?.unwrap_or_default();
+        let record = self
+            .spec
+            .is_resumable()
+            .then(|| self.dir.process_record(name));
+        let record = record.transpose()?.flatten().unwrap_or_default();
         let outputs = LogSegments::for_process(&self.spec.sandbox, self.dir.path(), name);
         self.pump.open(outputs, self.spec.log_rotation)?;
         self.lifecycle.add(directive, &record);
@@ -157,7 +170,7 @@ impl SupervisedRun<'_> {
         container.termination = earlier.map(ContainerTermination::Terminated);
         container.record = record;
         self.containers.push(container);
-        self.pod.containers.push(SupervisedPodContainer {
+        self.directed.containers.push(DirectedContainer {
             directive: directive.clone(),
             next_plan: None,
             stdio: ContainerStdio::Plain,
@@ -166,23 +179,23 @@ impl SupervisedRun<'_> {
     }
 
     /// Returns a plan without the steps that the containers share, after applying those steps to
-    /// this process. Unlike in a Task, this is done even for one container, since more may follow.
-    fn share_steps(&mut self, plan: &ProcessPlan) -> io::Result<ProcessPlan> {
-        let mut plan = plan.clone();
+    /// this process. Plans that were built together have been through `steps::apply_shared` instead.
+    fn share_steps(&mut self, mut plan: ProcessPlan) -> io::Result<ProcessPlan> {
+        if self.policy.plans_together {
+            return Ok(plan);
+        }
         for step in plan.steps.extract_if(.., |step| step.is_per_run()) {
-            if !self.pod.shared_steps.contains(&step) {
+            if !self.directed.shared_steps.contains(&step) {
                 steps::apply(&step, None)?;
-                self.pod.shared_steps.push(step);
+                self.directed.shared_steps.push(step);
             }
         }
         Ok(plan)
     }
 
-    /// Prepares the next instance of a Pod's container.
+    /// Prepares the next instance of a container.
     pub(super) fn begin_instance(&mut self, index: usize) -> io::Result<()> {
-        let Some(own) = self.pod.containers.get_mut(index) else {
-            return Ok(());
-        };
+        let own = &mut self.directed.containers[index];
         let container = &mut self.containers[index];
         if let Some(plan) = &own.next_plan {
             container.plan = plan.clone();
@@ -193,14 +206,18 @@ impl SupervisedRun<'_> {
         container.termination = None;
         container.record = ProcessRecord {
             restarts: container.record.restarts + u32::from(previous.is_some()),
+            is_directed: true,
             history: ContainerHistory {
                 origin: plan.origin.clone(),
-                is_in_post_start: plan.hooks.started.is_some(),
+                is_in_post_start: self.policy.awaits_post_start(plan),
                 previous,
                 ..ContainerHistory::default()
             },
             ..ProcessRecord::default()
         };
+        if !self.policy.has_instance_streams {
+            return Ok(());
+        }
         // The container may run as any user. The run's directory keeps other users out.
         let message_file = File::create(self.dir.termination_message_file(&plan.name))?;
         message_file.set_permissions(Permissions::from_mode(0o666))?;
@@ -214,42 +231,32 @@ impl SupervisedRun<'_> {
     }
 
     /// Adds the exit of an instance to the container's record, and passes it to the state machine.
-    pub(super) fn end_instance(&mut self, index: usize, termination: &ContainerTermination) {
+    pub(super) fn end_instance(&mut self, index: usize) {
         let container = &mut self.containers[index];
         let (name, record) = (&container.plan.name, &mut container.record);
-        let (code, cause, message) = if let Some(error) = termination.start_error() {
-            let message = Some(error.to_owned());
-            (START_ERROR_CODE, InstanceExitCause::StartError, message)
-        } else {
-            let uses_log = self.pod.containers[index].directive.falls_back_to_log;
-            let uses_log = uses_log && !termination.is_success();
-            let message = termination_message::read(self.dir, &self.spec.sandbox, name, uses_log);
-            let cause = if record.out_of_memory {
-                InstanceExitCause::OutOfMemory
-            } else {
-                InstanceExitCause::Exited
-            };
-            (termination.code(), cause, message)
-        };
-        let finished_us = Some(clock::now_us());
-        record.history.exit = Some(InstanceExit {
-            code,
-            cause,
-            message,
-            started_us: record.started_us.or(finished_us),
-            finished_us,
-        });
+        let mut exit = record.last_exit().unwrap_or_default();
+        exit.started_us = record.started_us.or(exit.finished_us);
+        let is_start_error = exit.cause == InstanceExitCause::StartError;
+        if is_start_error && self.policy.reports_as_kubelet {
+            exit.code = InstanceExit::START_ERROR_CODE;
+        }
+        if !is_start_error && self.policy.has_instance_streams {
+            let uses_log =
+                self.directed.containers[index].directive.falls_back_to_log && exit.code != 0;
+            exit.message = termination_message::read(self.dir, &self.spec.sandbox, name, uses_log);
+        }
         record.history.terminal = None;
-        record.history.backoff_ms = self.lifecycle.on_exit_code(index, code, clock::now_ms());
+        record.history.backoff_ms = self.lifecycle.on_exited(index, exit.code, clock::now_ms());
+        record.history.exit = Some(exit);
     }
 
-    /// Changes the history of a Pod's running container. Does nothing for other tasks.
+    /// Changes the history of a running container. A plain command has no record.
     pub(super) fn update_history(
         &mut self,
         index: usize,
         change: impl FnOnce(&mut ContainerHistory),
     ) {
-        if !self.is_pod() {
+        if !self.has_plans {
             return;
         }
         let SupervisedContainer { plan, record, .. } = &mut self.containers[index];

@@ -7,11 +7,6 @@ use crate::edge::kernel::clock;
 use crate::edge::kernel::signals::SupervisorSignal;
 use crate::edge::process::kill;
 use crate::edge::process::supervise::log_error;
-use crate::task::POD_KILL_MARGIN_MS;
-
-/// Delay before the supervisor itself signals the command during a host or service shutdown. In
-/// such a shutdown every process normally gets SIGTERM anyway, including the command.
-const SHUTDOWN_SIGNAL_DELAY_MS: u64 = 1_000;
 
 impl SupervisedRun<'_> {
     /// Handles all pending signals. Returns true if a child has exited.
@@ -21,12 +16,11 @@ impl SupervisedRun<'_> {
             match signal {
                 SupervisorSignal::Child => has_ended = true,
                 SupervisorSignal::Stop => self.on_stop_signal(),
-                SupervisorSignal::Reload if self.is_pod() => {
-                    if let Err(error) = self.load_directives() {
-                        log_error(&format!("cannot apply the Pod's directives: {error}"));
+                SupervisorSignal::Reload => {
+                    if let Err(error) = self.reload_directives() {
+                        log_error(&format!("cannot apply the agent's directives: {error}"));
                     }
                 }
-                SupervisorSignal::Reload => {}
             }
         }
         Ok(has_ended)
@@ -35,20 +29,14 @@ impl SupervisedRun<'_> {
     /// Handles a stop signal. The agent writes a kill record before it sends the signal. A signal
     /// without a kill record therefore means that the host or service is shutting down.
     fn on_stop_signal(&mut self) {
-        // A Pod's containers would restart during the delay.
-        let (margin_ms, delay_ms) = if self.is_pod() {
-            (POD_KILL_MARGIN_MS, 0)
-        } else {
-            (0, SHUTDOWN_SIGNAL_DELAY_MS)
-        };
         if self.has_plans
             && let Ok(Some(kill)) = self.dir.kill_record()
         {
             self.lifecycle
-                .stop(kill.deadline_ms.saturating_sub(margin_ms));
+                .stop(kill.deadline_ms.saturating_sub(self.policy.kill_margin_ms));
         } else if !self.is_shutting_down {
             self.is_shutting_down = true;
-            self.stop_at_ms = Some(clock::now_ms() + delay_ms);
+            self.stop_at_ms = Some(clock::now_ms() + self.policy.shutdown_delay_ms);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The effects that only the runs of Pods have.
+//! The effects that only runs with containers have.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::edge::process::interrupted;
 use crate::task::{DowntimeCause, Event, RunEvent, RunId, RunSpec};
 
 impl EffectRunner {
-    /// Starts a Pod's worker. It is registered on return, so that the next effect finds it.
+    /// Starts a run's worker. It is registered on return, so that the next effect finds it.
     pub(super) fn manage_pod(&self, id: RunId) {
         let (this, worker) = (self.clone(), self.pods.manage(&id));
         tokio::spawn(async move {

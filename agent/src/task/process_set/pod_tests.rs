@@ -1,7 +1,9 @@
 //! Scenarios for the containers of a Pod.
 
 use super::*;
-use crate::task::container_spec::{ExitCodeRule, HookAction, UnhealthyInstance};
+use crate::task::container_spec::{
+    ExitCodeRule, HookAction, ProcessRestartPolicy, UnhealthyInstance,
+};
 
 /// A Pod with a grace period of five seconds.
 struct PodScenario {
@@ -12,7 +14,7 @@ struct PodScenario {
 impl PodScenario {
     /// Takes one container per comma-separated item: its role, its policy, and options.
     fn new(containers: &str) -> Self {
-        let mut set = ProcessSet::for_pod(Some(5_000));
+        let mut set = ProcessSet::new(&LifecyclePolicy::POD, Some(5_000));
         let containers: Vec<_> = containers.split(',').map(parse_container).collect();
         for (index, (directive, plan, has_plan)) in containers.iter().enumerate() {
             set.add(directive, &ProcessRecord::default());
@@ -54,7 +56,7 @@ impl PodScenario {
             "runs" => self.set.on_running(index),
             "signaled" => self.set.on_signaled(index, now_ms),
             "hook-fails" => self.set.on_post_start_failed(index, now_ms),
-            "exits" => _ = self.set.on_exit_code(index, second.cast_signed(), now_ms),
+            "exits" => _ = self.set.on_exited(index, second.cast_signed(), now_ms),
             directive => self.direct(directive, index, second, now_ms),
         }
     }

@@ -1,0 +1,131 @@
+//! Tests of a worker whose supervisor's records the test writes.
+
+use std::time::Duration;
+
+use rustix::process::getpid;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+use super::*;
+use crate::edge::files::run::RunClaim;
+use crate::edge::kernel::{clock, procs};
+use crate::edge::prepare::PreparerConfig;
+use crate::task::container_spec::{ProcessRecord, RunContainers};
+use crate::task::{Started, StopReason};
+
+/// A timeout that even a slow host does not reach.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+struct ProbeFixture {
+    data_dir: Arc<AgentDataDir>,
+    id: RunId,
+    inbox: mpsc::Receiver<Event>,
+    _root: tempfile::TempDir,
+}
+
+impl ProbeFixture {
+    /// Creates a run whose processes have not started yet.
+    fn new(members: &serde_json::Value) -> (Self, PodWorkers) {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
+        let id = RunId::new("u", 0).unwrap();
+        let pod: RunContainers = serde_json::from_value(json!({"members": members})).unwrap();
+        let spec = RunSpec {
+            container_spec: Some(pod),
+            ..RunSpec::default()
+        };
+        data_dir.run(&id).create(&spec).unwrap();
+        data_dir.run(&id).write_plans(&[]).unwrap();
+        data_dir.run(&id).ensure_process_dir().unwrap();
+        let (events, inbox) = mpsc::channel(64);
+        let claim = RunClaim::for_current_process(false).unwrap();
+        data_dir.run(&id).claim(&claim).unwrap();
+        let prober = Arc::new(Prober::new(data_dir.clone(), &[], events.clone()));
+        let preparer =
+            RunPreparer::open(data_dir.clone(), events.clone(), PreparerConfig::default());
+        let (preparer, client) = (Arc::new(preparer.unwrap()), LazyClient::default());
+        let workers = PodWorkers::new(data_dir.clone(), preparer, prober, events, client);
+        let stage = Self {
+            data_dir,
+            id,
+            inbox,
+            _root: root,
+        };
+        (stage, workers)
+    }
+
+    fn started(&self, name: &str, pid: i32) {
+        let progress = ProcessRecord {
+            running: Some((pid, procs::stat(pid).unwrap().start_ticks)),
+            started_us: Some(clock::now_us()),
+            ..ProcessRecord::default()
+        };
+        self.data_dir
+            .run(&self.id)
+            .write_process_record(name, &progress)
+            .unwrap();
+        let (ticks, at_us) = (0, clock::now_us());
+        self.data_dir
+            .run(&self.id)
+            .write_pid(&Started { pid, ticks, at_us })
+            .unwrap();
+    }
+
+    /// Returns the first event that matches `is_it`.
+    async fn wait_for(&mut self, is_it: impl Fn(&Event) -> bool) -> Event {
+        let found = timeout(TEST_TIMEOUT, async {
+            loop {
+                let event = self.inbox.recv().await.unwrap();
+                if is_it(&event) {
+                    return event;
+                }
+            }
+        });
+        found.await.unwrap()
+    }
+}
+
+fn is_ready(event: &Event, wanted: bool) -> bool {
+    let Event::Note(_, RunNote::Containers(status)) = event else {
+        return false;
+    };
+    status
+        .ready
+        .as_ref()
+        .is_some_and(|ready| ready.is_ready == wanted)
+}
+
+#[tokio::test]
+async fn server_is_ready_while_it_responds_and_its_run_fails_when_it_stops() {
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = server.local_addr().unwrap().port();
+    let check = json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": 1});
+    let container = json!({"name": "main", "readinessProbe": check, "livenessProbe": check});
+    let (mut stage, workers) =
+        ProbeFixture::new(&json!([{"role": "main", "container": container}]));
+    let watch = tokio::spawn(workers.manage(&stage.id));
+    stage.started("main", getpid().as_raw_nonzero().get());
+    stage.wait_for(|event| is_ready(event, true)).await;
+    drop(server);
+    let failure = stage
+        .wait_for(|event| matches!(event, Event::Failing(..)))
+        .await;
+    let Event::Failing(_, failure) = failure else {
+        unreachable!()
+    };
+    assert_eq!(failure.stop, StopReason::Unhealthy);
+    assert!(
+        failure.message.contains("cannot connect to 127.0.0.1"),
+        "{failure:?}"
+    );
+    let dir = stage.data_dir.run(&stage.id);
+    let notes = status_notes(&dir).unwrap();
+    assert_eq!(
+        notes[0],
+        RunNote::Failure(failure.message),
+        "the next agent knows, too"
+    );
+    workers.stop(&stage.id).await;
+    timeout(TEST_TIMEOUT, watch).await.unwrap().unwrap();
+}

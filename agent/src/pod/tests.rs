@@ -1,0 +1,124 @@
+//! Tests of a Task's deadline, and of its status from the records of a supervisor of Stoa 0.1.
+
+use k8s_openapi::api::core::v1::ContainerState;
+
+use super::state::{PodRecords, PodState};
+use crate::probe::run_prober::ProbeTime;
+use crate::task::container_spec::{ContainerRole, ProcessRecord, RunContainer, RunContainers};
+
+fn at(second: u32) -> ProbeTime {
+    ProbeTime {
+        ms: u64::from(second) * 1_000,
+        us: i64::from(second) * 1_000_000,
+    }
+}
+
+fn state_of(container: &RunContainer, run_max_ms: Option<u64>) -> PodState {
+    let mut records = PodRecords::default();
+    records.spec.container_spec = Some(RunContainers {
+        containers: vec![container.clone()],
+        run_max_ms,
+        ..RunContainers::default()
+    });
+    PodState::new(records, 0, at(1))
+}
+
+fn container(role: ContainerRole, policy: Option<&str>) -> RunContainer {
+    let mut container = RunContainer {
+        role,
+        ..RunContainer::default()
+    };
+    container.spec.name = "web".to_owned();
+    container.spec.restart_policy = policy.map(str::to_owned);
+    container
+}
+
+/// Summarises a status.
+fn summarize(container: &RunContainer, record: ProcessRecord, is_over: bool) -> String {
+    let mut run = state_of(container, None);
+    run.observe("web", record, at(10));
+    let all = run.status(is_over, at(10)).containers;
+    let state = |state: Option<ContainerState>| {
+        let state = state.unwrap_or_default();
+        let waiting = state.waiting.and_then(|waiting| waiting.reason);
+        let end = state.terminated.map(|end| {
+            let reason = end.reason.unwrap_or_default();
+            format!("{reason} {}", end.exit_code)
+        });
+        let running = state.running.map(|_| "running".to_owned());
+        waiting
+            .or(end)
+            .or(running)
+            .unwrap_or_else(|| "-".to_owned())
+    };
+    let status = all[0].clone();
+    let ready = if status.ready { ", ready" } else { "" };
+    format!(
+        "{}, {}{ready}",
+        state(status.state),
+        state(status.last_state)
+    )
+}
+
+#[test]
+fn container_statuses_follow_the_process_record() {
+    let fresh = ProcessRecord::default();
+    let running = ProcessRecord {
+        running: Some((7, 70)),
+        started_us: Some(9_000_000),
+        ..ProcessRecord::default()
+    };
+    let ended = |code| ProcessRecord {
+        ended: Some((code, 5_000_000)),
+        started_us: Some(1_000_000),
+        ..ProcessRecord::default()
+    };
+    let again = ProcessRecord {
+        ended: Some((1, 5_000_000)),
+        restarts: 1,
+        ..running.clone()
+    };
+    let hungry = ProcessRecord {
+        out_of_memory: true,
+        ..ended(137)
+    };
+    let refused = ProcessRecord {
+        refused: Some("no such program".to_owned()),
+        ..ProcessRecord::default()
+    };
+    let main = container(ContainerRole::Main, None);
+    let init = container(ContainerRole::Init, None);
+    let sidecar = container(ContainerRole::Sidecar, Some("Always"));
+    let stubborn = container(ContainerRole::Main, Some("OnFailure"));
+    for (container, record, is_over, expected) in [
+        (&main, fresh, false, "ContainerCreating, -"),
+        (&main, running.clone(), false, "running, -, ready"),
+        (&main, again, false, "running, Error 1, ready"),
+        (&main, running, true, "ContainerStatusUnknown 137, -"),
+        (&main, ended(0), false, "Completed 0, -"),
+        (&main, ended(143), true, "Error 143, -"),
+        (&main, hungry, true, "OOMKilled 137, -"),
+        (&main, refused, false, "StartError 128, -"),
+        (&init, ended(0), false, "Completed 0, -, ready"),
+        (&sidecar, ended(0), false, "CrashLoopBackOff, Completed 0"),
+        (&sidecar, ended(0), true, "Completed 0, -"),
+        (&stubborn, ended(1), false, "CrashLoopBackOff, Error 1"),
+        (&stubborn, ended(0), false, "Completed 0, -"),
+    ] {
+        let found = summarize(container, record.clone(), is_over);
+        assert_eq!(found, expected, "{record:?}");
+    }
+}
+
+#[test]
+fn an_exceeded_deadline_is_reported_once() {
+    let mut state = state_of(&container(ContainerRole::Main, None), Some(60_000));
+    assert_eq!(state.check_deadline(at(100)), None, "it has not started");
+    // The run started 30 seconds before this agent process.
+    state.on_started(at(70).us, at(100));
+    assert_eq!(state.wake_ms(at(100)), Some(130_000));
+    assert_eq!(state.check_deadline(at(129)), None);
+    let fault = state.check_deadline(at(130)).unwrap();
+    assert_eq!(fault.message, "ran longer than its maxRunTime of 1m");
+    assert_eq!(state.check_deadline(at(131)), None);
+}

@@ -1,0 +1,91 @@
+//! Hooks, probes and restarts of the containers of a Task. It is named `p`, for `pod_host.rs`.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::image_host::extended;
+use super::pod_host::{exec, logged, process, waiting};
+use super::test_host::TestHost;
+use super::wait;
+
+fn start_task(spec: Value) -> TestHost {
+    let host = TestHost::started();
+    host.change_pod(&extended(
+        json!({"killPolicy": {"gracePeriod": "20s"}}),
+        spec,
+    ));
+    host
+}
+
+fn probe(script: &str, failures: u32) -> Value {
+    let timing = json!({"periodSeconds": 1, "timeoutSeconds": 20, "failureThreshold": failures});
+    extended(exec(script), timing)
+}
+
+/// Starts a Task whose sidecar passes its startup probe once the file `up` exists, and waits until
+/// the probe has failed twice.
+fn start_with_slow_sidecar() -> TestHost {
+    let startup = probe("echo x >> probes; test -e up", 1_000);
+    let fields = json!({"restartPolicy": "Always", "startupProbe": startup});
+    let host = start_task(json!({
+        "initContainers": [process("init", "true", json!({})), process("side", &logged("side"), fields)],
+        "containers": [process("main", &logged("main"), json!({}))],
+    }));
+    wait::until_true("two probes", || host.file("probes").starts_with("x x"));
+    host.until_container("main", &waiting("PodInitializing"));
+    host.until_file("log", "+side");
+    host
+}
+
+pub(crate) fn the_startup_probe_of_a_sidecar_delays_later_containers() {
+    let mut host = start_with_slow_sidecar();
+    host.kill();
+    host.touch("up");
+    host.start();
+    host.until_file("log", "+side +main");
+    host.until_container("side", &json!({"started": true, "restartCount": 0}));
+    assert_eq!(host.cluster.event_reasons("side"), [""; 0]);
+}
+
+pub(crate) fn a_task_that_waits_for_its_sidecar_can_be_killed() {
+    let host = start_with_slow_sidecar();
+    host.delete_pod("20s");
+    assert_eq!(host.until_state("p", "Killed")["reason"], "KillRequested");
+    assert_eq!(host.file("log"), "+side -side");
+}
+
+pub(crate) fn sleep_hooks_delay_the_next_container_and_the_stop_signal() {
+    let (sleep, length) = (json!({"sleep": {"seconds": 2}}), Duration::from_secs(2));
+    let hooks = json!({"lifecycle": {"postStart": sleep, "preStop": sleep}});
+    let began = Instant::now();
+    let host = start_task(json!({
+        "containers": [process("a", &logged("a"), hooks), process("b", &logged("b"), json!({}))],
+    }));
+    host.until_file("log", "+a +b");
+    assert!(began.elapsed() >= length);
+    let began = Instant::now();
+    host.delete_pod("20s");
+    host.until_file("log", "+a +b -b -a");
+    assert!(began.elapsed() >= length);
+}
+
+pub(crate) fn an_unhealthy_sidecar_restarts_and_an_unhealthy_main_container_fails_the_task() {
+    let side = json!({
+        "restartPolicy": "Always", "livenessProbe": probe("! rm side.sick", 1),
+        "lifecycle": {"preStop": exec("echo hook >> log")},
+    });
+    let main = json!({"livenessProbe": probe("! rm main.sick", 1)});
+    let host = start_task(json!({
+        "initContainers": [process("side", &logged("side"), side)],
+        "containers": [process("main", "exec sleep 1000", main)],
+    }));
+    host.until_file("log", "+side");
+    host.touch("side.sick");
+    host.until_file("log", "+side hook -side +side");
+    let status = host.until_instance("side", 1);
+    assert_eq!(status["lastState"]["terminated"]["signal"], 15, "{status}");
+    host.touch("main.sick");
+    let status = host.until_state("p", "Failed");
+    assert_eq!(status["reason"], "Unhealthy", "{status}");
+}
