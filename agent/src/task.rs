@@ -5,6 +5,7 @@
 mod confine;
 pub mod container_spec;
 mod containers_report;
+mod disk_state;
 mod exit;
 mod id;
 pub mod isolate;
@@ -31,6 +32,8 @@ pub(crate) use confine::{
     ProcessIdentity, RlimitResource, UnsharedNamespace, capability, rootfs, seccomp,
 };
 pub use containers_report::{ContainersReport, Readiness};
+pub(crate) use disk_state::{DowntimeCause, RunDiskState, reinterpret_exit};
+pub use disk_state::{Started, lost_exit};
 pub use exit::{ExitCause, RunExit};
 pub use id::RunId;
 pub use limits::settings;
@@ -41,16 +44,15 @@ pub(crate) use limits::{
 pub use mesos::MesosEnvironment;
 pub use observed::ObservedTask;
 pub(crate) use process_set::{ProcessAction, ProcessSet};
-pub(crate) use recover::{DowntimeCause, RunDiskState, reinterpret_exit};
-pub use recover::{lost_exit, recover};
+pub use recover::recover;
 pub(crate) use requests::RunRequests;
-pub use run::Started;
 pub use run::{RunEvent, RunState};
 pub use run_entry::{ReportResponse, StatusReport};
 pub(crate) use spec::{FetchSpec, HostAccount, NamespaceUser, parent_volumes};
 pub use spec::{LogRotation, RunSpec};
 pub(crate) use start_blocker::StartBlocker;
 pub use status::RunNote;
+pub(crate) use stop::DEFAULT_GRACE_MS;
 pub use stop::{Kill, StopReason};
 pub use task_manager::{Effect, Event, TaskManager, TaskManagerSettings};
 pub(crate) use task_manager::{LAUNCHES_MAX, RunFailure};

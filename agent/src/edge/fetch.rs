@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -35,7 +35,7 @@ use crate::disk_space::DiskThreshold;
 use crate::fetch::error::FetchError;
 use crate::fetch::item::{FetchItem, items};
 use crate::fetch::progress::FetchProgress;
-use crate::task::{Event, FetchSpec, RunId, RunNote};
+use crate::task::{FetchSpec, RunId};
 use cache::{CACHE_BYTES_MAX, FetchCache};
 use disk_budget::DiskBudget;
 use download::{DownloadTimeouts, Downloader};
@@ -117,17 +117,17 @@ impl Fetcher {
         all.into_values().for_each(|stop| stop.cancel());
     }
 
-    /// Fetches all files of a run and reports progress on `events`.
+    /// Fetches all files of a run and reports progress to `report`.
     pub(crate) async fn fetch(
         &self,
         id: &RunId,
         stop: CancellationToken,
-        events: &mpsc::Sender<Event>,
+        report: &(dyn Fn(String) + Send + Sync),
     ) -> FetchOutcome {
         let outcome = tokio::select! {
             biased;
             () = stop.cancelled() => FetchOutcome::Stopped,
-            outcome = self.run(id, stop.clone(), events) => outcome,
+            outcome = self.run(id, stop.clone(), report) => outcome,
         };
         let staging_dir = self.staging_dir(id);
         let removed = spawn_blocking(move || remove_tree(&staging_dir)).await;
@@ -141,7 +141,7 @@ impl Fetcher {
         &self,
         id: &RunId,
         stop: CancellationToken,
-        events: &mpsc::Sender<Event>,
+        report: &(dyn Fn(String) + Send + Sync),
     ) -> FetchOutcome {
         let (staging_dir, sandbox) = (self.staging_dir(id), self.data_dir.sandbox(id));
         let (data_dir, run) = (Arc::clone(&self.data_dir), id.clone());
@@ -176,7 +176,7 @@ impl Fetcher {
         });
         let fetched = tokio::select! {
             fetched = job.run(items) => fetched,
-            () = report_progress(&job, id, events) => return FetchOutcome::Stopped,
+            () = report_progress(&job, report) => return FetchOutcome::Stopped,
         };
         match fetched {
             Ok(()) => FetchOutcome::Fetched,
@@ -217,17 +217,14 @@ fn prepare(
     Ok(run.spec()?.unwrap_or_default().files)
 }
 
-/// Reports fetch progress until the receiver is dropped.
-async fn report_progress(job: &FetchJob, id: &RunId, events: &mpsc::Sender<Event>) {
+/// Reports fetch progress until the future is dropped.
+async fn report_progress(job: &FetchJob, report: &(dyn Fn(String) + Send + Sync)) {
     let (mut reported, mut interval) = (String::new(), REPORT_INTERVAL);
     loop {
         let text = job.progress_message();
         if text != reported {
             reported.clone_from(&text);
-            let note = Event::Note(id.clone(), RunNote::Message(Some(text)));
-            if events.send(note).await.is_err() {
-                return;
-            }
+            report(text);
         }
         tokio::time::sleep(interval).await;
         interval = (interval * 2).min(REPORT_INTERVAL_MAX);

@@ -22,8 +22,8 @@ use super::kernel::readonly_exe::ReadOnlyExe;
 use super::process::kill;
 use crate::probe::run_prober::{DueProbe, ProbeTime};
 use crate::probe::spec::{ProbeAction, ProbeKind, ProbeSpec};
-use crate::task::Event;
 use crate::task::container_spec::{HookAction, LifecyclePolicy, RunNetwork};
+use crate::task::{DEFAULT_GRACE_MS, Event};
 use handler::{ProbeEndpoint, ProbeTarget};
 
 /// Maximum concurrent exec probes. Each spawns a process.
@@ -36,9 +36,6 @@ const NETWORK_PROBES_MAX: usize = 256;
 /// long uses few resources. Without this limit, a few hanging tasks with long timeouts would block
 /// all other probes.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(2);
-
-/// Default grace period between the stop signal and SIGKILL, as in Mesos.
-const DEFAULT_GRACE_MS: u64 = 3_000;
 
 /// Minimum time between the stop signal and SIGKILL, however long the preStop hook took. Same as
 /// the kubelet.

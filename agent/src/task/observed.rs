@@ -4,7 +4,7 @@ use manifests::kinds::Task;
 use manifests::lifecycle::{TaskState, is_outdated};
 
 use super::id::RunId;
-use super::stop::StopReason;
+use super::stop::{DEFAULT_GRACE_MS, StopReason};
 
 /// One version of a task, from the watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,9 +27,6 @@ pub struct ObservedTask {
     /// The task itself.
     pub task: Box<Task>,
 }
-
-/// The default grace period, as in Mesos.
-pub(super) const DEFAULT_GRACE_MS: u64 = 3_000;
 
 /// The default grace period of a Mesos executor, which must stop its tasks first.
 const EXECUTOR_GRACE_MS: u64 = 5_000;

@@ -12,7 +12,7 @@ use self::slot::{ProcessSlot, SlotState};
 use super::container_spec::{
     ContainerDirective, ContainerRole, LifecyclePolicy, ProcessPlan, ProcessRecord, RestartScope,
 };
-use super::observed::DEFAULT_GRACE_MS;
+use super::stop::DEFAULT_GRACE_MS;
 
 /// Minimum time between the stop signal and SIGKILL, however long the preStop hook took.
 const GRACE_AFTER_SIGNAL_MS: u64 = 2_000;

@@ -4,25 +4,12 @@ mod enter;
 mod interrupted;
 mod reported;
 
-use serde::{Deserialize, Serialize};
-
+use super::disk_state::Started;
 use super::exit::{ExitCause, RunExit};
 use super::stop::{Kill, KillStage, StopReason};
 use enter::{abort, fetch, force_kill, launch, terminate};
 
 pub(super) use enter::LAUNCH_TIMEOUT_MS;
-
-/// A started command: the content of a run's `pid` file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Started {
-    /// The command's PID, which is also its session and process group ID.
-    pub pid: i32,
-    /// The process's start time in clock ticks since boot, to detect PID reuse.
-    pub ticks: u64,
-    /// When the command started, in Unix microseconds.
-    pub at_us: i64,
-}
 
 /// The state of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]

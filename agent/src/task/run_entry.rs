@@ -5,11 +5,11 @@ use manifests::lifecycle::TaskState;
 use serde_json::Value;
 
 use super::id::RunId;
-use super::observed::{self, ObservedTask};
+use super::observed::ObservedTask;
 use super::run::RunState;
 use super::spec::RunSpec;
 use super::status::{ObservedStatus, RunNotes, StoredTaskState};
-use super::stop::StopReason;
+use super::stop::{DEFAULT_GRACE_MS, StopReason};
 
 /// A status patch for the servers.
 #[derive(Clone, Debug, PartialEq)]
@@ -138,7 +138,7 @@ impl RunEntry {
             is_abandoned: false,
             gc_at_ms: None,
             keep_until_ms: 0,
-            grace_ms: observed::DEFAULT_GRACE_MS,
+            grace_ms: DEFAULT_GRACE_MS,
             is_dirty: false,
             is_foreign: false,
             stored: None,

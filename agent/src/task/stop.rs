@@ -3,6 +3,9 @@
 use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, KILL_REQUESTED, SPEC_CHANGED};
 use serde::{Deserialize, Serialize};
 
+/// The default grace period, as in Mesos.
+pub(crate) const DEFAULT_GRACE_MS: u64 = 3_000;
+
 /// Why a run is stopped. If several reasons apply, the earliest variant is reported. A user's
 /// request comes first because it is final, while the other reasons allow the task to run again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

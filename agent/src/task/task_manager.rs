@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::path::PathBuf;
 
+use super::disk_state::RunDiskState;
 use super::exit::ExitCause;
 use super::id::RunId;
 use super::mesos::MesosEnvironment;
 use super::observed::ObservedTask;
-use super::recover::{RunDiskState, recover};
+use super::recover::recover;
 use super::run::{RunAction, RunEvent, RunState};
 use super::run_entry::{ReportResponse, RunEntry, StatusReport};
 use super::spec::RunSpec;

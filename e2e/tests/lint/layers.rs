@@ -148,7 +148,7 @@ const TABLES: &[LayerTable] = &[
                 "requests",
             ],
             &["exit", "mesos", "container_spec", "containers_report"],
-            &["run", "observed", "spec"],
+            &["disk_state", "run", "observed", "spec"],
             &["process_set", "isolate", "status", "recover"],
             &["run_entry"],
             &["task_manager"],

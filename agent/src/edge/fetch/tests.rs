@@ -104,8 +104,7 @@ impl FetchFixture {
         let id = self.run(uid, uris);
         let stop = CancellationToken::new();
         self.fetcher.register(&id, &stop);
-        let (events, _inbox) = mpsc::channel(64);
-        self.fetcher.fetch(&id, stop, &events).await
+        self.fetcher.fetch(&id, stop, &|_| {}).await
     }
 
     fn read(&self, uid: &str, path: &str) -> String {
@@ -289,14 +288,14 @@ async fn stalled_download_times_out_or_is_cancelled() {
     let id = fixture.run("v", &uris);
     let stop = CancellationToken::new();
     fixture.fetcher.register(&id, &stop);
-    let (events, mut inbox) = mpsc::channel(64);
+    let (messages, mut inbox) = tokio::sync::mpsc::channel(64);
+    let report = |text| messages.try_send(text).unwrap();
     let stopping = async {
         let first = inbox.recv().await.unwrap();
-        let text = RunNote::Message(Some("fetching a".to_owned()));
-        assert_eq!(first, Event::Note(id.clone(), text));
+        assert_eq!(first, "fetching a");
         fixture.fetcher.stop(&id);
     };
-    let (outcome, ()) = tokio::join!(fixture.fetcher.fetch(&id, stop, &events), stopping);
+    let (outcome, ()) = tokio::join!(fixture.fetcher.fetch(&id, stop, &report), stopping);
     assert_eq!(outcome, FetchOutcome::Stopped);
     assert!(started.elapsed() < LONG_TIMEOUT && !fixture.fetcher.staging_dir(&id).exists());
 }
@@ -388,9 +387,8 @@ async fn restarted_agent_fetches_again_unless_the_command_has_started() {
         for name in ["stdout", "half"] {
             fs::write(sandbox.join(name), "old").unwrap();
         }
-        let (events, _inbox) = mpsc::channel(64);
         let stop = CancellationToken::new();
-        let outcome = fixture.fetcher.fetch(&id, stop, &events).await;
+        let outcome = fixture.fetcher.fetch(&id, stop, &|_| {}).await;
         assert_eq!(outcome, FetchOutcome::Fetched, "{uid}");
         let is_there = |name: &str| sandbox.join(name).exists();
         let found = (is_there("stdout"), is_there("half"), is_there("local"));

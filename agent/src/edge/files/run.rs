@@ -32,7 +32,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{preallocate, sync_dir, write_atomic, write_private};
 use crate::edge::kernel::{clock, procs};
-use crate::probe::run_prober::SavedProbeState;
 use crate::task::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::task::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
 
@@ -287,11 +286,11 @@ impl RunDir {
     }
 
     /// Reads the probe results of the run's processes.
-    pub(crate) fn probe_state(&self) -> io::Result<Option<SavedProbeState>> {
+    pub(crate) fn probe_state<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
         self.read("health.json")
     }
 
-    pub(crate) fn write_probe_state(&self, health: &SavedProbeState) -> io::Result<()> {
+    pub(crate) fn write_probe_state(&self, health: &impl Serialize) -> io::Result<()> {
         self.write_record("health.json", health)
     }
 

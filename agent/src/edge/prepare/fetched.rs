@@ -14,7 +14,7 @@ use super::{PrepareOutcome, RunPreparer};
 use crate::edge::fetch::FetchOutcome;
 use crate::edge::fetch::sandbox::Sandbox;
 use crate::fetch::item::{FetchSource, items};
-use crate::task::{ExitCause, HostAccount, RunId, RunSpec};
+use crate::task::{Event, ExitCause, HostAccount, RunId, RunNote, RunSpec};
 
 impl RunPreparer {
     pub(super) async fn fetch_files(
@@ -30,7 +30,13 @@ impl RunPreparer {
             let message = error.to_string();
             return PrepareOutcome::Failed(ExitCause::NotFetched { message });
         }
-        let cause = match self.fetcher.fetch(id, stop.clone(), &self.events).await {
+        let report = |text| {
+            // The next message supersedes one that does not fit in the channel.
+            let _busy = self
+                .events
+                .try_send(Event::Note(id.clone(), RunNote::Message(Some(text))));
+        };
+        let cause = match self.fetcher.fetch(id, stop.clone(), &report).await {
             FetchOutcome::Fetched => match self.chown_fetched(id, spec).await {
                 Ok(()) => return PrepareOutcome::Ready,
                 Err(e) => ExitCause::NotPrepared {
