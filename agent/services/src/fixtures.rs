@@ -95,7 +95,7 @@ pub(crate) fn table(
     slices: impl IntoIterator<Item = EndpointSlice>,
 ) -> RoutingTable {
     let mut table = RoutingTable::new(NODE);
-    list(services).for_each(|update| drop(table.apply_service(update)));
-    list(slices).for_each(|update| drop(table.apply_slice(update)));
+    list(services).for_each(|update| drop(table.apply_service(&update)));
+    list(slices).for_each(|update| drop(table.apply_slice(&update)));
     table
 }

@@ -16,8 +16,6 @@ mod route;
 
 mod record;
 
-mod watched;
-
 mod table;
 
 mod balancer;

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use client::ListWatchUpdate;
+use client::reflector::{Reflector, WatchedChange, WatchedKey};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::{Deserialize, Serialize};
@@ -14,15 +15,14 @@ use crate::record::{ServicePortSpec, ServiceRecord, ServiceTarget, SliceRecord};
 use crate::route::{
     EndpointHost, EndpointProximity, RouteEndpoint, ServiceId, ServicePortId, ServicePortRoute,
 };
-use crate::watched::{WatchedChange, WatchedKey, WatchedSet};
 
 /// The Services of the cluster, as one node sees them.
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
     node: String,
     zone: Option<String>,
-    services: WatchedSet<ServiceRecord>,
-    slices: WatchedSet<SliceRecord>,
+    services: Reflector<Arc<ServiceRecord>>,
+    slices: Reflector<Arc<SliceRecord>>,
     /// The names of each Service's slices. They may arrive before the Service.
     slice_names: BTreeMap<ServiceId, BTreeSet<String>>,
     joined: BTreeMap<ServiceId, JoinedService>,
@@ -58,8 +58,11 @@ impl RoutingTable {
     }
 
     /// Applies an update and returns the ports whose routes have changed.
-    pub(crate) fn apply_service(&mut self, update: ListWatchUpdate<Service>) -> Vec<ServicePortId> {
-        let convert = |service: &Service| Some(ServiceRecord::new(service));
+    pub(crate) fn apply_service(
+        &mut self,
+        update: &ListWatchUpdate<Service>,
+    ) -> Vec<ServicePortId> {
+        let convert = |service: &Service| Some(Arc::new(ServiceRecord::new(service)));
         let changes = self.services.apply(update, convert);
         self.on_services(changes)
     }
@@ -67,9 +70,9 @@ impl RoutingTable {
     /// Applies an update and returns the ports whose routes have changed.
     pub(crate) fn apply_slice(
         &mut self,
-        update: ListWatchUpdate<EndpointSlice>,
+        update: &ListWatchUpdate<EndpointSlice>,
     ) -> Vec<ServicePortId> {
-        let convert = |slice: &EndpointSlice| Some(SliceRecord::new(slice));
+        let convert = |slice: &EndpointSlice| Some(Arc::new(SliceRecord::new(slice)));
         let changes = self.slices.apply(update, convert);
         self.on_slices(changes)
     }
@@ -86,8 +89,8 @@ impl RoutingTable {
 
     pub(crate) fn snapshot(&self) -> RoutingSnapshot {
         RoutingSnapshot {
-            services: self.services.records.clone().into_iter().collect(),
-            slices: self.slices.records.clone().into_iter().collect(),
+            services: self.services.records().clone().into_iter().collect(),
+            slices: self.slices.records().clone().into_iter().collect(),
         }
     }
 
@@ -107,7 +110,7 @@ impl RoutingTable {
 
     /// Returns true once both first lists are complete.
     pub(crate) const fn is_synced(&self) -> bool {
-        self.services.revision.is_some() && self.slices.revision.is_some()
+        self.services.is_synced() && self.slices.is_synced()
     }
 
     /// Returns true if the table is complete, though perhaps as of the agent's last run.
@@ -117,7 +120,7 @@ impl RoutingTable {
 
     /// The resourceVersion of the newest list or change of EndpointSlices.
     pub(crate) fn revision(&self) -> u64 {
-        self.slices.revision.unwrap_or_default()
+        self.slices.revision()
     }
 
     pub(crate) fn service(&self, id: &ServiceId) -> Option<&JoinedService> {
@@ -158,13 +161,16 @@ impl RoutingTable {
             .filter_map(|(_, id)| self.joined.get_key_value(id))
     }
 
-    fn on_services(&mut self, changes: Vec<WatchedChange<ServiceRecord>>) -> Vec<ServicePortId> {
+    fn on_services(
+        &mut self,
+        changes: Vec<WatchedChange<Arc<ServiceRecord>>>,
+    ) -> Vec<ServicePortId> {
         let id = |((namespace, name), _)| ServiceId { namespace, name };
         let ids = changes.into_iter().map(id);
         ids.flat_map(|id| self.rejoin(&id)).collect()
     }
 
-    fn on_slices(&mut self, changes: Vec<WatchedChange<SliceRecord>>) -> Vec<ServicePortId> {
+    fn on_slices(&mut self, changes: Vec<WatchedChange<Arc<SliceRecord>>>) -> Vec<ServicePortId> {
         let mut touched = BTreeSet::new();
         for (key, before) in changes {
             if let Some(before) = before {
@@ -176,7 +182,7 @@ impl RoutingTable {
                 }
                 touched.insert(id);
             }
-            if let Some(slice) = self.slices.records.get(&key) {
+            if let Some(slice) = self.slices.records().get(&key) {
                 let id = ServiceId::new(&key.0, &slice.service);
                 let names = self.slice_names.entry(id.clone()).or_default();
                 names.insert(key.1);
@@ -214,14 +220,14 @@ impl RoutingTable {
 
     fn join(&self, id: &ServiceId) -> Option<JoinedService> {
         let key = |name: &String| (id.namespace.clone(), name.clone());
-        let record = self.services.records.get(&key(&id.name))?;
+        let record = self.services.records().get(&key(&id.name))?;
         let has_endpoints = match record.target {
             ServiceTarget::ClusterIp(_) | ServiceTarget::Headless => true,
             ServiceTarget::ExternalName(_) | ServiceTarget::Unallocated => false,
         };
         let names = self.slice_names.get(id).filter(|_| has_endpoints);
         let slices: Vec<&SliceRecord> = (names.into_iter().flatten())
-            .filter_map(|name| self.slices.records.get(&key(name)).map(Arc::as_ref))
+            .filter_map(|name| self.slices.records().get(&key(name)).map(Arc::as_ref))
             .collect();
         let route = |port: &ServicePortSpec| ServicePortRoute {
             id: ServicePortId {

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::MetadataSource;
+use client::ObjectWatcher;
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::core::GroupVersionKind;
 use kube::discovery::{Discovery, Scope, verbs};
-use kube::{Client, Error};
+use kube::{Client, Error, Resource};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -95,14 +95,15 @@ async fn watch_type(
     changed: Arc<Notify>,
 ) {
     let defines = resource_type.kind == "CustomResourceDefinition";
-    let feed = MetadataSource(Api::all_with(client, &api_resource(&resource_type)));
+    let path = DynamicObject::url_path(&api_resource(&resource_type), None);
+    let feed = ObjectWatcher::metadata(&client, path, watch::BACKOFF);
     let wrap = |seen| {
         if defines {
             changed.notify_one();
         }
         Event::Metadata(Arc::clone(&resource_type), seen)
     };
-    watch::watch_kind_batched(feed, wrap, inbox, BATCH_DELAY).await;
+    watch::watch_kind(feed, wrap, inbox, BATCH_DELAY).await;
 }
 
 /// Returns every resource type that supports list, watch and delete, sorted.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::ObjectSource;
-use kube::{Api, Client};
+use client::ObjectWatcher;
+use kube::Client;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -319,10 +319,14 @@ struct WatchSpawner<'a> {
 
 impl KindVisitor for WatchSpawner<'_> {
     fn follow<T: Cacheable>(&mut self, wrap: fn(ListWatchEvent<T::Kind>) -> WatchedEvent) {
-        let objects = ObjectSource::<T::Kind>::all(Api::all(self.client.clone()));
+        let objects = ObjectWatcher::all(self.client, watch::BACKOFF);
         let wrap = move |seen| Event::Watched(wrap(seen));
-        self.tasks
-            .spawn(watch::watch_kind(objects, wrap, self.inbox.clone()));
+        self.tasks.spawn(watch::watch_kind(
+            objects,
+            wrap,
+            self.inbox.clone(),
+            Duration::ZERO,
+        ));
     }
 }
 

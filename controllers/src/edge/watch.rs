@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use client::edge::list_watch::ListWatchSource;
-use client::{Backoff, ListWatchUpdate, ListWatcher};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher};
+use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::{unconstrained, yield_now};
 
@@ -11,7 +11,7 @@ use crate::event::Event;
 use crate::object_cache::ListWatchEvent;
 
 /// Retry delay after a failure, so that a struggling server is not flooded.
-const RETRY_DELAY_MS: u64 = 200;
+pub(super) const BACKOFF: Backoff = Backoff::constant(200);
 
 /// Events that a watch forwards before it yields. With Tokio's budget it would yield after 128. The
 /// tasks that run in between write hundreds each, so the watch would fall behind until it expires.
@@ -20,30 +20,19 @@ const EVENTS_PER_YIELD: usize = 2_048;
 /// The sending side of the core's event channel.
 pub(super) type Inbox = mpsc::Sender<Event>;
 
-/// Watches a kind until the inbox is closed.
-pub(super) async fn watch_kind<S: ListWatchSource>(
-    source: S,
-    wrap: impl Fn(ListWatchEvent<S::Item>) -> Event + Send + Sync,
-    inbox: Inbox,
-) {
-    watch_kind_batched(source, wrap, inbox, Duration::ZERO).await;
-}
-
-/// Like `watch_kind`, but sleeps for `delay` after draining the available changes, so that they
-/// arrive in batches.
-pub(super) async fn watch_kind_batched<S: ListWatchSource>(
-    source: S,
-    wrap: impl Fn(ListWatchEvent<S::Item>) -> Event + Send + Sync,
+/// Watches a kind until the inbox is closed. Sleeps for `delay` after draining the available
+/// changes, so that they arrive in batches.
+pub(super) async fn watch_kind<K: DeserializeOwned>(
+    mut watcher: ObjectWatcher<K>,
+    wrap: impl Fn(ListWatchEvent<K>) -> Event + Send + Sync,
     inbox: Inbox,
     delay: Duration,
 ) {
-    let mut watcher = ListWatcher::new(source, Backoff::constant(RETRY_DELAY_MS));
     let mut forwarded = 0;
     loop {
-        // Failures are already logged, and the next call retries.
-        let mut next = watcher.next().await.ok();
+        let mut next = Some(to_event(watcher.next_retrying().await));
         while let Some(change) = next {
-            let sent = unconstrained(inbox.send(wrap(to_event(change))));
+            let sent = unconstrained(inbox.send(wrap(change)));
             if sent.await.is_err() {
                 return;
             }
@@ -54,7 +43,7 @@ pub(super) async fn watch_kind_batched<S: ListWatchSource>(
             next = if delay.is_zero() {
                 None
             } else {
-                watcher.try_next()
+                watcher.try_next().map(to_event)
             };
         }
         if !delay.is_zero() {

@@ -2,8 +2,6 @@
 
 mod autoscaler;
 
-mod source;
-
 mod service;
 
 pub use service::{WorkloadsError, run};

@@ -38,7 +38,8 @@ const TABLES: &[LayerTable] = &[
             &[
                 "clock", "error", "backoff", "servers", "pin", "proxy", "channel",
             ],
-            &["transaction", "list_watch", "managed_fields"],
+            &["transaction", "list_watch"],
+            &["raw_objects", "reflector"],
             &["edge"],
         ],
     ),

@@ -24,7 +24,9 @@ pub mod transaction;
 
 pub mod list_watch;
 
-mod managed_fields;
+mod raw_objects;
+
+pub mod reflector;
 
 mod servers;
 
@@ -43,9 +45,10 @@ pub use edge::ambient::random_u64;
 pub use edge::connect::{RequestRouting, connect, connect_with};
 pub use edge::join::{JoinError, join};
 pub use edge::list_watch::ListWatcher;
-pub use edge::objects::{MetadataSource, ObjectSource};
+pub use edge::objects::{ObjectSource, ObjectWatcher};
 pub use edge::servers::SharedServerList;
 pub use edge::submit::{submit, submit_as};
 pub use error::{ApiRequestError, FailureStatus, error_chain};
 pub use list_watch::ListWatchUpdate;
+pub use reflector::Reflector;
 pub use transaction::TransactionOutcome;

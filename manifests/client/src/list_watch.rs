@@ -18,6 +18,24 @@ pub enum ListWatchUpdate<T> {
     Synced(String),
 }
 
+impl<T> ListWatchUpdate<T> {
+    /// Converts the update's object, if it has one.
+    ///
+    /// # Errors
+    /// That of `convert`.
+    pub fn try_map<U, E>(
+        self,
+        convert: impl FnOnce(T) -> Result<U, E>,
+    ) -> Result<ListWatchUpdate<U>, E> {
+        Ok(match self {
+            Self::Reset => ListWatchUpdate::Reset,
+            Self::Item(object) => ListWatchUpdate::Item(convert(object)?),
+            Self::Deleted(object) => ListWatchUpdate::Deleted(convert(object)?),
+            Self::Synced(version) => ListWatchUpdate::Synced(version),
+        })
+    }
+}
+
 /// One page of a list.
 #[derive(Clone, Debug)]
 pub struct ListedPage<T> {

@@ -87,7 +87,7 @@ pub async fn run_ingress(handle: ServicesHandle, client: kube::Client, options: 
     }
     let (scope, _guard) = TaskScope::new();
     let context = IngressContext::start(handle, scope, client.clone(), options);
-    Box::pin(follow(client, |update| context.apply(update))).await;
+    Box::pin(follow(&client, |update| context.apply(update))).await;
 }
 
 impl IngressContext {
@@ -121,7 +121,7 @@ impl IngressContext {
         context
     }
 
-    fn apply(&self, update: ListWatchUpdate<Ingress>) {
+    fn apply(&self, update: &ListWatchUpdate<Ingress>) {
         let namespaces = lock(&self.table).apply(update);
         if !namespaces.is_empty() {
             self.certificates.changed.notify_one();

@@ -137,7 +137,7 @@ pub(super) fn handle(table: RoutingTable) -> ServicesHandle {
 }
 
 pub(super) fn set_slice(handle: &ServicesHandle, slice: EndpointSlice) {
-    handle.update(|table| table.apply_slice(ListWatchUpdate::Item(slice)));
+    handle.update(|table| table.apply_slice(&ListWatchUpdate::Item(slice)));
 }
 
 /// Fails the test if the future hangs.

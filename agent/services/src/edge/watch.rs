@@ -1,12 +1,11 @@
 //! Fills the routing table from the servers, and keeps a copy of it on disk.
 
-use std::fmt::Debug;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
-use kube::{Api, Resource};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
+use kube::Resource;
 use log_throttle::LogThrottle;
 use manifests::kinds::Agent;
 use serde::de::DeserializeOwned;
@@ -44,18 +43,18 @@ pub async fn watch_services(
     if let Some(path) = &state_file {
         restore(&handle, path).await;
     }
-    let services = follow(client.clone(), |update| {
+    let services = follow(&client, |update| {
         handle.update(|table| table.apply_service(update));
     });
     let own = format!("metadata.name={}", handle.table().node());
-    let own = ObjectSource::with_field_selector(Api::<Agent>::all(client.clone()), own);
-    let zone = follow_source(own, |update| {
+    let own = ObjectWatcher::<Agent>::selected(&client, None, &own, BACKOFF);
+    let zone = follow_watcher(own, |update| {
         if let ListWatchUpdate::Item(agent) = update {
             let zone = agent.placement_attributes().remove(ZONE_LABEL);
             handle.update(|table| table.set_zone(zone));
         }
     });
-    let slices = follow(client, |update| {
+    let slices = follow(&client, |update| {
         handle.update(|table| table.apply_slice(update));
     });
     let saving = async {
@@ -67,24 +66,25 @@ pub async fn watch_services(
 }
 
 /// Lists and watches all objects of a kind, and never returns.
-pub(super) async fn follow<K>(client: kube::Client, apply: impl FnMut(ListWatchUpdate<K>))
+pub(super) async fn follow<K>(client: &kube::Client, apply: impl FnMut(&ListWatchUpdate<K>))
 where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+    K: Resource<DynamicType = ()> + DeserializeOwned,
 {
-    follow_source(ObjectSource::all(Api::all(client)), apply).await;
+    follow_watcher(ObjectWatcher::all(client, BACKOFF), apply).await;
 }
 
-async fn follow_source<K>(source: ObjectSource<K>, mut apply: impl FnMut(ListWatchUpdate<K>))
-where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+async fn follow_watcher<K>(
+    mut watcher: ObjectWatcher<K>,
+    mut apply: impl FnMut(&ListWatchUpdate<K>),
+) where
+    K: Resource<DynamicType = ()> + DeserializeOwned,
 {
-    let mut watcher = ListWatcher::new(source, BACKOFF);
     let mut throttle = LogThrottle::new();
     loop {
         match watcher.next().await {
             Ok(update) => {
                 throttle.clear(now());
-                apply(update);
+                apply(&update);
             }
             Err(error) => {
                 if watcher.failures() >= FAILURES_QUIET && throttle.observe((), now()).is_some() {

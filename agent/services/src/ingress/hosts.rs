@@ -3,17 +3,18 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use client::ListWatchUpdate;
+use client::reflector::{Reflector, WatchedKey};
 use k8s_openapi::api::networking::v1::Ingress;
 
 use super::rules::{ANY_HOST, DEFAULT_HOST, IngressPathRule, IngressRecord, IngressTarget};
-use crate::watched::{WatchedKey, WatchedSet};
 
 /// The Ingresses of the built-in class. An update recomputes only the hosts that it touches.
 #[derive(Debug, Default)]
 pub(crate) struct IngressTable {
-    pub(super) ingresses: WatchedSet<IngressRecord>,
+    pub(super) ingresses: Reflector<Arc<IngressRecord>>,
     /// The Ingresses that name each host, oldest first.
     claims: BTreeMap<String, BTreeSet<(i64, WatchedKey)>>,
     pub(super) hosts: BTreeMap<String, VirtualHost>,
@@ -32,10 +33,11 @@ pub(super) struct VirtualHost {
 
 impl IngressTable {
     /// Applies an update, and returns the namespaces whose warnings may have changed.
-    pub(crate) fn apply(&mut self, update: ListWatchUpdate<Ingress>) -> BTreeSet<String> {
+    pub(crate) fn apply(&mut self, update: &ListWatchUpdate<Ingress>) -> BTreeSet<String> {
         let mut touched = BTreeSet::new();
-        for (key, before) in self.ingresses.apply(update, IngressRecord::new) {
-            let after = self.ingresses.records.get(&key);
+        let convert = |ingress: &Ingress| IngressRecord::new(ingress).map(Arc::new);
+        for (key, before) in self.ingresses.apply(update, convert) {
+            let after = self.ingresses.records().get(&key);
             for (record, is_current) in [(before.as_ref(), false), (after, true)] {
                 let Some(record) = record else { continue };
                 for host in record.hosts() {
@@ -64,7 +66,7 @@ impl IngressTable {
     }
 
     pub(crate) const fn is_synced(&self) -> bool {
-        self.ingresses.revision.is_some()
+        self.ingresses.is_synced()
     }
 
     /// Returns the namespace and the backend for a request. `path` is in normal form.
@@ -123,7 +125,7 @@ impl IngressTable {
             ..VirtualHost::default()
         };
         for (_, key) in claims.iter().filter(|(_, key)| key.0 == *owner) {
-            let record = self.ingresses.records.get(key)?;
+            let record = self.ingresses.records().get(key)?;
             let paths = record.paths.iter().filter(|rule| rule.host == host);
             merged.paths.extend(paths.cloned());
             if merged.default_backend.is_none() {

@@ -14,7 +14,7 @@ use crate::fixtures::{backend, ingress, list, service, table};
 
 fn ingresses(all: impl IntoIterator<Item = Ingress>) -> IngressTable {
     let mut table = IngressTable::default();
-    list(all).for_each(|update| drop(table.apply(update)));
+    list(all).for_each(|update| drop(table.apply(&update)));
     table
 }
 
@@ -80,14 +80,14 @@ fn the_namespace_of_the_oldest_ingress_owns_a_host() {
     let secrets = Vec::from_iter(table.secrets_of("a.test"));
     assert_eq!(secrets, [("z".into(), "own".into())]);
 
-    table.apply(Item(ingress(
+    table.apply(&Item(ingress(
         "z/new",
         3,
         &["a.test/other more:1"],
         json!({}),
     )));
     assert_eq!(served_by(&table, "a.test/other"), "z/more");
-    assert_eq!(Vec::from_iter(table.apply(Deleted(oldest))), ["b", "z"]);
+    assert_eq!(Vec::from_iter(table.apply(&Deleted(oldest))), ["b", "z"]);
     assert_eq!(served_by(&table, "a.test/x/y"), "b/web");
     assert_eq!(table.secrets().len(), 1);
 }

@@ -18,7 +18,7 @@ pub(crate) fn warnings(
     namespace: &str,
     secret_problem: impl Fn(&str) -> Option<String>,
 ) -> Vec<RoutingWarning> {
-    let from = (table.ingresses.records).range((namespace.to_owned(), String::new())..);
+    let from = (table.ingresses.records()).range((namespace.to_owned(), String::new())..);
     let mut all = Vec::new();
     for ((_, name), record) in from.take_while(|(key, _)| key.0 == namespace) {
         let secrets = record.certificates.iter().filter_map(|(_, secret)| {

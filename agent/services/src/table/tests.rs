@@ -85,25 +85,25 @@ fn unapproved_external_ips_get_no_traffic() {
 fn an_update_reports_only_the_ports_that_it_changes() {
     let mut table = table([web("db")], [slice("web-1", 8, &["10.0.0.1"])]);
     assert!(!table.is_ready_endpoint("10.0.0.1:8"), "it has no Service");
-    let added = table.apply_service(Item(web("web")));
+    let added = table.apply_service(&Item(web("web")));
     assert_eq!(names(&added), ["web:80", "web:81"]);
     assert!(table.is_ready_endpoint("10.0.0.1:8"));
     assert!(!table.is_ready_endpoint("10.0.0.1"));
-    assert_eq!(table.apply_service(Item(web("web"))), []);
+    assert_eq!(table.apply_service(&Item(web("web"))), []);
 
     let mut stopping = slice("web-1", 8, &["10.0.0.1 terminating"]);
     stopping.metadata.resource_version = Some("7".into());
-    assert_eq!(names(&table.apply_slice(Item(stopping))), ["web:80"]);
+    assert_eq!(names(&table.apply_slice(&Item(stopping))), ["web:80"]);
     assert!(!table.is_ready_endpoint("10.0.0.1:8"));
     assert_eq!(table.revision(), 7);
 
     let mut moved = slice("db-1", 8, &["10.0.0.1"]);
     moved.metadata.name = Some("web-1".into());
-    let changed = table.apply_slice(Item(moved.clone()));
+    let changed = table.apply_slice(&Item(moved.clone()));
     assert_eq!(names(&changed), ["db:80", "web:80"]);
-    assert_eq!(names(&table.apply_slice(Deleted(moved))), ["db:80"]);
+    assert_eq!(names(&table.apply_slice(&Deleted(moved))), ["db:80"]);
     for name in ["db", "web"] {
-        assert_eq!(table.apply_service(Deleted(web(name))).len(), 2);
+        assert_eq!(table.apply_service(&Deleted(web(name))).len(), 2);
     }
     assert!(table.slice_names.is_empty() && table.joined.is_empty());
     assert!(table.ready_targets.is_empty() && table.named_addresses.is_empty());
@@ -121,11 +121,11 @@ fn a_relist_changes_nothing_until_it_is_complete() {
         [kept.clone(), gone.clone(), unchanged.clone()],
     );
     for update in [Reset, Item(gone), Reset, Item(kept), Item(unchanged)] {
-        assert_eq!(table.apply_slice(update), []);
+        assert_eq!(table.apply_slice(&update), []);
     }
     assert_eq!(selected(&table, Cluster), "10.0.0.1:8 10.0.0.1:9");
     assert_eq!(table.revision(), 1);
-    assert_eq!(names(&table.apply_slice(Synced("9".into()))), ["web:80"]);
+    assert_eq!(names(&table.apply_slice(&Synced("9".into()))), ["web:80"]);
     assert_eq!(selected(&table, Cluster), "10.0.0.1:8");
     assert_eq!(table.revision(), 9);
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::{Backoff, error_chain};
+use client::{Backoff, Reflector, error_chain};
 use kube::api::{Api, Patch, PatchParams};
 use manifests::kinds::Agent;
 use manifests::kinds::agent::NETWORK_UNAVAILABLE;
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::bridge::BridgeManager;
-use super::mirror::{self, KindMirror, ObjectMirror, is_unknown_kind};
+use super::mirror::{self, KindMirror, is_unknown_kind};
 use super::peer_routes::{self, PeerRoutes};
 use super::policies::wait_for;
 use super::problem::{NetworkProblem, ProblemText, RESYNC_INTERVAL};
@@ -97,7 +97,7 @@ impl ClusterNetwork {
     /// Follows the blocks of all agents, forever.
     pub(super) async fn run(self: &Arc<Self>, member: &ClusterMember) {
         let reconcile = async {
-            wait_for(&self.blocks, ObjectMirror::is_synced).await;
+            wait_for(&self.blocks, Reflector::is_synced).await;
             let mut changes = self.blocks.subscribe();
             loop {
                 self.reconcile(member).await;
@@ -190,14 +190,14 @@ impl ClusterNetwork {
 
     fn claimed_blocks(&self) -> Vec<ClaimedBlock> {
         let blocks = self.blocks.borrow();
-        let all = blocks.objects.iter().flatten();
+        let all = blocks.records().iter();
         all.filter_map(|(_, block)| ClaimedBlock::parse(&block.spec))
             .collect()
     }
 
     fn own_block(&self, member: &ClusterMember) -> Option<ClaimedBlock> {
         let blocks = self.blocks.borrow();
-        let mut all = blocks.objects.iter().flatten();
+        let mut all = blocks.records().iter();
         let (_, own) = all.find(|(_, block)| block.spec.agent == member.agent)?;
         ClaimedBlock::parse(&own.spec)
     }
@@ -225,7 +225,7 @@ impl ClusterNetwork {
     }
 
     async fn ensure_claimed(self: &Arc<Self>, member: &ClusterMember) -> Result<bool, ProblemText> {
-        wait_for(&self.blocks, ObjectMirror::is_synced).await;
+        wait_for(&self.blocks, Reflector::is_synced).await;
         let own = self.own_block(member);
         let current = self.bridge().subnet();
         if let Some(block) = current.or(own.as_ref().map(|own| own.block))
@@ -302,7 +302,7 @@ impl ClusterNetwork {
         }
         let key = (String::new(), PodBlock::name_for(block));
         wait_for(&self.blocks, |blocks| {
-            let found = blocks.objects.as_ref().and_then(|all| all.get(&key));
+            let found = blocks.records().get(&key);
             found.is_some_and(|one| one.spec.agent == member.agent && one.spec.routing == routing)
         })
         .await;

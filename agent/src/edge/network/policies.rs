@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::ListWatchUpdate;
+use client::{ListWatchUpdate, Reflector};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::bridge::is_bridged_traffic_filtered;
-use super::mirror::{self, KindMirror, ObjectMirror};
+use super::mirror::{self, KindMirror};
 use super::problem::{NetworkProblem, RESYNC_INTERVAL};
 use super::socket::NetlinkSocket;
 use crate::network::link::Mac;
@@ -37,7 +37,7 @@ pub(super) struct PolicyEnforcer {
     /// True once a run has needed the policies.
     is_needed: watch::Sender<bool>,
     /// This agent's bridged tasks, by uid.
-    tasks: watch::Sender<ObjectMirror<String, PolicyTarget>>,
+    tasks: watch::Sender<Reflector<PolicyTarget, String>>,
     policies: KindMirror<NetworkPolicy>,
     peer_sets: KindMirror<PeerSet>,
     state: Mutex<EnforcerState>,
@@ -74,9 +74,11 @@ impl PolicyEnforcer {
 
     /// Records an update of the agent's task watch.
     pub(super) fn observe(&self, update: &ListWatchUpdate<Task>) {
-        let uid = |task: &Task| task.uid().unwrap_or_default();
-        self.tasks
-            .send_if_modified(|tasks| tasks.apply(update, uid, PolicyTarget::from_task));
+        let uid = |task: &kube::core::ObjectMeta| task.uid.clone().unwrap_or_default();
+        self.tasks.send_if_modified(|tasks| {
+            let changes = tasks.apply_by(update, uid, PolicyTarget::from_task);
+            !changes.is_empty() || matches!(update, ListWatchUpdate::Synced(_))
+        });
     }
 
     /// Keeps the table up to date, forever.
@@ -111,9 +113,9 @@ impl PolicyEnforcer {
     /// The task's watch can be ahead of the policies' watch.
     pub(super) async fn catch_up(&self, client: &kube::Client, id: &RunId) {
         self.is_needed.send_replace(true);
-        wait_for(&self.tasks, ObjectMirror::is_synced).await;
-        wait_for(&self.policies, ObjectMirror::is_synced).await;
-        wait_for(&self.peer_sets, ObjectMirror::is_synced).await;
+        wait_for(&self.tasks, Reflector::is_synced).await;
+        wait_for(&self.policies, Reflector::is_synced).await;
+        wait_for(&self.peer_sets, Reflector::is_synced).await;
         let Some(target) = self.target(id) else {
             return;
         };
@@ -122,8 +124,8 @@ impl PolicyEnforcer {
             let listed = api.list_metadata(&ListParams::default()).await;
             for policy in listed.into_iter().flatten() {
                 let key = (target.namespace.clone(), policy.name_any());
-                let is_known = |mirror: &ObjectMirror<_, NetworkPolicy>| {
-                    let known = mirror.objects.as_ref().and_then(|all| all.get(&key));
+                let is_known = |mirror: &Reflector<NetworkPolicy>| {
+                    let known = mirror.records().get(&key);
                     known.is_some_and(|known| revision(known) >= revision(&policy))
                 };
                 wait_for(&self.policies, is_known).await;
@@ -149,7 +151,7 @@ impl PolicyEnforcer {
     }
 
     fn target(&self, id: &RunId) -> Option<PolicyTarget> {
-        self.tasks.borrow().objects.as_ref()?.get(id.uid()).cloned()
+        self.tasks.borrow().synced_records()?.get(id.uid()).cloned()
     }
 
     fn state(&self) -> MutexGuard<'_, EnforcerState> {
@@ -162,7 +164,7 @@ impl PolicyEnforcer {
             return Some(PolicyTable::default());
         }
         let tasks = self.tasks.borrow();
-        let tasks = tasks.objects.as_ref()?;
+        let tasks = tasks.synced_records()?;
         let mut runs = Vec::new();
         for (id, (address, known)) in &mut state.runs {
             let newest = tasks.get(id.uid());
@@ -172,7 +174,7 @@ impl PolicyEnforcer {
             runs.extend(known.as_ref().map(|target| (*address, target)));
         }
         let (policies, peer_sets) = (self.policies.borrow(), self.peer_sets.borrow());
-        let (policies, peer_sets) = (policies.objects.as_ref()?, peer_sets.objects.as_ref()?);
+        let (policies, peer_sets) = (policies.synced_records()?, peer_sets.synced_records()?);
         Some(PolicyTable::compile(&runs, policies, peer_sets))
     }
 

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
-use kube::api::Api;
+use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use manifests::kinds::Task;
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
@@ -100,13 +99,10 @@ pub(crate) async fn run(
     subscribers: TaskSubscribers,
     inventory: Arc<InventoryUploader>,
 ) {
-    let new_watcher = || {
-        let tasks = Api::all(client.clone());
-        let tasks = ObjectSource::<Task>::with_field_selector(tasks, format!("spec.agent={agent}"));
-        ListWatcher::new(tasks, Backoff::exponential(100, BACKOFF_MAX_MS))
-    };
+    let own = format!("spec.agent={agent}");
+    let backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
     let mut synced_cluster = inventory.subscribe_synced();
-    let mut watcher = new_watcher();
+    let mut watcher = ObjectWatcher::<Task>::selected(&client, None, &own, backoff);
     // The tasks received so far while a list request is in progress. `None` once the list is
     // complete.
     let mut listed = Some(Vec::new());
@@ -117,7 +113,8 @@ pub(crate) async fn run(
             next = watcher.next() => Some(next),
         };
         let Some(next) = next else {
-            (watcher, listed) = (new_watcher(), Some(Vec::new()));
+            watcher.relist();
+            listed = Some(Vec::new());
             continue;
         };
         if let Ok(update) = &next {

@@ -41,7 +41,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const SILENT_WAIT: Duration = Duration::from_secs(2);
 
 /// The Volumes of this agent, by namespace and name.
-type VolumeCache = BTreeMap<(String, String), Arc<VolumeObject>>;
+type VolumeCache = client::Reflector<Arc<VolumeObject>>;
 
 /// The persistent volumes of this agent.
 #[derive(Debug)]
@@ -264,7 +264,7 @@ fn wanted_volumes(
             None => namespace,
         };
         let key = (namespace.to_owned(), name.clone());
-        let object = objects.get(&key);
+        let object = objects.records().get(&key);
         let object =
             object.ok_or_else(|| format!("the Volume {name:?}, which is not on this agent"))?;
         let entry = wanted.entry(key).or_insert_with(|| WantedVolume {

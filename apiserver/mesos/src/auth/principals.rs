@@ -1,10 +1,10 @@
 //! A cache of Mesos principals and their passwords, built from basic-auth Secrets.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::hint::black_box;
 
-use client::ListWatchUpdate;
+use client::{ListWatchUpdate, Reflector};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
@@ -25,7 +25,7 @@ const ISSUED_AT: &str = "stoa.dev/login-issued-at";
 const FORMER_MAX: usize = 4_096;
 
 /// The account that a password authenticates.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct PrincipalLogin {
     pub(super) account: PrincipalAccount,
     /// `None` until the account exists.
@@ -43,16 +43,13 @@ pub(super) struct PrincipalAccount {
 /// All principals, keyed by the namespace and name of their Secret.
 #[derive(Default)]
 pub(super) struct Principals {
-    by_secret: BTreeMap<(String, String), Principal>,
-    /// The keys of the Secrets that the current relist has returned so far. `None` outside a
-    /// relist.
-    listing: Option<BTreeSet<(String, String)>>,
-    is_synced: bool,
+    by_secret: Reflector<Principal>,
     /// Hashes of the names and passwords of changed or deleted logins, newest first.
     former: VecDeque<u64>,
     hasher: RandomState,
 }
 
+#[derive(PartialEq)]
 struct Principal {
     name: Vec<u8>,
     secret: Vec<u8>,
@@ -62,40 +59,20 @@ struct Principal {
 impl Principals {
     /// Returns true once the initial list of Secrets is complete.
     pub(super) fn is_synced(&self) -> bool {
-        self.is_synced
+        self.by_secret.is_synced()
     }
 
     /// Applies a change to a Secret.
-    pub(super) fn apply(&mut self, change: ListWatchUpdate<Secret>) {
-        match change {
-            ListWatchUpdate::Reset => self.listing = Some(BTreeSet::new()),
-            ListWatchUpdate::Item(secret) => {
-                let key = secret_key(&secret);
-                if let Some(listing) = &mut self.listing {
-                    listing.insert(key.clone());
-                }
-                let replaced = match parse_principal(secret) {
-                    Some(principal) => self.by_secret.insert(key, principal),
-                    None => self.by_secret.remove(&key),
-                };
-                self.remember_former(replaced);
-            }
-            ListWatchUpdate::Deleted(secret) => {
-                let removed = self.by_secret.remove(&secret_key(&secret));
-                self.remember_former(removed);
-            }
-            ListWatchUpdate::Synced(_) => {
-                if let Some(listing) = self.listing.take() {
-                    self.by_secret.retain(|key, _| listing.contains(key));
-                }
-                self.is_synced = true;
-            }
+    pub(super) fn apply(&mut self, change: &ListWatchUpdate<Secret>) {
+        let parse = |secret: &Secret| parse_principal(secret.clone());
+        for (_, replaced) in self.by_secret.apply(change, parse) {
+            self.remember_former(replaced);
         }
     }
 
     /// Returns true if a principal with this name exists.
     pub(super) fn has_name(&self, name: &str) -> bool {
-        let mut known = self.by_secret.values();
+        let mut known = self.by_secret.records().values();
         known.any(|known| known.name == name.as_bytes())
     }
 
@@ -112,6 +89,7 @@ impl Principals {
     pub(super) fn find(&self, name: &str, secret: &str) -> Vec<PrincipalLogin> {
         let named = self
             .by_secret
+            .records()
             .values()
             .filter(|known| known.name == name.as_bytes());
         let matching = named.filter(|known| constant_time_eq(&known.secret, secret.as_bytes()));
@@ -129,12 +107,6 @@ impl Principals {
                 .push_front(self.hasher.hash_one((name.as_slice(), secret.as_slice())));
         }
     }
-}
-
-fn secret_key(secret: &Secret) -> (String, String) {
-    let metadata = &secret.metadata;
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    (text(&metadata.namespace), text(&metadata.name))
 }
 
 /// Parses a Secret into a principal. Returns `None` if the name, password or account is missing.
@@ -203,13 +175,13 @@ mod tests {
     #[test]
     fn the_password_distinguishes_principals_with_the_same_name() {
         let mut known = Principals::default();
-        known.apply(ListWatchUpdate::Reset);
+        known.apply(&ListWatchUpdate::Reset);
         // "one", "two", and an empty one.
-        known.apply(ListWatchUpdate::Item(secret("a", "s", "b25l", "first")));
-        known.apply(ListWatchUpdate::Item(secret("b", "s", "dHdv", "second")));
-        known.apply(ListWatchUpdate::Item(secret("c", "s", "", "third")));
+        known.apply(&ListWatchUpdate::Item(secret("a", "s", "b25l", "first")));
+        known.apply(&ListWatchUpdate::Item(secret("b", "s", "dHdv", "second")));
+        known.apply(&ListWatchUpdate::Item(secret("c", "s", "", "third")));
         assert!(!known.is_synced());
-        known.apply(ListWatchUpdate::Synced("1".to_owned()));
+        known.apply(&ListWatchUpdate::Synced("1".to_owned()));
         assert!(known.is_synced());
         let table = [
             ("spark", "one", Some(account("a", "first"))),
@@ -229,26 +201,26 @@ mod tests {
     fn secret_changes_apply_immediately() {
         let mut known = Principals::default();
         let old = secret("a", "s", "b25l", "first");
-        known.apply(ListWatchUpdate::Item(old.clone()));
-        known.apply(ListWatchUpdate::Item(secret("a", "s", "dHdv", "first")));
+        known.apply(&ListWatchUpdate::Item(old.clone()));
+        known.apply(&ListWatchUpdate::Item(secret("a", "s", "dHdv", "first")));
         assert_eq!(found_in(&known, "spark", "one"), None);
         assert!(found_in(&known, "spark", "two").is_some());
         // Without the annotation it is no longer a principal.
         let mut bare = old.clone();
         bare.metadata.annotations = None;
-        known.apply(ListWatchUpdate::Item(bare));
+        known.apply(&ListWatchUpdate::Item(bare));
         assert_eq!(found_in(&known, "spark", "two"), None);
-        known.apply(ListWatchUpdate::Item(old.clone()));
-        known.apply(ListWatchUpdate::Deleted(old.clone()));
+        known.apply(&ListWatchUpdate::Item(old.clone()));
+        known.apply(&ListWatchUpdate::Deleted(old.clone()));
         assert_eq!(found_in(&known, "spark", "one"), None);
         // It is missing from a relist.
-        known.apply(ListWatchUpdate::Item(old));
-        known.apply(ListWatchUpdate::Reset);
+        known.apply(&ListWatchUpdate::Item(old));
+        known.apply(&ListWatchUpdate::Reset);
         assert!(
             found_in(&known, "spark", "one").is_some(),
             "it holds until the list is read"
         );
-        known.apply(ListWatchUpdate::Synced("2".to_owned()));
+        known.apply(&ListWatchUpdate::Synced("2".to_owned()));
         assert_eq!(found_in(&known, "spark", "one"), None);
     }
 }

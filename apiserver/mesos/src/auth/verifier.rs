@@ -1,13 +1,12 @@
 //! `Verifier`: verifies a password or token and returns its identity.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use kube::api::{GetParams, ListParams, PostParams};
-use kube::{Api, Client, Resource};
+use kube::{Api, Client};
 use manifests::kinds::Revocation;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -49,8 +48,9 @@ impl Verifier {
     /// Creates a verifier that watches logins and Revocations until it is dropped.
     pub(super) fn new(client: &Client) -> Self {
         let logins = format!("type={}", principals::SECRET_TYPE);
-        let logins = ObjectSource::with_field_selector(Api::<Secret>::all(client.clone()), logins);
-        let revocations = ObjectSource::all(Api::<Revocation>::all(client.clone()));
+        let backoff = Backoff::exponential(20, BACKOFF_MAX_MS);
+        let logins = ObjectWatcher::<Secret>::selected(client, None, &logins, backoff);
+        let revocations = ObjectWatcher::<Revocation>::all(client, backoff);
         Self {
             client: client.clone(),
             principals: spawn_cache(logins, Principals::apply),
@@ -205,23 +205,19 @@ async fn wait_until_synced<T>(
 
 /// Returns a cache of `objects`. A background task updates the cache until it is dropped.
 fn spawn_cache<K, T>(
-    objects: ObjectSource<K>,
-    apply: fn(&mut T, ListWatchUpdate<K>),
+    mut objects: ObjectWatcher<K>,
+    apply: fn(&mut T, &ListWatchUpdate<K>),
 ) -> watch::Receiver<T>
 where
-    K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    K: DeserializeOwned + Send + 'static,
     T: Default + Send + Sync + 'static,
 {
     let (cache, receiver) = watch::channel(T::default());
-    let mut changes = ListWatcher::new(objects, Backoff::exponential(20, BACKOFF_MAX_MS));
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 () = cache.closed() => return,
-                change = changes.next() => match change {
-                    Ok(change) => cache.send_modify(|known| apply(known, change)),
-                    Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch logins or revocations"),
-                }
+                change = objects.next_retrying() => cache.send_modify(|known| apply(known, &change)),
             }
         }
     });

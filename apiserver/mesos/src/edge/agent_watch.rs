@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
-use kube::{Api, Client, ResourceExt};
+use client::{Backoff, ObjectWatcher, Reflector};
+use kube::Client;
 use manifests::kinds::Agent;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
@@ -57,45 +57,20 @@ async fn watch_agents(
     known: watch::Sender<Arc<MaintenanceWindowsByAgent>>,
     report: impl Fn(String, AgentChange),
 ) {
-    let agents = ObjectSource::all(Api::<Agent>::all(client));
-    let mut agents = ListWatcher::new(agents, Backoff::exponential(20, 1_000));
-    let mut phases = AgentPhases::default();
-    // The windows received so far while a list is in progress. Until that list is complete,
-    // framework streams keep seeing the previous one.
-    let mut listed: Option<MaintenanceWindowsByAgent> = None;
+    let mut agents = ObjectWatcher::all(&client, Backoff::exponential(20, 1_000));
+    let (mut phases, mut windows) = (AgentPhases::default(), Reflector::default());
+    let planned =
+        |agent: &Agent| Some(agent.spec.maintenance.clone()).filter(|all| !all.is_empty());
     loop {
-        let update = match agents.next().await {
-            Ok(update) => update,
-            Err(error) => {
-                tracing::debug!(error = %error_chain(&error), "cannot watch the agents");
-                continue;
-            }
-        };
+        let update = agents.next_retrying().await;
         for (name, change) in phases.apply(&update) {
             report(name, change);
         }
-        let (name, windows) = match update {
-            ListWatchUpdate::Item(agent) => (agent.name_any(), agent.spec.maintenance),
-            ListWatchUpdate::Deleted(agent) => (agent.name_any(), Vec::new()),
-            ListWatchUpdate::Reset => {
-                listed = Some(MaintenanceWindowsByAgent::new());
-                continue;
-            }
-            ListWatchUpdate::Synced(_) => {
-                _ = listed.take().map(|all| known.send_replace(Arc::new(all)));
-                continue;
-            }
-        };
-        let apply = |all: &mut MaintenanceWindowsByAgent| {
-            if windows.is_empty() {
-                all.remove(&name);
-            } else {
-                all.insert(name, windows);
-            }
-        };
-        match &mut listed {
-            Some(all) => apply(all),
-            None => known.send_modify(|all| apply(Arc::make_mut(all))),
+        for (key, _) in windows.apply(&update, planned) {
+            known.send_modify(|all| match windows.records().get(&key) {
+                Some(own) => _ = Arc::make_mut(all).insert(key.1, own.clone()),
+                None => _ = Arc::make_mut(all).remove(&key.1),
+            });
         }
     }
 }

@@ -3,13 +3,13 @@
 
 mod writes;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use kube::api::GetParams;
 use kube::{Api, Client};
 use manifests::kinds::{Agent, Framework, Offer, Task};
@@ -323,23 +323,15 @@ async fn watch_objects(
     windows: &watch::Receiver<Arc<MaintenanceWindowsByAgent>>,
     client: &Client,
 ) {
-    let (namespace, framework) = (&stream.namespace, &stream.framework);
+    let (namespace, framework) = (Some(stream.namespace.as_str()), &stream.framework);
     let own = format!("spec.framework={framework}");
     let backoff = Backoff::exponential(20, BACKOFF_MAX_MS);
-    let tasks = Api::<Task>::namespaced(client.clone(), namespace);
-    let tasks = ObjectSource::with_field_selector(tasks, own.clone());
-    let mut tasks = ListWatcher::new(tasks, backoff);
-    let offers =
-        ObjectSource::with_field_selector(Api::<Offer>::namespaced(client.clone(), namespace), own);
-    let mut offers = ListWatcher::new(offers, backoff);
-    let framework_watch = Api::<Framework>::namespaced(client.clone(), namespace);
-    let mut framework_watch = ListWatcher::new(
-        ObjectSource::with_field_selector(framework_watch, format!("metadata.name={framework}")),
-        backoff,
-    );
+    let mut tasks = ObjectWatcher::<Task>::selected(client, namespace, &own, backoff);
+    let mut offers = ObjectWatcher::<Offer>::selected(client, namespace, &own, backoff);
+    let named = format!("metadata.name={framework}");
+    let mut frameworks = ObjectWatcher::<Framework>::selected(client, namespace, &named, backoff);
     let mut addresses = AgentAddressCache::new(client.clone());
-    let mut listed: Option<BTreeSet<String>> = None;
-    let mut exists = false;
+    let (mut known_framework, mut known_offers) = (Reflector::default(), Reflector::default());
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let period = Duration::from_secs(u64::from(events::HEARTBEAT_INTERVAL_S));
@@ -355,40 +347,35 @@ async fn watch_objects(
             }
             _ = heartbeat.tick() => stream.send_event(&events::heartbeat()),
             _ = tick.tick() => stream.tick(&windows.borrow()),
-            change = framework_watch.next() => match change {
-                Ok(ListWatchUpdate::Reset) => exists = false,
-                Ok(ListWatchUpdate::Item(framework)) => {
-                    exists = true;
+            change = frameworks.next_retrying() => {
+                known_framework.apply(&change, |_| Some(()));
+                if let ListWatchUpdate::Item(framework) = change {
                     stream.update_session(|session| session.on_framework(&framework));
                     stream.update_session(|session| session.on_operation_results(&framework, now_ms()));
+                } else if known_framework.is_synced() && known_framework.records().is_empty() {
+                    stream.update_session(|session| Some(session.on_removed()));
                 }
-                Ok(ListWatchUpdate::Synced(_)) if exists => {}
-                Ok(ListWatchUpdate::Synced(_) | ListWatchUpdate::Deleted(_)) => stream.update_session(|session| Some(session.on_removed())),
-                Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch a framework"),
-            },
-            change = tasks.next() => match change {
-                Ok(change) => stream.on_task_change(change),
-                Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch a framework's tasks"),
-            },
-            change = offers.next() => match change {
-                Ok(ListWatchUpdate::Reset) => listed = Some(BTreeSet::new()),
-                Ok(ListWatchUpdate::Item(offer)) => {
-                    if let Some(listed) = &mut listed {
-                        listed.extend(offer.metadata.name.clone());
+            }
+            change = tasks.next_retrying() => stream.on_task_change(change),
+            change = offers.next_retrying() => {
+                known_offers.apply(&change, |_| Some(()));
+                match change {
+                    ListWatchUpdate::Reset => {}
+                    ListWatchUpdate::Item(offer) => {
+                        let address = addresses.get(&offer.spec.agent).await;
+                        stream.update_session(|session| session.on_offer(&offer, &address));
+                        stream.update_session(|session| session.release_updates(now_ms()));
                     }
-                    let address = addresses.get(&offer.spec.agent).await;
-                    stream.update_session(|session| session.on_offer(&offer, &address));
-                    stream.update_session(|session| session.release_updates(now_ms()));
+                    ListWatchUpdate::Deleted(offer) => {
+                        let name = offer.metadata.name.unwrap_or_default();
+                        stream.update_session(|session| session.on_offer_removed(&name));
+                    }
+                    ListWatchUpdate::Synced(_) => {
+                        let names = known_offers.records().keys().map(|(_, name)| name.clone());
+                        stream.update_session(|session| session.on_offers_listed(&names.collect()));
+                    }
                 }
-                Ok(ListWatchUpdate::Deleted(offer)) => {
-                    let name = offer.metadata.name.unwrap_or_default();
-                    stream.update_session(|session| session.on_offer_removed(&name));
-                }
-                Ok(ListWatchUpdate::Synced(_)) => if let Some(listed) = listed.take() {
-                    stream.update_session(|session| session.on_offers_listed(&listed));
-                },
-                Err(error) => tracing::debug!(error = %error_chain(&error), "cannot watch a framework's offers"),
-            },
+            }
         }
     }
 }

@@ -1,9 +1,7 @@
 //! `AgentPhases`: derives the registrations and losses of agents from a watch of Agents.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use client::ListWatchUpdate;
-use kube::ResourceExt;
+use client::reflector::{Reflector, watched_key};
 use manifests::kinds::{Agent, AgentPhase};
 
 /// A change in the set of agents that can run tasks.
@@ -30,49 +28,44 @@ impl AgentChange {
 #[derive(Debug, Default)]
 pub(crate) struct AgentPhases {
     /// True for a ready agent, false for an unreachable one.
-    is_ready: BTreeMap<String, bool>,
-    /// The known agents that the list in progress has not returned yet.
-    unlisted: BTreeSet<String>,
-    /// True once the first list is complete. The agents in it are not new.
-    is_synced: bool,
+    is_ready: Reflector<bool>,
 }
 
 impl AgentPhases {
     /// Takes the next update of the watch, and returns the changes by agent name.
     pub(crate) fn apply(&mut self, update: &ListWatchUpdate<Agent>) -> Vec<(String, AgentChange)> {
-        let gone = match update {
-            ListWatchUpdate::Item(agent) => return self.observe(agent).into_iter().collect(),
-            ListWatchUpdate::Reset => {
-                self.unlisted = self.is_ready.keys().cloned().collect();
-                return Vec::new();
-            }
-            ListWatchUpdate::Deleted(agent) => BTreeSet::from([agent.name_any()]),
-            ListWatchUpdate::Synced(_) => {
-                self.is_synced = true;
-                std::mem::take(&mut self.unlisted)
-            }
+        // The agents of the first list are not new.
+        let was_synced = self.is_ready.is_synced();
+        let is_ready = if let ListWatchUpdate::Item(agent) = update {
+            self.readiness(agent)
+        } else {
+            None
         };
-        gone.into_iter()
-            .filter(|name| self.is_ready.remove(name) == Some(true))
-            .map(|name| (name, AgentChange::Removed))
-            .collect()
+        let changes = self.is_ready.apply(update, |_| is_ready).into_iter();
+        let changes = changes.filter_map(|(key, before)| {
+            let change = match (before, self.is_ready.records().get(&key)) {
+                (None, Some(true)) if was_synced => AgentChange::Registered,
+                (Some(false), Some(true)) => AgentChange::Reregistered,
+                (Some(true), Some(false)) => AgentChange::Unreachable,
+                (Some(true), None) => AgentChange::Removed,
+                (_, _) => return None,
+            };
+            Some((key.1, change))
+        });
+        changes.collect()
     }
 
-    fn observe(&mut self, agent: &Agent) -> Option<(String, AgentChange)> {
-        let name = agent.name_any();
-        self.unlisted.remove(&name);
-        let is_ready = match agent.status.as_ref()?.phase {
-            AgentPhase::Registering => return None,
-            AgentPhase::Ready => true,
-            AgentPhase::Unreachable => false,
-        };
-        let change = match (self.is_ready.insert(name.clone(), is_ready), is_ready) {
-            (None, true) if self.is_synced => AgentChange::Registered,
-            (Some(false), true) => AgentChange::Reregistered,
-            (Some(true), false) => AgentChange::Unreachable,
-            (_, _) => return None,
-        };
-        Some((name, change))
+    /// An agent that registers again keeps its last phase meanwhile.
+    fn readiness(&self, agent: &Agent) -> Option<bool> {
+        match agent.status.as_ref().map(|status| status.phase) {
+            Some(AgentPhase::Ready) => Some(true),
+            Some(AgentPhase::Unreachable) => Some(false),
+            Some(AgentPhase::Registering) | None => self
+                .is_ready
+                .records()
+                .get(&watched_key(&agent.metadata))
+                .copied(),
+        }
     }
 }
 
@@ -107,8 +100,8 @@ mod tests {
             (Item(silent("a")), ""),
             (Deleted(silent("a")), ""),
             (Reset, ""),
-            (Item(ready("b")), "b Reregistered"),
-            (Synced(String::new()), "c Removed"),
+            (Item(ready("b")), ""),
+            (Synced(String::new()), "b Reregistered, c Removed"),
             (Deleted(ready("b")), "b Removed"),
         ] {
             let changes = phases.apply(&update).into_iter();

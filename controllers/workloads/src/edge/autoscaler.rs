@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::transaction::PATH;
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector, TransactionOutcome};
 use futures::StreamExt;
 use k8s_openapi::api::autoscaling::v1::Scale;
-use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DynamicObject, ListParams};
 use kube::core::GroupVersionKind;
@@ -24,7 +24,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::service::now;
 use crate::autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget, ScalingProblem};
-use crate::object::{ApiObject, NamespacedName};
+use crate::object::ApiObject;
 use crate::plan::PlannedEvent;
 use crate::recorder::WorkloadRecorder;
 
@@ -64,15 +64,12 @@ pub(super) async fn run(client: Client, epoch: u64) {
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     };
-    let source = ObjectSource::all(Api::all(client.clone()));
+    let mut watcher = ObjectWatcher::all(&client, Backoff::exponential(100, 5_000));
     let watch = async {
-        let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
         loop {
-            // The watcher has logged a failure, and the next call retries.
-            if let Ok(update) = watcher.next().await {
-                lock().observe(update);
-                wake.try_send(()).ok();
-            }
+            let update = watcher.next_retrying().await;
+            lock().observe(&update);
+            wake.try_send(()).ok();
         }
     };
     let evaluate = async {
@@ -101,30 +98,28 @@ pub(super) async fn run(client: Client, epoch: u64) {
 /// The specs of the autoscalers that exist, and the namespaces in which one is new or has changed.
 #[derive(Default)]
 struct KnownAutoscalers {
-    all: BTreeMap<NamespacedName, HorizontalPodAutoscaler>,
+    all: Reflector<HorizontalPodAutoscalerSpec>,
     changed: BTreeSet<String>,
 }
 
 impl KnownAutoscalers {
-    fn observe(&mut self, update: ListWatchUpdate<HorizontalPodAutoscaler>) {
-        match update {
-            ListWatchUpdate::Reset => self.all.clear(),
-            ListWatchUpdate::Item(new) => {
-                let key = new.key();
-                if self.all.get(&key).is_none_or(|old| old.spec != new.spec) {
-                    self.changed.insert(key.namespace.clone());
-                }
-                self.all.insert(key, new);
+    fn observe(&mut self, update: &ListWatchUpdate<HorizontalPodAutoscaler>) {
+        for (key, _) in self.all.apply(update, |new| Some(new.spec.clone())) {
+            if self.all.records().contains_key(&key) {
+                self.changed.insert(key.0);
             }
-            ListWatchUpdate::Deleted(old) => _ = self.all.remove(&old.key()),
-            ListWatchUpdate::Synced(_) => {}
         }
     }
 
     fn take_due(&mut self, is_periodic: bool) -> BTreeSet<String> {
         let changed = std::mem::take(&mut self.changed);
         match is_periodic {
-            true => self.all.keys().map(|key| key.namespace.clone()).collect(),
+            true => self
+                .all
+                .records()
+                .keys()
+                .map(|(namespace, _)| namespace.clone())
+                .collect(),
             false => changed,
         }
     }

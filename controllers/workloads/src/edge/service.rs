@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use client::transaction::PATH;
-use client::{Backoff, FailureStatus, ListWatchUpdate, ListWatcher, TransactionOutcome};
+use client::{
+    Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome,
+};
 use jiff::Timestamp;
 use kube::Client;
 use manifests::bundle::Transaction;
@@ -12,7 +14,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::source::KindSource;
 use crate::cache::{CachedObject, WATCHED_KINDS, WatchedKind};
 use crate::core::WorkloadCore;
 
@@ -86,11 +87,15 @@ fn is_deposed(status: &FailureStatus) -> bool {
 }
 
 async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<LoopInput>) {
-    let source = KindSource::new(client, kind);
+    let source = ObjectSource::new(&client, (kind.path)());
     let mut watcher = ListWatcher::new(source, Backoff::exponential(100, 5_000));
     loop {
         // The watcher has logged a failure, and the next call retries.
         let Ok(update) = watcher.next().await else {
+            continue;
+        };
+        // An object that fails is skipped, so that it does not stop the others.
+        let Ok(update) = update.try_map(|json| decode(kind, &json)) else {
             continue;
         };
         let input = LoopInput::Watch(kind.plural, update);
@@ -98,6 +103,12 @@ async fn watch(client: Client, kind: &'static WatchedKind, inbox: mpsc::Sender<L
             return;
         }
     }
+}
+
+fn decode(kind: &WatchedKind, json: &[u8]) -> serde_json::Result<CachedObject> {
+    let json = str::from_utf8(json).map_err(serde::de::Error::custom);
+    let log = |error: &_| tracing::error!(kind.plural, %error, "cannot decode an object");
+    json.and_then(kind.decode).inspect_err(log)
 }
 
 async fn submit(client: Client, id: u64, transaction: Transaction, inbox: mpsc::Sender<LoopInput>) {

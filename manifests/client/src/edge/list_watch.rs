@@ -136,6 +136,17 @@ impl<S: ListWatchSource> ListWatcher<S> {
         self.buffered.pop_front()
     }
 
+    pub(super) fn name(&self) -> &str {
+        self.source.name()
+    }
+
+    /// Drops what has arrived, and starts a new list after `delay`.
+    pub(super) fn relist_after(&mut self, delay: Duration) {
+        (self.cursor, self.watch) = (ListWatchCursor::Unlisted, None);
+        self.buffered.clear();
+        self.not_before = Some(Instant::now() + delay);
+    }
+
     /// Reads one page, opens the watch, or reads one event.
     async fn step(&mut self) -> Result<(), ApiRequestError> {
         if let Some(watch) = &mut self.watch {

@@ -1,18 +1,27 @@
-//! List-watch sources for the objects of one kind, either full objects or metadata only. Both
-//! omit `metadata.managedFields`.
+//! Lists and watches the objects of one kind, without `metadata.managedFields`. Only the last step,
+//! the decoding of one object, is compiled for each kind.
 
-use std::fmt::Debug;
+use std::marker::PhantomData;
+use std::time::Duration;
 
-use futures::StreamExt;
-use kube::api::{Api, DynamicObject, ListParams, ObjectList, WatchEvent, WatchParams};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use http::Response;
+use http_body_util::BodyExt;
+use kube::api::{ListParams, WatchParams};
+use kube::client::Body;
 use kube::core::{PartialObjectMeta, Request};
-use kube::{Client, Resource, ResourceExt};
+use kube::{Client, Resource};
+use manifests::codec;
 use serde::de::DeserializeOwned;
 
-use super::list_watch::{ListWatchSource, WatchEventStream};
-use crate::error::{ApiRequestError, FailureStatus};
-use crate::list_watch::{Event, ListWatchUpdate, ListedPage};
-use crate::managed_fields::WithoutManagedFields;
+use super::exchange;
+use super::list_watch::{ListWatchSource, ListWatcher, WatchEventStream};
+use crate::backoff::Backoff;
+use crate::error::ApiRequestError;
+use crate::list_watch::{ListWatchUpdate, ListedPage};
+use crate::raw_objects::{WatchLines, split_event, split_page};
 
 /// Page size of a list. A page of 500 tasks is about a megabyte.
 const PAGE_SIZE: u32 = 500;
@@ -20,133 +29,214 @@ const PAGE_SIZE: u32 = 500;
 /// Server-side timeout requested for a watch.
 pub const WATCH_TIMEOUT_S: u32 = 280;
 
-/// Full objects of one kind.
-#[derive(Clone, Debug)]
-pub struct ObjectSource<K> {
-    api: Api<K>,
+/// Interval between lists while an object cannot be decoded, which lasts until somebody changes it.
+const UNDECODABLE_DELAY: Duration = Duration::from_secs(5);
+
+/// A list-watch that decodes each object as a `K`.
+#[derive(Debug)]
+pub struct ObjectWatcher<K> {
+    raw: ListWatcher<ObjectSource>,
+    kind: PhantomData<fn() -> K>,
+}
+
+/// The objects of a collection, as JSON text.
+pub struct ObjectSource {
+    client: Client,
+    request: Request,
     field_selector: Option<String>,
+    is_metadata_only: bool,
 }
 
-impl<K> ObjectSource<K> {
-    /// Selects all objects in the scope of `api`.
+impl<K: Resource<DynamicType = ()>> ObjectWatcher<K> {
+    /// Watches all objects of the kind. `backoff` applies after failures.
     #[must_use]
-    pub const fn all(api: Api<K>) -> Self {
+    pub fn all(client: &Client, backoff: Backoff) -> Self {
+        Self::new(ObjectSource::new(client, K::url_path(&(), None)), backoff)
+    }
+
+    /// Watches the objects that match a field selector, such as `spec.agent=a1`, in one namespace
+    /// or in all.
+    #[must_use]
+    pub fn selected(
+        client: &Client,
+        namespace: Option<&str>,
+        fields: &str,
+        backoff: Backoff,
+    ) -> Self {
+        let mut source = ObjectSource::new(client, K::url_path(&(), namespace));
+        source.field_selector = Some(fields.to_owned());
+        Self::new(source, backoff)
+    }
+}
+
+impl ObjectWatcher<PartialObjectMeta> {
+    /// Watches the metadata of the collection at this URL path.
+    #[must_use]
+    pub fn metadata(client: &Client, path: String, backoff: Backoff) -> Self {
+        let mut source = ObjectSource::new(client, path);
+        source.is_metadata_only = true;
+        Self::new(source, backoff)
+    }
+}
+
+impl<K> ObjectWatcher<K> {
+    fn new(source: ObjectSource, backoff: Backoff) -> Self {
         Self {
-            api,
+            raw: ListWatcher::new(source, backoff),
+            kind: PhantomData,
+        }
+    }
+
+    /// Starts again with a list, as is needed after the cluster was restored from a snapshot.
+    pub fn relist(&mut self) {
+        self.raw.relist_after(Duration::ZERO);
+    }
+
+    /// Returns the number of consecutive failures to open a watch or read a page.
+    #[must_use]
+    pub const fn failures(&self) -> u32 {
+        self.raw.failures()
+    }
+}
+
+impl<K: DeserializeOwned> ObjectWatcher<K> {
+    /// Returns the next change. Cancel safe.
+    ///
+    /// # Errors
+    /// A request failed, or an object is not a `K`. The next call retries after a backoff.
+    pub async fn next(&mut self) -> Result<ListWatchUpdate<K>, ApiRequestError> {
+        let update = self.raw.next().await?;
+        self.decode(update)
+    }
+
+    /// Returns the next change, and only logs failures. Cancel safe.
+    pub async fn next_retrying(&mut self) -> ListWatchUpdate<K> {
+        loop {
+            let next = self.raw.next().await;
+            if let Ok(update) = next.and_then(|update| self.decode(update)) {
+                return update;
+            }
+        }
+    }
+
+    /// Returns a change that has already arrived, without waiting.
+    pub fn try_next(&mut self) -> Option<ListWatchUpdate<K>> {
+        let update = self.raw.try_next()?;
+        self.decode(update).ok()
+    }
+
+    fn decode(
+        &mut self,
+        update: ListWatchUpdate<Bytes>,
+    ) -> Result<ListWatchUpdate<K>, ApiRequestError> {
+        let decoded = update.try_map(|text| codec::from_slice(&text));
+        decoded.map_err(|error| on_undecodable(&mut self.raw, error))
+    }
+}
+
+/// The object is not skipped, because a list without it would report it as deleted.
+fn on_undecodable(
+    raw: &mut ListWatcher<ObjectSource>,
+    error: serde_json::Error,
+) -> ApiRequestError {
+    tracing::warn!(name = raw.name(), %error, "cannot decode an object; will list again");
+    raw.relist_after(UNDECODABLE_DELAY);
+    kube::Error::SerdeError(error).into()
+}
+
+impl ObjectSource {
+    /// Selects all objects of the collection at this URL path.
+    #[must_use]
+    pub fn new(client: &Client, path: String) -> Self {
+        Self {
+            client: client.clone(),
+            request: Request::new(path),
             field_selector: None,
+            is_metadata_only: false,
         }
     }
 
-    /// Selects the objects that match a field selector, such as `spec.agent=a1`.
-    #[must_use]
-    pub const fn with_field_selector(api: Api<K>, fields: String) -> Self {
-        Self {
-            api,
-            field_selector: Some(fields),
-        }
+    /// The future is boxed, so that it does not enlarge the future of every watch.
+    fn open(
+        &self,
+        request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
+    ) -> BoxFuture<'_, Result<Response<Body>, ApiRequestError>> {
+        Box::pin(async {
+            let request = request.map_err(kube::Error::BuildRequest)?;
+            exchange::open(&self.client, request.map(Body::from)).await
+        })
     }
 }
 
-impl<K> ListWatchSource for ObjectSource<K>
-where
-    K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
-{
-    type Item = K;
+impl std::fmt::Debug for ObjectSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ObjectSource").field(&self.name()).finish()
+    }
+}
+
+impl ListWatchSource for ObjectSource {
+    type Item = Bytes;
 
     fn name(&self) -> &str {
-        self.api.resource_url()
+        &self.request.url_path
     }
 
-    async fn list(&self, token: Option<&str>) -> Result<ListedPage<K>, ApiRequestError> {
-        let mut params = list_params(token);
+    async fn list(&self, token: Option<&str>) -> Result<ListedPage<Bytes>, ApiRequestError> {
+        let mut params = ListParams::default().limit(PAGE_SIZE);
+        params.continue_token = token.map(str::to_owned);
         params.field_selector.clone_from(&self.field_selector);
-        list(
-            self.api.clone().into(),
-            Request::new(self.name()).list(&params),
-        )
-        .await
+        let response = self.open(match self.is_metadata_only {
+            true => self.request.list_metadata(&params),
+            false => self.request.list(&params),
+        });
+        split_page(&exchange::read_body(response.await?).await?)
     }
 
-    async fn watch(&self, version: &str) -> Result<WatchEventStream<K>, ApiRequestError> {
+    async fn watch(&self, version: &str) -> Result<WatchEventStream<Bytes>, ApiRequestError> {
         let mut params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
         params.field_selector.clone_from(&self.field_selector);
-        let request = Request::new(self.name()).watch(&params, version);
-        watch(self.api.clone().into(), request).await
+        let response = self.open(match self.is_metadata_only {
+            true => self.request.watch_metadata(&params, version),
+            false => self.request.watch(&params, version),
+        });
+        Ok(events(response.await?.into_body()))
     }
 }
 
-/// The metadata of objects of any kind.
-#[derive(Clone, Debug)]
-pub struct MetadataSource(pub Api<DynamicObject>);
-
-impl ListWatchSource for MetadataSource {
-    type Item = PartialObjectMeta;
-
-    fn name(&self) -> &str {
-        self.0.resource_url()
-    }
-
-    async fn list(&self, token: Option<&str>) -> Result<ListedPage<Self::Item>, ApiRequestError> {
-        let request = Request::new(self.name()).list_metadata(&list_params(token));
-        list(self.0.clone().into(), request).await
-    }
-
-    async fn watch(&self, version: &str) -> Result<WatchEventStream<Self::Item>, ApiRequestError> {
-        let params = WatchParams::default().timeout(WATCH_TIMEOUT_S);
-        let request = Request::new(self.name()).watch_metadata(&params, version);
-        watch(self.0.clone().into(), request).await
-    }
-}
-
-fn list_params(token: Option<&str>) -> ListParams {
-    let params = ListParams::default().limit(PAGE_SIZE);
-    match token {
-        Some(token) => params.continue_token(token),
-        None => params,
-    }
-}
-
-type BuiltRequest = Result<http::Request<Vec<u8>>, kube::core::request::Error>;
-
-async fn list<K: Clone + DeserializeOwned>(
-    client: Client,
-    request: BuiltRequest,
-) -> Result<ListedPage<K>, ApiRequestError> {
-    let request = request.map_err(kube::Error::BuildRequest)?;
-    let list: ObjectList<WithoutManagedFields<K>> = client.request(request).await?;
-    Ok(ListedPage {
-        items: list.items.into_iter().map(|item| item.0).collect(),
-        version: list.metadata.resource_version.unwrap_or_default(),
-        next: list.metadata.continue_.filter(|token| !token.is_empty()),
-    })
-}
-
-async fn watch<K: ResourceExt + Clone + DeserializeOwned + Send + 'static>(
-    client: Client,
-    request: BuiltRequest,
-) -> Result<WatchEventStream<K>, ApiRequestError> {
-    let request = request.map_err(kube::Error::BuildRequest)?;
-    let changes = client.request_events(request).await?;
-    let events = changes.map(|event| match event? {
-        WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-            Ok(to_event(object, ListWatchUpdate::Item))
+/// A broken connection ends the stream. The watch then resumes after its last complete event.
+fn events(body: Body) -> WatchEventStream<Bytes> {
+    let next = |(mut body, mut lines): (Body, WatchLines)| async move {
+        loop {
+            if let Some(line) = lines.next_line() {
+                return Some((split_event(&line), (body, lines)));
+            }
+            lines.push(body.frame().await?.ok()?.into_data().unwrap_or_default());
         }
-        WatchEvent::Deleted(object) => Ok(to_event(object, ListWatchUpdate::Deleted)),
-        WatchEvent::Bookmark(bookmark) => Ok(Event {
-            change: None,
-            version: bookmark.metadata.resource_version,
-        }),
-        WatchEvent::Error(status) => Err(FailureStatus::from(*status).into()),
-    });
-    Ok(events.boxed())
+    };
+    stream::unfold((body, WatchLines::default()), next).boxed()
 }
 
-fn to_event<K: ResourceExt>(
-    WithoutManagedFields(object): WithoutManagedFields<K>,
-    change: fn(K) -> ListWatchUpdate<K>,
-) -> Event<K> {
-    Event {
-        version: object.resource_version().unwrap_or_default(),
-        change: Some(change(object)),
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use k8s_openapi::api::core::v1::ConfigMap;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_list_with_an_undecodable_object_never_completes() {
+        let server = tower::service_fn(|_: http::Request<Body>| async {
+            let list = br#"{"metadata": {"resourceVersion": "1"}, "items": [{"data": 1}, {}]}"#;
+            Ok::<_, Infallible>(Response::new(Body::from(list.to_vec())))
+        });
+        let client = Client::new(server, "default");
+        let mut watcher = ObjectWatcher::<ConfigMap>::all(&client, Backoff::constant(1));
+        for _ in 0..2 {
+            assert_eq!(watcher.next().await.unwrap(), ListWatchUpdate::Reset);
+            assert!(watcher.next().await.is_err());
+            assert_eq!(watcher.try_next(), None);
+            watcher.relist();
+        }
     }
 }

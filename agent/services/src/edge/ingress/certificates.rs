@@ -5,6 +5,7 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use client::reflector::WatchedKey;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use log_throttle::LogThrottle;
@@ -25,7 +26,6 @@ use tracing::warn;
 
 use super::IngressContext;
 use crate::edge::ambient::{lock, now};
-use crate::watched::WatchedKey;
 
 /// How often the agent checks the Secrets for changes. An unchanged one costs only its version.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -45,7 +45,7 @@ impl IngressRig {
         let context = IngressContext::start(handle.clone(), scope, client, options);
         let tls = json!({"tls": [{"hosts": ["a.test"], "secretName": "cert"}]});
         let site = ingress("site", 1, &["a.test/ web:http", "gone.test/ gone:80"], tls);
-        list([site]).for_each(|update| context.apply(update));
+        list([site]).for_each(|update| context.apply(&update));
         Self {
             cluster,
             handle,

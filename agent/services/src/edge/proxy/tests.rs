@@ -75,7 +75,7 @@ async fn tcp_is_balanced_over_the_endpoints_that_accept() {
 
     spec["sessionAffinity"] = "ClientIP".into();
     let web = service("web", spec);
-    handle.update(|table| table.apply_service(ListWatchUpdate::Item(web.clone())));
+    handle.update(|table| table.apply_service(&ListWatchUpdate::Item(web.clone())));
     let sticky = four_requests(CLUSTER_IP, port).await;
     assert!(sticky == "aaaa" || sticky == "bbbb", "{sticky}");
 
@@ -83,7 +83,7 @@ async fn tcp_is_balanced_over_the_endpoints_that_accept() {
         set_slice(&handle, slice(name, port, &["127.0.0.1 unready"]));
     }
     assert!(request(CLUSTER_IP, port).await.is_err());
-    handle.update(|table| table.apply_service(ListWatchUpdate::Deleted(web)));
+    handle.update(|table| table.apply_service(&ListWatchUpdate::Deleted(web)));
     eventually(async || TcpListener::bind((CLUSTER_IP, port)).await.is_ok()).await;
 }
 

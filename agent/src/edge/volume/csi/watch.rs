@@ -1,16 +1,13 @@
 //! Watches the Volumes and VolumeAttachments that need this agent, and queues work for them.
 
-use std::fmt::Debug;
-
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
-use kube::{Api, Resource, ResourceExt};
+use kube::ResourceExt;
 use manifests::csi::{ACTING_AGENT_FIELD, is_held_by_node};
 use manifests::kinds::VolumeObject;
 use manifests::storage::VOLUME_NAMESPACE;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tracing::debug;
 
 use super::{BACKOFF_MS, CsiVolumes, CsiWork};
 
@@ -27,9 +24,10 @@ impl CsiVolumes {
             .subscribe()
             .wait_for(|all| !all.is_empty())
             .await;
+        let backoff = Backoff::exponential(BACKOFF_MS.0, 2_000);
+        let own = format!("spec.agent={agent}");
         let volumes = self.follow(
-            Api::namespaced(client.clone(), VOLUME_NAMESPACE),
-            format!("spec.agent={agent}"),
+            ObjectWatcher::selected(client, Some(VOLUME_NAMESPACE), &own, backoff),
             cluster.clone(),
             |volume: VolumeObject| {
                 volume
@@ -39,9 +37,9 @@ impl CsiVolumes {
                     .map(|_| CsiWork::Provision(volume.name_any()))
             },
         );
+        let own = format!("{ACTING_AGENT_FIELD}={agent}");
         let attachments = self.follow(
-            Api::all(client.clone()),
-            format!("{ACTING_AGENT_FIELD}={agent}"),
+            ObjectWatcher::selected(client, None, &own, backoff),
             cluster,
             |attachment: VolumeAttachment| {
                 let key = attachment.spec.source.persistent_volume_name.clone()?;
@@ -54,42 +52,26 @@ impl CsiVolumes {
         tokio::join!(volumes, attachments);
     }
 
-    async fn follow<K>(
+    async fn follow<K: DeserializeOwned>(
         &self,
-        api: Api<K>,
-        selector: String,
+        mut watcher: ObjectWatcher<K>,
         mut cluster: watch::Receiver<String>,
         work: fn(K) -> Option<CsiWork>,
-    ) where
-        K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
-    {
+    ) {
         loop {
-            let source = ObjectSource::with_field_selector(api.clone(), selector.clone());
-            let mut watcher = ListWatcher::new(source, Backoff::exponential(BACKOFF_MS.0, 2_000));
-            loop {
-                let next = tokio::select! {
-                    Ok(()) = cluster.changed() => break,
-                    next = watcher.next() => next,
-                };
-                match next {
-                    Ok(ListWatchUpdate::Item(object)) => {
-                        work(object).into_iter().for_each(|work| self.queue(work));
-                        self.has_changed.notify_waiters();
-                    }
-                    Ok(
-                        ListWatchUpdate::Reset
-                        | ListWatchUpdate::Deleted(_)
-                        | ListWatchUpdate::Synced(_),
-                    ) => {}
-                    Err(error) => {
-                        debug!(error = %error_chain(&error), "a CSI watch failed; retrying")
+            tokio::select! {
+                Ok(()) = cluster.changed() => {
+                    watcher.relist();
+                    // The restored cluster may lack the attachments of the volumes that are in use.
+                    for key in self.keys() {
+                        self.queue(CsiWork::Node(key, None));
                     }
                 }
+                update = watcher.next_retrying() => if let ListWatchUpdate::Item(object) = update {
+                    work(object).into_iter().for_each(|work| self.queue(work));
+                    self.has_changed.notify_waiters();
+                },
             }
-            // The restored cluster may lack the attachments of the volumes that are in use.
-            self.keys()
-                .into_iter()
-                .for_each(|key| self.queue(CsiWork::Node(key, None)));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource, error_chain};
+use client::{Backoff, ObjectWatcher, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
+use super::PersistentVolumes;
 use super::directory::{self, CREATION, DELETION, PersistentDir};
-use super::{PersistentVolumes, VolumeCache};
 use crate::volume::persistent::{
     PersistentDiskState, PersistentStep, next_step, observed_status, size_text,
 };
@@ -58,44 +58,18 @@ impl PersistentVolumes {
         agent: &str,
         mut cluster: watch::Receiver<String>,
     ) {
-        let new_watcher = || {
-            let (volumes, own) = (Api::all(client.clone()), format!("spec.agent={agent}"));
-            let volumes = ObjectSource::<VolumeObject>::with_field_selector(volumes, own);
-            ListWatcher::new(volumes, Backoff::exponential(100, BACKOFF_MAX_MS))
-        };
-        let key =
-            |volume: &VolumeObject| (volume.namespace().unwrap_or_default(), volume.name_any());
-        let (mut watcher, mut listed) = (new_watcher(), Some(VolumeCache::new()));
+        let own = format!("spec.agent={agent}");
+        let backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
+        let mut watcher = ObjectWatcher::selected(client, None, &own, backoff);
+        let local =
+            |volume: &VolumeObject| volume.spec.csi.is_none().then(|| volume.clone().into());
         loop {
-            let next = tokio::select! {
-                Ok(()) = cluster.changed() => None,
-                next = watcher.next() => Some(next),
-            };
-            match next {
-                None => (watcher, listed) = (new_watcher(), Some(VolumeCache::new())),
-                Some(Ok(ListWatchUpdate::Reset)) => listed = Some(VolumeCache::new()),
-                Some(Ok(ListWatchUpdate::Item(volume))) if volume.spec.csi.is_some() => {}
-                Some(Ok(ListWatchUpdate::Item(volume))) => {
-                    let insert =
-                        |all: &mut VolumeCache| _ = all.insert(key(&volume), volume.into());
-                    match &mut listed {
-                        Some(listed) => insert(listed),
-                        None => self.objects.send_modify(insert),
-                    }
-                }
+            tokio::select! {
+                Ok(()) = cluster.changed() => watcher.relist(),
                 // An object that is gone never causes a deletion: the cluster may have been restored
                 // from a snapshot that is older than the volume.
-                Some(Ok(ListWatchUpdate::Deleted(volume))) => {
-                    let remove = |all: &mut VolumeCache| _ = all.remove(&key(&volume));
-                    self.objects.send_modify(remove);
-                }
-                Some(Ok(ListWatchUpdate::Synced(_))) => {
-                    if let Some(all) = listed.take() {
-                        self.objects.send_replace(all);
-                    }
-                }
-                Some(Err(error)) => {
-                    debug!(error = %error_chain(&error), "the volume watch failed; retrying");
+                update = watcher.next_retrying() => {
+                    self.objects.send_if_modified(|all| !all.apply(&update, local).is_empty());
                 }
             }
         }
@@ -109,7 +83,12 @@ impl PersistentVolumes {
             if let Err(error) = swept.map_err(io::Error::other).flatten() {
                 warn!(%error, "cannot clean up persistent volumes; will retry");
             }
-            let all: Vec<_> = objects.borrow_and_update().values().cloned().collect();
+            let all: Vec<_> = objects
+                .borrow_and_update()
+                .records()
+                .values()
+                .cloned()
+                .collect();
             let mut delay = RESYNC_INTERVAL;
             for volume in all {
                 let (this, object) = (Arc::clone(self), Arc::clone(&volume));

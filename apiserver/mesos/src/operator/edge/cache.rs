@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Backoff, ListWatchUpdate, ListWatcher, ObjectSource};
+use client::{Backoff, ListWatchUpdate, ObjectWatcher};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use kube::{Api, Client};
+use kube::Client;
 use manifests::kinds::{Agent, Framework, Offer, Reservation, ResourcePool, Task, VolumeObject};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -231,21 +231,10 @@ impl OperatorCache {
     }
 
     async fn watch_kind<K: SnapshotKind>(&self, client: &Client) {
-        let objects = ObjectSource::all(Api::<K>::all(client.clone()));
-        let mut follow = ListWatcher::new(objects, Backoff::exponential(100, 5_000));
+        let mut watcher = ObjectWatcher::all(client, Backoff::exponential(100, 5_000));
         let mut stale = BTreeSet::new();
         loop {
-            match follow.next().await {
-                Ok(change) => self.apply::<K>(change, &mut stale),
-                // The next call to `follow.next()` retries after a backoff.
-                Err(refused) => {
-                    tracing::debug!(
-                        kind = K::PLURAL,
-                        error = client::error_chain(&refused),
-                        "cannot watch objects"
-                    );
-                }
-            }
+            self.apply::<K>(watcher.next_retrying().await, &mut stale);
         }
     }
 

@@ -1,0 +1,209 @@
+//! Splits lists and watch events into the JSON text of their objects, whatever their kind.
+//!
+//! `metadata.managedFields` is replaced by `null`. No component of Stoa reads it from a watch, and
+//! as a JSON tree it takes more time and memory than the rest of a task.
+
+use std::io::BufRead;
+
+use bytes::Bytes;
+use kube::core::{ListMeta, Status};
+use manifests::codec;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Deserializer;
+use serde_json::value::RawValue;
+
+use crate::error::{ApiRequestError, FailureStatus};
+use crate::list_watch::{Event, ListWatchUpdate, ListedPage};
+
+#[derive(Deserialize)]
+struct RawList<'a> {
+    #[serde(default)]
+    metadata: ListMeta,
+    #[serde(borrow)]
+    items: Option<Vec<&'a RawValue>>,
+}
+
+#[derive(Deserialize)]
+struct RawWatchEvent<'a> {
+    r#type: &'a str,
+    #[serde(borrow)]
+    object: &'a RawValue,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RawMetadata<'a> {
+    resource_version: Option<String>,
+    #[serde(borrow)]
+    managed_fields: Option<&'a RawValue>,
+}
+
+/// Splits the body of a watch into lines. Only a line that spans chunks is copied.
+#[derive(Debug, Default)]
+pub(crate) struct WatchLines {
+    /// The start of a line, from earlier chunks.
+    partial: Vec<u8>,
+    chunk: Bytes,
+}
+
+impl WatchLines {
+    /// Adds a chunk, after `next_line` has returned `None`.
+    pub(crate) fn push(&mut self, chunk: Bytes) {
+        self.chunk = chunk;
+    }
+
+    /// Returns the next complete line that is not blank.
+    pub(crate) fn next_line(&mut self) -> Option<Bytes> {
+        loop {
+            let length = (&self.chunk[..]).skip_until(b'\n').ok()?;
+            let mut line = self.chunk.split_to(length);
+            if !line.ends_with(b"\n") {
+                self.partial.extend_from_slice(&line);
+                return None;
+            }
+            if !self.partial.is_empty() {
+                self.partial.extend_from_slice(&line);
+                line = std::mem::take(&mut self.partial).into();
+            }
+            if !line.trim_ascii().is_empty() {
+                return Some(line);
+            }
+        }
+    }
+}
+
+/// Splits one page of a list.
+pub(crate) fn split_page(body: &Bytes) -> Result<ListedPage<Bytes>, ApiRequestError> {
+    let list: RawList<'_> = codec::from_slice(body).map_err(kube::Error::SerdeError)?;
+    let object = |item: &RawValue| trim_object(body, item.get().as_bytes()).0;
+    Ok(ListedPage {
+        items: list.items.into_iter().flatten().map(object).collect(),
+        version: list.metadata.resource_version.unwrap_or_default(),
+        next: list.metadata.continue_.filter(|token| !token.is_empty()),
+    })
+}
+
+/// Splits one line of a watch. An `ERROR` event is returned as an error.
+pub(crate) fn split_event(line: &Bytes) -> Result<Event<Bytes>, ApiRequestError> {
+    let (event_type, object) = match strip_envelope(line) {
+        Some(parts) => parts,
+        None => {
+            let event: RawWatchEvent<'_> =
+                codec::from_slice(line).map_err(kube::Error::SerdeError)?;
+            (event.r#type.as_bytes(), event.object.get().as_bytes())
+        }
+    };
+    let (object, version) = trim_object(line, object);
+    let change = match event_type {
+        b"ADDED" | b"MODIFIED" => Some(ListWatchUpdate::Item(object)),
+        b"DELETED" => Some(ListWatchUpdate::Deleted(object)),
+        b"BOOKMARK" => None,
+        _ => {
+            let status: Status = codec::from_slice(&object).map_err(kube::Error::SerdeError)?;
+            return Err(FailureStatus::from(status).into());
+        }
+    };
+    Ok(Event { change, version })
+}
+
+/// Returns the type and the object of an event in the servers' layout, without scanning the object.
+fn strip_envelope(line: &[u8]) -> Option<(&[u8], &[u8])> {
+    let rest = line.strip_prefix(br#"{"type":""#)?.strip_suffix(b"}\n")?;
+    let (event_type, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'"')?);
+    Some((event_type, rest.strip_prefix(br#"","object":"#)?))
+}
+
+/// Returns `object`, which is a part of `buffer`, without managedFields, and its resourceVersion.
+fn trim_object(buffer: &Bytes, object: &[u8]) -> (Bytes, String) {
+    let metadata = read_metadata(object).unwrap_or_default();
+    let text = match metadata.managed_fields.map(RawValue::get) {
+        Some(fields) => {
+            let (before, rest) = object.split_at(fields.as_ptr().addr() - object.as_ptr().addr());
+            [before, b"null", &rest[fields.len()..]].concat().into()
+        }
+        None => buffer.slice_ref(object),
+    };
+    (text, metadata.resource_version.unwrap_or_default())
+}
+
+/// Reads an object only to the end of its metadata, which servers write before spec and status.
+fn read_metadata(object: &[u8]) -> Option<RawMetadata<'_>> {
+    let (mut rest, mut separator) = (object, b'{');
+    while read_after::<&str>(separator, &mut rest)? != "metadata" {
+        read_after::<IgnoredAny>(b':', &mut rest)?;
+        separator = b',';
+    }
+    read_after(b':', &mut rest)
+}
+
+/// Takes a separator and one JSON value from the start of `rest`.
+fn read_after<'a, T: Deserialize<'a>>(separator: u8, rest: &mut &'a [u8]) -> Option<T> {
+    let text = rest.trim_ascii_start().strip_prefix(&[separator])?;
+    let mut values = Deserializer::from_slice(text).into_iter();
+    let value = values.next()?.ok()?;
+    *rest = &text[values.byte_offset()..];
+    Some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_the_managed_fields_of_the_object_itself_are_dropped_in_any_layout() {
+        let metadata = json!({
+            "labels": {"managedFields": "x", "resourceVersion": "1"},
+            "managedFields": [{"manager": "]\""}], "resourceVersion": "7",
+        });
+        let nested = json!({"metadata": metadata});
+        let object = json!({"count": 1, "data": nested, "metadata": metadata, "spec": nested});
+        let mut wanted = object.clone();
+        wanted["metadata"]["managedFields"] = Value::Null;
+        let decode = |text: Bytes| codec::from_slice::<Value>(&text);
+        for line in [
+            format!("{{\"type\":\"ADDED\",\"object\":{object}}}\n"),
+            format!("{{ \"object\": {object:#}, \"type\": \"MODIFIED\" }}\r\n"),
+        ] {
+            let event = split_event(&line.into()).unwrap();
+            assert_eq!(event.version, "7");
+            let change = event.change.unwrap().try_map(decode).unwrap();
+            assert_eq!(change, ListWatchUpdate::Item(wanted.clone()));
+        }
+        let list = json!({"items": [object, {}], "metadata": {"continue": "more"}});
+        let page = split_page(&list.to_string().into()).unwrap();
+        assert_eq!(page.next.as_deref(), Some("more"));
+        let items: Vec<_> = page.items.into_iter().flat_map(decode).collect();
+        assert_eq!(items, [wanted, json!({})]);
+    }
+
+    #[test]
+    fn bookmarks_and_errors_are_no_changes() {
+        let split = |event_type: &str, object: Value| {
+            split_event(&format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n").into())
+        };
+        let bookmark = split("BOOKMARK", json!({"metadata": {"resourceVersion": "9"}})).unwrap();
+        assert_eq!((bookmark.change, &*bookmark.version), (None, "9"));
+        assert!(
+            split("ERROR", json!({"code": 410}))
+                .unwrap_err()
+                .is_expired()
+        );
+        assert!(split_event(&"<html>\n".into()).unwrap_err().is_transient());
+    }
+
+    #[test]
+    fn lines_do_not_depend_on_chunks() {
+        let body = b"one\n\ntwo\nunfinished";
+        for size in 1..=body.len() {
+            let (mut lines, mut all) = (WatchLines::default(), Vec::new());
+            for chunk in body.chunks(size) {
+                lines.push(chunk.into());
+                all.extend(std::iter::from_fn(|| lines.next_line()));
+            }
+            assert_eq!(all, ["one\n", "two\n"], "{size}");
+        }
+    }
+}
