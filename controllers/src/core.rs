@@ -19,7 +19,7 @@ use crate::preempt::{PreemptionContext, Preemptor};
 use crate::queue::SchedulingQueue;
 use crate::reconcile::restored::RestoreGate;
 use crate::reconcile::{self, ReconcileContext, Reconciler};
-use crate::recorder::EventRecorder;
+use crate::recorder::EventBatcher;
 
 /// Delay before retrying a task whose binding was rejected. By then the cache should have the
 /// task's current version.
@@ -57,7 +57,7 @@ pub struct ControllerCore {
     restore_gate: RestoreGate,
     reconcilers: Vec<Box<dyn Reconciler>>,
     outbox: WriteOutbox,
-    recorder: EventRecorder,
+    recorder: EventBatcher,
     /// Whether a step has run since the initial lists of all kinds completed.
     synced: bool,
 }
@@ -84,7 +84,7 @@ impl ControllerCore {
             restore_gate: RestoreGate::new(settings.agent_timeout_ms),
             reconcilers: reconcile::all(settings.agent_timeout_ms),
             outbox: WriteOutbox::default(),
-            recorder: EventRecorder::new(settings.run),
+            recorder: EventBatcher::new(settings.run),
             synced: false,
         }
     }

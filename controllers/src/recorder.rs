@@ -1,17 +1,24 @@
-//! `EventRecorder`: writes core/v1 Events in rate-limited batches, off the hot path. When thousands
+//! `EventBatcher`: writes core/v1 Events in rate-limited batches, off the hot path. When thousands
 //! of tasks run per second, most of their Events are only counted. The counts are reported in one
 //! summary Event on the tasks' framework.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use serde_json::{Value, json};
+use client::rate_limit::{EventRate, EventTokens};
+use client::recorder::{
+    EventGrouping, EventPolicy, EventRecorder, EventReport, event_operation, event_source,
+    object_reference,
+};
+use manifests::bundle::TransactionVerb;
 
 use crate::effect::{EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::model::ObjectKey;
 use crate::object_cache::ObjectCache;
 use crate::operation::WriteOperation;
 use crate::ops;
+
+/// The source of the controllers' Events.
+pub(crate) const COMPONENT: &str = "stoa-controllers";
 
 /// Token bucket size: enough for the full lifecycle of a few dozen tasks.
 const BURST: u64 = 300;
@@ -32,49 +39,32 @@ const SUMMARY_REASON: &str = "ManyTasks";
 /// Minimum interval between summary Events.
 const SUMMARY_INTERVAL_MS: u64 = 10_000;
 
-/// Number of recent Events remembered. A new Event with the same object and reason as a remembered
-/// Event increments that Event's count.
-const RECENT_MAX: usize = 2_048;
-
-/// Maximum number of characters of the object's name in an Event name. The rest of the
-/// 253-character name limit is left for a unique suffix.
-const NAME_MAX: usize = 200;
-
-/// The uid of the involved object, and the Event's reason. Events with the same key are merged into
-/// one Event with a count.
-type EventDedupKey = (String, &'static str);
-
 /// Queues, rate-limits and deduplicates Events.
 #[derive(Debug)]
-pub(crate) struct EventRecorder {
-    run: u64,
-    sequence: u64,
-    /// Available tokens, in thousandths of an Event.
-    tokens: u64,
-    refilled_ms: u64,
+pub(crate) struct EventBatcher {
+    recorder: EventRecorder,
+    tokens: EventTokens,
     waiting: Vec<EventRecord>,
     /// Counts of rate-limited Events, by framework and reason.
     suppressed: BTreeMap<ObjectKey, BTreeMap<&'static str, u64>>,
-    recent: BTreeMap<EventDedupKey, (String, u64)>,
-    order: VecDeque<EventDedupKey>,
     in_flight: usize,
     next_ms: u64,
     next_summary_ms: u64,
 }
 
-impl EventRecorder {
+impl EventBatcher {
     /// Creates a recorder. The controller run's id becomes part of Event names.
     #[must_use]
     pub(crate) fn new(run: u64) -> Self {
         Self {
-            run,
-            sequence: 0,
-            tokens: BURST * 1_000,
-            refilled_ms: 0,
+            recorder: EventRecorder::new(EventPolicy {
+                instance: Some(run),
+                merged_by: Some(EventGrouping::Reason),
+                ..EventPolicy::default()
+            }),
+            tokens: EventTokens::default(),
             waiting: Vec::new(),
             suppressed: BTreeMap::new(),
-            recent: BTreeMap::new(),
-            order: VecDeque::new(),
             in_flight: 0,
             next_ms: 0,
             next_summary_ms: 0,
@@ -83,18 +73,11 @@ impl EventRecorder {
 
     /// Queues an Event, or only counts it if the rate limit is exceeded.
     pub(crate) fn record(&mut self, record: EventRecord, now_ms: u64) {
-        let gained = now_ms
-            .saturating_sub(self.refilled_ms)
-            .saturating_mul(PER_SECOND);
-        self.tokens = self.tokens.saturating_add(gained).min(BURST * 1_000);
-        self.refilled_ms = now_ms;
-        let min = if record.warning {
-            1
-        } else {
-            WARNING_RESERVE + 1
-        } * 1_000;
-        if self.tokens >= min && self.waiting.len() < BURST as usize {
-            self.tokens -= 1_000;
+        let rate = EventRate {
+            burst: BURST - if record.warning { 0 } else { WARNING_RESERVE },
+            interval_ms: 1_000 / PER_SECOND,
+        };
+        if self.waiting.len() < BURST as usize && self.tokens.take(rate, now_ms) {
             self.waiting.push(record);
         } else if let Some(framework) = record.framework {
             let sums = self.suppressed.entry(framework).or_default();
@@ -140,11 +123,10 @@ impl EventRecorder {
         if !records.is_empty() {
             self.next_ms = now_ms + BATCH_INTERVAL_MS;
         }
-        self.in_flight = records.len();
-        records
-            .into_iter()
-            .map(|record| self.write(&record, now_ms))
-            .collect()
+        let write = |record| self.write(record, now_ms);
+        let writes: Vec<_> = records.into_iter().filter_map(write).collect();
+        self.in_flight = writes.len();
+        writes
     }
 
     /// Handles the result of an Event write. A failure may mean that the stored Event has expired,
@@ -152,67 +134,37 @@ impl EventRecorder {
     pub(crate) fn on_write_result(&mut self, uid: &str, reason: &'static str, succeeded: bool) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if !succeeded {
-            self.recent.remove(&(uid.to_owned(), reason));
+            self.recorder.forget(uid, reason);
         }
     }
 
-    fn write(&mut self, record: &EventRecord, now_ms: u64) -> QueuedWrite {
-        let key = (record.uid.clone(), record.reason);
-        let now = ops::format_time(now_ms);
-        let (verb, name, body) = if let Some((name, count)) = self.recent.get_mut(&key) {
-            *count += 1;
-            let body = json!({ "count": count, "lastTimestamp": now, "message": record.message });
-            (TransactionVerb::Patch, name.clone(), body)
-        } else {
-            let name = self.event_name(&record.name);
-            // Summary Events are never merged, because each summary counts different tasks.
-            if record.reason != SUMMARY_REASON {
-                self.remember(key.clone(), name.clone());
-            }
-            let body = event(record, &name, &now);
-            (TransactionVerb::Create, name, body)
+    fn write(&mut self, record: EventRecord, now_ms: u64) -> Option<QueuedWrite> {
+        // Summary Events are never merged, because each summary counts different tasks.
+        if record.reason == SUMMARY_REASON {
+            self.recorder.forget(&record.uid, record.reason);
+        }
+        let api_version = match record.kind {
+            "Pod" | "PersistentVolumeClaim" => "v1",
+            _ => manifests::kinds::API_VERSION,
         };
-        let target = ops::core_target("events", &ObjectKey::new(namespace(record), &name));
-        let operation = TransactionOperation {
-            target,
-            subresource: None,
-            verb,
-            body,
+        let name = (&*record.namespace, &*record.name);
+        let report = EventReport {
+            about: object_reference((api_version, record.kind), name, &record.uid),
+            is_warning: record.warning,
+            reason: record.reason,
+            message: record.message,
         };
-        QueuedWrite {
-            tag: WriteTag::Event(key.0, key.1),
+        let (source, now) = (event_source(COMPONENT, None), ops::timestamp(now_ms));
+        let event = self.recorder.record(report, source, now)?;
+        let verb = match event.count > Some(1) {
+            true => TransactionVerb::Patch,
+            false => TransactionVerb::Create,
+        };
+        Some(QueuedWrite {
+            tag: WriteTag::Event(record.uid, record.reason),
             lane: WriteLane::Events,
-            operations: vec![WriteOperation::Json(operation)],
-        }
-    }
-
-    fn remember(&mut self, key: EventDedupKey, name: String) {
-        if self.order.len() >= RECENT_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.recent.remove(&oldest);
-        }
-        self.order.push_back(key.clone());
-        self.recent.insert(key, (name, 1));
-    }
-
-    fn event_name(&mut self, object_name: &str) -> String {
-        self.sequence += 1;
-        let short = object_name
-            .char_indices()
-            .nth(NAME_MAX)
-            .map_or(object_name, |(at, _)| &object_name[..at]);
-        let short = short.trim_end_matches(['.', '-']);
-        format!("{short}.{:x}{:05x}", self.run, self.sequence)
-    }
-}
-
-/// Events about cluster-scoped objects live in `default`, as in Kubernetes.
-fn namespace(record: &EventRecord) -> &str {
-    if record.namespace.is_empty() {
-        "default"
-    } else {
-        &record.namespace
+            operations: vec![WriteOperation::Json(event_operation(verb, &event))],
+        })
     }
 }
 
@@ -243,31 +195,6 @@ fn summary_event(
     })
 }
 
-fn event(record: &EventRecord, name: &str, now: &str) -> Value {
-    let mut involved = json!({
-        "apiVersion": if matches!(record.kind, "Pod" | "PersistentVolumeClaim") { "v1" } else { manifests::kinds::API_VERSION },
-        "kind": record.kind,
-        "name": record.name,
-        "uid": record.uid,
-    });
-    if !record.namespace.is_empty() {
-        involved["namespace"] = record.namespace.as_str().into();
-    }
-    json!({
-        "apiVersion": "v1",
-        "kind": "Event",
-        "metadata": { "name": name, "namespace": namespace(record) },
-        "involvedObject": involved,
-        "reason": record.reason,
-        "message": record.message,
-        "type": if record.warning { "Warning" } else { "Normal" },
-        "source": { "component": "stoa-controllers" },
-        "count": 1,
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -287,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_repeat_increments_the_count_and_is_recreated_after_a_failure() {
-        let mut recorder = EventRecorder::new(1);
+        let mut recorder = EventBatcher::new(1);
         let cache = ObjectCache::default();
         let mut report = |now_ms, well| {
             recorder.record(record("t", "Started", false), now_ms);
@@ -308,7 +235,7 @@ mod tests {
 
     #[test]
     fn beyond_the_rate_limit_only_warnings_are_written_and_the_rest_is_counted() {
-        let mut recorder = EventRecorder::new(1);
+        let mut recorder = EventBatcher::new(1);
         for n in 0..1_000 {
             recorder.record(record(&format!("t{n}"), "Started", false), 1_000);
         }

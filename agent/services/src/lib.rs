@@ -20,8 +20,6 @@ mod table;
 
 mod balancer;
 
-mod warning;
-
 mod dns;
 
 mod proxy;

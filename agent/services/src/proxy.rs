@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use client::recorder::{EventReport, object_reference};
+
 use crate::route::{EndpointScope, ServiceId, ServicePortId, ServicePortRoute, ServiceProtocol};
 use crate::table::JoinedService;
-use crate::warning::RoutingWarning;
 
 /// Which of a Service's addresses a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,7 +104,7 @@ impl ProxyFrontend {
     }
 
     /// Returns the event for a failure to listen, unless the failure is expected.
-    pub(crate) fn warning(&self, error: ErrorKind) -> Option<RoutingWarning> {
+    pub(crate) fn warning(&self, error: ErrorKind) -> Option<EventReport> {
         let service = &self.port.service;
         // Its port is 443, which no user can change.
         if *service == ServiceId::new("default", "kubernetes") {
@@ -128,12 +129,13 @@ impl ProxyFrontend {
             &error.to_string()
         };
         let (address, protocol) = (self.address, self.protocol().as_str());
-        Some(RoutingWarning {
-            api_version: "v1",
-            kind: "Service",
-            namespace: service.namespace.clone(),
-            name: service.name.clone(),
-            uid: self.service_uid.clone(),
+        Some(EventReport {
+            about: object_reference(
+                ("v1", "Service"),
+                (&service.namespace, &service.name),
+                &self.service_uid,
+            ),
+            is_warning: true,
             reason: "ProxyListenFailed",
             message: format!("the agent's proxy cannot listen on {address}/{protocol}: {advice}"),
         })

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use client::recorder::EventReport;
 use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionGuard};
@@ -11,7 +12,6 @@ use serde_json::Value;
 use crate::cache::{CachedObject, ObjectChange, WATCHED_KINDS, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::parse_revision;
-use crate::plan::PlannedEvent;
 use crate::recorder::WorkloadRecorder;
 use crate::sync_queue::{SentWrite, SyncKey, SyncQueue};
 
@@ -72,7 +72,7 @@ pub struct WorkloadCore {
 struct SentPlan {
     key: SyncKey,
     writes: Vec<SentWrite>,
-    events: Vec<PlannedEvent>,
+    events: Vec<EventReport>,
 }
 
 /// What the edge must do after a step.

@@ -1,7 +1,7 @@
 //! `WritePlan`: what one reconciliation wants written.
 
+use client::recorder::EventReport;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ObjectReference;
 use manifests::bundle::{TransactionGuard, TransactionOperation, TransactionVerb};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -17,18 +17,9 @@ pub(crate) struct WritePlan {
     pub guards: Vec<TransactionGuard>,
     pub operations: Vec<TransactionOperation>,
     /// Recorded once the writes are applied, or at once if there are none.
-    pub events: Vec<PlannedEvent>,
+    pub events: Vec<EventReport>,
     /// When to reconcile the key again, if nothing changes before. It replaces an earlier plan's time.
     pub requeue_at: Option<Timestamp>,
-}
-
-/// An Event about an object.
-#[derive(Debug)]
-pub(crate) struct PlannedEvent {
-    pub about: ObjectReference,
-    pub is_warning: bool,
-    pub reason: &'static str,
-    pub message: String,
 }
 
 impl WritePlan {
@@ -117,7 +108,7 @@ impl WritePlan {
 
     /// Records a Normal Event.
     pub(crate) fn event(&mut self, about: &impl ApiObject, reason: &'static str, message: String) {
-        self.events.push(PlannedEvent {
+        self.events.push(EventReport {
             about: about.reference(),
             is_warning: false,
             reason,
@@ -127,7 +118,7 @@ impl WritePlan {
 
     /// Records a Warning Event.
     pub(crate) fn warn(&mut self, about: &impl ApiObject, reason: &'static str, message: String) {
-        self.events.push(PlannedEvent {
+        self.events.push(EventReport {
             about: about.reference(),
             is_warning: true,
             reason,

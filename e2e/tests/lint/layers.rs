@@ -38,8 +38,8 @@ const TABLES: &[LayerTable] = &[
             &[
                 "clock", "error", "backoff", "servers", "pin", "proxy", "channel",
             ],
-            &["transaction", "list_watch"],
-            &["raw_objects", "reflector"],
+            &["transaction", "list_watch", "rate_limit"],
+            &["raw_objects", "reflector", "recorder"],
             &["edge"],
         ],
     ),

@@ -28,6 +28,10 @@ mod raw_objects;
 
 pub mod reflector;
 
+pub mod recorder;
+
+pub mod rate_limit;
+
 mod servers;
 
 pub mod pin;

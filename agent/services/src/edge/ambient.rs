@@ -3,15 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use k8s_openapi::jiff::Timestamp;
-
 pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
-}
-
-#[expect(clippy::disallowed_methods, reason = "this is the edge")]
-pub(super) fn timestamp() -> Timestamp {
-    Timestamp::now()
 }
 
 /// Locks a mutex. A panic in one connection must not stop all others.

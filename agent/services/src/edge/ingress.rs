@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use self::certificates::IngressCertificates;
 use self::pool::BackendPools;
 use super::ambient::lock;
-use super::events::{REPEAT_INTERVAL, WarningWriter};
+use super::events::{REPEAT_INTERVAL, ServiceEventRecorder};
 use super::handle::ServicesHandle;
 use super::net::{self, AcceptedStream, IdleLimitedStream, TaskScope};
 use super::watch::follow;
@@ -108,7 +108,7 @@ impl IngressContext {
             scope,
         });
         let (scope, shared) = (&context.scope, || Arc::clone(&context));
-        let writer = WarningWriter::spawn(scope, client.clone(), node.clone());
+        let writer = ServiceEventRecorder::spawn(context.handle.clone(), client.clone());
         scope.spawn(shared().report_problems(writer));
         scope.spawn(shared().follow_routes());
         if let Some(listener) = options.http {
@@ -144,7 +144,7 @@ impl IngressContext {
         }
     }
 
-    async fn report_problems(self: Arc<Self>, writer: WarningWriter) {
+    async fn report_problems(self: Arc<Self>, writer: ServiceEventRecorder) {
         self.handle.synced().await;
         let mut with_problems = BTreeSet::new();
         let mut repeat = tokio::time::interval(REPEAT_INTERVAL);

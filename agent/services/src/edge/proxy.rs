@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::events::WarningWriter;
+use super::events::ServiceEventRecorder;
 use super::handle::ServicesHandle;
 use super::net::TaskScope;
 use crate::balancer::{EndpointBalancer, EndpointDemand};
@@ -47,7 +47,7 @@ pub struct ServiceProxyOptions {
 struct ProxyContext {
     handle: ServicesHandle,
     node_ip: IpAddr,
-    warnings: WarningWriter,
+    warnings: ServiceEventRecorder,
     /// Connections run here, so that they outlive their listener.
     scope: TaskScope,
     permits: Arc<Semaphore>,
@@ -89,12 +89,11 @@ async fn run(
     is_served: fn(FrontendKind) -> bool,
 ) {
     let (scope, _guard) = TaskScope::new();
-    let node = handle.table().node().to_owned();
     let mut subscription = handle.subscribe_when(RoutingTable::is_usable);
     let context = Arc::new(ProxyContext {
+        warnings: ServiceEventRecorder::spawn(handle.clone(), client),
         handle,
         node_ip: options.node_port_ip,
-        warnings: WarningWriter::spawn(&scope, client, node),
         scope,
         permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });

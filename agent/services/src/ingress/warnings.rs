@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use client::recorder::{EventReport, object_reference};
+
 use super::hosts::IngressTable;
 use super::rules::{ANY_HOST, DEFAULT_HOST, IngressRecord, IngressTarget};
 use crate::table::RoutingTable;
-use crate::warning::RoutingWarning;
 
 /// A reason and a message.
 type IngressProblem = (&'static str, String);
@@ -17,7 +18,7 @@ pub(crate) fn warnings(
     services: &RoutingTable,
     namespace: &str,
     secret_problem: impl Fn(&str) -> Option<String>,
-) -> Vec<RoutingWarning> {
+) -> Vec<EventReport> {
     let from = (table.ingresses.records()).range((namespace.to_owned(), String::new())..);
     let mut all = Vec::new();
     for ((_, name), record) in from.take_while(|(key, _)| key.0 == namespace) {
@@ -30,19 +31,16 @@ pub(crate) fn warnings(
             .chain(backend_problems(services, namespace, record))
             .chain(secrets)
             .collect();
-        all.extend(
-            problems
-                .into_iter()
-                .map(|(reason, message)| RoutingWarning {
-                    api_version: "networking.k8s.io/v1",
-                    kind: "Ingress",
-                    namespace: namespace.to_owned(),
-                    name: name.clone(),
-                    uid: record.uid.clone(),
-                    reason,
-                    message,
-                }),
-        );
+        all.extend(problems.into_iter().map(|(reason, message)| EventReport {
+            about: object_reference(
+                ("networking.k8s.io/v1", "Ingress"),
+                (namespace, name),
+                &record.uid,
+            ),
+            is_warning: true,
+            reason,
+            message,
+        }));
     }
     all
 }

@@ -1,70 +1,46 @@
-//! Writes the events of Pods to the servers: late, slowly and without retries, so that they never
-//! delay a status report.
+//! Writes the events of Pods, with the kubelet's source and limits.
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Event;
-use kube::api::{Api, Patch, PatchParams, PostParams};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tracing::debug;
+use client::edge::event_writer::{EventPacing, EventWriter};
+use client::rate_limit::EventRate;
+use client::recorder::{EventGrouping, EventPolicy, event_source};
 
+use crate::edge::kernel::clock;
 use crate::edge::volume::LazyClient;
+use crate::pod::events::PodEvent;
+use crate::task::RunSpec;
 
-/// Capacity of the queue. Further events are dropped.
-const QUEUE_MAX: usize = 1_000;
+/// The limit of each type of event of one Pod.
+const POD_RATE: EventRate = EventRate {
+    burst: 25,
+    interval_ms: 300_000,
+};
 
-/// How long an event waits, so that the status that it accompanies is written first.
-const DELAY: Duration = Duration::from_millis(500);
-
-/// The pause after each write. It allows at most 50 events per second, the kubelet's default.
-const INTERVAL: Duration = Duration::from_millis(20);
-
-/// Timeout of one write.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// At most 50 events per second, each after the status that it accompanies.
+const PACING: EventPacing = EventPacing {
+    delay: Duration::from_millis(500),
+    interval: Duration::from_millis(20),
+};
 
 /// The queue of events to write.
 #[derive(Debug)]
-pub(super) struct PodEventWriter(mpsc::Sender<(Instant, Box<Event>)>);
+pub(super) struct PodEventWriter(EventWriter);
 
 impl PodEventWriter {
     /// Starts the writer. It stops when this value is dropped.
     pub(super) fn spawn(client: LazyClient) -> Self {
-        let (sender, mut queue) = mpsc::channel::<(Instant, Box<Event>)>(QUEUE_MAX);
-        tokio::spawn(async move {
-            while let Some((at, event)) = queue.recv().await {
-                sleep_until(at).await;
-                let Some(client) = client.get() else { continue };
-                let written = timeout(WRITE_TIMEOUT, Box::pin(write(client, &event))).await;
-                if let Ok(Err(error)) = written {
-                    debug!(%error, "cannot record an event of a Pod");
-                }
-                sleep(INTERVAL).await;
-            }
-        });
-        Self(sender)
+        let policy = EventPolicy {
+            instance: Some(clock::now_us().unsigned_abs()),
+            merged_by: Some(EventGrouping::Message),
+            object_limit: Some((EventGrouping::Type, POD_RATE)),
+            total_limit: None,
+        };
+        Self(EventWriter::spawn(client, policy, PACING))
     }
 
-    pub(super) fn enqueue(&self, event: Event) {
-        let _full = self.0.try_send((Instant::now() + DELAY, Box::new(event)));
+    pub(super) fn enqueue(&self, event: PodEvent, spec: &RunSpec) {
+        let source = event_source("kubelet", spec.env.get("STOA_AGENT").map(String::as_str));
+        self.0.report(event.into_report(spec), source);
     }
-}
-
-/// Updates a repeated event, or creates the event if it is new or has expired.
-async fn write(client: &kube::Client, event: &Event) -> kube::Result<()> {
-    let namespace = event.metadata.namespace.as_deref().unwrap_or_default();
-    let events: Api<Event> = Api::namespaced(client.clone(), namespace);
-    if let Some(name) = event
-        .metadata
-        .name
-        .as_ref()
-        .filter(|_| event.count > Some(1))
-    {
-        let (params, patch) = (PatchParams::default(), Patch::Merge(event));
-        match events.patch(name, &params, &patch).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            patched => return patched.map(drop),
-        }
-    }
-    events.create(&PostParams::default(), event).await.map(drop)
 }

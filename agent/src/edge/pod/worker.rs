@@ -20,7 +20,6 @@ use crate::edge::kernel::inotify::FileWatcher;
 use crate::edge::prepare::PodProgress;
 use crate::edge::probe::now;
 use crate::edge::process::follow;
-use crate::pod::events::PodEventLimiter;
 use crate::pod::state::{PodRecords, PodState};
 use crate::probe::run_prober::ProbeVerdict;
 use crate::task::{
@@ -40,7 +39,6 @@ struct PodWorker {
     changes: FileWatcher,
     state: PodState,
     jobs: PodJobs,
-    limiter: PodEventLimiter,
     /// The agent's own records, as they are on disk.
     stored: Arc<PodRecords>,
     /// What the preparation is doing or waiting for.
@@ -146,7 +144,6 @@ impl PodWorker {
             id: id.clone(),
             dir,
             changes,
-            limiter: PodEventLimiter::default(),
             stored: Arc::new(stored),
             progress: RunNote::Message(None),
             failure: None,
@@ -263,9 +260,7 @@ impl PodWorker {
             return self.state.events.clear();
         }
         for event in std::mem::take(&mut self.state.events) {
-            if let Some(event) = self.limiter.admit(event, self.state.spec(), now()) {
-                self.services.event_writer.enqueue(event);
-            }
+            self.services.event_writer.enqueue(event, self.state.spec());
         }
     }
 

@@ -1,11 +1,13 @@
 //! Builds the garbage collector's write operations.
 
+use client::recorder::{EventReport, event_operation, event_source, object_reference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use serde_json::{Value, json};
 
-use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectKey, ObjectRef};
+use crate::model::{CachedMeta, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectRef};
 use crate::ops;
+use crate::recorder::COMPONENT;
 
 /// Returns the operation that deletes a dependent, in the foreground if `foreground` is set. An
 /// orphan or foreground finalizer on the dependent takes precedence in choosing the propagation
@@ -71,38 +73,15 @@ pub(super) fn event(
     message: &str,
     now_ms: u64,
 ) -> TransactionOperation {
-    let name = format!("{}.{uid}", object.resource_type.plural);
-    let namespace = match &*object.key.namespace {
-        // As in Kubernetes, Events about cluster-scoped objects go to the `default` namespace.
-        "" => "default",
-        namespace => namespace,
+    let (resource, key) = (&object.resource_type, &object.key);
+    let kind = (&*resource.api_version, &*resource.kind);
+    let report = EventReport {
+        about: object_reference(kind, (&key.namespace, &key.name), uid),
+        is_warning: true,
+        reason: "DeletionWaits",
+        message: message.to_owned(),
     };
-    let now = ops::format_time(now_ms);
-    let mut involved = json!({
-        "apiVersion": object.resource_type.api_version,
-        "kind": object.resource_type.kind,
-        "name": &*object.key.name,
-        "uid": uid,
-    });
-    if object.resource_type.namespaced {
-        involved["namespace"] = namespace.into();
-    }
-    TransactionOperation {
-        target: ops::core_target("events", &ObjectKey::new(namespace, &name)),
-        subresource: None,
-        verb: TransactionVerb::Apply,
-        body: json!({
-            "apiVersion": "v1",
-            "kind": "Event",
-            "metadata": { "name": name, "namespace": namespace },
-            "involvedObject": involved,
-            "reason": "DeletionWaits",
-            "message": message,
-            "type": "Warning",
-            "source": { "component": "stoa-controllers" },
-            "count": 1,
-            "firstTimestamp": now,
-            "lastTimestamp": now,
-        }),
-    }
+    let name = format!("{}.{uid}", resource.plural);
+    let event = report.into_event(name, event_source(COMPONENT, None), ops::timestamp(now_ms));
+    event_operation(TransactionVerb::Apply, &event)
 }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use client::recorder::EventReport;
 use client::transaction::PATH;
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector, TransactionOutcome};
 use futures::StreamExt;
@@ -25,7 +26,6 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::service::now;
 use crate::autoscaler::{PodMetrics, ScaleDecision, ScaleHistory, ScaleTarget, ScalingProblem};
 use crate::object::ApiObject;
-use crate::plan::PlannedEvent;
 use crate::recorder::WorkloadRecorder;
 
 /// How often each autoscaler is evaluated, as in Kubernetes.
@@ -155,7 +155,7 @@ impl AutoscalerClient {
         &self,
         namespace: &str,
         histories: &mut ScaleHistories,
-    ) -> Vec<PlannedEvent> {
+    ) -> Vec<EventReport> {
         let metrics = self.read_metrics(namespace).await;
         let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), namespace);
         let Ok(autoscalers) = api.list(&ListParams::default()).await else {
