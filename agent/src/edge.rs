@@ -10,8 +10,6 @@ pub(crate) mod kernel;
 
 pub(crate) mod keyed_mutex;
 
-pub(crate) mod unverified_tls;
-
 pub(crate) mod agent_condition;
 
 pub(crate) mod files;

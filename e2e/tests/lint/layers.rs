@@ -170,7 +170,7 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src/edge",
         &[
-            &["kernel", "keyed_mutex", "unverified_tls", "agent_condition"],
+            &["kernel", "keyed_mutex", "agent_condition"],
             &["files"],
             &[
                 "fetch", "process", "sync", "image", "probe", "network", "volume", "gpu",

@@ -8,6 +8,8 @@ pub(crate) mod ambient;
 
 pub(crate) mod connect;
 
+pub mod dialler;
+
 pub mod event_writer;
 
 pub mod exchange;

@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::edge::dialler::{self, DialledStream};
 use client::error_chain;
-use http::header::{CONTENT_TYPE, HOST, LOCATION, TE, USER_AGENT};
+use http::header::{CONTENT_TYPE, LOCATION, TE, USER_AGENT};
 use http::{Method, Request};
-use http_body_util::{BodyExt, Empty, Full, Limited};
-use hyper::client::conn::{http1, http2};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
@@ -26,7 +27,6 @@ use tokio_util::task::AbortOnDropHandle;
 use super::namespace;
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::dial;
-use crate::edge::unverified_tls;
 use crate::probe::grpc;
 use crate::probe::redirect::{HttpProbeUrl, REDIRECTS_MAX};
 use crate::probe::spec::{ProbeAction, ProbeSpec};
@@ -163,14 +163,13 @@ impl ProbeTarget {
                 .endpoint
                 .connect(url.address.port(), time_limit)
                 .await?;
-            let (status, next) = if url.is_secure {
-                let stream = unverified_tls::connect(stream, self.endpoint.address).await;
-                let stream = stream
+            let mut stream: Box<dyn DialledStream> = Box::new(stream);
+            if url.is_secure {
+                let secured = dialler::unverified_tls(stream, self.endpoint.address).await;
+                stream = secured
                     .map_err(|error| format!("TLS handshake failed: {}", error_chain(&error)))?;
-                http_get(stream, &url, headers).await?
-            } else {
-                http_get(stream, &url, headers).await?
-            };
+            }
+            let (status, next) = http_get(stream, &url, headers).await?;
             match next.filter(|_| self.follows_redirects && redirects.next().is_some()) {
                 Some(next) => url = next,
                 None => return Ok((status, url)),
@@ -277,32 +276,17 @@ fn output_suffix(output: &[u8]) -> String {
 }
 
 /// Sends an HTTP GET. Returns the status, and the target of a redirect to the same host.
-async fn http_get<S>(
-    stream: S,
+async fn http_get(
+    stream: Box<dyn DialledStream>,
     url: &HttpProbeUrl,
     headers: &[(String, String)],
-) -> Result<(u16, Option<HttpProbeUrl>), String>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+) -> Result<(u16, Option<HttpProbeUrl>), String> {
     let host_port = url.address.to_string();
-    let broken = |error: &dyn std::fmt::Display| format!("no response from {url}: {error}");
-    let connected = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.map_err(|error| broken(&error_chain(&error)))?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let mut request = Request::get(&url.path);
-    for (name, value) in [(HOST, host_port.as_str()), (USER_AGENT, PROBE_USER_AGENT)] {
-        if !headers.iter().any(|(own, _)| name == own.as_str()) {
-            request = request.header(name, value);
-        }
-    }
-    for (name, value) in headers {
-        request = request.header(name.as_str(), value.as_str());
-    }
-    let request = request.body(Empty::<Bytes>::new());
-    let request = request.map_err(|error| format!("invalid request to {url}: {error}"))?;
-    let response = sender.send_request(request).await;
-    let response = response.map_err(|error| broken(&error_chain(&error)))?;
+    let response = dialler::get(stream, (&host_port, &url.path), PROBE_USER_AGENT, headers).await;
+    let response = response.map_err(|error| match error.kind() == io::ErrorKind::InvalidInput {
+        true => format!("invalid request to {url}: {error}"),
+        false => format!("no response from {url}: {}", error_chain(&error)),
+    })?;
     let status = response.status();
     let location = response
         .headers()
@@ -348,7 +332,9 @@ async fn grpc_health(stream: TcpStream, host_port: &str, service: &str) -> Resul
 mod tests {
     use std::convert::Infallible;
 
+    use http::header::HOST;
     use http::{Response, StatusCode};
+    use http_body_util::Empty;
     use hyper::body::{Frame, Incoming};
     use hyper::server::conn::{http1 as served, http2 as served2};
     use hyper::service::service_fn;

@@ -5,23 +5,21 @@ mod forward;
 
 mod links;
 
-mod tls;
-
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use client::edge::dialler::{self, DialledStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use manifests::kinds::Task;
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
 use serde::Deserialize;
 use serde_json::json;
-use tokio_util::either::Either;
 
 use super::agent_proxy;
 use super::resources::RequestInfo;
@@ -164,14 +162,10 @@ async fn send(
     uri: &str,
     mut request: Request,
 ) -> Result<http::Response<Incoming>, tower::BoxError> {
-    let stream = context.agents.forward(to).await?;
-    let stream = match is_tls {
-        true => Either::Left(tls::connect(stream).await?),
-        false => Either::Right(stream),
-    };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
+    let mut stream: Box<dyn DialledStream> = Box::new(context.agents.forward(to).await?);
+    if is_tls {
+        stream = dialler::unverified_tls(stream, Ipv4Addr::LOCALHOST.into()).await?;
+    }
     *request.uri_mut() = uri.parse()?;
     *request.version_mut() = http::Version::HTTP_11;
     let headers = request.headers_mut();
@@ -179,7 +173,7 @@ async fn send(
     // The links of a compressed page could not be rewritten.
     headers.remove(header::ACCEPT_ENCODING);
     headers.insert(header::HOST, HeaderValue::from_static("localhost"));
-    Ok(sender.send_request(request).await?)
+    Ok(dialler::send(stream, request).await?)
 }
 
 /// Splits a path after `/proxy`. Repeated slashes before that do not count, as in routing.

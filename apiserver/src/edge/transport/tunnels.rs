@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
+use client::edge::dialler;
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use manifests::wire::TUNNEL_PROTOCOL;
@@ -197,7 +197,7 @@ async fn forward(queued: TunnelRequest, tunnel: Upgraded) -> hyper::Result<()> {
         request,
         mut response,
     } = queued;
-    let (mut agent, connection) = match http1::handshake(tunnel).await {
+    let (mut agent, connection) = match dialler::handshake(Box::new(TokioIo::new(tunnel))).await {
         Ok(ready) => ready,
         Err(error) => {
             response.send(Err(TunnelRequestError::Failed(error))).ok();
@@ -215,7 +215,7 @@ async fn forward(queued: TunnelRequest, tunnel: Upgraded) -> hyper::Result<()> {
             () = response.closed() => {}
         }
     };
-    let (ended, ()) = tokio::join!(connection.with_upgrades(), exchange);
+    let (ended, ()) = tokio::join!(connection, exchange);
     ended
 }
 

@@ -7,14 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use manifests::token::{JoinRole, JoinToken, TokenError};
 use manifests::wire::{JoinRequest, JoinResponse};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::dialler;
 use crate::error::{FailureStatus, error_chain};
 use crate::pin;
 
@@ -127,17 +126,13 @@ async fn post(
     let address = server_host_port(server);
     let stream = TcpStream::connect(&address).await?;
     let stream = tls.connect(pin::server_name(), stream).await?;
-    let connected = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.map_err(io::Error::other)?;
-    // The task ends when `sender` and the response are dropped.
-    tokio::spawn(connection);
     let request = Request::post(PATH)
         .header(header::HOST, &address)
         .header(header::AUTHORIZATION, format!("Bearer {}", token.trim()))
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(serde_json::to_vec(body)?)))
         .map_err(io::Error::other)?;
-    let response = sender.send_request(request).await;
+    let response = dialler::send(Box::new(stream), request).await;
     let response = response.map_err(io::Error::other)?;
     let code = response.status().as_u16();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)

@@ -7,10 +7,10 @@ use std::net::SocketAddrV4;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use client::edge::dialler;
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use tokio::sync::Semaphore;
 
 use super::BACKEND_IDLE_TIMEOUT;
@@ -89,9 +89,9 @@ impl BackendPools {
         let permit = permit.map_err(io::Error::other)?;
         let stream = net::connect(address).await?;
         let stream = IdleLimitedStream::new(stream, BACKEND_IDLE_TIMEOUT, Some(permit));
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let handshake = dialler::handshake(Box::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
-        self.scope.spawn(connection.with_upgrades());
+        self.scope.spawn(connection);
         sender.ready().await.map_err(io::Error::other)?;
         Ok(sender)
     }

@@ -7,18 +7,11 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Request;
-use http::header::{HOST, USER_AGENT};
-use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use client::edge::dialler::{self, DialledStream};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use crate::edge::kernel::dial;
-use crate::edge::unverified_tls;
 use crate::task::container_spec::HttpHook;
 
 /// It starts like the kubelet's, so that servers recognize the request.
@@ -35,10 +28,7 @@ pub(super) fn send(hook: &HttpHook) -> io::Result<()> {
         let mut last_error = io::Error::other("the host name has no address");
         for address in addresses {
             match connect(address).await {
-                Ok(stream) if hook.is_secure => {
-                    return get(unverified_tls::connect(stream, address.ip()).await?, hook).await;
-                }
-                Ok(stream) => return get(stream, hook).await,
+                Ok(stream) => return get(Box::new(stream), address, hook).await,
                 Err(error) => last_error = error,
             }
         }
@@ -62,28 +52,19 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     }
 }
 
-async fn get<S>(stream: S, hook: &HttpHook) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+async fn get(
+    mut stream: Box<dyn DialledStream>,
+    address: SocketAddr,
+    hook: &HttpHook,
+) -> io::Result<()> {
+    if hook.is_secure {
+        stream = dialler::unverified_tls(stream, address.ip()).await?;
+    }
     let host = if hook.host.contains(':') {
         format!("[{}]:{}", hook.host, hook.port)
     } else {
         format!("{}:{}", hook.host, hook.port)
     };
-    let mut request = Request::get(&hook.path);
-    for (name, value) in [(HOST, host.as_str()), (USER_AGENT, HOOK_USER_AGENT)] {
-        if !hook.headers.iter().any(|(own, _)| name == own.as_str()) {
-            request = request.header(name, value);
-        }
-    }
-    for (name, value) in &hook.headers {
-        request = request.header(name.as_str(), value.as_str());
-    }
-    let request = request.body(Empty::<Bytes>::new());
-    let connected = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.map_err(io::Error::other)?;
-    tokio::spawn(connection);
-    let response = sender.send_request(request.map_err(io::Error::other)?);
-    response.await.map(drop).map_err(io::Error::other)
+    let response = dialler::get(stream, (&host, &hook.path), HOOK_USER_AGENT, &hook.headers);
+    response.await.map(drop)
 }
