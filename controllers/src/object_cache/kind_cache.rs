@@ -4,10 +4,11 @@ use std::borrow::Borrow;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use client::index::IndexTerm;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::lazy_index::{LazyIndex, label_term, label_terms, owner_terms};
+use super::lazy_index::{LazyIndex, label_terms, owner_terms};
 use crate::model::{Cacheable, HasLabels, HasMeta, InternedMap, ShapeInterner};
 
 /// One event of a list-and-watch stream. The stream restarts with a new list if the watch is lost.
@@ -128,8 +129,11 @@ impl<T: HasMeta> KindCache<T> {
     /// Iterates in key order over the objects that the object with this uid owns. The first call
     /// builds an index.
     pub fn owned_by(&self, uid: &str) -> impl Iterator<Item = &Arc<T>> + use<'_, T> {
-        let keys = self.by_owner.lookup(uid, owner_terms, self.iter());
-        keys.into_iter().flatten().filter_map(|key| self.get(key))
+        let term = IndexTerm::owner("", uid);
+        let keys = self.by_owner.lookup(&term, owner_terms, self.iter());
+        keys.into_iter()
+            .flatten()
+            .filter_map(|(key, ())| self.get(key))
     }
 
     /// Iterates in key order over the objects of a namespace that have this label. The namespace
@@ -143,9 +147,11 @@ impl<T: HasMeta> KindCache<T> {
     where
         T: HasLabels,
     {
-        let term = label_term(namespace, key, value);
+        let term = IndexTerm::label(namespace, key, value);
         let keys = self.by_label.lookup(&term, label_terms, self.iter());
-        keys.into_iter().flatten().filter_map(|key| self.get(key))
+        keys.into_iter()
+            .flatten()
+            .filter_map(|(key, ())| self.get(key))
     }
 
     /// Returns the number of objects.

@@ -1,16 +1,18 @@
 //! `LazyIndex`: finds the objects of one kind by owner or by label. It is built by the first
 //! lookup, so a kind that nobody looks up this way costs neither time nor memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+
+use client::index::{IndexTerm, RelationIndex};
 
 use super::ObjectDelta;
 use crate::model::{CacheKey, HasLabels, HasMeta};
 
 /// Returns the terms under which an object is indexed.
-type TermsOf<T> = fn(&T) -> Vec<String>;
+type TermsOf<T> = fn(&T) -> Vec<IndexTerm>;
 
-type KeysByTerm<K> = BTreeMap<String, BTreeSet<K>>;
+type KeysByTerm<K> = RelationIndex<K, ()>;
 
 /// The keys of objects by term, such as an owner's uid.
 #[derive(Debug)]
@@ -24,13 +26,13 @@ impl<T: HasMeta> LazyIndex<T> {
     /// Returns the keys of the objects with this term. The first call indexes `all`.
     pub(super) fn lookup<'a>(
         &'a self,
-        term: &str,
+        term: &IndexTerm,
         terms_of: TermsOf<T>,
         all: impl Iterator<Item = &'a Arc<T>>,
-    ) -> Option<&'a BTreeSet<T::Key>> {
+    ) -> Option<&'a BTreeMap<T::Key, ()>> {
         let (_, index) = self.0.get_or_init(|| {
-            let mut index = BTreeMap::new();
-            all.for_each(|object| link(&mut index, terms_of(object), object.key()));
+            let mut index = RelationIndex::default();
+            all.for_each(|object| index.insert(terms_of(object), object.key(), &()));
             (terms_of, index)
         });
         index.get(term)
@@ -47,41 +49,25 @@ impl<T: HasMeta> LazyIndex<T> {
             return;
         }
         let key = delta.latest().key();
-        for term in old {
-            let Some(keys) = index.get_mut(&term) else {
-                continue;
-            };
-            keys.remove(key);
-            if keys.is_empty() {
-                index.remove(&term);
-            }
-        }
-        link(index, new, key);
+        index.remove(&old, key);
+        index.insert(new, key, &());
     }
 }
 
-fn link<K: CacheKey>(index: &mut KeysByTerm<K>, terms: Vec<String>, key: &K) {
-    for term in terms {
-        index.entry(term).or_default().insert(key.clone());
-    }
-}
-
-pub(super) fn owner_terms<T: HasMeta>(object: &T) -> Vec<String> {
+/// The terms have no namespace, because a cluster-scoped owner has dependents in all.
+pub(super) fn owner_terms<T: HasMeta>(object: &T) -> Vec<IndexTerm> {
     let owners = object.meta().owners.iter();
-    owners.map(|owner| owner.uid.clone()).collect()
-}
-
-pub(super) fn label_terms<T: HasLabels>(object: &T) -> Vec<String> {
-    let namespace = object.key().to_object_key().namespace;
-    let labels = object.labels().into_iter().flatten();
-    labels
-        .map(|(key, value)| label_term(&namespace, key, value))
+    owners
+        .map(|owner| IndexTerm::owner("", &owner.uid))
         .collect()
 }
 
-/// Neither namespaces nor label keys contain blanks, so the term is unambiguous.
-pub(super) fn label_term(namespace: &str, key: &str, value: &str) -> String {
-    format!("{namespace} {key} {value}")
+pub(super) fn label_terms<T: HasLabels>(object: &T) -> Vec<IndexTerm> {
+    let namespace = object.key().to_object_key().namespace;
+    let labels = object.labels().into_iter().flatten();
+    labels
+        .map(|(key, value)| IndexTerm::label(&namespace, key, value))
+        .collect()
 }
 
 #[cfg(test)]

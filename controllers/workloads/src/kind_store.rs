@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use client::index::{IndexTerm, RelationIndex};
+
 use crate::object::{ApiObject, NamespacedName};
 
 /// One change of an object. At least one version exists, and both have the same uid.
@@ -32,21 +34,13 @@ impl<K> ObjectVersions<K> {
     }
 }
 
-/// What the objects of one index entry have in common, beside their namespace.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum IndexTerm {
-    /// The uid of their controller. It is empty for orphans.
-    Controller(String),
-    Label(String, String),
-}
-
 type ByName<K> = BTreeMap<String, Arc<K>>;
 
 /// The objects of one kind. Every query returns them in the order of their names.
 #[derive(Debug)]
 pub(crate) struct KindStore<K> {
     namespaces: BTreeMap<String, ByName<K>>,
-    index: BTreeMap<(String, IndexTerm), ByName<K>>,
+    index: RelationIndex<String, Arc<K>>,
     /// During a list, the cached objects that it has not contained yet.
     unlisted: BTreeSet<NamespacedName>,
 }
@@ -55,7 +49,7 @@ impl<K> Default for KindStore<K> {
     fn default() -> Self {
         Self {
             namespaces: BTreeMap::new(),
-            index: BTreeMap::new(),
+            index: RelationIndex::default(),
             unlisted: BTreeSet::new(),
         }
     }
@@ -84,7 +78,7 @@ impl<K: ApiObject> KindStore<K> {
         namespace: &str,
         uid: &str,
     ) -> impl Iterator<Item = &'a K> + use<'a, K> {
-        values(self.entry(namespace, IndexTerm::Controller(uid.to_owned())))
+        values(self.index.get(&IndexTerm::owner(namespace, uid)))
     }
 
     /// Returns the objects that have no controller.
@@ -101,7 +95,7 @@ impl<K: ApiObject> KindStore<K> {
         key: &str,
         value: &str,
     ) -> impl Iterator<Item = &'a K> + use<'a, K> {
-        values(self.entry(namespace, IndexTerm::Label(key.into(), value.into())))
+        values(self.index.get(&IndexTerm::label(namespace, key, value)))
     }
 
     /// Returns the objects that have all these labels. No labels select nothing.
@@ -110,9 +104,9 @@ impl<K: ApiObject> KindStore<K> {
         namespace: &str,
         labels: &BTreeMap<String, String>,
     ) -> Vec<&K> {
-        let entries = labels.iter().map(|(key, value)| {
-            self.entry(namespace, IndexTerm::Label(key.clone(), value.clone()))
-        });
+        let entries = labels
+            .iter()
+            .map(|(key, value)| self.index.get(&IndexTerm::label(namespace, key, value)));
         let smallest = entries.min_by_key(|entry| entry.map_or(0, BTreeMap::len));
         let matches = |object: &&K| {
             let mut wanted = labels.iter();
@@ -121,19 +115,12 @@ impl<K: ApiObject> KindStore<K> {
         values(smallest.flatten()).filter(matches).collect()
     }
 
-    fn entry(&self, namespace: &str, term: IndexTerm) -> Option<&ByName<K>> {
-        self.index.get(&(namespace.to_owned(), term))
-    }
-
     /// Stores an object. One that replaces another uid is a removal and an addition.
     pub(crate) fn put(&mut self, object: Arc<K>) -> Vec<ObjectVersions<K>> {
         let key = object.key();
         let mut changes: Vec<_> = self.remove(&key).into_iter().collect();
         let old = changes.pop_if(|removal| removal.latest().uid() == object.uid());
-        for term in terms(&*object) {
-            let entry = self.index.entry((key.namespace.clone(), term)).or_default();
-            entry.insert(key.name.clone(), Arc::clone(&object));
-        }
+        self.index.insert(terms(&*object), &key.name, &object);
         let namespace = self.namespaces.entry(key.namespace).or_default();
         namespace.insert(key.name, Arc::clone(&object));
         changes.push(ObjectVersions {
@@ -145,10 +132,12 @@ impl<K: ApiObject> KindStore<K> {
 
     pub(crate) fn remove(&mut self, key: &NamespacedName) -> Option<ObjectVersions<K>> {
         self.unlisted.remove(key);
-        let old = take(&mut self.namespaces, &key.namespace, &key.name)?;
-        for term in terms(&*old) {
-            take(&mut self.index, &(key.namespace.clone(), term), &key.name);
+        let namespace = self.namespaces.get_mut(&key.namespace)?;
+        let old = namespace.remove(&key.name)?;
+        if namespace.is_empty() {
+            self.namespaces.remove(&key.namespace);
         }
+        self.index.remove(&terms(&*old), &key.name);
         Some(ObjectVersions {
             old: Some(old),
             new: None,
@@ -171,20 +160,12 @@ fn values<K>(objects: Option<&ByName<K>>) -> impl Iterator<Item = &K> {
     objects.map(Arc::as_ref)
 }
 
-fn terms<K: ApiObject>(object: &K) -> impl Iterator<Item = IndexTerm> {
-    let controller = object.controller().map(|owner| owner.uid.clone());
+/// An orphan is indexed under an empty uid.
+fn terms<K: ApiObject>(object: &K) -> Vec<IndexTerm> {
+    let controller = object.controller().map_or("", |owner| &owner.uid);
     let labels = object.labels().iter();
     labels
-        .map(|(key, value)| IndexTerm::Label(key.clone(), value.clone()))
-        .chain([IndexTerm::Controller(controller.unwrap_or_default())])
-}
-
-/// Removes an object from an entry, and the entry if it is then empty.
-fn take<T: Ord, K>(map: &mut BTreeMap<T, ByName<K>>, entry: &T, name: &str) -> Option<Arc<K>> {
-    let objects = map.get_mut(entry)?;
-    let taken = objects.remove(name);
-    if objects.is_empty() {
-        map.remove(entry);
-    }
-    taken
+        .map(|(key, value)| IndexTerm::label(object.namespace(), key, value))
+        .chain([IndexTerm::owner(object.namespace(), controller)])
+        .collect()
 }

@@ -39,7 +39,7 @@ const TABLES: &[LayerTable] = &[
                 "clock", "error", "backoff", "servers", "pin", "proxy", "channel",
             ],
             &["transaction", "list_watch", "rate_limit"],
-            &["raw_objects", "reflector", "recorder"],
+            &["raw_objects", "reflector", "index", "recorder"],
             &["edge"],
         ],
     ),

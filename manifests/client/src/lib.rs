@@ -4,10 +4,12 @@
 //! servers (`servers.rs`), retries a transaction until its outcome is known (`transaction.rs`), and
 //! lists and watches objects (`list_watch.rs`). When TLS rejects a certificate as expired or not
 //! yet valid, the error points to clock skew (`clock.rs`). `channel.rs` and `edge/socket.rs` carry
-//! the streams of exec, attach and port-forward.
+//! the streams of exec, attach and port-forward. Components also share the copy of watched objects
+//! (`reflector.rs`, `index.rs`), the recording of Events (`recorder.rs`), and HTTP/1.1 over a given
+//! stream (`edge/dialler.rs`).
 //!
 //! The crate uses only the wire API: it links neither the API server nor the store, and has no
-//! logic about objects.
+//! logic about kinds other than Event.
 //!
 //! Start reading at `transaction.rs` and `list_watch.rs`. Everything outside `edge/` is pure and
 //! has table tests. `edge/` is tested over real connections to small servers.
@@ -27,6 +29,8 @@ pub mod list_watch;
 mod raw_objects;
 
 pub mod reflector;
+
+pub mod index;
 
 pub mod recorder;
 
