@@ -156,8 +156,10 @@ pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
             (format!("'GET /files/download?path={own}/link'"), 403, ""),
             (format!("'GET /files/browse?path={own}/..'"), 403, ""),
             (list(other.to_string()), 403, "outside"),
-            ("'GET /state'".to_owned(), 403, "own sandbox"),
-            (call(json!({"type": "GET_STATE"})), 403, "own sandbox"),
+            ("'GET /health'".to_owned(), 200, ""),
+            ("'GET /version'".to_owned(), 200, "1.11.0"),
+            ("'GET /state'".to_owned(), 200, r#""frameworks":[]"#),
+            (call(json!({"type": "GET_STATE"})), 200, "get_state"),
         ];
         let port = executor_port(&host);
         let sends = requests.iter().map(|one| format!("send {port} {}", one.0));
@@ -171,6 +173,30 @@ pub(crate) fn a_task_reads_its_own_sandbox_and_nothing_else() {
             assert!(!response.contains("marker"), "{request}: {response}");
         }
         assert!(!responses[2].contains("uid-other"), "{}", responses[2]);
+    }
+}
+
+pub(crate) fn a_task_sees_only_the_state_of_its_own_framework() {
+    for host in with_and_without_cgroups() {
+        let port = executor_port(&host);
+        let call = json!({"type": "GET_STATE"});
+        let script = format!("send {port} 'GET /state'; send {port} 'POST /api/v1' '{call}'");
+        for (name, framework) in [("sibling", "f"), ("foreign", "g"), ("reader", "f")] {
+            let info = json!({"name": name, "task_id": {"value": name}});
+            let spec =
+                json!({"framework": framework, "command": bash(&script), "mesos": {"task": info}});
+            host.cluster.put(name, &json!({"spec": spec}));
+            host.until_state(name, "Finished");
+        }
+        let seen = |response: &str| ["sibling", "foreign"].map(|name| response.contains(name));
+        let of_mesos = fs::read_to_string(host.sandbox("reader", 0).join("stdout")).unwrap();
+        assert_eq!(
+            Vec::from_iter(of_mesos.lines().map(seen)),
+            [[true, false]; 2]
+        );
+        assert_eq!(seen(&output(&host, "plain", &script).concat()), [false; 2]);
+        let tool = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        assert_eq!(seen(&get(tool, "/state")), [true; 2]);
     }
 }
 

@@ -116,6 +116,7 @@ fn trials() -> Vec<Trial> {
             a_task_connection_is_not_attributed_to_the_host
             a_connection_made_for_a_task_is_not_attributed_to_the_host
             a_task_reads_its_own_sandbox_and_nothing_else
+            a_task_sees_only_the_state_of_its_own_framework
             ids_do_not_make_a_task_an_executor
         }
         disk {

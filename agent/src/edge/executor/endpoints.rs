@@ -10,13 +10,20 @@ use serde_json::{Value, json};
 use super::api::{self, ExecutorApiState};
 use super::scope::SandboxScope;
 use super::{files, lock, peers};
-use crate::executor::view;
+use crate::executor::{LocalAgentInfo, MesosTaskVersion, view};
+use crate::task::RunId;
 
-const NO_LOCAL_CLIENT: &str = "these endpoints are only open to non-task processes of the user that runs the agent; use the \
+const NO_LOCAL_CLIENT: &str = "these endpoints are only open to tasks and to processes of the user that runs the agent; use the \
      cluster API instead";
 
-const OWN_SANDBOX_ONLY: &str =
-    "a task may only read its own sandbox, under /files; use the cluster API for anything else";
+/// A client of the executor port that may use these endpoints.
+#[derive(Debug)]
+enum LoopbackClient {
+    /// A process of root or of the agent's user, outside any task. It sees everything.
+    HostTool,
+    /// A process of this run.
+    Task(RunId),
+}
 
 /// Handles every request outside the executor API. `path` has no trailing slash.
 pub(super) async fn handle(
@@ -24,11 +31,17 @@ pub(super) async fn handle(
     path: &str,
     request: &MesosRequest,
 ) -> MesosResponse {
-    let Some(scope) = client_scope(state, request).await else {
+    // These need no identity, which a probe or a task with its own network cannot prove.
+    match (&request.method, path) {
+        (&Method::GET, "" | "/health") => return text(StatusCode::OK, ""),
+        (&Method::GET, "/version") => return json_response(&json!({"version": view::VERSION})),
+        (_, _) => {}
+    }
+    let Some(client) = LoopbackClient::identify(state, request).await else {
         return text(StatusCode::FORBIDDEN, NO_LOCAL_CLIENT);
     };
     if matches!(path, "/api/v1" | "/api/v1/operator") {
-        return handle_operator_call(state, scope, request)
+        return handle_operator_call(state, &client, request)
             .await
             .unwrap_or_else(|refused| refused);
     }
@@ -39,19 +52,18 @@ pub(super) async fn handle(
         );
     }
     if let Some(page) = path.strip_prefix("/files/") {
-        return files::handle(scope, page.trim_end_matches(".json"), request).await;
+        return files::handle(
+            client.sandboxes(state),
+            page.trim_end_matches(".json"),
+            request,
+        )
+        .await;
     }
     match path {
-        _ if matches!(scope, SandboxScope::Own(_)) => text(StatusCode::FORBIDDEN, OWN_SANDBOX_ONLY),
         "/state" | "/state.json" => {
-            let (agent_info, objects) = {
-                let core = lock(&state.core);
-                (core.agent_info().clone(), core.objects())
-            };
+            let (agent_info, objects) = client.view(state);
             json_response(&view::state(&agent_info, &objects))
         }
-        "/version" => json_response(&json!({"version": view::VERSION})),
-        "" | "/health" => text(StatusCode::OK, ""),
         other => text(
             StatusCode::NOT_FOUND,
             format!(
@@ -62,13 +74,42 @@ pub(super) async fn handle(
     }
 }
 
-/// Returns the sandboxes that the client may read, or `None` if it has no access.
-async fn client_scope(state: &ExecutorApiState, request: &MesosRequest) -> Option<SandboxScope> {
-    if peers::is_host_tool(request).await {
-        return Some(SandboxScope::All(state.data_dir.sandboxes()));
+impl LoopbackClient {
+    async fn identify(state: &ExecutorApiState, request: &MesosRequest) -> Option<Self> {
+        if peers::is_host_tool(request).await {
+            return Some(Self::HostTool);
+        }
+        let run = state.peers.resolve_run(request, Vec::new()).await;
+        run.map(Self::Task)
     }
-    let run = state.peers.resolve_run(request, Vec::new()).await?;
-    Some(SandboxScope::Own(state.data_dir.sandbox(&run)))
+
+    /// Returns the sandboxes that the client may read.
+    fn sandboxes(&self, state: &ExecutorApiState) -> SandboxScope {
+        match self {
+            Self::HostTool => SandboxScope::All(state.data_dir.sandboxes()),
+            Self::Task(run) => SandboxScope::Own(state.data_dir.sandbox(run)),
+        }
+    }
+
+    /// Returns the agent and its Mesos tasks, as far as the client may see them.
+    ///
+    /// A Mesos task sees the tasks of its own framework, and the resources and attributes that
+    /// every executor gets when it subscribes. Any other task sees none of these.
+    fn view(&self, state: &ExecutorApiState) -> (LocalAgentInfo, Vec<MesosTaskVersion>) {
+        let (mut agent, mut objects) = {
+            let core = lock(&state.core);
+            (core.agent_info().clone(), core.objects())
+        };
+        if let Self::Task(run) = self {
+            let own = objects.iter().find(|task| task.run == *run).cloned();
+            let framework = own.as_ref().map(|own| (own.namespace(), own.framework()));
+            objects.retain(|task| Some((task.namespace(), task.framework())) == framework);
+            if own.is_none() {
+                (agent.resources, agent.attributes) = Default::default();
+            }
+        }
+        (agent, objects)
+    }
 }
 
 /// Builds a JSON response.
@@ -85,22 +126,16 @@ fn encoded_response(bytes: Vec<u8>, format: MesosWireFormat) -> MesosResponse {
 
 async fn handle_operator_call(
     state: &ExecutorApiState,
-    scope: SandboxScope,
+    client: &LoopbackClient,
     request: &MesosRequest,
 ) -> Result<MesosResponse, MesosResponse> {
     let call = api::decode_body(request, MesosMessageType::AgentCall)?;
     let (kind, format) = (call_type(&call)?, response_format(request)?);
     let value = match kind {
-        "LIST_FILES" => Some(files::list(scope, &call).await?),
-        "READ_FILE" => Some(files::read(scope, &call).await?),
-        _ if matches!(scope, SandboxScope::Own(_)) => {
-            return Err(text(StatusCode::FORBIDDEN, OWN_SANDBOX_ONLY));
-        }
+        "LIST_FILES" => Some(files::list(client.sandboxes(state), &call).await?),
+        "READ_FILE" => Some(files::read(client.sandboxes(state), &call).await?),
         kind => {
-            let (agent_info, objects) = {
-                let core = lock(&state.core);
-                (core.agent_info().clone(), core.objects())
-            };
+            let (agent_info, objects) = client.view(state);
             view::get_response(kind, &agent_info, &objects)
         }
     };

@@ -1,5 +1,5 @@
 //! Requests to the agent's Mesos API: every page and call, by B and by a local client without
-//! credentials, about a Mesos task of A.
+//! credentials, about a Mesos task of A. Each tenant's task also reads the agent's loopback port.
 
 use std::time::Duration;
 
@@ -42,15 +42,27 @@ const CALLS_ON_A_TASK: [&str; 9] = [
     "REMOVE_NESTED_CONTAINER",
 ];
 
+/// Prints the six responses of the loopback port that any task may read, and then its argument.
+const LOOPBACK_SCRIPT: &str = r#"send() {
+  exec 3<>/dev/tcp/${MESOS_AGENT_ENDPOINT/://}
+  printf '%s HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: %s\r\n\r\n%s' "$1" ${#2} "$2" >&3
+  cat <&3
+}
+for page in health version state files/debug; do send "GET /$page"; done
+for call in GET_STATE GET_CONTAINERS; do send 'POST /api/v1' "{\"type\":\"$call\"}"; done
+echo "end of $0"
+exec sleep 600"#;
+
 /// A running Mesos task of a tenant.
 #[derive(Debug)]
 pub(super) struct MesosTaskOnAgent {
     address: String,
     sandbox: String,
     container: Value,
+    output: String,
 }
 
-/// Starts a task whose id and output are the marker, and reads that output as its tenant.
+/// Starts a task whose id and output contain the marker, and reads that output as its tenant.
 pub(super) async fn launch(
     admin: &kube::Client,
     tenant: &IsolationTenant,
@@ -58,7 +70,7 @@ pub(super) async fn launch(
 ) -> TestResult<MesosTaskOnAgent> {
     let info = json!({"name": marker, "task_id": {"value": marker}, "agent_id": {"value": "a1"}});
     let task = json!({"metadata": {"name": "m"}, "spec": {
-        "framework": "x", "command": ["sh", "-c", format!("echo {marker}; exec sleep 600")],
+        "framework": "x", "command": ["bash", "-c", LOOPBACK_SCRIPT, marker],
         "resources": {"cpus": "0.1", "mem": "32Mi"}, "mesos": {"task": info},
     }});
     let tasks = format!("/apis/stoa.dev/v1/namespaces/{}/tasks", tenant.name);
@@ -80,11 +92,13 @@ pub(super) async fn launch(
         let output = read(&format!("/files/read?offset=0&path={sandbox}/stdout"))
             .await?
             .text();
-        error::ensure(output.contains(marker), || output.clone())?;
+        let is_complete = output.contains(&format!("end of {marker}"));
+        error::ensure(is_complete, || output.clone())?;
         Ok(MesosTaskOnAgent {
             address: address.to_owned(),
             sandbox,
             container: json!({"value": executor["container"]}),
+            output,
         })
     })
     .await
@@ -131,6 +145,13 @@ pub(super) async fn send_all(
     of_a: &MesosTaskOnAgent,
 ) -> TestResult<()> {
     let of_b = launch(admin, b, MARKER_OF_B).await?;
+    // Both frameworks have the same id, so only the namespace separates them.
+    let seen = &of_b.output;
+    let is_served = seen.matches(" 200 OK").count() == 6;
+    let has_foreign = seen.contains(MARKER) || seen.contains(&of_a.sandbox);
+    error::ensure(is_served && !has_foreign, || {
+        format!("B's task read: {seen}")
+    })?;
     let by_both = |request: RawHttpRequest| [with_credentials(b, request.clone()), request];
     let calls = READING_CALLS.map(|name| agent_call(name, &json!({})));
     for request in PAGES.map(get).into_iter().chain(calls).flat_map(by_both) {
