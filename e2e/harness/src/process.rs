@@ -158,7 +158,7 @@ pub fn tail(path: &Path, lines: usize) -> String {
 }
 
 /// Kills every process whose command line or environment contains `root`. These are supervisors and
-/// tasks, which outlive their agents by design.
+/// tasks, which outlive their agents by design. So do the agents' nftables tables, which it deletes.
 pub fn kill_leftovers(root: &Path) {
     let needle = root.as_os_str().as_encoded_bytes();
     let Ok(entries) = fs::read_dir("/proc") else {
@@ -181,6 +181,25 @@ pub fn kill_leftovers(root: &Path) {
         {
             // It may have exited already.
             let _ = kill_process(pid, Signal::KILL);
+        }
+    }
+    delete_nftables(root, 3);
+}
+
+/// Deletes the tables of the agents whose data is at most `depth` levels below `dir`. An agent names
+/// its tables after the key in its data directory.
+fn delete_nftables(dir: &Path, depth: u8) {
+    let key = fs::read_to_string(dir.join("networks/key")).unwrap_or_default();
+    if let Some(id) = key.get(..8) {
+        for table in [format!("stoa-services-{id}"), format!("stoa-policy-{id}")] {
+            #[expect(clippy::disallowed_methods, reason = "a destructor cannot await")]
+            let mut nft = std::process::Command::new("nft");
+            // Most agents have no table, and only root's can have one.
+            drop(nft.args(["delete", "table", "ip", &table]).output());
+        }
+    } else if depth > 0 {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            delete_nftables(&entry.path(), depth - 1);
         }
     }
 }
