@@ -1,7 +1,7 @@
 # A Pod whose container is a process of the host. It needs neither root nor an image.
 apiVersion: v1
 kind: Pod
-metadata: {name: hello}
+metadata: {name: first-pod}
 spec:
   runtimeClassName: process
   restartPolicy: Never
