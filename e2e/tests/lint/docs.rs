@@ -1,4 +1,4 @@
-//! Checks the decision records and the links between pages.
+//! Checks the decision records, the index and the links between pages.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -88,4 +88,18 @@ fn links_between_pages_resolve() {
         }
     }
     report("broken links", &problems);
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let docs = root().join("docs");
+    let index = read(&docs.join("README.md"));
+    let missing: Vec<_> = pages()
+        .iter()
+        .filter_map(|path| path.strip_prefix(&docs).ok())
+        .filter(|path| !path.starts_with("decisions") && !path.ends_with("README.md"))
+        .map(|path| path.display().to_string())
+        .filter(|path| !index.contains(&format!("]({path})")))
+        .collect();
+    report("pages that docs/README.md lacks", &missing);
 }

@@ -1,0 +1,160 @@
+//! A reader's terminals: one for `stoa up`, and one for all other commands.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::Duration;
+
+use harness::process::{self, ProcessSpec, TestProcess};
+use harness::{TestResult, command, error, host, wait};
+use tempfile::TempDir;
+
+use crate::page::{self, TutorialCommand};
+
+/// Long enough for three unoptimised servers on a busy host.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Commands that only read. They are polled, because a test gets to them sooner than a reader does.
+const QUERIES: [&str; 5] = [
+    "curl ",
+    "stoa get ",
+    "stoa logs ",
+    "stoa member list",
+    "stoa why ",
+];
+
+/// The variables that a new shell starts with. Each command replaces them with its own.
+const FIRST_VARIABLES: &str = "export HOME=$PWD TMPDIR=$PWD PATH=$PWD/bin:$PATH BROWSER=true";
+
+/// A temporary directory that stands for a clone, with `stoa` installed.
+pub(crate) struct ReaderShell {
+    up: Option<TestProcess>,
+    dir: TempDir,
+}
+
+impl ReaderShell {
+    pub(crate) fn new() -> TestResult<Self> {
+        let dir = tempfile::Builder::new().prefix("stoa-manual-").tempdir()?;
+        let root = dir.path();
+        fs::create_dir(root.join("bin"))?;
+        symlink(host::stoa_binary()?, root.join("bin/stoa"))?;
+        symlink(
+            host::repository_root().join("manifests"),
+            root.join("manifests"),
+        )?;
+        fs::write(root.join("variables"), FIRST_VARIABLES)?;
+        Ok(Self { up: None, dir })
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Runs the commands of one block. Together they must print the lines of `shown`.
+    pub(crate) async fn run_block(
+        &mut self,
+        commands: &[TutorialCommand],
+        shown: &str,
+    ) -> TestResult<()> {
+        let mut output = String::new();
+        for (index, command) in commands.iter().enumerate() {
+            let is_last = index + 1 == commands.len();
+            let lacks = |line: &&str| is_last && page::missing_line(line, &output).is_some();
+            let awaited: Vec<_> = shown.lines().filter(lacks).collect();
+            output += &self.run(command, &awaited.join("\n")).await?;
+        }
+        Ok(())
+    }
+
+    async fn run(&mut self, command: &TutorialCommand, shown: &str) -> TestResult<String> {
+        let text = command.text.as_str();
+        if text.starts_with("stoa up") && !text.contains("--exit-when-done") {
+            self.start_cluster(text).await?;
+        } else if text.ends_with(" -w") {
+            self.spawn(text, "watch.log", shown).await?.stop().await?;
+        } else if QUERIES.iter().any(|query| text.starts_with(query)) {
+            return wait::until(text, TIMEOUT, async || self.run_once(command, shown).await).await;
+        } else {
+            // The guide has its reader press Ctrl-C before removing the data.
+            if text.starts_with("rm ") {
+                self.stop_cluster().await?;
+            }
+            return self.run_once(command, shown).await;
+        }
+        Ok(String::new())
+    }
+
+    /// Replaces the running cluster, except for a plain `stoa up`, which would only resume it.
+    pub(crate) async fn start_cluster(&mut self, line: &str) -> TestResult<()> {
+        if line != "stoa up" || self.up.is_none() {
+            self.stop_cluster().await?;
+            self.up = Some(self.spawn(line, "up.log", "ready at").await?);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn stop_cluster(&mut self) -> TestResult<()> {
+        let Some(mut up) = self.up.take() else {
+            return Ok(());
+        };
+        let code = up.stop().await?;
+        error::ensure(code == Some(0), || {
+            format!("`stoa up` exited with {code:?}")
+        })
+    }
+
+    async fn run_once(&self, command: &TutorialCommand, shown: &str) -> TestResult<String> {
+        let text = &command.text;
+        let args = self.env_args(&format!("{text}\nexport -p > variables"));
+        let args = args.each_ref().map(String::as_str);
+        let result = command::run(Path::new("env"), &args, &[], self.dir(), "").await?;
+        let output = result.stdout + &result.stderr;
+        error::ensure(result.code == Some(command.exit_code), || {
+            format!("`{text}` exited with {:?}:\n{output}", result.code)
+        })?;
+        ensure_shown(text, shown, &output)?;
+        Ok(output)
+    }
+
+    /// Starts a command that runs until Ctrl-C, and waits until it has printed `shown`.
+    async fn spawn(&self, line: &str, log: &str, shown: &str) -> TestResult<TestProcess> {
+        let log = self.dir().join(log);
+        fs::write(&log, "")?;
+        let process = TestProcess::start(ProcessSpec {
+            program: "env".into(),
+            args: self
+                .env_args(&format!("exec {line}"))
+                .map(Into::into)
+                .into(),
+            log,
+        })?;
+        let has_printed = async || ensure_shown(line, shown, &fs::read_to_string(process.log())?);
+        wait::until(line, TIMEOUT, has_printed).await?;
+        Ok(process)
+    }
+
+    /// Returns the arguments with which `env` runs a script without the user's clusters or proxies.
+    fn env_args(&self, script: &str) -> [String; 6] {
+        [
+            "-i".to_owned(),
+            format!("PATH={}", std::env::var("PATH").unwrap_or_default()),
+            "bash".to_owned(),
+            "-c".to_owned(),
+            format!("set -aeo pipefail; cd \"$0\"; . ./variables\n{script}"),
+            self.dir().display().to_string(),
+        ]
+    }
+}
+
+impl Drop for ReaderShell {
+    fn drop(&mut self) {
+        process::kill_leftovers(self.dir());
+    }
+}
+
+fn ensure_shown(command: &str, shown: &str, output: &str) -> TestResult<()> {
+    let missing = page::missing_line(shown, output);
+    error::ensure(missing.is_none(), || {
+        format!("`{command}` did not print {missing:?}:\n{output}")
+    })
+}

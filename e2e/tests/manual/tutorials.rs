@@ -1,0 +1,146 @@
+//! Runs the commands of the README, the guide and "Five hosts" in the order of their pages.
+//!
+//! As root, each test runs in namespaces of its own, so that its bridge and nftables rules stay off
+//! the host. Otherwise `stoa up` picks free ports, and a random loopback range for Services.
+
+use std::ffi::OsString;
+use std::fs;
+
+use harness::multi_host::namespaces;
+use harness::prerequisite::Prerequisite;
+use harness::{TestResult, command, containers, error, host};
+use libtest_mimic::Trial;
+
+use crate::page::{self, TutorialCommand, TutorialStep};
+use crate::shell::ReaderShell;
+
+struct Tutorial {
+    name: &'static str,
+    /// Stands in for the hosts that the pages set up with packages and systemd.
+    cluster: Option<&'static str>,
+    pages: &'static [&'static str],
+}
+
+const TUTORIALS: [Tutorial; 3] = [
+    Tutorial {
+        name: "tutorials::the_readme_and_then_the_guide_work",
+        cluster: None,
+        pages: &["README.md", "docs/start/guide.md"],
+    },
+    Tutorial {
+        name: "tutorials::the_guide_works_alone",
+        cluster: None,
+        pages: &["docs/start/guide.md"],
+    },
+    Tutorial {
+        name: "tutorials::the_client_commands_of_five_hosts_work",
+        cluster: Some("stoa up --replicas 3 --agents 2 --data-dir hosts"),
+        pages: &["docs/start/five-hosts.md"],
+    },
+];
+
+/// Commands that build, test or install Stoa.
+const NOT_RUN: [&str; 4] = [
+    "cargo install ",
+    "cargo test ",
+    "apt install ",
+    "systemctl ",
+];
+
+/// What the test has in place of a build, a package and a registry.
+const REPLACEMENTS: [(&str, &str); 4] = [
+    ("cargo run -- ", "stoa "),
+    ("/usr/share/doc/stoa/", "manifests/"),
+    ("/var/lib/stoa/", "$PWD/hosts/s1/"),
+    ("--image busybox", "--image oci:$PWD/busybox"),
+];
+
+/// Makes this program follow the tutorial named in the next argument, instead of running tests.
+pub(crate) const FOLLOW_FLAG: &str = "--follow";
+
+/// The part of a test that runs inside the namespaces.
+pub(crate) fn follow_inside(name: &str) {
+    let tutorial = TUTORIALS
+        .iter()
+        .find(|it| it.name == name)
+        .expect("a tutorial's name");
+    let has_images = containers::missing_busybox().is_none();
+    host::run_test(async || tutorial.follow(has_images).await);
+}
+
+pub(crate) fn trials() -> Vec<Trial> {
+    let no_namespaces = namespaces::unavailable_reason();
+    let has_namespaces = no_namespaces.is_none();
+    let no_images = no_namespaces.or_else(containers::missing_busybox);
+    let images = no_images.map_or(Prerequisite::none(), Prerequisite::Missing);
+    let trial = |tutorial: Tutorial| {
+        let name = images.test_name(tutorial.name, "images");
+        let name = Prerequisite::program("kubectl").test_name(&name, "kubectl");
+        Prerequisite::program("curl").trial(&name, move |_| match has_namespaces {
+            true => tutorial.follow_in_namespaces(),
+            false => host::run_test(async || tutorial.follow(false).await),
+        })
+    };
+    TUTORIALS.map(trial).into()
+}
+
+impl Tutorial {
+    fn follow_in_namespaces(&self) {
+        let program = std::env::current_exe().expect("the path of this program");
+        let args = [FOLLOW_FLAG, self.name].map(OsString::from);
+        let code = namespaces::run_inside(&program, &args).expect("this program can be started");
+        assert_eq!(code, Some(0), "the tutorial failed: see above");
+    }
+
+    async fn follow(&self, has_images: bool) -> TestResult<()> {
+        let (root, mut shell) = (host::repository_root(), ReaderShell::new()?);
+        if has_images {
+            let script = root.join("e2e/image.sh");
+            command::run(&script, &["busybox"], &[], shell.dir(), "")
+                .await?
+                .ok()?;
+        }
+        if let Some(line) = self.cluster {
+            shell.start_cluster(line).await?;
+        }
+        for path in self.pages {
+            let text = fs::read_to_string(root.join(path))?;
+            let followed = follow_page(&mut shell, text, has_images).await;
+            followed.map_err(|error| error.context(path))?;
+        }
+        shell.stop_cluster().await
+    }
+}
+
+async fn follow_page(shell: &mut ReaderShell, text: String, has_images: bool) -> TestResult<()> {
+    let text = REPLACEMENTS
+        .iter()
+        .fold(text, |text, (from, to)| text.replace(from, to));
+    let has_kubectl = command::is_installed("kubectl");
+    let can_run = |command: &TutorialCommand| {
+        (has_images || !command.text.contains("--image"))
+            && (has_kubectl || !command.text.starts_with("kubectl"))
+    };
+    let mut count = 0;
+    for step in page::steps(&text) {
+        match step {
+            TutorialStep::Save { name, content } => fs::write(shell.dir().join(name), content)?,
+            TutorialStep::Run {
+                mut commands,
+                shown,
+            } => {
+                commands.retain(|it| !NOT_RUN.iter().any(|start| it.text.starts_with(start)));
+                // The rest of a block may depend on a command that this host cannot run.
+                let runnable = commands.iter().take_while(|it| can_run(it)).count();
+                let shown = if runnable == commands.len() {
+                    &shown
+                } else {
+                    ""
+                };
+                shell.run_block(&commands[..runnable], shown).await?;
+                count += runnable;
+            }
+        }
+    }
+    error::ensure(count > 0, || "the page has no commands".to_owned())
+}
