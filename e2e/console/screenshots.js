@@ -1,4 +1,4 @@
-// Makes README's screenshot of the overview:
+// Makes the manual's screenshot of the overview:
 //   cargo build && node e2e/console/screenshots.js
 // With `--all DIR`, writes every page to DIR instead: light and dark, wide and narrow, empty and full.
 

@@ -1,4 +1,4 @@
-//! Follows the README's tour: a replicated service behind one address, and its rolling update.
+//! The quickstart's service: every replica behind one address, and its rolling update.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
