@@ -11,11 +11,11 @@ mod conversion;
 mod fit;
 mod mesos_origin;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bind::AcceptedOffers;
-use manifests::kinds::{API_VERSION, Acceptance, AcceptedTask, GROUP, Refusal};
+use bind::{AcceptedOffers, StoredOffer};
+use manifests::codec;
+use manifests::kinds::{Acceptance, AcceptedTask, GROUP, Refusal};
 use objects::body::{ParsedBody, deserialize};
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
@@ -39,39 +39,40 @@ pub(crate) fn accept(
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let offer = versions::existing(staged, write, context)?;
-    let acceptance: Acceptance = body(&write.input.value)?;
+    let offer = StoredOffer::decode(versions::existing(staged, write, context)?)?;
+    let mut acceptance: Acceptance = body(&write.input.value)?;
     let additional = additional_offers(staged, write, &acceptance, context)?;
     let tasks = context
         .registry
         .by_plural(GROUP, "tasks")
         .ok_or_else(StatusError::no_such_resource)?;
-    let acceptor = bind::acceptor(&offer, &acceptance);
-    let framework = framework(staged, write, acceptor);
+    let acceptor = acceptance
+        .framework
+        .as_ref()
+        .unwrap_or(&offer.spec.framework);
     let launch = AcceptContext {
-        mesos: MesosOrigin::read(staged, &framework, &offer),
+        mesos: MesosOrigin::read(staged, write, acceptor, &offer.spec.agent),
         write,
         tasks: &tasks,
-        offer: &offer,
+        agent: &offer.spec.agent,
         acceptor,
-        framework,
     };
     let mut found = Vec::with_capacity(acceptance.tasks.len());
-    for (n, wanted) in acceptance.tasks.iter().enumerate() {
+    for (n, wanted) in acceptance.tasks.iter_mut().enumerate() {
         let named = launch.candidate(staged, wanted, context);
         found.push(named.map_err(|failure| failure.with_path_prefix(&format!("tasks[{n}]")))?);
     }
-    let offers = std::iter::once(&offer).chain(&additional);
-    let converted = conversion::apply(staged, write, offers, &acceptance)
+    let converted = conversion::apply(staged, write, &offer, &additional, &acceptance)
         .map_err(|cause| bind_failure(write, bind::BindError::Invalid(vec![cause])))?;
     conversion::record_operations(staged, write, acceptor, &acceptance.operations);
     let accepted = AcceptedOffers {
         converted,
-        executors: launch.executors(staged, &found),
         offer: &offer,
         additional: &additional,
+        acceptor,
     };
-    let bound = bind::bind(&accepted, found, &acceptance, context.now)
+    let is_running = |executor: &str| launch.is_running(staged, executor);
+    let bound = bind::bind(&accepted, found, &is_running, &acceptance, context.now)
         .map_err(|refusal| bind_failure(write, refusal))?;
     let namespace = write.namespace.as_deref();
     for mut task in bound.tasks {
@@ -92,7 +93,7 @@ fn additional_offers(
     write: &ObjectWrite,
     acceptance: &Acceptance,
     context: &WriteContext<'_>,
-) -> Result<Vec<Arc<Value>>, StatusError> {
+) -> Result<Vec<StoredOffer>, StatusError> {
     let (resource, namespace) = (&write.resource, write.namespace.as_deref());
     let mut found = Vec::with_capacity(acceptance.offers.len());
     for (n, name) in acceptance.offers.iter().enumerate() {
@@ -100,19 +101,11 @@ fn additional_offers(
         let offer = offer.ok_or_else(|| StatusError::not_found(&resource.group_resource(), name));
         let offer = offer.and_then(|offer| {
             context.check_owner(staged, resource, &offer)?;
-            Ok(offer)
+            StoredOffer::decode(offer)
         });
         found.push(offer.map_err(|failure| failure.with_path_prefix(&format!("offers[{n}]")))?);
     }
     Ok(found)
-}
-
-/// Returns the named framework, or null if there is none. It does not guard the write, because the
-/// fields that are read are immutable.
-fn framework(staged: &StagedTxn, write: &ObjectWrite, name: &str) -> Value {
-    let key = keys::object(GROUP, "frameworks", write.namespace.as_deref(), name);
-    let item = staged.view().get(&key);
-    item.map_or(Value::Null, |item| object::decode(&item))
 }
 
 /// Declines the offer.
@@ -124,12 +117,11 @@ pub(crate) fn decline(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let offer = versions::existing(staged, write, context)?;
+    let offer = StoredOffer::decode(versions::existing(staged, write, context)?)?;
     let refusal: Refusal = body(&write.input.value)?;
     bind::check_open(&offer, context.now).map_err(|refusal| bind_failure(write, refusal))?;
-    let mut declined = (*offer).clone();
     let seconds = bind::refuse_seconds(refusal.refuse_seconds);
-    declined["status"] = json!({"phase": "Declined", "refuseSeconds": seconds});
+    let declined = offer.with_status(json!({"phase": "Declined", "refuseSeconds": seconds}));
     let key = write.key();
     staged.put(&key, declined);
     Ok(PlannedResult::stored(write, 200, key, Vec::new()))
@@ -147,31 +139,20 @@ fn body<T: DeserializeOwned + Default>(value: &Value) -> Result<T, StatusError> 
 struct AcceptContext<'a> {
     write: &'a ObjectWrite,
     tasks: &'a Arc<ResourceDescriptor>,
-    offer: &'a Value,
+    agent: &'a str,
     /// Name of the framework that accepts.
     acceptor: &'a str,
-    /// That framework; null if it does not exist.
-    framework: Value,
     mesos: MesosOrigin,
 }
 
 impl AcceptContext<'_> {
-    /// Returns the executors that the tasks name and that are already running on the offer's agent.
-    /// They do not guard the write: an executor may exit at any moment, and its agent then reports
-    /// that on the task.
-    fn executors(&self, staged: &StagedTxn, tasks: &[Value]) -> BTreeSet<String> {
-        let runs = |name: &&str| {
-            let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), name);
-            let item = staged.view().get(&key);
-            item.is_some_and(|item| {
-                fit::is_executor(&object::decode(&item), self.offer, self.acceptor)
-            })
-        };
-        let named = tasks
-            .iter()
-            .filter_map(|task| task["spec"]["executor"].as_str());
-        let named: BTreeSet<&str> = named.collect();
-        named.into_iter().filter(runs).map(str::to_owned).collect()
+    /// Returns true if the executor is already running on the offer's agent. It does not guard the
+    /// write: an executor may exit at any moment, and its agent then reports that on the task.
+    fn is_running(&self, staged: &StagedTxn, executor: &str) -> bool {
+        let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), executor);
+        let item = staged.view().get(&key);
+        let task = item.and_then(|item| codec::from_slice(object::stored_json(&item)).ok());
+        task.is_some_and(|task| fit::is_executor(&task, self.agent, self.acceptor))
     }
 
     /// Returns the task to bind: a pending one or a new one. New tasks are staged immediately, so
@@ -179,7 +160,7 @@ impl AcceptContext<'_> {
     fn candidate(
         &self,
         staged: &mut StagedTxn,
-        wanted: &AcceptedTask,
+        wanted: &mut AcceptedTask,
         context: &mut WriteContext<'_>,
     ) -> Result<Value, StatusError> {
         let Some(name) = &wanted.name else {
@@ -203,26 +184,24 @@ impl AcceptContext<'_> {
     fn new_task(
         &self,
         staged: &mut StagedTxn,
-        wanted: &AcceptedTask,
+        wanted: &mut AcceptedTask,
         context: &mut WriteContext<'_>,
     ) -> Result<Value, StatusError> {
         // Launching a new task needs the permission to create tasks.
         let namespace = self.write.namespace.as_deref();
         context.may_create(self.tasks, namespace, "")?;
-        let mut body = self.task_body(wanted)?;
-        self.mesos.add_to(&mut body["spec"]);
         let creation = ObjectWrite {
             action: WriteAction::Create,
             resource: Arc::clone(self.tasks),
             namespace: self.write.namespace.clone(),
             name: String::new(),
             subresource: String::new(),
-            input: ParsedBody::from_value(body),
+            input: ParsedBody::from_value(self.task_body(wanted)?),
             validation: self.write.validation,
         };
         // A TaskInfo has no field manager (docs/decisions/015-field-managers.md).
         let manager = context.field_manager;
-        context.field_manager.tracked &= self.framework["spec"]["mesos"].is_null();
+        context.field_manager.tracked &= self.mesos.owner.is_none();
         let prepared = create::prepare(staged, &creation, context);
         context.field_manager = manager;
         let (task, _) = prepared?;
@@ -233,26 +212,23 @@ impl AcceptContext<'_> {
         Ok((*planned).clone())
     }
 
-    /// Builds the body for creating the new task.
-    fn task_body(&self, wanted: &AcceptedTask) -> Result<Value, StatusError> {
-        let failure = |error| StatusError::internal(format!("a task does not encode: {error}"));
-        let mut spec = serde_json::to_value(&wanted.spec).map_err(failure)?;
-        if !spec.is_object() {
+    /// Moves the new task's metadata and spec into the body that creates it.
+    fn task_body(&self, wanted: &mut AcceptedTask) -> Result<Value, StatusError> {
+        let Some(mut spec) = wanted.spec.take() else {
             let cause = StatusCause::required("spec", "a task is named, or has metadata and spec");
             return Err(StatusError::invalid(GROUP, "Task", "", vec![cause]));
+        };
+        if spec.framework.is_empty() {
+            self.acceptor.clone_into(&mut spec.framework);
         }
-        if spec["framework"].as_str().unwrap_or_default().is_empty() {
-            spec["framework"] = self.acceptor.into();
-        }
-        let mut metadata = serde_json::to_value(&wanted.metadata).map_err(failure)?;
+        self.mesos.add_to(&mut spec);
+        let mut metadata = wanted.metadata.take();
         // Deleting a Mesos framework must delete its tasks, because nothing else tracks them.
-        if !self.framework["spec"]["mesos"].is_null() && metadata["ownerReferences"].is_null() {
-            let of = &self.framework["metadata"];
-            metadata["ownerReferences"] = json!([{
-                "apiVersion": API_VERSION, "kind": "Framework", "name": of["name"], "uid": of["uid"],
-            }]);
+        if let Some(owner) = &self.mesos.owner {
+            let owners = &mut metadata.get_or_insert_default().owner_references;
+            owners.get_or_insert_with(|| vec![owner.clone()]);
         }
-        Ok(Value::from_iter([("metadata", metadata), ("spec", spec)]))
+        Ok(json!({"metadata": metadata, "spec": spec}))
     }
 }
 

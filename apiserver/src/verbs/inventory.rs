@@ -20,7 +20,7 @@ use objects::{keys, metadata, object};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::accept::placement::TaskPlacement;
+use super::accept::placement::{TaskPlacement, status_before};
 use super::{PlannedResult, create};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
@@ -153,15 +153,13 @@ fn adopt(
     let spec = TaskSpec::deserialize(&task["spec"])?;
     let before = TaskStatus {
         attempt: run.attempt,
-        process: Option::deserialize(&task["status"]["process"]).unwrap_or_default(),
-        ..TaskStatus::default()
+        ..status_before(&task)?
     };
-    let reservation = run.reservation.as_deref().map(Value::from);
-    let pool = run.pool.as_deref().map(Value::from);
     let placement = TaskPlacement {
-        agent: &agent.into(),
-        reservation: reservation.as_ref(),
-        pool: pool.as_ref(),
+        agent,
+        reservation: run.reservation.as_deref(),
+        reserved: &Default::default(),
+        pool: run.pool.as_deref(),
         reason: "Adopted",
         // Only the agent knows which ports the run was given.
         allocation: &TaskAllocation::default(),

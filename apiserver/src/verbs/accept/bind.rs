@@ -1,20 +1,21 @@
 //! Computes the binding of tasks to an offer's agent.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use manifests::kinds::{Acceptance, TaskSpec, TaskStatus};
-use manifests::lifecycle;
-use manifests::ports::TaskAllocation;
+use manifests::codec;
+use manifests::kinds::{
+    Acceptance, Launched, OfferPhase, OfferSpec, OfferStatus, TaskSpec, TaskStatus,
+};
+use manifests::lifecycle::{self, TaskState};
 use manifests::resources::Resources;
 use objects::metadata;
-use objects::status::StatusCause;
-use serde::Deserialize;
+use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
 use super::fit;
-use super::placement::TaskPlacement;
+use super::placement::{TaskPlacement, status_before};
 
 /// The default `refuse_seconds` of the offer filter, as in Mesos.
 const REFUSE_SECONDS_DEFAULT: f64 = 5.0;
@@ -22,15 +23,48 @@ const REFUSE_SECONDS_DEFAULT: f64 = 5.0;
 /// The maximum `refuse_seconds`: 365 days, as in Mesos.
 const REFUSE_SECONDS_MAX: f64 = 31_536_000.0;
 
-/// The offers that a framework accepts, and the executors on their agent.
+/// An Offer, decoded for reading. Writes start from `object`, so that unknown fields stay.
+#[derive(Debug)]
+pub(crate) struct StoredOffer {
+    object: Arc<Value>,
+    pub spec: OfferSpec,
+    phase: OfferPhase,
+}
+
+impl StoredOffer {
+    pub(super) fn decode(object: Arc<Value>) -> Result<Self, StatusError> {
+        let status: Option<OfferStatus> = decoded(codec::from_value(&object["status"]))?;
+        Ok(Self {
+            spec: decoded(codec::from_value(&object["spec"]))?,
+            phase: status.unwrap_or_default().phase,
+            object,
+        })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        metadata::text(&self.object, "name")
+    }
+
+    pub(super) fn with_status(&self, status: Value) -> Value {
+        let mut offer = Value::clone(&self.object);
+        offer["status"] = status;
+        offer
+    }
+}
+
+fn decoded<T>(result: serde_json::Result<T>) -> Result<T, StatusError> {
+    result.map_err(|error| StatusError::internal(format!("cannot decode the offer: {error}")))
+}
+
+/// The offers that a framework accepts.
 #[derive(Clone, Debug)]
 pub(crate) struct AcceptedOffers<'a> {
     /// The offer that the request is about.
-    pub offer: &'a Value,
+    pub offer: &'a StoredOffer,
     /// The offers that are accepted with it.
-    pub additional: &'a [Arc<Value>],
-    /// Executors that run on the agent already.
-    pub executors: BTreeSet<String>,
+    pub additional: &'a [StoredOffer],
+    /// The framework that accepts.
+    pub acceptor: &'a str,
     /// What Reservations and Volumes take from the offers.
     pub converted: super::conversion::ConvertedResources,
 }
@@ -63,18 +97,29 @@ pub(super) struct TaskToBind {
 }
 
 impl TaskToBind {
+    fn decode((n, task): (usize, Value)) -> Result<Self, BindError> {
+        let invalid = |field: &str, error| {
+            let text = format!("Invalid value: {error}");
+            BindError::Invalid(vec![StatusCause::new(format!("tasks[{n}].{field}"), text)])
+        };
+        let spec = codec::from_value(&task["spec"]).map_err(|error| invalid("spec", error))?;
+        let before = status_before(&task).map_err(|error| invalid("status", error))?;
+        Ok(Self { task, spec, before })
+    }
+
     pub(super) fn name(&self) -> &str {
         metadata::text(&self.task, "name")
     }
 }
 
-/// Binds the tasks to the offer's agent.
+/// Binds the tasks to the offer's agent. `is_running` says whether an executor runs there already.
 ///
 /// # Errors
 /// An offer is not open, a task is not pending, or the tasks do not fit.
 pub(crate) fn bind(
     accepted: &AcceptedOffers<'_>,
     tasks: Vec<Value>,
+    is_running: &dyn Fn(&str) -> bool,
     acceptance: &Acceptance,
     now: Timestamp,
 ) -> Result<BindResult, BindError> {
@@ -82,48 +127,42 @@ pub(crate) fn bind(
     for (n, offer) in accepted.additional.iter().enumerate() {
         check_open(offer, now).map_err(|refusal| refusal.for_offer(n))?;
     }
-    let tasks = tasks.into_iter().enumerate();
-    let tasks = tasks.map(|(n, task)| candidate(n, task));
+    let tasks = tasks.into_iter().enumerate().map(TaskToBind::decode);
     let tasks: Vec<TaskToBind> = tasks.collect::<Result<_, _>>()?;
     for TaskToBind { task, spec, before } in &tasks {
         check_pending(task, spec, before, now)?;
     }
     let mut causes = Vec::new();
     let offered_resources = fit::offered_total(accepted, &mut causes);
-    let taker = acceptor(accepted.offer, acceptance);
-    check_acceptor(accepted, taker, &mut causes);
-    check_tasks(taker, &tasks, &mut causes);
+    check_acceptor(accepted, &mut causes);
+    check_tasks(accepted.acceptor, &tasks, &mut causes);
     let converted = &accepted.converted;
     let available = offered_resources
         .checked_add(&converted.freed)
         .unwrap_or_default();
     let available = available.saturating_sub(&converted.taken);
-    let taken = fit::allocate(&available, &tasks, &accepted.executors, &mut causes);
+    let taken = fit::allocate(&available, &tasks, is_running, &mut causes);
     if !causes.is_empty() {
         return Err(BindError::Invalid(causes));
     }
-    let mut tasks: Vec<Value> = tasks
-        .into_iter()
-        .zip(taken)
-        .map(|(task, taken)| to_staging(task, &taken, accepted, now))
-        .collect();
-    for (task, wanted) in tasks.iter_mut().zip(&acceptance.tasks) {
-        if let [only] = Vec::from_iter(wanted.reserved.keys()).as_slice() {
-            task["spec"]["reservation"] = json!(only);
-        }
-        if !wanted.reserved.is_empty() {
-            task["status"]["process"]["reserved"] = json!(wanted.reserved);
-        }
-    }
     let offers = mark_accepted(accepted, &offered_resources, &tasks, acceptance);
+    let (offered, unreserved) = (&accepted.offer.spec, BTreeMap::new());
+    let mut wanted = acceptance.tasks.iter();
+    let tasks = tasks.into_iter().zip(&taken).map(|(task, allocation)| {
+        let reserved = wanted.next().map_or(&unreserved, |wanted| &wanted.reserved);
+        let only = reserved.keys().next().filter(|_| reserved.len() == 1);
+        let placement = TaskPlacement {
+            agent: &offered.agent,
+            reservation: only.or(offered.reservation.as_ref()).map(String::as_str),
+            reserved,
+            pool: Some(&offered.pool),
+            reason: "OfferAccepted",
+            allocation,
+        };
+        placement.bind(task.task, &task.spec, &task.before, now)
+    });
+    let tasks = tasks.collect();
     Ok(BindResult { offers, tasks })
-}
-
-/// The framework that accepts: the one that the acceptance names, or else the one that the offer was made for.
-#[must_use]
-pub(crate) fn acceptor<'a>(offer: &'a Value, acceptance: &'a Acceptance) -> &'a str {
-    let addressee = offer["spec"]["framework"].as_str().unwrap_or_default();
-    acceptance.framework.as_deref().unwrap_or(addressee)
 }
 
 impl BindError {
@@ -140,57 +179,51 @@ impl BindError {
 fn mark_accepted(
     accepted: &AcceptedOffers<'_>,
     offered_resources: &Resources,
-    tasks: &[Value],
+    tasks: &[TaskToBind],
     acceptance: &Acceptance,
 ) -> Vec<Value> {
-    let name = metadata::text(accepted.offer, "name");
-    let additional = accepted.additional.iter().map(|offer| {
-        let mut offer = Value::clone(offer);
-        offer["status"] = json!({"phase": "Accepted", "acceptedWith": name});
-        offer
+    let (offer, acceptor) = (accepted.offer, accepted.acceptor);
+    let launched = tasks.iter().map(|task| Launched {
+        name: task.name().to_owned(),
+        uid: metadata::text(&task.task, "uid").to_owned(),
+        attempt: task.before.attempt,
     });
-    let mut offers: Vec<Value> = additional.collect();
-    let launched: Vec<Value> = tasks.iter().map(launched_entry).collect();
-    let mut offer = accepted.offer.clone();
-    offer["status"] = json!({
-        "phase": "Accepted", "launched": launched,
-        "refuseSeconds": refuse_seconds(acceptance.refuse_seconds),
-    });
-    let taker = acceptor(accepted.offer, acceptance);
-    if offer["spec"]["framework"] != taker {
-        offer["status"]["acceptedBy"] = taker.into();
+    let total = (!accepted.additional.is_empty()).then(|| offered_resources.to_list());
+    let status = OfferStatus {
+        phase: OfferPhase::Accepted,
+        launched: launched.collect(),
+        conversions: accepted.converted.conversions.clone(),
+        accepted_by: (offer.spec.framework != acceptor).then(|| acceptor.to_owned()),
+        accepted: total.unwrap_or_default(),
+        accepted_with: None,
+        refuse_seconds: Some(refuse_seconds(acceptance.refuse_seconds)),
+    };
+    let mut status = json!(status);
+    if tasks.is_empty() {
+        // Clients find the list in every accepted offer.
+        status["launched"] = json!([]);
     }
-    if !accepted.converted.conversions.is_empty() {
-        offer["status"]["conversions"] = json!(accepted.converted.conversions);
-    }
-    if !offers.is_empty() {
-        offer["status"]["accepted"] = json!(offered_resources.to_list());
-    }
-    offers.push(offer);
-    offers
+    let joined = || json!({"phase": "Accepted", "acceptedWith": offer.name()});
+    let additional = accepted.additional.iter();
+    let additional = additional.map(|other| other.with_status(joined()));
+    additional.chain([offer.with_status(status)]).collect()
 }
 
 /// Checks that the offer is open.
 ///
 /// # Errors
 /// `Stale`.
-pub(crate) fn check_open(offer: &Value, now: Timestamp) -> Result<(), BindError> {
-    let phase = offer
-        .pointer("/status/phase")
-        .and_then(Value::as_str)
-        .unwrap_or("Open");
-    if phase != "Open" {
-        return Err(BindError::Stale(format!(
-            "the offer is {phase}, no longer Open"
-        )));
+pub(crate) fn check_open(offer: &StoredOffer, now: Timestamp) -> Result<(), BindError> {
+    if offer.phase != OfferPhase::Open {
+        let text = format!("the offer is {:?}, no longer Open", offer.phase);
+        return Err(BindError::Stale(text));
     }
-    if metadata::is_deleting(offer) {
+    if metadata::is_deleting(&offer.object) {
         return Err(BindError::Stale("the offer is being withdrawn".to_owned()));
     }
-    let expires = offer.pointer("/spec/expiresAt").and_then(Value::as_str);
-    match expires.map(str::parse::<Timestamp>) {
-        Some(Ok(at)) if at <= now => Err(BindError::Stale(format!("the offer expired at {at}"))),
-        Some(Ok(_) | Err(_)) | None => Ok(()),
+    match offer.spec.expires_at.as_ref().map(|at| at.0) {
+        Some(at) if at <= now => Err(BindError::Stale(format!("the offer expired at {at}"))),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -203,23 +236,6 @@ pub(crate) fn refuse_seconds(requested: Option<f64>) -> f64 {
     }
 }
 
-fn candidate(n: usize, task: Value) -> Result<TaskToBind, BindError> {
-    let spec = TaskSpec::deserialize(&task["spec"]).map_err(|error| {
-        let text = format!("Invalid value: {error}");
-        BindError::Invalid(vec![StatusCause::new(format!("tasks[{n}].spec"), text)])
-    })?;
-    // Only what binding needs: this is the hot path.
-    let status = &task["status"];
-    let attempt = status["attempt"].as_u64().unwrap_or(0);
-    let before = TaskStatus {
-        attempt: u32::try_from(attempt).unwrap_or(u32::MAX),
-        not_before: Option::deserialize(&status["notBefore"]).unwrap_or_default(),
-        process: Option::deserialize(&status["process"]).unwrap_or_default(),
-        ..TaskStatus::default()
-    };
-    Ok(TaskToBind { task, spec, before })
-}
-
 /// Checks that the task is pending and that its restart backoff has passed.
 pub(super) fn check_pending(
     task: &Value,
@@ -228,11 +244,9 @@ pub(super) fn check_pending(
     now: Timestamp,
 ) -> Result<(), BindError> {
     let name = metadata::text(task, "name");
-    let word = |path: &str| task.pointer(path).and_then(Value::as_str);
-    let state = word("/status/state").unwrap_or("Pending");
     let stale = |text: String| Err(BindError::Stale(format!("task {name} {text}")));
-    if state != "Pending" {
-        return stale(format!("is {state}, not Pending"));
+    if before.state != TaskState::Pending {
+        return stale(format!("is {}, not Pending", before.state));
     }
     if metadata::is_deleting(task) || spec.killed {
         return stale("is being killed or deleted".to_owned());
@@ -248,21 +262,20 @@ pub(super) fn check_pending(
 }
 
 /// Checks that every offer was made for the framework, or is shared with it.
-fn check_acceptor(accepted: &AcceptedOffers<'_>, acceptor: &str, causes: &mut Vec<StatusCause>) {
-    let is_for = |offer: &Value| {
-        let spec = &offer["spec"];
-        let mut others = spec["sharedWith"].as_array().into_iter().flatten();
-        spec["framework"] == acceptor || others.any(|other| other == acceptor)
+fn check_acceptor(accepted: &AcceptedOffers<'_>, causes: &mut Vec<StatusCause>) {
+    let acceptor = accepted.acceptor;
+    let is_for = |StoredOffer { spec, .. }: &StoredOffer| {
+        spec.framework == acceptor || spec.shared_with.iter().any(|other| other == acceptor)
     };
     if !is_for(accepted.offer) {
-        let addressee = &accepted.offer["spec"]["framework"];
-        let text = format!("the offer is for framework {addressee}, and not shared with this one");
+        let name = &accepted.offer.spec.framework;
+        let text = format!("the offer is for framework {name:?}, and not shared with this one");
         causes.push(StatusCause::invalid("framework", &json!(acceptor), &text));
         return;
     }
     let additional = accepted.additional.iter().enumerate();
     for (n, offer) in additional.filter(|(_, offer)| !is_for(offer)) {
-        let name = metadata::text(offer, "name");
+        let name = offer.name();
         let text = format!("Invalid value: {name:?}: it belongs to another framework");
         causes.push(StatusCause::new(format!("offers[{n}]"), text));
     }
@@ -270,47 +283,17 @@ fn check_acceptor(accepted: &AcceptedOffers<'_>, acceptor: &str, causes: &mut Ve
 
 fn check_tasks(framework: &str, tasks: &[TaskToBind], causes: &mut Vec<StatusCause>) {
     let mut uids = BTreeSet::new();
-    for (n, TaskToBind { task, .. }) in tasks.iter().enumerate() {
-        let own = &task["spec"]["framework"];
-        if own != framework {
+    for (n, TaskToBind { task, spec, .. }) in tasks.iter().enumerate() {
+        if spec.framework != framework {
             let text = format!("the offer is for framework {framework:?}");
-            causes.push(StatusCause::invalid(
-                format!("tasks[{n}].spec.framework"),
-                own,
-                &text,
-            ));
+            let path = format!("tasks[{n}].spec.framework");
+            causes.push(StatusCause::invalid(path, &json!(spec.framework), &text));
         }
         if !uids.insert(metadata::text(task, "uid")) {
             let text = format!("Duplicate value: {:?}", metadata::text(task, "name"));
             causes.push(StatusCause::new(format!("tasks[{n}].name"), text));
         }
     }
-}
-
-/// Pending → Staging.
-fn to_staging(
-    candidate: TaskToBind,
-    allocation: &TaskAllocation,
-    accepted: &AcceptedOffers<'_>,
-    now: Timestamp,
-) -> Value {
-    let TaskToBind { task, spec, before } = candidate;
-    let offered = &accepted.offer["spec"];
-    let placement = TaskPlacement {
-        agent: &offered["agent"],
-        reservation: offered.get("reservation").filter(|name| !name.is_null()),
-        pool: offered.get("pool"),
-        reason: "OfferAccepted",
-        allocation,
-    };
-    placement.bind(task, &spec, &before, now)
-}
-
-fn launched_entry(task: &Value) -> Value {
-    json!({
-        "name": metadata::text(task, "name"), "uid": metadata::text(task, "uid"),
-        "attempt": task["status"]["attempt"],
-    })
 }
 
 #[cfg(test)]
@@ -325,18 +308,18 @@ mod tests {
     fn offer() -> Value {
         json!({"metadata": {"name": "o"}, "status": {"phase": "Open"}, "spec": {
             "framework": "f", "agent": "a1", "resources": {"cpus": "2", "mem": "1Gi", "ports": "100-110"},
-            "expiresAt": "2026-01-01T00:01:00.000000Z",
+            "pool": "p", "expiresAt": "2026-01-01T00:01:00.000000Z",
         }})
     }
 
     fn accept(offer: &Value, tasks: Vec<Value>) -> Result<BindResult, BindError> {
         let accepted = AcceptedOffers {
             converted: Default::default(),
-            offer,
+            offer: &StoredOffer::decode(Arc::new(offer.clone())).unwrap(),
             additional: &[],
-            executors: BTreeSet::new(),
+            acceptor: "f",
         };
-        bind(&accepted, tasks, &Acceptance::default(), now())
+        bind(&accepted, tasks, &|_| false, &Acceptance::default(), now())
     }
 
     fn task(name: &str, cpus: &str) -> Value {
@@ -366,6 +349,23 @@ mod tests {
         assert_eq!(task["status"]["process"]["since"], 1);
         assert_eq!(task["metadata"]["finalizers"], json!([AGENT_FINALIZER]));
         assert_eq!(task["metadata"]["generation"], 2);
+    }
+
+    #[test]
+    fn unknown_fields_and_the_place_in_the_queue_stay() {
+        let (mut offer, mut task) = (offer(), task("x", "1"));
+        offer["spec"]["newer"] = 1.into();
+        task["spec"]["newer"] = 2.into();
+        task["status"]["queuedAt"] = "2026-01-01T00:00:01.000100Z".into();
+        let bound = accept(&offer, vec![task.clone()]).unwrap();
+        assert_eq!(bound.offers[0]["spec"], offer["spec"]);
+        assert_eq!(bound.tasks[0]["spec"]["newer"], 2);
+        let status = &bound.tasks[0]["status"];
+        assert_eq!(status["queuedAt"], task["status"]["queuedAt"]);
+        assert_eq!(
+            status["conditions"][0]["lastTransitionTime"],
+            "2026-01-01T00:00:10Z"
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! needs no offer, because it does the agents' resource accounting itself, and its epoch fences the
 //! write.
 
-use manifests::kinds::{TaskSpec, TaskStatus};
+use manifests::kinds::TaskSpec;
 use manifests::ports;
 use manifests::resources::Ranges;
 use objects::body::deserialize;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::bind::check_pending;
 use super::bind_failure;
-use super::placement::TaskPlacement;
+use super::placement::{TaskPlacement, status_before};
 use crate::staged_txn::StagedTxn;
 use crate::verbs::PlannedResult;
 use crate::verbs::paired::claim_binding::bind_claims;
@@ -36,13 +36,13 @@ struct TaskBindingBody {
     #[serde(default, rename = "kind")]
     _kind: Option<String>,
     /// The agent to run the task on.
-    agent: Value,
+    agent: String,
     /// The pool that is charged; without it, the framework's first.
     #[serde(default)]
-    pool: Option<Value>,
+    pool: Option<String>,
     /// The reservation whose resources it uses.
     #[serde(default)]
-    reservation: Option<Value>,
+    reservation: Option<String>,
     /// The ports of the agent that it gets.
     #[serde(default)]
     ports: Option<String>,
@@ -79,7 +79,7 @@ pub(crate) fn bind(
     let task = text.take(FIELDS, stored.mod_revision);
     let binding: TaskBindingBody = deserialize(write.input.value.clone(), "the body")?;
     let expected = binding.resource_version.as_deref();
-    if expected.is_some_and(|expected| task["metadata"]["resourceVersion"] != expected) {
+    if expected.is_some_and(|expected| stored.mod_revision.to_string() != expected) {
         return Err(StatusError::modified(
             &resource.group_resource(),
             &write.name,
@@ -92,8 +92,8 @@ pub(crate) fn bind(
     let spec = text
         .spec::<TaskSpec>()
         .map_err(|error| invalid("spec", format!("Invalid value: {error}")))?;
-    let before = Option::<TaskStatus>::deserialize(&task["status"]);
-    let before = before.unwrap_or_default().unwrap_or_default();
+    let before = status_before(&task)
+        .map_err(|error| invalid("status", format!("Invalid value: {error}")))?;
     check_pending(&task, &spec, &before, context.now)
         .map_err(|refusal| bind_failure(write, refusal))?;
     let requested = spec.resources.exact().map_err(|problems| {
@@ -113,8 +113,9 @@ pub(crate) fn bind(
     })?;
     let placement = TaskPlacement {
         agent: &binding.agent,
-        reservation: binding.reservation.as_ref(),
-        pool: binding.pool.as_ref(),
+        reservation: binding.reservation.as_deref(),
+        reserved: &Default::default(),
+        pool: binding.pool.as_deref(),
         reason: "Scheduled",
         allocation: &taken,
     };

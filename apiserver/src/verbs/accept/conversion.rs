@@ -4,16 +4,15 @@
 //! The offers prove that their resources are free, so they take effect without the controllers.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use manifests::kinds::{Acceptance, Conversion, GROUP, OfferSpec, Reservation, VolumeObject};
 use manifests::resources::{DISK, Milli, Resources};
 use objects::status::StatusCause;
 use objects::{keys, object};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::bind::StoredOffer;
 use crate::staged_txn::StagedTxn;
 use crate::write::ObjectWrite;
 
@@ -35,10 +34,11 @@ pub(crate) struct ConvertedResources {
 ///
 /// # Errors
 /// An object or a task names resources that the offers do not have.
-pub(super) fn apply<'a>(
+pub(super) fn apply(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
-    offers: impl Iterator<Item = &'a Arc<Value>>,
+    offer: &StoredOffer,
+    additional: &[StoredOffer],
     acceptance: &Acceptance,
 ) -> Result<ConvertedResources, StatusCause> {
     let mut converted = ConvertedResources::default();
@@ -47,14 +47,11 @@ pub(super) fn apply<'a>(
         .iter()
         .flat_map(|task| task.reserved.keys())
         .peekable();
-    let mut offers = offers.peekable();
-    let has_volumes = offers
-        .peek()
-        .is_some_and(|offer| !offer["spec"]["volumes"].is_null());
+    let has_volumes = !offer.spec.volumes.is_empty();
     if acceptance.conversions.is_empty() && claims.peek().is_none() && !has_volumes {
         return Ok(converted);
     }
-    let offers = offers.filter_map(|offer| OfferSpec::deserialize(&offer["spec"]).ok());
+    let offers = std::iter::once(offer).chain(additional).map(|it| &it.spec);
     let mut offered = OfferedObjects::new(staged, write, &offers.collect::<Vec<_>>());
     for volume in offered.volumes.clone() {
         let (before, after) = offered.volume_sizes(&volume);
@@ -112,8 +109,8 @@ struct OfferedObjects<'a> {
 }
 
 impl<'a> OfferedObjects<'a> {
-    fn new(staged: &'a mut StagedTxn, write: &'a ObjectWrite, offers: &[OfferSpec]) -> Self {
-        let first = offers.first().cloned().unwrap_or_default();
+    fn new(staged: &'a mut StagedTxn, write: &'a ObjectWrite, offers: &[&OfferSpec]) -> Self {
+        let first = offers.first().copied().cloned().unwrap_or_default();
         let amounts = offers
             .iter()
             .map(|offer| offer.resources.exact().unwrap_or_default());
@@ -153,22 +150,21 @@ impl<'a> OfferedObjects<'a> {
             .get(&key)
             .map(|item| object::decode(&item));
         let after = self.staged.read(&key);
-        let parse = |value: &Value| T::deserialize(value).ok();
+        let parse = |value: &Value| manifests::codec::from_value(value).ok();
         Some((
             before.as_ref().and_then(parse),
             after.as_deref().and_then(parse),
         ))
     }
 
-    fn patch_status(&mut self, plural: &str, name: &str, fields: &Value) -> Option<i64> {
+    fn patch_status(&mut self, plural: &str, name: &str, fields: &Value) -> Option<()> {
         let key = keys::object(GROUP, plural, Some(self.namespace), name);
         let mut object = Value::clone(&*self.staged.read(&key)?);
         for (field, value) in fields.as_object()? {
             object["status"][field] = value.clone();
         }
-        let generation = object["metadata"]["generation"].as_i64();
         self.staged.put(&key, object);
-        generation
+        Some(())
     }
 
     /// Whether the offers' pool is `pool` or a descendant of it.
@@ -179,7 +175,7 @@ impl<'a> OfferedObjects<'a> {
 
     fn bind_reservation(&mut self, name: &str) -> Option<i64> {
         let (before, after) = self.written::<Reservation>("reservations", name)?;
-        let spec = after?.spec;
+        let Reservation { metadata, spec, .. } = after?;
         let agents = [self.agent.clone()];
         let held = before.filter(|own| {
             own.status
@@ -198,7 +194,8 @@ impl<'a> OfferedObjects<'a> {
         }
         self.sources.insert(format!("{}/{name}", self.namespace));
         let status = json!({"phase": "Bound", "bound": 1, "agents": agents});
-        self.patch_status("reservations", name, &status)
+        self.patch_status("reservations", name, &status)?;
+        metadata.generation
     }
 
     /// Returns the allocated size of a Volume before the transaction, and its size after it.
@@ -213,7 +210,7 @@ impl<'a> OfferedObjects<'a> {
     }
 
     fn allocate_volume(&mut self, name: &str, taken: &mut Resources) -> Option<i64> {
-        let spec = self.written::<VolumeObject>("volumes", name)?.1?.spec;
+        let VolumeObject { metadata, spec, .. } = self.written("volumes", name)?.1?;
         let is_offered = spec
             .reservation
             .as_ref()
@@ -223,7 +220,8 @@ impl<'a> OfferedObjects<'a> {
         }
         let (before, after) = self.volume_sizes(name);
         add_disk(taken, after.saturating_sub(before));
-        self.patch_status("volumes", name, &json!({"allocated": spec.size}))
+        self.patch_status("volumes", name, &json!({"allocated": spec.size}))?;
+        metadata.generation
     }
 }
 
@@ -257,12 +255,9 @@ pub(super) fn record_operations(
     else {
         return;
     };
-    let known = stored["status"]["operations"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let all: Vec<&Value> = known.chain(results).collect();
     let mut framework = Value::clone(&stored);
-    framework["status"]["operations"] = json!(all.get(all.len().saturating_sub(OPERATIONS_MAX)..));
+    let known = &mut framework["status"]["operations"];
+    let all = Vec::from_iter(known.as_array().into_iter().flatten().chain(results));
+    *known = json!(all.get(all.len().saturating_sub(OPERATIONS_MAX)..));
     staged.put(&key, framework);
 }

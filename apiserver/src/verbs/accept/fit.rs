@@ -5,34 +5,33 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::TaskSpec;
+use manifests::kinds::{Task, TaskSpec};
 use manifests::lifecycle::TaskState;
 use manifests::ports::{self, TaskAllocation};
-use manifests::resources::{Ranges, ResourceList, ResourceShortfall, Resources};
-use objects::metadata;
+use manifests::resources::{Ranges, ResourceShortfall, Resources};
 use objects::status::StatusCause;
-use serde::Deserialize;
-use serde_json::Value;
 
-use super::bind::{AcceptedOffers, TaskToBind};
-
-/// The fields on which all offers of one accept call must agree.
-const MUST_MATCH: [&str; 3] = ["agent", "pool", "reservation"];
+use super::bind::{AcceptedOffers, StoredOffer, TaskToBind};
 
 /// Returns the sum of the accepted offers' resources.
 pub(super) fn offered_total(
     accepted: &AcceptedOffers<'_>,
     causes: &mut Vec<StatusCause>,
 ) -> Resources {
-    let first = accepted.offer;
-    let mut names = BTreeSet::from([metadata::text(first, "name")]);
-    let mut available = offered(first);
+    let offered = |offer: &StoredOffer| offer.spec.resources.exact().unwrap_or_default();
+    let first = &accepted.offer.spec;
+    let mut names = BTreeSet::from([accepted.offer.name()]);
+    let mut available = offered(accepted.offer);
     for (n, offer) in accepted.additional.iter().enumerate() {
-        let (name, path) = (metadata::text(offer, "name"), format!("offers[{n}]"));
-        let differs = |field: &&&str| offer["spec"][**field] != first["spec"][**field];
+        let (name, path) = (offer.name(), format!("offers[{n}]"));
+        let differences = [
+            ("agent", offer.spec.agent != first.agent),
+            ("pool", offer.spec.pool != first.pool),
+            ("reservation", offer.spec.reservation != first.reservation),
+        ];
         if !names.insert(name) {
             causes.push(StatusCause::new(path, format!("Duplicate value: {name:?}")));
-        } else if let Some(field) = MUST_MATCH.iter().find(differs) {
+        } else if let Some((field, _)) = differences.iter().find(|(_, differs)| *differs) {
             let text = format!("Invalid value: {name:?}: it has a different {field}");
             causes.push(StatusCause::new(path, text));
         } else {
@@ -47,25 +46,20 @@ pub(super) fn offered_total(
     available
 }
 
-/// Returns an offer's resources; empty if they cannot be parsed.
-fn offered(offer: &Value) -> Resources {
-    let list = Option::<ResourceList>::deserialize(&offer["spec"]["resources"]);
-    let list = list.unwrap_or_default().unwrap_or_default();
-    list.exact().unwrap_or_default()
-}
-
 /// Allocates resources to each task, and returns what each takes, in the same order. Executors go
 /// first, because other tasks depend on them.
 pub(super) fn allocate(
     available: &Resources,
     tasks: &[TaskToBind],
-    running: &BTreeSet<String>,
+    is_running: &dyn Fn(&str) -> bool,
     causes: &mut Vec<StatusCause>,
 ) -> Vec<TaskAllocation> {
     let mut left = available.clone();
     let kept = ports::fixed_ports(tasks.iter().map(|task| &task.spec));
     let mut taken = vec![TaskAllocation::default(); tasks.len()];
-    let mut executors: BTreeSet<&str> = running.iter().map(String::as_str).collect();
+    let named = tasks.iter().filter_map(|it| it.spec.executor.as_deref());
+    let mut executors: BTreeSet<&str> = named.collect();
+    executors.retain(|name| is_running(name));
     let needs_none = |(_, task): &(usize, &TaskToBind)| task.spec.executor.is_none();
     let (first, others): (Vec<_>, Vec<_>) = tasks.iter().enumerate().partition(needs_none);
     for (n, task) in first.into_iter().chain(others) {
@@ -142,17 +136,15 @@ fn take(
     Ok(own)
 }
 
-/// Returns true if the task is an executor of this framework that is running on the offer's agent.
-pub(super) fn is_executor(task: &Value, offer: &Value, framework: &str) -> bool {
-    let (spec, state) = (&task["spec"], &task["status"]["state"]);
-    let state = TaskState::deserialize(state).unwrap_or_default();
-    !spec["mesos"]["executor"].is_null()
-        && spec["framework"] == framework
-        && spec["agent"] == offer["spec"]["agent"]
-        && state.is_active()
-        && state != TaskState::Killing
-        && spec["killed"] != true
-        && !metadata::is_deleting(task)
+/// Returns true if the task is an executor of this framework that is running on the agent.
+pub(super) fn is_executor(task: &Task, agent: &str, framework: &str) -> bool {
+    let (spec, state) = (&task.spec, task.status.as_ref().map(|it| it.state));
+    spec.mesos.as_ref().is_some_and(|it| it.executor.is_some())
+        && spec.framework == framework
+        && spec.agent.as_deref() == Some(agent)
+        && state.is_some_and(|state| state.is_active() && state != TaskState::Killing)
+        && !spec.killed
+        && task.metadata.deletion_timestamp.is_none()
 }
 
 #[cfg(test)]
@@ -160,7 +152,7 @@ mod tests {
     use std::sync::Arc;
 
     use manifests::kinds::Acceptance;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::super::bind::{BindError, bind};
     use super::*;
@@ -172,6 +164,10 @@ mod tests {
         }})
     }
 
+    fn stored(offer: Value) -> StoredOffer {
+        StoredOffer::decode(Arc::new(offer)).unwrap()
+    }
+
     fn task(name: &str, cpus: &str, executor: Option<&str>) -> Value {
         json!({"metadata": {"name": name, "uid": name}, "spec": {
             "framework": "f", "executor": executor, "resources": {"cpus": cpus},
@@ -180,15 +176,21 @@ mod tests {
     }
 
     /// Accepts offer `o` with these offers and tasks. Returns the updated offers, or the causes.
-    fn accept(additional: &[Arc<Value>], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
+    fn accept(additional: &[StoredOffer], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
         let accepted = AcceptedOffers {
             converted: Default::default(),
-            offer: &offer("o", "a1", "1-2"),
+            offer: &stored(offer("o", "a1", "1-2")),
             additional,
-            executors: BTreeSet::from(["e9".to_owned()]),
+            acceptor: "f",
         };
         let now = "2026-01-01T00:00:00Z".parse().unwrap();
-        match bind(&accepted, tasks, &Acceptance::default(), now) {
+        match bind(
+            &accepted,
+            tasks,
+            &|name| name == "e9",
+            &Acceptance::default(),
+            now,
+        ) {
             Ok(bound) => {
                 assert!(bound.tasks.iter().all(|task| task["spec"]["pool"] == "b"));
                 Ok(bound.offers)
@@ -203,7 +205,7 @@ mod tests {
 
     #[test]
     fn tasks_may_use_all_offers_together() {
-        let additional = [offer("p", "a1", "3"), offer("q", "a1", "4")].map(Arc::new);
+        let additional = [offer("p", "a1", "3"), offer("q", "a1", "4")].map(stored);
         let offers = accept(
             &additional,
             vec![task("x", "5", None), task("y", "1", None)],
@@ -227,7 +229,7 @@ mod tests {
             (offer("o", "a1", "3"), "offers[0]: Duplicate value: \"o\""),
             (taken, "offers[0]: the offer is Declined, no longer Open"),
         ] {
-            let refused = accept(&[Arc::new(other)], Vec::new()).unwrap_err();
+            let refused = accept(&[stored(other)], Vec::new()).unwrap_err();
             assert_eq!(refused, [expected]);
         }
     }
@@ -268,12 +270,12 @@ mod tests {
         let accept = |tasks: Vec<Value>| {
             let accepted = AcceptedOffers {
                 converted: Default::default(),
-                offer: &offer("o", "a1", "100-110"),
+                offer: &stored(offer("o", "a1", "100-110")),
                 additional: &[],
-                executors: BTreeSet::new(),
+                acceptor: "f",
             };
             let now = "2026-01-01T00:00:00Z".parse().unwrap();
-            bind(&accepted, tasks, &Acceptance::default(), now)
+            bind(&accepted, tasks, &|_| false, &Acceptance::default(), now)
         };
         let any = json!({"name": "http", "containerPort": 80, "hostPort": 0});
         let fixed = json!({"containerPort": 81, "hostPort": 100});
@@ -299,13 +301,12 @@ mod tests {
 
     #[test]
     fn an_executor_runs_on_the_same_agent_for_the_same_framework() {
-        let offer = offer("o", "a1", "1");
         let executor = |field: &str, value: Value| {
             let mut task = task("e1", "1", None);
             task["spec"]["agent"] = "a1".into();
             task["status"] = json!({"state": "Running"});
             *task.pointer_mut(field).unwrap() = value;
-            is_executor(&task, &offer, "f")
+            is_executor(&manifests::codec::from_value(&task).unwrap(), "a1", "f")
         };
         for (field, value, expected) in [
             ("/status/state", "Staging", true),

@@ -1,16 +1,21 @@
 //! The fields of `spec.mesos` that come from a new task's Framework and Agent. They are copied into
 //! the task because agents may not read Frameworks, and status updates are built from the task alone.
 
-use manifests::kinds::{AgentStatus, GROUP};
-use objects::{keys, metadata};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::Resource;
+use manifests::codec;
+use manifests::kinds::{AgentStatus, Framework, GROUP, TaskSpec};
+use objects::{keys, object};
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::staged_txn::StagedTxn;
+use crate::write::ObjectWrite;
 
 /// The values of `spec.mesos.frameworkId` and `spec.mesos.agentIp`.
 #[derive(Debug, Default)]
 pub(super) struct MesosOrigin {
+    /// The Framework, if it is a Mesos framework.
+    pub owner: Option<OwnerReference>,
     framework_id: Option<String>,
     agent_ip: Option<String>,
 }
@@ -21,32 +26,30 @@ struct OfferedAgentJson {
 }
 
 impl MesosOrigin {
-    /// Reads the values for the tasks that a framework launches on an offer.
-    pub(super) fn read(staged: &StagedTxn, framework: &Value, offer: &Value) -> Self {
-        let Some(id) = framework["spec"]["mesos"]["id"]["value"].as_str() else {
-            return Self::default();
+    /// Reads the values for the tasks that a framework launches on an agent. The Framework does not
+    /// guard the write, because the fields that are read are immutable.
+    pub(super) fn read(staged: &StagedTxn, write: &ObjectWrite, name: &str, agent: &str) -> Self {
+        let key = keys::object(GROUP, "frameworks", write.namespace.as_deref(), name);
+        let read = || {
+            let item = staged.view().get(&key)?;
+            let framework: Framework = codec::from_slice(object::stored_json(&item)).ok()?;
+            let id = framework.spec.mesos.as_ref()?["id"]["value"].as_str();
+            let agent = keys::object(GROUP, "agents", None, agent);
+            let agent = id.and_then(|_| staged.peek::<OfferedAgentJson>(&agent));
+            Some(Self {
+                owner: framework.owner_ref(&()),
+                framework_id: id.filter(|id| *id != name).map(str::to_owned),
+                agent_ip: agent.and_then(|agent| ip_address(agent.status)),
+            })
         };
-        let name = offer["spec"]["agent"].as_str().unwrap_or_default();
-        let agent = staged.peek::<OfferedAgentJson>(&keys::object(GROUP, "agents", None, name));
-        Self {
-            framework_id: (id != metadata::text(framework, "name")).then(|| id.to_owned()),
-            agent_ip: agent.and_then(|agent| ip_address(agent.status)),
-        }
+        read().unwrap_or_default()
     }
 
     /// Sets the fields in the spec of a Mesos task or executor.
-    pub(super) fn add_to(&self, spec: &mut Value) {
-        let Some(mesos) = spec.get_mut("mesos").and_then(Value::as_object_mut) else {
-            return;
-        };
-        for (field, value) in [
-            ("frameworkId", &self.framework_id),
-            ("agentIp", &self.agent_ip),
-        ] {
-            match value {
-                Some(value) => mesos.insert(field.to_owned(), value.as_str().into()),
-                None => mesos.remove(field),
-            };
+    pub(super) fn add_to(&self, spec: &mut TaskSpec) {
+        if let Some(mesos) = &mut spec.mesos {
+            mesos.framework_id.clone_from(&self.framework_id);
+            mesos.agent_ip.clone_from(&self.agent_ip);
         }
     }
 }

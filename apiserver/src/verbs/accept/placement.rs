@@ -1,10 +1,16 @@
 //! `TaskPlacement`: the agent that a task is bound to, and the pool that it is charged to.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
-use manifests::kinds::{TaskSpec, TaskStatus};
-use manifests::lifecycle;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
+use manifests::condition::Condition;
+use manifests::kinds::{Process, TaskSpec, TaskStatus};
+use manifests::lifecycle::{self, TaskState};
 use manifests::ports::TaskAllocation;
+use manifests::resources::ResourceList;
 use objects::metadata;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::special::task::progress;
@@ -16,15 +22,41 @@ pub(crate) const AGENT_FINALIZER: &str = "stoa.dev/agent";
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TaskPlacement<'a> {
     /// The agent's name.
-    pub agent: &'a Value,
+    pub agent: &'a str,
     /// The reservation whose resources it uses, if any.
-    pub reservation: Option<&'a Value>,
+    pub reservation: Option<&'a str>,
+    /// The part of its resources that each reservation provides, if it uses several sources.
+    pub reserved: &'a BTreeMap<String, ResourceList>,
     /// The pool that is charged. The task names it, so that the charge outlasts its framework.
-    pub pool: Option<&'a Value>,
+    pub pool: Option<&'a str>,
     /// The reason for the `Scheduled` condition.
     pub reason: &'static str,
     /// The resources that it takes from the agent, with concrete port numbers.
     pub allocation: &'a TaskAllocation,
+}
+
+/// Decodes the fields of a task's status that a binding reads. The others, such as the explanation
+/// of its wait, are large and are replaced.
+pub(crate) fn status_before(task: &Value) -> serde_json::Result<TaskStatus> {
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "camelCase")]
+    struct StatusBefore {
+        state: TaskState,
+        attempt: u32,
+        queued_at: Option<MicroTime>,
+        not_before: Option<Time>,
+        process: Option<Process>,
+    }
+    let status: Option<StatusBefore> = manifests::codec::from_value(&task["status"])?;
+    let status = status.unwrap_or_default();
+    Ok(TaskStatus {
+        state: status.state,
+        attempt: status.attempt,
+        queued_at: status.queued_at,
+        not_before: status.not_before,
+        process: status.process,
+        ..TaskStatus::default()
+    })
 }
 
 impl TaskPlacement<'_> {
@@ -38,37 +70,39 @@ impl TaskPlacement<'_> {
         before: &TaskStatus,
         now: Timestamp,
     ) -> Value {
-        task["spec"]["agent"] = self.agent.clone();
-        for (field, value) in [("reservation", self.reservation), ("pool", self.pool)] {
-            match value {
-                Some(value) => task["spec"][field] = value.clone(),
-                None => {
-                    _ = task["spec"]
-                        .as_object_mut()
-                        .and_then(|spec| spec.remove(field));
-                }
+        if let Some(spec) = task["spec"].as_object_mut() {
+            spec.insert("agent".to_owned(), self.agent.into());
+            for (field, value) in [("reservation", self.reservation), ("pool", self.pool)] {
+                match value {
+                    Some(value) => spec.insert(field.to_owned(), value.into()),
+                    None => spec.remove(field),
+                };
             }
         }
-        let condition = json!({
-            "type": "Scheduled", "status": "True", "reason": self.reason,
-            "lastTransitionTime": metadata::format_time(now),
-        });
         let mut process = lifecycle::process_at_bind(spec, before);
         self.allocation.record_ports(&mut process);
-        let queued_at = task["status"].get_mut("queuedAt").map(Value::take);
-        task["status"] = json!({
-            "state": "Staging", "source": "Scheduler", "agent": self.agent, "attempt": before.attempt,
-            "boundAt": format!("{now:.6}"),
-            "process": process,
-        });
-        task["status"]["conditions"] = vec![condition].into();
+        process.reserved.clone_from(self.reserved);
+        let scheduled = Condition {
+            kind: "Scheduled".to_owned(),
+            status: "True".to_owned(),
+            reason: Some(self.reason.to_owned()),
+            message: None,
+            last_transition_time: Some(Time(now)),
+        };
+        let status = TaskStatus {
+            state: TaskState::Staging,
+            source: Some("Scheduler".to_owned()),
+            agent: Some(self.agent.to_owned()),
+            attempt: before.attempt,
+            queued_at: before.queued_at.clone(),
+            bound_at: Some(MicroTime(now)),
+            ports: self.allocation.ports.clone(),
+            process: Some(process),
+            conditions: vec![scheduled],
+            ..TaskStatus::default()
+        };
+        task["status"] = json!(status);
         progress::on_state_change(&mut task, &Value::Null);
-        if let Some(queued_at) = queued_at {
-            task["status"]["queuedAt"] = queued_at;
-        }
-        if !self.allocation.ports.is_empty() {
-            task["status"]["ports"] = json!(self.allocation.ports);
-        }
         let mut finalizers = metadata::finalizers(&task);
         if !finalizers.iter().any(|own| own == AGENT_FINALIZER) {
             finalizers.push(AGENT_FINALIZER.to_owned());

@@ -239,9 +239,10 @@ proptest! {
             let requested = spec.resources.exact().unwrap();
             let taken = manifests::ports::allocate(&spec, requested.clone(), &requested, &Default::default());
             let placement = TaskPlacement {
-                agent: &write.input.value["agent"],
+                agent: "a3",
+                reserved: &Default::default(),
                 reservation: None,
-                pool: write.input.value.get("pool").filter(|pool| !pool.is_null()),
+                pool: write.input.value["pool"].as_str(),
                 reason: "Scheduled",
                 allocation: &taken.unwrap(),
             };
