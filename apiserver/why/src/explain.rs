@@ -19,6 +19,8 @@ use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, should_retry};
 use serde_json::Value;
 
+use crate::outline::ObjectOutline;
+
 /// Formats a number with its noun: `1 Pod`, `2 Pods`.
 pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
@@ -148,9 +150,10 @@ fn restart_note(task: &Task, status: &TaskStatus) -> Option<&'static str> {
 
 /// Formats the object's conditions whose status is `False`.
 pub(crate) fn false_conditions(object: &Value) -> Vec<String> {
-    let conditions = object["status"]["conditions"].as_array();
-    let conditions = conditions.into_iter().flatten();
-    let failing = conditions.filter(|condition| condition["status"] == "False");
+    let all = ObjectOutline::read(object).status.conditions;
+    let failing = all
+        .iter()
+        .filter(|condition| condition["status"] == "False");
     failing.map(format_condition).collect()
 }
 

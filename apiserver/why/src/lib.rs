@@ -15,6 +15,8 @@
 
 pub mod url;
 
+mod outline;
+
 pub mod workload;
 
 pub mod explain;

@@ -6,6 +6,8 @@ use manifests::kinds::{API_VERSION, GROUP, VERSION};
 use manifests::storage::VOLUME_NAMESPACE;
 use serde::{Deserialize, Serialize};
 
+use crate::url::path_segment;
+
 /// The kinds that explanations name as `KIND/NAME`: group, singular and plural. All are `v1`.
 const NAMED_KINDS: [(&str, &str, &str); 15] = [
     ("", "pod", "pods"),
@@ -77,6 +79,20 @@ impl WhyReference {
         Self::new("volume/", "volumes", Some(VOLUME_NAMESPACE), name)
     }
 
+    pub(crate) fn is_pool(&self) -> bool {
+        self.resource == "resourcepools"
+    }
+
+    /// Returns the object's API path.
+    pub(crate) fn path(&self) -> String {
+        let (group, version, resource) = (&self.group, &self.version, &self.resource);
+        let root = if group.is_empty() { "api" } else { "apis/" };
+        let namespace = self.namespace.as_deref().map(path_segment);
+        let scope = namespace.map_or_else(String::new, |name| format!("/namespaces/{name}"));
+        let name = path_segment(&self.name);
+        format!("/{root}{group}/{version}{scope}/{resource}/{name}")
+    }
+
     /// Reads a word of the form `KIND/NAME`.
     fn parse(word: &str, namespace: &str) -> Option<Self> {
         let (singular, name) = word.split_once('/').filter(|(_, name)| !name.is_empty())?;
@@ -92,13 +108,18 @@ impl WhyReference {
 
 impl Why {
     /// Builds the response from lines that start with the summary. Its references are the words of
-    /// the form `KIND/NAME`, and those of the `related` objects that a line names.
-    pub(crate) fn new(lines: Vec<String>, namespace: &str, related: Vec<WhyReference>) -> Self {
+    /// the form `KIND/NAME`, and those of the `related` objects that a line names, unless their
+    /// API path is `missing`.
+    pub(crate) fn new(
+        lines: Vec<String>,
+        namespace: &str,
+        related: Vec<WhyReference>,
+        missing: &BTreeSet<String>,
+    ) -> Self {
         // A log is the task's own text.
         let own = lines
             .iter()
             .filter(|line| !line.trim_start().starts_with("log: "));
-        let own = own.filter(|line| !line.ends_with("does not exist"));
         let all: Vec<&str> = own.flat_map(|line| words(line)).collect();
         let phrases = all.windows(2).map(|pair| pair.join(" "));
         let phrases: BTreeSet<_> = phrases.chain(all.iter().map(|&word| word.into())).collect();
@@ -108,7 +129,8 @@ impl Why {
         let subject = lines.first().and_then(|summary| words(summary).next());
         let others = all.iter().filter(|word| Some(**word) != subject);
         let named = others.filter_map(|word| WhyReference::parse(word, namespace));
-        let references = named.chain(related).collect();
+        let exists = |one: &WhyReference| !missing.contains(&one.path());
+        let references = named.chain(related).filter(exists).collect();
         let mut lines = lines.into_iter();
         Self {
             api_version: API_VERSION.to_owned(),
@@ -137,7 +159,7 @@ mod tests {
             "  2 agents (a1, a22): TooLarge: image docker.io/pod/x",
             "  log: cannot reach service/db",
             "pool eng.batch: share 0.1",
-            "service/gone does not exist",
+            "service/gone does not exist, nor does storageclass/s",
             "changes wait for `stoa rollout resume deployment/web`",
         ];
         let agents = ["a1", "a2"].map(WhyReference::agent);
@@ -146,6 +168,11 @@ mod tests {
             lines.map(String::from).into(),
             "n",
             [agents, pools].concat(),
+            &[
+                "/api/v1/namespaces/n/services/gone".to_owned(),
+                "/apis/storage.k8s.io/v1/storageclasses/s".to_owned(),
+            ]
+            .into(),
         );
         let found = why.references.iter().map(|one| {
             let namespace = one.namespace.as_deref().unwrap_or("-");

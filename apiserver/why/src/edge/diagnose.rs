@@ -6,6 +6,8 @@
 mod network;
 mod storage;
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -25,6 +27,7 @@ use serde_json::Value;
 use super::read::{self, ReadResult, error_text};
 use crate::explain::workload::{self, ObstacleDetails, PodsWithCause};
 use crate::explain::{self, autoscaler, cronjob, pod};
+use crate::outline::ObjectOutline;
 use crate::url::{path_segment, with_query};
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView, is_controlled_by};
 
@@ -46,12 +49,33 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Diagnosis<'a> {
     client: &'a Client,
     namespace: &'a str,
+    missing: Option<&'a Mutex<BTreeSet<String>>>,
 }
 
 impl<'a> Diagnosis<'a> {
     /// Creates a reader with the permissions of the client's user.
     pub const fn new(client: &'a Client, namespace: &'a str) -> Self {
-        Self { client, namespace }
+        Self {
+            client,
+            namespace,
+            missing: None,
+        }
+    }
+
+    /// Collects the API paths for which the server returns `NotFound`.
+    pub(super) const fn recording_missing(mut self, paths: &'a Mutex<BTreeSet<String>>) -> Self {
+        self.missing = Some(paths);
+        self
+    }
+
+    /// Returns the object at an API path, or `None` if it does not exist.
+    pub(super) async fn find_at<K: DeserializeOwned>(self, path: &str) -> ReadResult<Option<K>> {
+        let found = read::find(self.client, path).await?;
+        if let (None, Some(missing)) = (&found, self.missing) {
+            let mut missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
+            missing.insert(path.to_owned());
+        }
+        Ok(found)
     }
 
     /// Explains an object, starting with a one-line summary. Returns `None` for other kinds.
@@ -59,22 +83,18 @@ impl<'a> Diagnosis<'a> {
         if let Some(workload) = WorkloadView::read(object) {
             return Some(self.workload(&workload).await);
         }
-        Some(
-            match (object["apiVersion"].as_str()?, object["kind"].as_str()?) {
-                ("batch/v1", "CronJob") => self.cronjob(&decode(object)?, now).await,
-                ("autoscaling/v2", "HorizontalPodAutoscaler") => {
-                    self.autoscaler(&decode(object)?).await
-                }
-                ("v1", "Service") => self.service(&decode(object)?).await,
-                ("networking.k8s.io/v1", "Ingress") => self.ingress(&decode(object)?).await,
-                ("v1", "PersistentVolumeClaim") => Box::pin(self.claim(&decode(object)?)).await,
-                ("v1", "PersistentVolume") => {
-                    Box::pin(self.persistent_volume(&decode(object)?)).await
-                }
-                (API_VERSION, "Volume") => Box::pin(self.volume(&decode(object)?)).await,
-                _ => return None,
-            },
-        )
+        Some(match ObjectOutline::read(object).type_() {
+            ("batch/v1", "CronJob") => self.cronjob(&decode(object)?, now).await,
+            ("autoscaling/v2", "HorizontalPodAutoscaler") => {
+                self.autoscaler(&decode(object)?).await
+            }
+            ("v1", "Service") => self.service(&decode(object)?).await,
+            ("networking.k8s.io/v1", "Ingress") => self.ingress(&decode(object)?).await,
+            ("v1", "PersistentVolumeClaim") => Box::pin(self.claim(&decode(object)?)).await,
+            ("v1", "PersistentVolume") => Box::pin(self.persistent_volume(&decode(object)?)).await,
+            (API_VERSION, "Volume") => Box::pin(self.volume(&decode(object)?)).await,
+            _ => return None,
+        })
     }
 
     async fn workload(self, workload: &WorkloadView) -> Vec<String> {
@@ -212,7 +232,7 @@ impl<'a> Diagnosis<'a> {
         };
         let path = kind.collection_path(self.namespace);
         let path = format!("{path}/{}", path_segment(&to.name));
-        let found = read::find::<Value>(self.client, &path).await;
+        let found = self.find_at::<Value>(&path).await;
         let is_missing = matches!(found, Ok(None));
         let target = found.ok().flatten().as_ref().and_then(WorkloadView::read);
         let mut lines = autoscaler::describe(own, target.as_ref());
@@ -265,7 +285,7 @@ impl<'a> Diagnosis<'a> {
         name: &str,
     ) -> ReadResult<Option<K>> {
         let path = format!("{}/{}", self.path(api, plural), path_segment(name));
-        read::find(self.client, &path).await
+        self.find_at(&path).await
     }
 
     fn path(self, api: &str, plural: &str) -> String {

@@ -1,6 +1,8 @@
 //! Explains an object of any kind. For a pending task, the cause is the one that the scheduler
 //! computed.
 
+use std::sync::{Mutex, PoisonError};
+
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
@@ -17,6 +19,7 @@ use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use super::related::RelatedObjects;
 use crate::explain::{self, deletion, pod};
+use crate::outline::ObjectOutline;
 use crate::response::{Why, WhyReference};
 
 /// Explains the object at an API path. `singular` is its kind's name on a command line, by default
@@ -32,10 +35,10 @@ pub async fn explain_object(
     now: Timestamp,
 ) -> ReadResult<Why> {
     let requested: Value = read::get(client, path).await?;
-    let name = text(&requested["metadata"]["name"]);
-    let namespace = text(&requested["metadata"]["namespace"]);
+    let own = ObjectOutline::read(&requested);
+    let (name, namespace) = (&own.metadata.name, own.metadata.namespace.as_str());
     // A Pod is explained by its Task, and a Node by its Agent.
-    let paired = match type_of(&requested) {
+    let paired = match own.type_() {
         ("v1", "Pod") => Some(read::stoa_object(Some(namespace), "tasks", name)),
         ("v1", "Node") => Some(read::stoa_object(None, "agents", name)),
         _ => None,
@@ -44,18 +47,19 @@ pub async fn explain_object(
         Some(path) => (&read::get(client, &path).await?, None),
         None => (&requested, singular),
     };
-    let diagnosis = Diagnosis::new(client, namespace);
-    let mut lines = match type_of(object) {
+    let (outline, missing) = (&ObjectOutline::read(object), Mutex::default());
+    let diagnosis = Diagnosis::new(client, namespace).recording_missing(&missing);
+    let mut lines = match outline.type_() {
         (API_VERSION, "Task") => explain_task(client, object).await?,
-        (API_VERSION, "TaskGroup") => explain_group(client, object).await?,
+        (API_VERSION, "TaskGroup") => explain_group(diagnosis, object).await?,
         (API_VERSION, "Reservation") => explain_reservation(&decode(object)?),
         (_, kind) => diagnosis.object(object, now).await.unwrap_or_else(|| {
             let singular = singular.map_or_else(|| kind.to_lowercase(), str::to_owned);
-            explain_conditions(&singular, name, object)
+            explain_conditions(&singular, name, outline)
         }),
     };
-    let mut related = RelatedObjects::new(client, namespace);
-    lines.extend(match type_of(object) {
+    let mut related = RelatedObjects::new(client, namespace, diagnosis);
+    lines.extend(match outline.type_() {
         (API_VERSION, "Task") => {
             let task = decode(object)?;
             let claims = Box::pin(diagnosis.blocking_claims(&task)).await;
@@ -66,28 +70,24 @@ pub async fn explain_object(
         (API_VERSION, "Agent") => related.explain_agent(&decode(object)?).await,
         _ => Vec::new(),
     });
-    if type_of(&requested) == ("v1", "Pod") {
+    if own.type_() == ("v1", "Pod") {
         let own: Pod = decode(&requested)?;
         lines.extend(pod::notes(&own, diagnosis.warnings(&own.metadata).await));
     }
     lines.extend(explain_deletion(client, object).await?);
-    let references = [related.references, named_in_fields(object)?].concat();
+    let named = named_in_fields(object, outline)?;
+    // The status of a Reservation or Volume may name a pool that nothing has read yet.
+    if let Some(pool) = named.iter().find(|one| one.is_pool()) {
+        _ = diagnosis.find_at::<Value>(&pool.path()).await;
+    }
     // A PersistentVolume has no namespace, and names the objects in that of its claim.
-    let claim_namespace = object["spec"]["claimRef"]["namespace"].as_str();
-    let claim_namespace = claim_namespace.filter(|_| namespace.is_empty());
-    Ok(Why::new(
-        lines,
-        claim_namespace.unwrap_or(namespace),
-        references,
-    ))
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn type_of(object: &Value) -> (&str, &str) {
-    (text(&object["apiVersion"]), text(&object["kind"]))
+    let namespace = match namespace {
+        "" => &outline.spec.claim_ref.namespace,
+        own => own,
+    };
+    let references = [related.references, named].concat();
+    let missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
+    Ok(Why::new(lines, namespace, references, &missing))
 }
 
 fn decode<K: DeserializeOwned>(object: &Value) -> ReadResult<K> {
@@ -95,8 +95,8 @@ fn decode<K: DeserializeOwned>(object: &Value) -> ReadResult<K> {
 }
 
 /// Returns the agents, pools, frameworks and Volumes that the object's own fields name.
-fn named_in_fields(object: &Value) -> ReadResult<Vec<WhyReference>> {
-    let (agents, other): (Vec<String>, _) = match type_of(object) {
+fn named_in_fields(object: &Value, outline: &ObjectOutline) -> ReadResult<Vec<WhyReference>> {
+    let (agents, other): (Vec<String>, _) = match outline.type_() {
         (API_VERSION, "Task") => {
             let task: Task = decode(object)?;
             let (status, namespace) = (task.status.unwrap_or_default(), task.metadata.namespace);
@@ -123,7 +123,7 @@ fn named_in_fields(object: &Value) -> ReadResult<Vec<WhyReference>> {
             (vec![spec.agent], WhyReference::pool(&spec.pool))
         }
         ("v1", "PersistentVolume") => {
-            let name = text(&object["metadata"]["name"]);
+            let name = &outline.metadata.name;
             (Vec::new(), WhyReference::system_volume(name))
         }
         ("v1", "PersistentVolumeClaim") => {
@@ -162,7 +162,8 @@ async fn explain_task(client: &Client, object: &Value) -> ReadResult<Vec<String>
 /// Explains what blocks a deletion, including an unreachable agent that has to stop the task.
 async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<String>> {
     let mut lines = deletion::blockers(object);
-    let Some(name) = deletion::blocking_agent(object) else {
+    let outline = ObjectOutline::read(object);
+    let Some(name) = deletion::blocking_agent(&outline) else {
         return Ok(lines);
     };
     let path = read::stoa_object(None, "agents", name);
@@ -182,7 +183,7 @@ async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Str
 }
 
 /// Explains a group: why its tasks are pending, or why they cannot be created.
-async fn explain_group(client: &Client, object: &Value) -> ReadResult<Vec<String>> {
+async fn explain_group(diagnosis: Diagnosis<'_>, object: &Value) -> ReadResult<Vec<String>> {
     let group = decode::<TaskGroup>(object)?;
     let name = group.metadata.name.as_deref().unwrap_or_default();
     let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -195,7 +196,7 @@ async fn explain_group(client: &Client, object: &Value) -> ReadResult<Vec<String
     for member in &group.spec.tasks {
         let member = format!("{name}-{}", member.name);
         let path = read::stoa_object(group.metadata.namespace.as_deref(), "tasks", &member);
-        lines.extend(match read::find::<Task>(client, &path).await? {
+        lines.extend(match diagnosis.find_at::<Task>(&path).await? {
             None => vec![format!("task/{member} does not exist")],
             Some(task) if is_owned_by(&task, &group) => {
                 let status = task
@@ -242,20 +243,17 @@ fn explain_reservation(reservation: &Reservation) -> Vec<String> {
 }
 
 /// Explains any other kind by its conditions.
-fn explain_conditions(singular: &str, name: &str, object: &Value) -> Vec<String> {
-    let status = &object["status"];
-    let phase = status["phase"]
-        .as_str()
-        .map(|phase| format!(" is {phase}"))
-        .unwrap_or_default();
+fn explain_conditions(singular: &str, name: &str, outline: &ObjectOutline) -> Vec<String> {
+    let phase = outline.status.phase.as_ref();
+    let phase = phase.map(|it| format!(" is {it}")).unwrap_or_default();
     let mut lines = vec![format!("{singular}/{name}{phase}")];
-    let conditions = status["conditions"].as_array().into_iter().flatten();
+    let conditions = outline.status.conditions.iter();
     lines.extend(conditions.map(explain::format_condition));
     let has_context = matches!(
-        type_of(object),
+        outline.type_(),
         (API_VERSION, "ResourcePool" | "Framework" | "Agent")
     );
-    let is_deleting = !object["metadata"]["deletionTimestamp"].is_null();
+    let is_deleting = outline.metadata.deletion_timestamp.is_some();
     if lines.len() == 1 && !has_context && !is_deleting {
         lines.push("no further status; see `stoa describe` for details".to_owned());
     }

@@ -6,6 +6,7 @@ use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 use serde::de::DeserializeOwned;
 
+use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use crate::explain::queue::{self, ExplainedQueueOrder, Price};
 use crate::explain::{agent, pool};
@@ -20,15 +21,17 @@ const TASKS_MAX: i64 = 5_000;
 pub(super) struct RelatedObjects<'a> {
     client: &'a Client,
     namespace: &'a str,
+    diagnosis: Diagnosis<'a>,
     /// The objects that the lines so far may name.
     pub(super) references: Vec<WhyReference>,
 }
 
 impl<'a> RelatedObjects<'a> {
-    pub(super) fn new(client: &'a Client, namespace: &'a str) -> Self {
+    pub(super) fn new(client: &'a Client, namespace: &'a str, diagnosis: Diagnosis<'a>) -> Self {
         Self {
             client,
             namespace,
+            diagnosis,
             references: Vec::new(),
         }
     }
@@ -40,7 +43,7 @@ impl<'a> RelatedObjects<'a> {
             return Vec::new();
         }
         let path = read::stoa_object(Some(self.namespace), "frameworks", &task.spec.framework);
-        let Ok(framework) = read::get::<Framework>(self.client, &path).await else {
+        let Ok(Some(framework)) = self.diagnosis.find_at::<Framework>(&path).await else {
             return Vec::new();
         };
         let levels = self.pool_chain(&framework).await;
@@ -189,7 +192,7 @@ impl<'a> RelatedObjects<'a> {
     async fn pool(&mut self, name: &str) -> Option<ResourcePool> {
         self.references.push(WhyReference::pool(name));
         let path = read::stoa_object(None, "resourcepools", name);
-        read::get(self.client, &path).await.ok()
+        self.diagnosis.find_at(&path).await.ok()?
     }
 
     /// Lists objects by field selector, in all namespaces if `namespace` is `None`.

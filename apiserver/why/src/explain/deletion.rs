@@ -4,20 +4,19 @@ use manifests::kinds::VOLUME_FINALIZER;
 use manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER};
 use serde_json::Value;
 
+use crate::outline::ObjectOutline;
+
 /// The finalizer on a task that may still be running on an agent.
 const AGENT_FINALIZER: &str = "stoa.dev/agent";
 
 /// Explains what blocks the deletion. Returns nothing if the object is not being deleted.
 pub fn blockers(object: &Value) -> Vec<String> {
-    let Some(since) = object["metadata"]["deletionTimestamp"].as_str() else {
+    let object = &ObjectOutline::read(object);
+    let Some(since) = &object.metadata.deletion_timestamp else {
         return Vec::new();
     };
-    let finalizers = [
-        &object["metadata"]["finalizers"],
-        &object["spec"]["finalizers"],
-    ];
-    let finalizers = finalizers.into_iter().filter_map(Value::as_array).flatten();
-    let reasons = finalizers.filter_map(|name| Some(reason(name.as_str()?, object)));
+    let finalizers = [&object.metadata.finalizers, &object.spec.finalizers].into_iter();
+    let reasons = finalizers.flatten().map(|name| reason(name, object));
     let mut lines = vec![format!("deletion was requested at {since}")];
     lines.extend(reasons);
     if lines.len() == 1 {
@@ -27,17 +26,14 @@ pub fn blockers(object: &Value) -> Vec<String> {
 }
 
 /// Returns the agent that must stop the task before it can be deleted.
-pub(crate) fn blocking_agent(object: &Value) -> Option<&str> {
-    let finalizers = object["metadata"]["finalizers"].as_array()?;
-    let waits = !object["metadata"]["deletionTimestamp"].is_null();
-    let waits = waits && finalizers.iter().any(|name| name == AGENT_FINALIZER);
-    let named = object["spec"]["agent"].as_str();
-    named
-        .or(object["status"]["agent"].as_str())
-        .filter(|_| waits)
+pub(crate) fn blocking_agent(object: &ObjectOutline) -> Option<&str> {
+    let waits = object.metadata.deletion_timestamp.is_some()
+        && object.metadata.finalizers.contains(&AGENT_FINALIZER.into());
+    let named = object.spec.agent.as_deref();
+    named.or(object.status.agent.as_deref()).filter(|_| waits)
 }
 
-fn reason(finalizer: &str, object: &Value) -> String {
+fn reason(finalizer: &str, object: &ObjectOutline) -> String {
     match finalizer {
         AGENT_FINALIZER => {
             let agent = blocking_agent(object).unwrap_or("its agent");
@@ -87,8 +83,13 @@ mod tests {
             "metadata": {"deletionTimestamp": "T"}, "spec": {"finalizers": ["kubernetes"]},
         });
         assert!(blockers(&namespace)[1].contains("all objects in the namespace"));
-        assert_eq!(blocking_agent(&object(&[AGENT_FINALIZER])), Some("a1"));
+        assert_eq!(
+            blocking_agent(&ObjectOutline::read(&object(&[AGENT_FINALIZER]))),
+            Some("a1")
+        );
         let alive = json!({"metadata": {"finalizers": [AGENT_FINALIZER]}, "spec": {"agent": "a1"}});
-        assert!(blockers(&alive).is_empty() && blocking_agent(&alive).is_none());
+        assert!(
+            blockers(&alive).is_empty() && blocking_agent(&ObjectOutline::read(&alive)).is_none()
+        );
     }
 }

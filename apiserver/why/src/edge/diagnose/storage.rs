@@ -165,11 +165,12 @@ impl Diagnosis<'_> {
 
     async fn system_volume(self, name: &str) -> ReadResult<Option<VolumeObject>> {
         let path = read::stoa_object(Some(VOLUME_NAMESPACE), "volumes", name);
-        read::find(self.client, &path).await
+        self.find_at(&path).await
     }
 
     /// Returns a cluster-scoped object, or `None` if it does not exist.
     async fn find<K: DeserializeOwned>(self, path: &str, name: &str) -> ReadResult<Option<K>> {
-        read::find(self.client, &format!("{path}/{}", path_segment(name))).await
+        self.find_at(&format!("{path}/{}", path_segment(name)))
+            .await
     }
 }
