@@ -6,6 +6,8 @@
 
 pub(crate) mod ambient;
 
+pub(crate) mod api;
+
 pub(crate) mod connect;
 
 pub mod dialler;

@@ -50,6 +50,7 @@ pub mod edge;
 
 pub use backoff::Backoff;
 pub use edge::ambient::random_u64;
+pub use edge::api::{Api, request};
 pub use edge::connect::{RequestRouting, connect, connect_with};
 pub use edge::join::{JoinError, join};
 pub use edge::list_watch::ListWatcher;

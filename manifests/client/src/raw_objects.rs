@@ -16,12 +16,13 @@ use serde_json::value::RawValue;
 use crate::error::{ApiRequestError, FailureStatus};
 use crate::list_watch::{Event, ListWatchUpdate, ListedPage};
 
+/// A list whose objects are still JSON text.
 #[derive(Deserialize)]
-struct RawList<'a> {
+pub(crate) struct RawList<'a> {
     #[serde(default)]
-    metadata: ListMeta,
+    pub(crate) metadata: ListMeta,
     #[serde(borrow)]
-    items: Option<Vec<&'a RawValue>>,
+    pub(crate) items: Option<Vec<&'a RawValue>>,
 }
 
 #[derive(Deserialize)]
