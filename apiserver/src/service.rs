@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::token::JoinRole;
 use objects::user::User;
@@ -162,69 +163,74 @@ impl Service {
     ///
     /// # Errors
     /// Anything that prevents the server from serving; the message says what to do.
-    pub async fn start(options: Options) -> Result<(Service, Handle), ServerStartError> {
-        pod_network::check_flags(&options).map_err(ServerStartError::Invalid)?;
-        let mut bound = listeners::bind(&options).await?;
-        let identity = boot::identity(&options, &bound).await?;
-        let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
-        let vault = Arc::new(boot::vault(&options, &identity.trust.serving, &store)?);
-        let agents = crate::edge::handlers::agent_proxy::AgentProxy::new(identity.tls.client()?);
-        let engine = engine::build(&options, &store, &vault, &agents);
-        let (hub, feeder) = WatchHub::new(store.clone(), vault);
-        store.set_leader_handler(leader_handler(store.cluster_id(), store.leadership()));
-        let audit = options.audit.clone().map(audit).transpose()?;
-        let context = ApiContext::new(
-            engine.clone(),
-            hub,
-            boot::authenticator(&options, &identity.trust)?,
-            bound.api_address.clone(),
-            options.limits.clone(),
-            agents,
-            audit,
-        );
-        let context = context.with_console(bound.console_options);
-        let context = context.with_explanations(options.explanations.clone());
-        let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
-        start_usage_history(&context, &options)?;
-        let api = ApiHandler::new(Arc::clone(&context));
-        let (leadership_publisher, leadership) =
-            leadership::LeadershipPublisher::new(engine, &options);
-        let tls = Arc::new(identity.tls.api_server()?);
-        let cert_rotator = CertRotator::new(
-            Arc::clone(&context),
-            identity.files,
-            identity.tls,
-            &identity.server,
-        );
-        let listener = ApiListener {
-            tcp: bound.api,
-            console: bound.console,
-            tls: Arc::clone(&tls),
-            api: api.clone(),
-            limits: options.limits,
-        };
-        let handle = Handle {
-            api,
-            leadership: leadership.clone(),
-            address: bound.api_socket,
-            url: format!("https://{}", bound.api_address),
-            kubeconfig: options.data_dir.join("kubeconfig"),
-            cas: context.cas.clone(),
-            tls,
-        };
-        Ok((
-            Service {
-                context,
-                listener,
-                store: store_service,
-                feeder,
-                leadership_publisher,
-                leadership,
-                data_dir: options.data_dir,
-                cert_rotator,
-            },
-            handle,
-        ))
+    pub fn start(
+        options: Options,
+    ) -> BoxFuture<'static, Result<(Service, Handle), ServerStartError>> {
+        Box::pin(async move {
+            pod_network::check_flags(&options).map_err(ServerStartError::Invalid)?;
+            let mut bound = listeners::bind(&options).await?;
+            let identity = boot::identity(&options, &bound).await?;
+            let (store, store_service) = boot::store(&options, &mut bound, &identity).await?;
+            let vault = Arc::new(boot::vault(&options, &identity.trust.serving, &store)?);
+            let agents =
+                crate::edge::handlers::agent_proxy::AgentProxy::new(identity.tls.client()?);
+            let engine = engine::build(&options, &store, &vault, &agents);
+            let (hub, feeder) = WatchHub::new(store.clone(), vault);
+            store.set_leader_handler(leader_handler(store.cluster_id(), store.leadership()));
+            let audit = options.audit.clone().map(audit).transpose()?;
+            let context = ApiContext::new(
+                engine.clone(),
+                hub,
+                boot::authenticator(&options, &identity.trust)?,
+                bound.api_address.clone(),
+                options.limits.clone(),
+                agents,
+                audit,
+            );
+            let context = context.with_console(bound.console_options);
+            let context = context.with_explanations(options.explanations.clone());
+            let context = Arc::new(context.with_data_dir(options.data_dir.clone()));
+            start_usage_history(&context, &options)?;
+            let api = ApiHandler::new(Arc::clone(&context));
+            let (leadership_publisher, leadership) =
+                leadership::LeadershipPublisher::new(engine, &options);
+            let tls = Arc::new(identity.tls.api_server()?);
+            let cert_rotator = CertRotator::new(
+                Arc::clone(&context),
+                identity.files,
+                identity.tls,
+                &identity.server,
+            );
+            let listener = ApiListener {
+                tcp: bound.api,
+                console: bound.console,
+                tls: Arc::clone(&tls),
+                api: api.clone(),
+                limits: options.limits,
+            };
+            let handle = Handle {
+                api,
+                leadership: leadership.clone(),
+                address: bound.api_socket,
+                url: format!("https://{}", bound.api_address),
+                kubeconfig: options.data_dir.join("kubeconfig"),
+                cas: context.cas.clone(),
+                tls,
+            };
+            Ok((
+                Service {
+                    context,
+                    listener,
+                    store: store_service,
+                    feeder,
+                    leadership_publisher,
+                    leadership,
+                    data_dir: options.data_dir,
+                    cert_rotator,
+                },
+                handle,
+            ))
+        })
     }
 
     /// Serves until `shutdown`. Then watches end, open requests finish, leadership is transferred,
@@ -232,61 +238,66 @@ impl Service {
     ///
     /// # Errors
     /// The store or a background task failed.
-    pub async fn run(self, shutdown: CancellationToken) -> Result<(), ServerRunError> {
-        let stop = self.context.shutdown.clone();
-        let store_stop = CancellationToken::new();
-        let feeder = tokio::spawn(self.feeder.run());
-        let lead = tokio::spawn(self.leadership_publisher.run());
-        let promotion = promotion::run(self.context.engine.store().clone(), self.data_dir);
-        let promotion = tokio::spawn(promotion);
-        let (engine, ca) = (&self.context.engine, &self.context.cas);
-        let issuer = Arc::clone(&self.context.authenticator.issuer);
-        let reconcilers = StoreReconcilers::new(engine.clone(), ca.clone(), issuer);
-        let changes = ca.changes();
-        let reconcilers =
-            tokio::spawn(leadership::reconcile(reconcilers, self.leadership, changes));
-        let expiry_events = tokio::spawn(expiry_events::run(engine.clone(), ca.clone()));
-        let cert_rotator = tokio::spawn(self.cert_rotator.run());
-        let reauthorizer = self.context.reauthorizer.clone();
-        let reauthorizer = tokio::spawn(reauthorizer.run(Arc::clone(&self.context)));
-        let cluster_metrics = self.context.metrics.cluster.clone();
-        let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
-        let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
-        let prefetch = tokio::spawn(live::prefetch::run(Arc::clone(&self.context)));
-        usage_history::spawn_collector(&self.context);
-        let mut listener = tokio::spawn(self.listener.run(stop.clone()));
-        let mut store = tokio::spawn(self.store.run(store_stop.clone()));
-        let early = tokio::select! {
-            () = shutdown.cancelled() => None,
-            ended = &mut store => Some(ended),
-        };
-        stop.cancel();
-        self.context.hub.close();
-        let _drained = (&mut listener).await;
-        lead.abort();
-        promotion.abort();
-        reconcilers.abort();
-        cert_rotator.abort();
-        expiry_events.abort();
-        reauthorizer.abort();
-        sessions.abort();
-        prefetch.abort();
-        cluster_metrics.abort();
-        if let Some(audit) = &self.context.audit {
-            audit.flush().await;
-        }
-        let ended = match early {
-            Some(ended) => ended,
-            None => {
-                store_stop.cancel();
-                store.await
+    pub fn run(
+        self,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, Result<(), ServerRunError>> {
+        Box::pin(async move {
+            let stop = self.context.shutdown.clone();
+            let store_stop = CancellationToken::new();
+            let feeder = tokio::spawn(self.feeder.run());
+            let lead = tokio::spawn(self.leadership_publisher.run());
+            let promotion = promotion::run(self.context.engine.store().clone(), self.data_dir);
+            let promotion = tokio::spawn(promotion);
+            let (engine, ca) = (&self.context.engine, &self.context.cas);
+            let issuer = Arc::clone(&self.context.authenticator.issuer);
+            let reconcilers = StoreReconcilers::new(engine.clone(), ca.clone(), issuer);
+            let changes = ca.changes();
+            let reconcilers =
+                tokio::spawn(leadership::reconcile(reconcilers, self.leadership, changes));
+            let expiry_events = tokio::spawn(expiry_events::run(engine.clone(), ca.clone()));
+            let cert_rotator = tokio::spawn(self.cert_rotator.run());
+            let reauthorizer = self.context.reauthorizer.clone();
+            let reauthorizer = tokio::spawn(reauthorizer.run(Arc::clone(&self.context)));
+            let cluster_metrics = self.context.metrics.cluster.clone();
+            let cluster_metrics = tokio::spawn(cluster_metrics.run(self.context.store().clone()));
+            let sessions = tokio::spawn(console_sessions::remove_expired(engine.store().clone()));
+            let prefetch = tokio::spawn(live::prefetch::run(Arc::clone(&self.context)));
+            usage_history::spawn_collector(&self.context);
+            let mut listener = tokio::spawn(self.listener.run(stop.clone()));
+            let mut store = tokio::spawn(self.store.run(store_stop.clone()));
+            let early = tokio::select! {
+                () = shutdown.cancelled() => None,
+                ended = &mut store => Some(ended),
+            };
+            stop.cancel();
+            self.context.hub.close();
+            let _drained = (&mut listener).await;
+            lead.abort();
+            promotion.abort();
+            reconcilers.abort();
+            cert_rotator.abort();
+            expiry_events.abort();
+            reauthorizer.abort();
+            sessions.abort();
+            prefetch.abort();
+            cluster_metrics.abort();
+            if let Some(audit) = &self.context.audit {
+                audit.flush().await;
             }
-        };
-        feeder.abort();
-        match ended {
-            Ok(outcome) => outcome.map_err(ServerRunError::Store),
-            Err(broken) => Err(ServerRunError::TaskFailed(broken.to_string())),
-        }
+            let ended = match early {
+                Some(ended) => ended,
+                None => {
+                    store_stop.cancel();
+                    store.await
+                }
+            };
+            feeder.abort();
+            match ended {
+                Ok(outcome) => outcome.map_err(ServerRunError::Store),
+                Err(broken) => Err(ServerRunError::TaskFailed(broken.to_string())),
+            }
+        })
     }
 }
 

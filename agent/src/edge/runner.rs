@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use client::{JoinError, SharedServerList};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use manifests::resources::Resources;
 use services::IngressOptions;
 use tokio::net::TcpListener;
@@ -155,61 +156,63 @@ impl Service {
     ///
     /// # Errors
     /// The data directory or the address is unavailable, or an option is invalid.
-    pub async fn start(options: Options) -> Result<(Self, Handle), AgentStartError> {
-        setup::validate_options(&options)?;
-        host::raise_nofile_limit();
-        let path = options.data_dir.clone();
-        let data_dir = AgentDataDir::open(&path).map_err(|source| {
-            if source.kind() == io::ErrorKind::WouldBlock {
-                AgentStartError::Locked { path: path.clone() }
-            } else {
-                AgentStartError::DataDir {
-                    path: path.clone(),
-                    source,
+    pub fn start(options: Options) -> BoxFuture<'static, Result<(Self, Handle), AgentStartError>> {
+        Box::pin(async move {
+            setup::validate_options(&options)?;
+            host::raise_nofile_limit();
+            let path = options.data_dir.clone();
+            let data_dir = AgentDataDir::open(&path).map_err(|source| {
+                if source.kind() == io::ErrorKind::WouldBlock {
+                    AgentStartError::Locked { path: path.clone() }
+                } else {
+                    AgentStartError::DataDir {
+                        path: path.clone(),
+                        source,
+                    }
                 }
-            }
-        })?;
-        let bind = |source| AgentStartError::Listen {
-            address: options.listen,
-            source,
-        };
-        let data_dir = data_dir.with_log_limits(options.log_rotation);
-        let endpoint = ExecutorEndpoint::open(&data_dir).await;
-        let endpoint = endpoint.map_err(|source| AgentStartError::Listen {
-            address: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-            source,
-        })?;
-        let listener = TcpListener::bind(options.listen).await.map_err(bind)?;
-        let ingress = setup::bind_ingress(&options).await?;
-        let bound = listener.local_addr().map_err(bind)?;
-        let address = advertised_address(
-            options.advertise.as_deref(),
-            bound,
-            &host::hostname(),
-            &options.servers,
-        );
-        let (found, gpus) = (
-            host::measure(data_dir.root()),
-            gpu::count(options.find_gpus),
-        );
-        let resources = detect::offered_resources(found, gpus, options.resources.as_ref());
-        let handle = Handle {
-            bound,
-            address: address.clone(),
-            resources: resources.clone(),
-        };
-        Ok((
-            Self {
-                options,
-                data_dir: Arc::new(data_dir),
-                endpoint,
-                listener,
-                ingress,
-                address,
-                resources,
-            },
-            handle,
-        ))
+            })?;
+            let bind = |source| AgentStartError::Listen {
+                address: options.listen,
+                source,
+            };
+            let data_dir = data_dir.with_log_limits(options.log_rotation);
+            let endpoint = ExecutorEndpoint::open(&data_dir).await;
+            let endpoint = endpoint.map_err(|source| AgentStartError::Listen {
+                address: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+                source,
+            })?;
+            let listener = TcpListener::bind(options.listen).await.map_err(bind)?;
+            let ingress = setup::bind_ingress(&options).await?;
+            let bound = listener.local_addr().map_err(bind)?;
+            let address = advertised_address(
+                options.advertise.as_deref(),
+                bound,
+                &host::hostname(),
+                &options.servers,
+            );
+            let (found, gpus) = (
+                host::measure(data_dir.root()),
+                gpu::count(options.find_gpus),
+            );
+            let resources = detect::offered_resources(found, gpus, options.resources.as_ref());
+            let handle = Handle {
+                bound,
+                address: address.clone(),
+                resources: resources.clone(),
+            };
+            Ok((
+                Self {
+                    options,
+                    data_dir: Arc::new(data_dir),
+                    endpoint,
+                    listener,
+                    ingress,
+                    address,
+                    resources,
+                },
+                handle,
+            ))
+        })
     }
 
     /// Runs until `shutdown` is cancelled. Tasks keep running afterwards, unless
@@ -217,65 +220,68 @@ impl Service {
     ///
     /// # Errors
     /// The cluster rejects the agent, or the runs on disk cannot be read.
-    pub async fn run(self, shutdown: CancellationToken) -> Result<(), AgentRunError> {
-        let (events, inbox) = mpsc::channel(EVENTS_MAX);
-        // Only one batch of status reports is in flight at a time. The next batch accumulates in
-        // the meantime.
-        let (batches, outbox) = mpsc::channel(1);
-        let (run_queries, query_receiver) = mpsc::channel(1);
-        let cgroups = Arc::new(self.open_cgroups());
-        let streams = Arc::<ExecutorStreams>::default();
-        let client = LazyClient::default();
-        let preparer = Arc::new(self.open_preparer(&events, &client)?);
-        let runner = EffectRunner::new(
-            self.data_dir.clone(),
-            cgroups.clone(),
-            &self.options.supervisor,
-            events.clone(),
-            streams.clone(),
-            preparer.clone(),
-            client.clone(),
-        );
-        let core = self.recover(&runner, cgroups.clone()).await?;
-        // If the agent is PID 1 of a container, its exit stops that container and therefore all
-        // tasks.
-        let kill = self.options.kill_tasks_on_exit || std::process::id() == 1;
-        let mut components = JoinSet::new();
-        let mut not_enforced = cgroups.not_enforced.clone();
-        not_enforced.extend(volume::not_enforced());
-        not_enforced.extend(host::features().missing());
-        let name = self.options.name.clone();
-        components.spawn(preparer.clone().run_maintenance().map(Ok));
-        components.spawn(self.connect(
-            not_enforced,
-            events,
-            run_queries,
-            outbox,
-            streams,
-            (client.clone(), preparer.clone()),
-        ));
-        let main_loop = run_main_loop(core, inbox, query_receiver, batches, runner, shutdown, kill);
-        let outcome = tokio::select! {
-            all_ended = main_loop => Ok(all_ended),
-            Some(ended) = components.join_next() => match ended {
-                Ok(Ok(())) => Err(AgentRunError::Component("the server connections".to_owned())),
-                Ok(Err(error)) => Err(error),
-                Err(panic) => Err(AgentRunError::Component(panic.to_string())),
-            },
-        };
-        cgroups.close();
-        if kill {
-            preparer.services.remove_rules().await;
-        }
-        if outcome? {
-            // Stop the heartbeats first, so that no heartbeat is sent after the shutdown notice.
-            components.shutdown().await;
-            preparer.release_stopped_pods().await;
-            if let Some(client) = client.get() {
-                shutdown_notice::send(client, &name).await;
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), AgentRunError>> {
+        Box::pin(async move {
+            let (events, inbox) = mpsc::channel(EVENTS_MAX);
+            // Only one batch of status reports is in flight at a time. The next batch accumulates in
+            // the meantime.
+            let (batches, outbox) = mpsc::channel(1);
+            let (run_queries, query_receiver) = mpsc::channel(1);
+            let cgroups = Arc::new(self.open_cgroups());
+            let streams = Arc::<ExecutorStreams>::default();
+            let client = LazyClient::default();
+            let preparer = Arc::new(self.open_preparer(&events, &client)?);
+            let runner = EffectRunner::new(
+                self.data_dir.clone(),
+                cgroups.clone(),
+                &self.options.supervisor,
+                events.clone(),
+                streams.clone(),
+                preparer.clone(),
+                client.clone(),
+            );
+            let core = self.recover(&runner, cgroups.clone()).await?;
+            // If the agent is PID 1 of a container, its exit stops that container and therefore all
+            // tasks.
+            let kill = self.options.kill_tasks_on_exit || std::process::id() == 1;
+            let mut components = JoinSet::new();
+            let mut not_enforced = cgroups.not_enforced.clone();
+            not_enforced.extend(volume::not_enforced());
+            not_enforced.extend(host::features().missing());
+            let name = self.options.name.clone();
+            components.spawn(preparer.clone().run_maintenance().map(Ok));
+            components.spawn(self.connect(
+                not_enforced,
+                events,
+                run_queries,
+                outbox,
+                streams,
+                (client.clone(), preparer.clone()),
+            ));
+            let main_loop =
+                run_main_loop(core, inbox, query_receiver, batches, runner, shutdown, kill);
+            let outcome = tokio::select! {
+                all_ended = main_loop => Ok(all_ended),
+                Some(ended) = components.join_next() => match ended {
+                    Ok(Ok(())) => Err(AgentRunError::Component("the server connections".to_owned())),
+                    Ok(Err(error)) => Err(error),
+                    Err(panic) => Err(AgentRunError::Component(panic.to_string())),
+                },
+            };
+            cgroups.close();
+            if kill {
+                preparer.services.remove_rules().await;
             }
-        }
-        Ok(())
+            if outcome? {
+                // Stop the heartbeats first, so that no heartbeat is sent after the shutdown notice.
+                components.shutdown().await;
+                preparer.release_stopped_pods().await;
+                if let Some(client) = client.get() {
+                    shutdown_notice::send(client, &name).await;
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Recovers the runs on disk.

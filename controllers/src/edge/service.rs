@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::ObjectWatcher;
+use futures::future::BoxFuture;
 use kube::Client;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -115,16 +116,18 @@ impl Service {
     ///
     /// # Errors
     /// Fails if a write is rejected because the epoch has ended.
-    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        loop {
-            match run_once(&self.options, MonotonicClock::start(), &shutdown).await? {
-                ControllerExit::Stopped => return Ok(()),
-                ControllerExit::ClockStepped => tracing::warn!(
-                    epoch = self.options.epoch,
-                    "the system clock was stepped; restarting the controllers"
-                ),
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move {
+            loop {
+                match run_once(&self.options, MonotonicClock::start(), &shutdown).await? {
+                    ControllerExit::Stopped => return Ok(()),
+                    ControllerExit::ClockStepped => tracing::warn!(
+                        epoch = self.options.epoch,
+                        "the system clock was stepped; restarting the controllers"
+                    ),
+                }
             }
-        }
+        })
     }
 }
 

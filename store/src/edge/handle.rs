@@ -57,8 +57,10 @@ impl ReplicatedStore {
     /// Starts a replica on the data directory, or bootstraps an empty one. A static bootstrap of
     /// several members returns once all of them were reached. Spawn the service: dropping it stops
     /// the replica.
-    pub async fn start(options: Options) -> Result<(ReplicatedStore, Service), StartError> {
-        Box::pin(start(options)).await
+    pub fn start(
+        options: Options,
+    ) -> BoxFuture<'static, Result<(ReplicatedStore, Service), StartError>> {
+        Box::pin(async move { Box::pin(start(options)).await })
     }
 
     /// Applies the transaction on the leader, and waits until this replica shows the result.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{mpsc, watch};
@@ -66,36 +67,38 @@ impl Service {
 
     /// Runs until `shutdown` is cancelled, then transfers leadership and stops gracefully. Returns
     /// an error if the replica had to stop on its own, e.g. because its log cannot be written.
-    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), TxnError> {
-        let failed = tokio::select! {
-            () = shutdown.cancelled() => None,
-            reason = self.core.wait_for_failure() => Some(reason),
-        };
-        if failed.is_none() {
-            self.core.transfer_leadership().await;
-        }
-        let reason = failed
-            .clone()
-            .unwrap_or_else(|| TxnError::Stopped("it was shut down".into()));
-        self.core.stop_cause.set(reason);
-        self.stop.cancel();
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.raft.shutdown())
-            .await
-            .is_err()
-        {
-            tracing::warn!("consensus did not stop in time");
-        }
-        self.core.log.close();
-        // On return, the data directory is free for the next start.
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.log.closed())
-            .await
-            .is_err()
-        {
-            tracing::warn!("the log was not released in time");
-        }
-        self.tasks.0.shutdown().await;
-        self.core.checkpointer.wait_idle().await;
-        failed.map_or(Ok(()), Err)
+    pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), TxnError>> {
+        Box::pin(async move {
+            let failed = tokio::select! {
+                () = shutdown.cancelled() => None,
+                reason = self.core.wait_for_failure() => Some(reason),
+            };
+            if failed.is_none() {
+                self.core.transfer_leadership().await;
+            }
+            let reason = failed
+                .clone()
+                .unwrap_or_else(|| TxnError::Stopped("it was shut down".into()));
+            self.core.stop_cause.set(reason);
+            self.stop.cancel();
+            if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.raft.shutdown())
+                .await
+                .is_err()
+            {
+                tracing::warn!("consensus did not stop in time");
+            }
+            self.core.log.close();
+            // On return, the data directory is free for the next start.
+            if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.core.log.closed())
+                .await
+                .is_err()
+            {
+                tracing::warn!("the log was not released in time");
+            }
+            self.tasks.0.shutdown().await;
+            self.core.checkpointer.wait_idle().await;
+            failed.map_or(Ok(()), Err)
+        })
     }
 }
 

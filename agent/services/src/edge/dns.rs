@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use client::random_u64;
 use domain::base::iana::{OptRcode, Rcode};
+use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -53,32 +54,34 @@ struct DnsServer {
 }
 
 /// Serves DNS until the future is dropped.
-pub async fn serve_dns(handle: ServicesHandle, mut options: DnsOptions) {
-    let (scope, _guard) = TaskScope::new();
-    let own = options.udp.local_addr().ok();
-    // A host that uses this server as its resolver would make it forward to itself.
-    options.upstreams.retain(|upstream| Some(*upstream) != own);
-    let server = Arc::new(DnsServer {
-        handle,
-        udp: options.udp,
-        own_ip: own.map(|address| address.ip()),
-        upstreams: options.upstreams,
-        clients: options.clients,
-        forwards: Semaphore::new(FORWARDS_MAX),
-    });
-    let tcp = async {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let accepted = net::accept(&options.tcp, &permits).await;
-            if server.allows(accepted.client) {
-                scope.spawn(Arc::clone(&server).serve_connection(accepted));
+pub fn serve_dns(handle: ServicesHandle, mut options: DnsOptions) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (scope, _guard) = TaskScope::new();
+        let own = options.udp.local_addr().ok();
+        // A host that uses this server as its resolver would make it forward to itself.
+        options.upstreams.retain(|upstream| Some(*upstream) != own);
+        let server = Arc::new(DnsServer {
+            handle,
+            udp: options.udp,
+            own_ip: own.map(|address| address.ip()),
+            upstreams: options.upstreams,
+            clients: options.clients,
+            forwards: Semaphore::new(FORWARDS_MAX),
+        });
+        let tcp = async {
+            let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            loop {
+                let accepted = net::accept(&options.tcp, &permits).await;
+                if server.allows(accepted.client) {
+                    scope.spawn(Arc::clone(&server).serve_connection(accepted));
+                }
             }
+        };
+        tokio::select! {
+            () = server.serve_udp(&scope) => {}
+            () = tcp => {}
         }
-    };
-    tokio::select! {
-        () = server.serve_udp(&scope) => {}
-        () = tcp => {}
-    }
+    })
 }
 
 impl DnsServer {

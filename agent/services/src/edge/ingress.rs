@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::ListWatchUpdate;
+use futures::future::BoxFuture;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -81,13 +82,19 @@ struct IngressContext {
 
 /// Serves the Ingresses of the built-in class until the future is dropped. Without a listener, it
 /// returns at once.
-pub async fn run_ingress(handle: ServicesHandle, client: kube::Client, options: IngressOptions) {
-    if options.http.is_none() && options.https.is_none() {
-        return;
-    }
-    let (scope, _guard) = TaskScope::new();
-    let context = IngressContext::start(handle, scope, client.clone(), options);
-    Box::pin(follow(&client, |update| context.apply(update))).await;
+pub fn run_ingress(
+    handle: ServicesHandle,
+    client: kube::Client,
+    options: IngressOptions,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if options.http.is_none() && options.https.is_none() {
+            return;
+        }
+        let (scope, _guard) = TaskScope::new();
+        let context = IngressContext::start(handle, scope, client.clone(), options);
+        Box::pin(follow(&client, |update| context.apply(update))).await;
+    })
 }
 
 impl IngressContext {

@@ -8,6 +8,7 @@ use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::sync::{Arc, Mutex};
 
 use client::{Backoff, random_u64};
+use futures::future::BoxFuture;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -66,8 +67,14 @@ struct ProxyListener {
 type RunningListeners = Vec<(Arc<ProxyListener>, AbortOnDropHandle<()>)>;
 
 /// Forwards TCP and UDP on the addresses of Services until the future is dropped.
-pub async fn run_proxy(handle: ServicesHandle, client: kube::Client, options: ServiceProxyOptions) {
-    run(handle, client, options, |_| true).await;
+pub fn run_proxy(
+    handle: ServicesHandle,
+    client: kube::Client,
+    options: ServiceProxyOptions,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        run(handle, client, options, |_| true).await;
+    })
 }
 
 /// Serves only each Service's `healthCheckNodePort`, for an agent whose kernel forwards the traffic.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
+use futures::future::BoxFuture;
 use kube::Resource;
 use log_throttle::LogThrottle;
 use manifests::kinds::Agent;
@@ -35,34 +36,36 @@ const SAVE_PAUSE: Duration = Duration::from_secs(15);
 ///
 /// With a `state_file`, DNS and the proxy of a restarted agent use the last saved table until they
 /// reach a server.
-pub async fn watch_services(
+pub fn watch_services(
     handle: ServicesHandle,
     client: kube::Client,
     state_file: Option<PathBuf>,
-) {
-    if let Some(path) = &state_file {
-        restore(&handle, path).await;
-    }
-    let services = follow(&client, |update| {
-        handle.update(|table| table.apply_service(update));
-    });
-    let own = format!("metadata.name={}", handle.table().node());
-    let own = ObjectWatcher::<Agent>::selected(&client, None, &own, BACKOFF);
-    let zone = follow_watcher(own, |update| {
-        if let ListWatchUpdate::Item(agent) = update {
-            let zone = agent.placement_attributes().remove(ZONE_LABEL);
-            handle.update(|table| table.set_zone(zone));
-        }
-    });
-    let slices = follow(&client, |update| {
-        handle.update(|table| table.apply_slice(update));
-    });
-    let saving = async {
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
         if let Some(path) = &state_file {
-            keep_saved(&handle, path).await;
+            restore(&handle, path).await;
         }
-    };
-    tokio::join!(Box::pin(services), Box::pin(slices), Box::pin(zone), saving);
+        let services = follow(&client, |update| {
+            handle.update(|table| table.apply_service(update));
+        });
+        let own = format!("metadata.name={}", handle.table().node());
+        let own = ObjectWatcher::<Agent>::selected(&client, None, &own, BACKOFF);
+        let zone = follow_watcher(own, |update| {
+            if let ListWatchUpdate::Item(agent) = update {
+                let zone = agent.placement_attributes().remove(ZONE_LABEL);
+                handle.update(|table| table.set_zone(zone));
+            }
+        });
+        let slices = follow(&client, |update| {
+            handle.update(|table| table.apply_slice(update));
+        });
+        let saving = async {
+            if let Some(path) = &state_file {
+                keep_saved(&handle, path).await;
+            }
+        };
+        tokio::join!(Box::pin(services), Box::pin(slices), Box::pin(zone), saving);
+    })
 }
 
 /// Lists and watches all objects of a kind, and never returns.

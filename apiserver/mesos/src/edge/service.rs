@@ -77,54 +77,56 @@ pub fn paths() -> Vec<&'static str> {
 ///
 /// # Errors
 /// The listener's local address cannot be read.
-pub async fn serve(
+pub fn serve(
     listener: TcpListener,
     options: Options,
     stop: CancellationToken,
-) -> std::io::Result<()> {
-    let mut context = MasterContext {
-        impersonate: options.impersonate,
-        authorize: options.authorize,
-        server: options.server,
-        address: match options.advertise {
-            Some(address) => address,
-            None => listener.local_addr()?,
-        },
-        cluster: match cluster_id(&options.client, &stop).await {
-            Some(cluster) => cluster,
-            None => return Ok(()),
-        },
-        started: Timestamp::now(),
-        domain: options.domain,
-        legacy_pools: LegacyPools::default(),
-        client: options.client,
-    };
-    let upgraded = loop {
-        match recover(&mut context).await {
-            Ok(upgraded) => break upgraded,
-            Err(error) => tracing::debug!(%error, "cannot recover the Mesos API's state yet"),
+) -> BoxFuture<'static, std::io::Result<()>> {
+    Box::pin(async move {
+        let mut context = MasterContext {
+            impersonate: options.impersonate,
+            authorize: options.authorize,
+            server: options.server,
+            address: match options.advertise {
+                Some(address) => address,
+                None => listener.local_addr()?,
+            },
+            cluster: match cluster_id(&options.client, &stop).await {
+                Some(cluster) => cluster,
+                None => return Ok(()),
+            },
+            started: Timestamp::now(),
+            domain: options.domain,
+            legacy_pools: LegacyPools::default(),
+            client: options.client,
+        };
+        let upgraded = loop {
+            match recover(&mut context).await {
+                Ok(upgraded) => break upgraded,
+                Err(error) => tracing::debug!(%error, "cannot recover the Mesos API's state yet"),
+            }
+            tokio::select! {
+                () = tokio::time::sleep(RETRY_INTERVAL) => {}
+                () = stop.cancelled() => return Ok(()),
+            }
+        };
+        let renewal = tokio::spawn(lease::renew(context.clone(), upgraded, stop.clone()));
+        if let Some(listener) = options.zookeeper {
+            tokio::spawn(super::zk::serve(listener, context.clone(), stop.clone()));
         }
-        tokio::select! {
-            () = tokio::time::sleep(RETRY_INTERVAL) => {}
-            () = stop.cancelled() => return Ok(()),
-        }
-    };
-    let renewal = tokio::spawn(lease::renew(context.clone(), upgraded, stop.clone()));
-    if let Some(listener) = options.zookeeper {
-        tokio::spawn(super::zk::serve(listener, context.clone(), stop.clone()));
-    }
-    let router = Arc::new(MasterRouter {
-        console: options.console,
-        authenticator: MesosAuthenticator::new(&context),
-        state: Arc::new(SchedulerApiState::new(context, stop.clone())),
-    });
-    let limits = mesos_listener::Options {
-        tls: options.tls,
-        ..mesos_listener::Options::default()
-    };
-    mesos_listener::serve(listener, limits, router, stop).await;
-    renewal.abort();
-    Ok(())
+        let router = Arc::new(MasterRouter {
+            console: options.console,
+            authenticator: MesosAuthenticator::new(&context),
+            state: Arc::new(SchedulerApiState::new(context, stop.clone())),
+        });
+        let limits = mesos_listener::Options {
+            tls: options.tls,
+            ..mesos_listener::Options::default()
+        };
+        mesos_listener::serve(listener, limits, router, stop).await;
+        renewal.abort();
+        Ok(())
+    })
 }
 
 /// Does what must precede the first subscription. Returns the result of [`lease::upgrade_time`].

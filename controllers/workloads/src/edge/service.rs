@@ -6,6 +6,7 @@ use client::transaction::PATH;
 use client::{
     Backoff, FailureStatus, ListWatchUpdate, ListWatcher, ObjectSource, TransactionOutcome,
 };
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kube::Client;
 use manifests::bundle::Transaction;
@@ -40,44 +41,46 @@ enum LoopInput {
 ///
 /// # Errors
 /// The epoch has ended, or a background task has panicked.
-pub async fn run(
+pub fn run(
     client: Client,
     epoch: u64,
     shutdown: CancellationToken,
-) -> Result<(), WorkloadsError> {
-    let mut core = WorkloadCore::new(epoch, client::random_u64());
-    let (inbox, mut inputs) = mpsc::channel(INBOX_CAPACITY);
-    let (mut tasks, mut watched, mut batch) = (JoinSet::new(), BTreeSet::new(), Vec::new());
-    tasks.spawn(super::autoscaler::run(client.clone(), epoch));
-    loop {
-        for kind in WATCHED_KINDS {
-            if core.needs(kind.plural) && watched.insert(kind.plural) {
-                tasks.spawn(watch(client.clone(), kind, inbox.clone()));
-            }
-        }
-        let step = core.step(now());
-        for (id, transaction) in step.transactions {
-            tasks.spawn(submit(client.clone(), id, transaction, inbox.clone()));
-        }
-        while let Some(joined) = tasks.try_join_next() {
-            joined?;
-        }
-        tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
-            Some(joined) = tasks.join_next() => joined?,
-            _ = inputs.recv_many(&mut batch, INBOX_CAPACITY) => {}
-            () = sleep_until(step.wake_at) => {}
-        }
-        for input in batch.drain(..) {
-            match input {
-                LoopInput::Watch(plural, update) => core.on_watch(plural, update),
-                LoopInput::Response(_, Err(status)) if is_deposed(&status) => {
-                    return Err(WorkloadsError::Deposed);
+) -> BoxFuture<'static, Result<(), WorkloadsError>> {
+    Box::pin(async move {
+        let mut core = WorkloadCore::new(epoch, client::random_u64());
+        let (inbox, mut inputs) = mpsc::channel(INBOX_CAPACITY);
+        let (mut tasks, mut watched, mut batch) = (JoinSet::new(), BTreeSet::new(), Vec::new());
+        tasks.spawn(super::autoscaler::run(client.clone(), epoch));
+        loop {
+            for kind in WATCHED_KINDS {
+                if core.needs(kind.plural) && watched.insert(kind.plural) {
+                    tasks.spawn(watch(client.clone(), kind, inbox.clone()));
                 }
-                LoopInput::Response(id, outcome) => core.on_response(id, outcome, now()),
+            }
+            let step = core.step(now());
+            for (id, transaction) in step.transactions {
+                tasks.spawn(submit(client.clone(), id, transaction, inbox.clone()));
+            }
+            while let Some(joined) = tasks.try_join_next() {
+                joined?;
+            }
+            tokio::select! {
+                () = shutdown.cancelled() => return Ok(()),
+                Some(joined) = tasks.join_next() => joined?,
+                _ = inputs.recv_many(&mut batch, INBOX_CAPACITY) => {}
+                () = sleep_until(step.wake_at) => {}
+            }
+            for input in batch.drain(..) {
+                match input {
+                    LoopInput::Watch(plural, update) => core.on_watch(plural, update),
+                    LoopInput::Response(_, Err(status)) if is_deposed(&status) => {
+                        return Err(WorkloadsError::Deposed);
+                    }
+                    LoopInput::Response(id, outcome) => core.on_response(id, outcome, now()),
+                }
             }
         }
-    }
+    })
 }
 
 /// Whether the first guard of a transaction, its epoch, has failed.
