@@ -1,8 +1,6 @@
 //! The strategies of typed built-in kinds: their defaults, validation, update rules and table
 //! cells. To add a kind, implement [`KindStrategy`] and list it in [`STRATEGIES`].
 
-mod causes;
-
 mod quantity;
 
 mod classes;
@@ -40,14 +38,13 @@ use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
+use manifests::validate::causes::{self, FieldCauses};
 use objects::metadata;
 use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::{StatusCause, StatusError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-use causes::FieldCauses;
 
 /// The typed kinds. Their descriptors have [`SpecialKind::Typed`].
 const STRATEGIES: &[&dyn JsonStrategy] = &[
@@ -242,7 +239,12 @@ impl<T: KindStrategy> TypedKind<T> {
             return Ok(());
         }
         let name = metadata::text(object, "name");
-        Err(StatusError::invalid(T::GROUP, T::KIND, name, causes.into()))
+        Err(StatusError::invalid(
+            T::GROUP,
+            T::KIND,
+            name,
+            StatusCause::all(causes),
+        ))
     }
 }
 
@@ -278,7 +280,7 @@ impl<T: KindStrategy> JsonStrategy for TypedKind<T> {
         if let Ok(typed) = T::deserialize(object) {
             typed.validate(&mut causes);
         }
-        causes.into()
+        StatusCause::all(causes)
     }
 
     fn cells(&self, object: &Value, age: AgeFormatter<'_>) -> Vec<Value> {

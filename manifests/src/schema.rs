@@ -18,7 +18,7 @@ use serde_json::Value;
 
 pub use check::{validate, validate_at};
 pub use defaults::apply_defaults;
-pub use error::FieldError;
+pub use error::{FieldError, FieldErrorReason};
 pub use known::{prune, strip, unknown_fields};
 pub use path::LazyFieldPath;
 

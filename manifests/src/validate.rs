@@ -1,7 +1,8 @@
 //! Semantic validation of Stoa's objects, for rules that a schema cannot express.
 //!
 //! The server's admission and `stoa apply` call the same function. It works on JSON, so it also
-//! handles objects that violate their schema, and it returns all errors.
+//! handles objects that violate their schema, and it returns all errors. The rules of containers,
+//! volumes and placement are typed, and the server applies them to Pods too.
 
 pub mod base64;
 
@@ -11,13 +12,21 @@ mod revocation;
 
 mod task;
 
-mod placement;
+mod topology_keys;
 
-mod container;
+pub mod causes;
 
-mod port;
+pub mod container;
 
-mod volume;
+mod env;
+
+mod probes;
+
+pub mod security;
+
+pub mod volumes;
+
+pub mod placement;
 
 pub mod uris;
 
@@ -27,19 +36,54 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::duration::Span;
-use crate::resources::{PORTS, ResourceList, Resources, canonical};
+use crate::resources::{Milli, PORTS, ResourceList, Resources, canonical};
 use crate::schema::{self, FieldError};
+use crate::storage::VOLUME_NAMESPACE;
 
-pub use placement::attribute_topology_keys;
+pub use topology_keys::attribute_topology_keys;
 pub use warnings::warnings;
+
+/// The kind whose containers, volumes or placement rules are validated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpecKind {
+    /// A Pod, or another Kubernetes object. It gets the errors that Kubernetes gives.
+    Pod,
+    /// A Task, or a member of a TaskGroup.
+    Task,
+}
+
+impl SpecKind {
+    /// Kubernetes leaves the index out of some paths. A Task's errors have it, because `stoa apply`
+    /// finds the line by it.
+    const fn item_path<'a>(self, list: &'a str, item: &'a str) -> &'a str {
+        match self {
+            Self::Pod => list,
+            Self::Task => item,
+        }
+    }
+
+    /// A Task refers to the attributes and taints of an Agent, which need not be valid labels.
+    fn node_rule(self, label_rule: causes::NameRule) -> causes::NameRule {
+        match self {
+            Self::Pod => label_rule,
+            Self::Task => |_| None,
+        }
+    }
+}
 
 /// Returns all schema errors followed by all semantic errors. If a field has both, only the
 /// semantic error is kept.
 #[must_use]
 pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> Vec<FieldError> {
-    let semantic = validate(kind, object);
+    let SemanticValidator {
+        errors: semantic,
+        undecodable,
+    } = run(kind, object);
     let semantic_paths: BTreeSet<&str> = semantic.iter().map(|error| error.path.as_str()).collect();
     let mut errors = schema::validate(schema, object);
+    if errors.is_empty() {
+        errors = undecodable;
+    }
     errors.retain(|error| !semantic_paths.contains(error.path.as_str()));
     errors.extend(semantic);
     errors
@@ -48,6 +92,10 @@ pub fn validate_with_schema(schema: &Value, kind: &str, object: &Value) -> Vec<F
 /// Returns the semantic errors of an object, or none if its kind is not one of Stoa's.
 #[must_use]
 pub fn validate(kind: &str, object: &Value) -> Vec<FieldError> {
+    run(kind, object).errors
+}
+
+fn run(kind: &str, object: &Value) -> SemanticValidator {
     let mut check = SemanticValidator::default();
     let root = ValueAtPath {
         path: String::new(),
@@ -72,7 +120,7 @@ pub fn validate(kind: &str, object: &Value) -> Vec<FieldError> {
         }
         _ => {}
     }
-    check.errors
+    check
 }
 
 /// A value and its path. Missing fields are null.
@@ -115,6 +163,8 @@ impl<'a> ValueAtPath<'a> {
 #[derive(Default)]
 struct SemanticValidator {
     errors: Vec<FieldError>,
+    /// The specs that the typed rules could not read. The schema usually has a more precise error.
+    undecodable: Vec<FieldError>,
 }
 
 impl SemanticValidator {
@@ -219,6 +269,25 @@ impl SemanticValidator {
         }
     }
 
+    /// Validates the spec of a Volume object.
+    fn volume_object(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {
+        // Its parameters can name any Secret, and any storage that the plugin reaches.
+        let (csi, namespace) = (spec.field("csi"), root.field("metadata").field("namespace"));
+        if !csi.value.is_null() && namespace.text() != Some(VOLUME_NAMESPACE) {
+            let reason = "is only for the namespace kube-system; create a PersistentVolumeClaim";
+            self.errors.push(FieldError::forbidden(csi.path, reason));
+        }
+        self.pool_name(&spec.field("pool"));
+        let size = spec.field("size");
+        match size.text().map(str::parse::<Milli>) {
+            Some(Ok(amount)) if amount.floor() < 1 << 20 => {
+                self.invalid(&size, "must be at least 1Mi; write a unit, as in 10Gi");
+            }
+            Some(Err(error)) => self.invalid(&size, &error.to_string()),
+            Some(Ok(_)) | None => {}
+        }
+    }
+
     fn agent(&mut self, spec: &ValueAtPath<'_>) {
         self.duration(&spec.field("drain").field("deadline"));
         for taint in spec.field("taints").items() {
@@ -260,7 +329,10 @@ impl SemanticValidator {
     }
 
     fn label(&mut self, name: &ValueAtPath<'_>) {
-        if name.text().is_some_and(|text| !is_label(text)) {
+        if name
+            .text()
+            .is_some_and(|text| crate::names::dns_label(text).is_some())
+        {
             let reason = "a name must consist of at most 63 lower case letters, digits and '-', e.g. \
                  \"worker-1\"";
             self.invalid(name, reason);
@@ -322,15 +394,6 @@ impl SemanticValidator {
             }
         }
     }
-}
-
-fn is_label(text: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-    !text.is_empty()
-        && text.len() <= 63
-        && text.bytes().all(plain)
-        && !text.starts_with('-')
-        && !text.ends_with('-')
 }
 
 #[cfg(test)]

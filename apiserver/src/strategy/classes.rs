@@ -3,6 +3,7 @@
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use manifests::names;
+use manifests::validate::{SpecKind, placement};
 use serde_json::{Value, json};
 
 use super::pod::{self, PREEMPTION_POLICIES, SYSTEM_PRIORITIES};
@@ -84,7 +85,12 @@ impl KindStrategy for RuntimeClass {
         pod::resources::validate_amounts(causes, "overhead.podFixed", overhead);
         if let Some(scheduling) = &self.scheduling {
             causes.labels("scheduling.nodeSelector", scheduling.node_selector.as_ref());
-            pod::placement::tolerations(causes, "scheduling", scheduling.tolerations.as_ref());
+            placement::tolerations(
+                causes,
+                "scheduling",
+                scheduling.tolerations.as_ref(),
+                SpecKind::Pod,
+            );
         }
     }
 }

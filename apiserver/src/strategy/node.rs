@@ -12,11 +12,11 @@ use manifests::kinds::{Agent, AgentPhase, AgentStatus};
 use manifests::names;
 use manifests::resources::ResourceList;
 use manifests::subnet::Subnet;
+use manifests::validate::placement::EFFECTS;
 use objects::status::StatusCause;
 use serde_json::Value;
 
 use super::causes::{FieldCauses, indexed};
-use super::pod::placement::EFFECTS;
 use super::quantity::{self, Quantities};
 use super::{AgeFormatter, KindStrategy};
 
@@ -186,7 +186,7 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
         }
     }
     agent.metadata.labels = Some(own).filter(|all| !all.is_empty());
-    causes.into()
+    StatusCause::all(causes)
 }
 
 /// Returns the IP address in an agent's status.

@@ -5,15 +5,11 @@ mod defaults;
 
 mod validate;
 
-pub(super) mod container;
+mod container;
 
-mod probes;
+mod volumes;
 
-mod env;
-
-pub(super) mod volumes;
-
-pub(super) mod placement;
+mod label_keys;
 
 pub(crate) mod resources;
 
@@ -75,7 +71,7 @@ impl KindStrategy for Pod {
             causes.forbidden("spec.ephemeralContainers", text);
         }
         self.status = None;
-        placement::merge_label_keys(self);
+        label_keys::merge_label_keys(self);
     }
 
     fn prepare_update(&mut self, old: &Self, subresource: &str, causes: &mut FieldCauses) {

@@ -25,10 +25,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
     LabelSelector, LabelSelectorRequirement, ObjectMeta,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::validate::placement;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::pod::{placement, template};
+use super::pod::template;
 use super::{FieldCauses, STATUS};
 
 type Labels = BTreeMap<String, String>;

@@ -199,15 +199,23 @@ fn schema_errors(
     {
         let own = resource.rules();
         let broken = own.map_or(Vec::new(), |rules| rules.check(object, old));
-        return found.into_iter().map(cause).chain(broken).collect();
+        return found
+            .into_iter()
+            .map(StatusCause::from)
+            .chain(broken)
+            .collect();
     }
     let unchecked = (resource.rules().is_some() && !is_stoa_kind(resource)).then(rules_not_checked);
-    found.into_iter().map(cause).chain(unchecked).collect()
+    found
+        .into_iter()
+        .map(StatusCause::from)
+        .chain(unchecked)
+        .collect()
 }
 
 /// Returns the errors of one of our objects that its stored version does not have (ratcheting).
-/// Releases up to 856a2da accepted placement rules that are now rejected, and such a task must still
-/// be bound, retried and killed.
+/// Earlier releases accepted containers and placement rules that are now rejected, and such a task
+/// must still be bound, retried and killed.
 fn new_errors(
     schema: &Value,
     kind: &str,
@@ -257,14 +265,6 @@ fn status_errors(
 
 fn is_stoa_kind(resource: &ResourceDescriptor) -> bool {
     resource.origin == ResourceOrigin::Definition && resource.group == manifests::kinds::GROUP
-}
-
-fn cause(error: schema::FieldError) -> StatusCause {
-    StatusCause {
-        reason: error.reason.as_str(),
-        message: error.message,
-        field: error.path,
-    }
 }
 
 /// True if the objects differ in more than metadata and, if it is a subresource, status.

@@ -36,6 +36,8 @@ pub enum FieldErrorReason {
     TooMany,
     /// The field may not be set here.
     Forbidden,
+    /// The value refers to nothing.
+    NotFound,
 }
 
 impl FieldErrorReason {
@@ -49,7 +51,7 @@ impl FieldErrorReason {
             | Self::NotSupported
             | Self::TooLong
             | Self::TooMany => true,
-            Self::Invalid | Self::Duplicate | Self::Forbidden => false,
+            Self::Invalid | Self::Duplicate | Self::Forbidden | Self::NotFound => false,
         }
     }
 
@@ -65,12 +67,17 @@ impl FieldErrorReason {
             Self::TooLong => "FieldValueTooLong",
             Self::TooMany => "FieldValueTooMany",
             Self::Forbidden => "FieldValueForbidden",
+            Self::NotFound => "FieldValueNotFound",
         }
     }
 }
 
 impl FieldError {
-    fn new(path: impl Into<String>, reason: FieldErrorReason, message: impl Into<String>) -> Self {
+    pub(crate) fn new(
+        path: impl Into<String>,
+        reason: FieldErrorReason,
+        message: impl Into<String>,
+    ) -> Self {
         Self {
             path: path.into(),
             reason,

@@ -1,148 +1,342 @@
-//! Validates affinity, topology spread and tolerations. Their schemas come from Kubernetes and
-//! accept any text or number, so this file rejects the values that the scheduler cannot honour.
+//! Validates the fields of a Pod or a Task that choose its node, and label selectors.
 
-use serde_json::Value;
+use std::collections::BTreeSet;
 
-use super::{SemanticValidator, ValueAtPath};
-use crate::kinds::HOST_TOPOLOGY_KEYS;
-use crate::schema::FieldError;
+use k8s_openapi::api::core::v1::{
+    Affinity, NodeAffinity, NodeSelector, NodeSelectorTerm, PodAffinityTerm, Toleration,
+    TopologySpreadConstraint, WeightedPodAffinityTerm,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+use super::SpecKind;
+use crate::names;
+use crate::selector::LabelOperator;
+use crate::validate::causes::{FieldCauses, indexed};
 
-const LABEL_OPERATORS: [&str; 4] = ["In", "NotIn", "Exists", "DoesNotExist"];
-const NODE_OPERATORS: [&str; 6] = ["In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt"];
+/// The effects of a taint.
+pub const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-/// Returns the field path and value of each topology key that names an agent attribute, in a Task
-/// or a TaskGroup. Other kinds have none.
-#[must_use]
-pub fn attribute_topology_keys<'a>(kind: &str, object: &'a Value) -> Vec<(String, &'a str)> {
-    let spec = ValueAtPath {
-        path: "spec".to_owned(),
-        value: &object["spec"],
-    };
-    let members = spec.field("tasks");
-    let specs = match kind {
-        "Task" => vec![spec],
-        "TaskGroup" => members.items().map(|one| one.field("spec")).collect(),
-        _ => Vec::new(),
-    };
-    let mut rules = Vec::new();
-    for spec in &specs {
-        rules.extend(task_affinity_terms(spec));
-        rules.extend(spec.field("topologySpreadConstraints").items());
-    }
-    let keys = rules.iter().filter_map(|rule| {
-        let key = rule.field("topologyKey");
-        let name = key.text().filter(|key| !HOST_TOPOLOGY_KEYS.contains(key))?;
-        Some((key.path, name))
-    });
-    keys.collect()
-}
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(super) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Returns the required and preferred terms of `podAffinity` and `podAntiAffinity`.
-fn task_affinity_terms<'a>(spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>> {
-    let mut terms = Vec::new();
-    if spec.value.get("affinity").is_none() {
-        return terms;
-    }
-    for name in ["podAffinity", "podAntiAffinity"] {
-        let rules = spec.field("affinity").field(name);
-        terms.extend(rules.field(REQUIRED).items());
-        let preferred = rules.field(PREFERRED);
-        terms.extend(preferred.items().map(|one| one.field("podAffinityTerm")));
-    }
-    terms
-}
+const KEYS_NEED_SELECTOR: &str = "requires a labelSelector, which may be empty: {}";
 
-impl SemanticValidator {
-    pub(super) fn placement(&mut self, spec: &ValueAtPath<'_>) {
-        for spread in spec.field("topologySpreadConstraints").items() {
-            self.spread(&spread);
-        }
-        for toleration in spec.field("tolerations").items() {
-            self.known_word(&toleration.field("operator"), &["", "Equal", "Exists"]);
-            let effects = ["", "NoSchedule", "PreferNoSchedule", "NoExecute"];
-            self.known_word(&toleration.field("effect"), &effects);
-        }
-        if spec.value.get("affinity").is_some() {
-            self.affinity(spec);
-        }
-    }
-
-    fn spread(&mut self, spread: &ValueAtPath<'_>) {
-        let (action, min_domains) = (
-            spread.field("whenUnsatisfiable"),
-            spread.field("minDomains"),
+/// Validates the field `affinity` of the spec at `path`.
+pub fn affinity(causes: &mut FieldCauses, path: &str, affinity: Option<&Affinity>, kind: SpecKind) {
+    let Some(affinity) = affinity else { return };
+    if let Some(nodes) = &affinity.node_affinity {
+        node_affinity(
+            causes,
+            &format!("{path}.affinity.nodeAffinity"),
+            nodes,
+            kind,
         );
-        self.known_word(&action, &["DoNotSchedule", "ScheduleAnyway"]);
-        self.positive(&spread.field("maxSkew"));
-        self.positive(&min_domains);
-        if !min_domains.value.is_null() && action.text() == Some("ScheduleAnyway") {
-            self.invalid(&min_domains, "requires whenUnsatisfiable: DoNotSchedule");
-        }
-        for policy in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            self.known_word(&spread.field(policy), &["Honor", "Ignore"]);
-        }
-        self.task_selector(spread);
     }
+    if let Some(pods) = &affinity.pod_affinity {
+        let required = pods
+            .required_during_scheduling_ignored_during_execution
+            .as_ref();
+        let preferred = pods
+            .preferred_during_scheduling_ignored_during_execution
+            .as_ref();
+        pod_affinity(
+            causes,
+            &format!("{path}.affinity.podAffinity"),
+            required,
+            preferred,
+            kind,
+        );
+    }
+    if let Some(pods) = &affinity.pod_anti_affinity {
+        let required = pods
+            .required_during_scheduling_ignored_during_execution
+            .as_ref();
+        let preferred = pods
+            .preferred_during_scheduling_ignored_during_execution
+            .as_ref();
+        pod_affinity(
+            causes,
+            &format!("{path}.affinity.podAntiAffinity"),
+            required,
+            preferred,
+            kind,
+        );
+    }
+}
 
-    fn affinity(&mut self, spec: &ValueAtPath<'_>) {
-        for term in task_affinity_terms(spec) {
-            self.task_selector(&term);
-            self.operators(&term.field("namespaceSelector"), &LABEL_OPERATORS);
+/// Validates the field `tolerations` of the object at `path`.
+pub fn tolerations(
+    causes: &mut FieldCauses,
+    path: &str,
+    all: Option<&Vec<Toleration>>,
+    kind: SpecKind,
+) {
+    for (path, toleration) in indexed(&format!("{path}.tolerations"), all) {
+        let (operator, effect) = (format!("{path}.operator"), format!("{path}.effect"));
+        let exists = toleration.operator.as_deref() == Some("Exists");
+        causes.name(
+            format!("{path}.key"),
+            toleration.key.as_deref(),
+            kind.node_rule(names::label_key),
+        );
+        causes.one_of(
+            &operator,
+            toleration.operator.as_deref(),
+            &["Equal", "Exists"],
+        );
+        causes.one_of(&effect, toleration.effect.as_deref(), &EFFECTS);
+        if toleration.key.is_none() && !exists {
+            causes.invalid(
+                &operator,
+                &toleration.operator,
+                "operator must be Exists when `key` is empty",
+            );
         }
-        let affinity = spec.field("affinity");
-        for name in ["nodeAffinity", "podAffinity", "podAntiAffinity"] {
-            for preferred in affinity.field(name).field(PREFERRED).items() {
-                self.positive(&preferred.field("weight"));
-                self.node_term(&preferred.field("preference"));
+        let has_every_effect = kind == SpecKind::Task && toleration.effect.is_none();
+        if toleration.toleration_seconds.is_some()
+            && !has_every_effect
+            && toleration.effect.as_deref() != Some("NoExecute")
+        {
+            causes.invalid(
+                effect,
+                &toleration.effect,
+                "effect must be 'NoExecute' when `tolerationSeconds` is set",
+            );
+        }
+        match &toleration.value {
+            Some(value) if exists => causes.invalid(
+                operator,
+                value,
+                "value must be empty when `operator` is 'Exists'",
+            ),
+            value => causes.name(
+                operator,
+                value.as_deref(),
+                kind.node_rule(names::label_value),
+            ),
+        }
+    }
+}
+
+/// Validates the field `topologySpreadConstraints` of the spec at `path`.
+pub fn spread(
+    causes: &mut FieldCauses,
+    path: &str,
+    all: Option<&Vec<TopologySpreadConstraint>>,
+    kind: SpecKind,
+) {
+    let mut seen = BTreeSet::new();
+    for (path, rule) in indexed(&format!("{path}.topologySpreadConstraints"), all) {
+        let at = |field: &str| format!("{path}.{field}");
+        causes.within(at("maxSkew"), Some(rule.max_skew), 1..=i64::MAX);
+        causes.required_name(at("topologyKey"), &rule.topology_key, |_| None);
+        causes.one_of(
+            at("whenUnsatisfiable"),
+            Some(&rule.when_unsatisfiable),
+            &["DoNotSchedule", "ScheduleAnyway"],
+        );
+        if kind == SpecKind::Pod && !seen.insert((&rule.topology_key, &rule.when_unsatisfiable)) {
+            causes.duplicate(at("{topologyKey, whenUnsatisfiable}"), &rule.topology_key);
+        }
+        causes.within(at("minDomains"), rule.min_domains, 1..=i64::MAX);
+        if rule.min_domains.is_some() && rule.when_unsatisfiable != "DoNotSchedule" {
+            causes.invalid(
+                at("minDomains"),
+                rule.min_domains,
+                "can only use minDomains if whenUnsatisfiable=DoNotSchedule",
+            );
+        }
+        causes.one_of(
+            at("nodeAffinityPolicy"),
+            rule.node_affinity_policy.as_deref(),
+            &["Honor", "Ignore"],
+        );
+        causes.one_of(
+            at("nodeTaintsPolicy"),
+            rule.node_taints_policy.as_deref(),
+            &["Honor", "Ignore"],
+        );
+        selector(causes, &at("labelSelector"), rule.label_selector.as_ref());
+        if kind == SpecKind::Task
+            && rule.label_selector.is_none()
+            && rule.match_label_keys.is_some()
+        {
+            causes.forbidden(at("matchLabelKeys"), KEYS_NEED_SELECTOR);
+        }
+    }
+}
+
+fn node_affinity(causes: &mut FieldCauses, path: &str, affinity: &NodeAffinity, kind: SpecKind) {
+    if let Some(required) = &affinity.required_during_scheduling_ignored_during_execution {
+        node_selector(causes, &format!("{path}.{REQUIRED}"), required, kind);
+    }
+    for (path, term) in indexed(
+        &format!("{path}.{PREFERRED}"),
+        affinity
+            .preferred_during_scheduling_ignored_during_execution
+            .as_ref(),
+    ) {
+        causes.within(format!("{path}.weight"), Some(term.weight), 1..=100);
+        node_term(
+            causes,
+            &format!("{path}.preference"),
+            &term.preference,
+            kind,
+        );
+    }
+}
+
+/// Validates a node selector.
+pub fn node_selector(
+    causes: &mut FieldCauses,
+    path: &str,
+    selector: &NodeSelector,
+    kind: SpecKind,
+) {
+    let list = format!("{path}.nodeSelectorTerms");
+    if selector.node_selector_terms.is_empty() {
+        causes.required(&list, "must have at least one node selector term");
+    }
+    for (path, term) in indexed(&list, Some(&selector.node_selector_terms)) {
+        node_term(causes, &path, term, kind);
+    }
+}
+
+fn node_term(causes: &mut FieldCauses, path: &str, term: &NodeSelectorTerm, kind: SpecKind) {
+    for (path, one) in indexed(
+        &format!("{path}.matchExpressions"),
+        term.match_expressions.as_ref(),
+    ) {
+        causes.name(
+            format!("{path}.key"),
+            Some(&one.key),
+            kind.node_rule(names::label_key),
+        );
+        let operator = LabelOperator::parse_for_nodes(&one.operator);
+        requirement(
+            causes,
+            &path,
+            operator.ok_or(one.operator.as_str()),
+            one.values.as_ref(),
+        );
+    }
+    for (path, one) in indexed(&format!("{path}.matchFields"), term.match_fields.as_ref()) {
+        causes.one_of(format!("{path}.key"), Some(&one.key), &["metadata.name"]);
+        causes.one_of(
+            format!("{path}.operator"),
+            Some(&one.operator),
+            &["In", "NotIn"],
+        );
+        if one.values.as_ref().map_or(0, Vec::len) != 1 {
+            causes.required(
+                format!("{path}.values"),
+                "must be only one value for a node field selector",
+            );
+        }
+    }
+}
+
+fn pod_affinity(
+    causes: &mut FieldCauses,
+    path: &str,
+    required: Option<&Vec<PodAffinityTerm>>,
+    preferred: Option<&Vec<WeightedPodAffinityTerm>>,
+    kind: SpecKind,
+) {
+    let mut terms: Vec<_> = indexed(&format!("{path}.{REQUIRED}"), required).collect();
+    for (path, term) in indexed(&format!("{path}.{PREFERRED}"), preferred) {
+        causes.within(format!("{path}.weight"), Some(term.weight), 1..=100);
+        terms.push((format!("{path}.podAffinityTerm"), &term.pod_affinity_term));
+    }
+    for (path, term) in terms {
+        causes.required_name(
+            format!("{path}.topologyKey"),
+            &term.topology_key,
+            kind.node_rule(names::label_key),
+        );
+        selector(
+            causes,
+            &format!("{path}.labelSelector"),
+            term.label_selector.as_ref(),
+        );
+        let (field, namespaces) = (
+            format!("{path}.namespaceSelector"),
+            term.namespace_selector.as_ref(),
+        );
+        match kind {
+            SpecKind::Pod => {
+                let selects_some = namespaces.is_some_and(|all| *all != LabelSelector::default());
+                causes.unsupported(
+                    field,
+                    selects_some,
+                    "list the namespaces, or write {} for all",
+                );
+            }
+            SpecKind::Task => selector(causes, &field, namespaces),
+        }
+        for (field, keys) in [
+            ("matchLabelKeys", &term.match_label_keys),
+            ("mismatchLabelKeys", &term.mismatch_label_keys),
+        ] {
+            if kind == SpecKind::Task && term.label_selector.is_none() && keys.is_some() {
+                causes.forbidden(format!("{path}.{field}"), KEYS_NEED_SELECTOR);
             }
         }
-        let required = affinity.field("nodeAffinity").field(REQUIRED);
-        for term in required.field("nodeSelectorTerms").items() {
-            self.node_term(&term);
+        for name in term.namespaces.iter().flatten() {
+            causes.name(format!("{path}.namespace"), Some(name), names::dns_label);
         }
     }
+}
 
-    fn node_term(&mut self, term: &ValueAtPath<'_>) {
-        self.operators(term, &NODE_OPERATORS);
-        for field in term.field("matchFields").items() {
-            self.known_word(&field.field("key"), &["metadata.name"]);
-            self.known_word(&field.field("operator"), &NODE_OPERATORS);
-        }
+/// Validates a label selector.
+pub fn selector(causes: &mut FieldCauses, path: &str, selector: Option<&LabelSelector>) {
+    let Some(selector) = selector else { return };
+    causes.labels(
+        &format!("{path}.matchLabels"),
+        selector.match_labels.as_ref(),
+    );
+    for (path, one) in indexed(
+        &format!("{path}.matchExpressions"),
+        selector.match_expressions.as_ref(),
+    ) {
+        causes.name(format!("{path}.key"), Some(&one.key), names::label_key);
+        let operator = LabelOperator::parse(&one.operator);
+        requirement(
+            causes,
+            &path,
+            operator.ok_or(one.operator.as_str()),
+            one.values.as_ref(),
+        );
     }
+}
 
-    /// Validates how an affinity term or a spread constraint selects tasks.
-    fn task_selector(&mut self, rule: &ValueAtPath<'_>) {
-        let selector = rule.field("labelSelector");
-        self.operators(&selector, &LABEL_OPERATORS);
-        for name in ["matchLabelKeys", "mismatchLabelKeys"] {
-            let keys = rule.field(name);
-            if selector.value.is_null() && keys.items().next().is_some() {
-                let reason = "requires a labelSelector, which may be empty: {}";
-                self.errors.push(FieldError::forbidden(keys.path, reason));
-            }
-        }
-    }
-
-    fn operators(&mut self, selector: &ValueAtPath<'_>, known: &[&str]) {
-        for expression in selector.field("matchExpressions").items() {
-            self.known_word(&expression.field("operator"), known);
-        }
-    }
-
-    fn known_word(&mut self, at: &ValueAtPath<'_>, known: &[&str]) {
-        if at.text().is_some_and(|text| !known.contains(&text)) {
-            let known: Vec<Value> = known.iter().map(|text| Value::from(*text)).collect();
-            let error = FieldError::unsupported(at.path.clone(), at.value, &known);
-            self.errors.push(error);
-        }
-    }
-
-    fn positive(&mut self, at: &ValueAtPath<'_>) {
-        if at.value.as_i64().is_some_and(|number| number < 1) {
-            self.invalid(at, "must be greater than 0");
-        }
+/// Checks the number of values. `operator` is the name that was written if it is not known.
+fn requirement(
+    causes: &mut FieldCauses,
+    path: &str,
+    operator: Result<LabelOperator, &str>,
+    values: Option<&Vec<String>>,
+) {
+    use LabelOperator::{DoesNotExist, Exists, Greater, In, Less, NotIn};
+    let field = format!("{path}.values");
+    match (operator, values.map_or(0, Vec::len)) {
+        (Ok(In | NotIn), 1..) | (Ok(Exists | DoesNotExist), 0) | (Ok(Greater | Less), 1) => {}
+        (Ok(In | NotIn), _) => causes.required(
+            field,
+            "must be specified when `operator` is 'In' or 'NotIn'",
+        ),
+        (Ok(Exists | DoesNotExist), _) => causes.forbidden(
+            field,
+            "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
+        ),
+        (Ok(Greater | Less), _) => causes.required(
+            field,
+            "must be specified single value when `operator` is 'Lt' or 'Gt'",
+        ),
+        (Err(name), _) => causes.invalid(
+            format!("{path}.operator"),
+            name,
+            "not a valid selector operator",
+        ),
     }
 }

@@ -1,5 +1,16 @@
 //! Validates a task spec, in a Task or in a TaskGroup.
 
+mod typed;
+
+mod process;
+
+mod network;
+
+mod users;
+
+mod storage;
+
+use super::env::variable_name;
 use super::{SemanticValidator, ValueAtPath};
 use crate::duration::Span;
 use crate::resources::GPUS;
@@ -12,16 +23,15 @@ impl SemanticValidator {
             let reason = "only the server sets it; create a Pod instead";
             self.errors.push(FieldError::forbidden(pod.path, reason));
         }
-        self.program(spec);
+        self.typed_rules(spec);
         self.mesos_parent(spec);
-        self.volumes(&spec.field("volumes"));
         self.env(&spec.field("env"));
         self.uris(&spec.field("uris"));
         self.requests_and_limits(spec);
+        self.container_resources(spec);
         for constraint in spec.field("constraints").items() {
             self.constraint(&constraint);
         }
-        self.placement(spec);
         self.duration(&spec.field("killPolicy").field("gracePeriod"));
         self.unreachable(&spec.field("unreachable"));
         let longest = spec.field("maxRunTime");
@@ -64,10 +74,7 @@ impl SemanticValidator {
     /// values, which are often passwords.
     fn env(&mut self, env: &ValueAtPath<'_>) {
         for (name, value) in env.fields() {
-            let good = !name.is_empty()
-                && name
-                    .bytes()
-                    .all(|b| (b' '..=b'~').contains(&b) && b != b'=');
+            let good = !name.is_empty() && variable_name(name).is_none();
             let mut refuse = |shown: &str, reason: &str| {
                 let path = value.path.clone();
                 self.errors
@@ -96,6 +103,19 @@ impl SemanticValidator {
         }
         if let (Some(requested), Some(limit_amounts)) = (requested, limit_amounts) {
             self.at_min(&limits, &limit_amounts, &requested, "the request");
+        }
+    }
+
+    fn container_resources(&mut self, spec: &ValueAtPath<'_>) {
+        let lists = ["initContainers", "containers"].map(|name| spec.field(name));
+        for container in lists.iter().flat_map(ValueAtPath::items) {
+            let size = container.field("resources");
+            let limits = size.field("limits");
+            let requested = self.resources(&size.field("requests"));
+            let limit_amounts = self.resources(&limits);
+            if let (Some(requested), Some(limit_amounts)) = (requested, limit_amounts) {
+                self.at_min(&limits, &limit_amounts, &requested, "the request");
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! The details of an API error: the group and resource, and the errors of individual fields.
 
+use manifests::schema::FieldError;
+use manifests::validate::causes::FieldCauses;
 use serde_json::Value;
 
 /// The API group and plural of a resource, as error messages name it.
@@ -51,7 +53,23 @@ pub struct StatusCause {
     pub field: String,
 }
 
+impl From<FieldError> for StatusCause {
+    fn from(error: FieldError) -> Self {
+        Self {
+            reason: error.reason.as_str(),
+            message: error.message,
+            field: error.path,
+        }
+    }
+}
+
 impl StatusCause {
+    /// Converts what a validator has collected.
+    #[must_use]
+    pub fn all(causes: FieldCauses) -> Vec<Self> {
+        Vec::from(causes).into_iter().map(Self::from).collect()
+    }
+
     /// Creates a cause, and derives its reason from the standard Kubernetes prefix of the message.
     #[must_use]
     pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {

@@ -7,11 +7,11 @@ use k8s_openapi::api::networking::v1::{
     IngressLoadBalancerIngress,
 };
 use manifests::names;
+use manifests::validate::container::port_name;
 use serde_json::Value;
 
 use super::{PORTS, abbreviated, host_name, ip_address, joined};
 use crate::strategy::causes::indexed;
-use crate::strategy::pod::container::port_name;
 use crate::strategy::pod::default_to;
 use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy};
 

@@ -7,13 +7,13 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::validate::container::port_name;
+use manifests::validate::placement::selector;
 use serde_json::Value;
 
 use super::{PORTS, PROTOCOLS, cidr, joined, parse_cidr};
 use crate::strategy::causes::indexed;
-use crate::strategy::pod::container::port_name;
 use crate::strategy::pod::default_to;
-use crate::strategy::pod::placement::selector;
 use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy};
 
 const POLICY_TYPES: [&str; 2] = ["Ingress", "Egress"];

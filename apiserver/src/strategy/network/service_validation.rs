@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::names;
+use manifests::validate::container::port_name;
 
 use super::service::{HEADLESS, ServiceSpecExt};
 use super::{
@@ -13,7 +14,6 @@ use super::{
 };
 use crate::strategy::FieldCauses;
 use crate::strategy::causes::indexed;
-use crate::strategy::pod::container::port_name;
 
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 

@@ -5,15 +5,12 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext, PodSpec};
 use manifests::names;
+use manifests::validate::security::{IDS, app_armor, seccomp};
+use manifests::validate::{SpecKind, placement};
 
 use super::task::PodAnnotations;
-use super::{
-    PREEMPTION_POLICIES, container, containers, placement, resources, runs_processes, volumes,
-};
+use super::{PREEMPTION_POLICIES, container, containers, resources, runs_processes, volumes};
 use crate::strategy::causes::{FieldCauses, indexed};
-
-/// The valid user and group ids.
-pub(super) const IDS: std::ops::RangeInclusive<i64> = 0..=i32::MAX as i64;
 
 const DNS_POLICIES: [&str; 4] = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
 
@@ -21,7 +18,7 @@ const DNS_POLICIES: [&str; 4] = ["ClusterFirstWithHostNet", "ClusterFirst", "Def
 pub(super) fn spec(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
     let at = |field: &str| format!("{path}.{field}");
     let valid_volumes = volumes::validate(causes, &at("volumes"), spec.volumes.as_ref());
-    container::validate_all(causes, path, spec, &valid_volumes);
+    container::validate_all(causes, path, spec, valid_volumes);
     causes.one_of(
         at("restartPolicy"),
         spec.restart_policy.as_deref(),
@@ -65,7 +62,8 @@ pub(super) fn spec(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
     causes.one_of(at("os"), spec.os.as_ref().map(|os| &*os.name), &["linux"]);
     resources::validate_amounts(causes, &at("overhead"), spec.overhead.as_ref());
     resources::validate_pod_level(causes, path, spec);
-    placement::validate(causes, path, spec);
+    causes.labels(&at("nodeSelector"), spec.node_selector.as_ref());
+    node_choice(causes, path, spec);
     namespaces(causes, path, spec);
     dns(causes, path, spec);
     if let Some(context) = &spec.security_context {
@@ -81,6 +79,13 @@ pub(super) fn spec(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
         spec.scheduling_group.is_some(),
         "use a TaskGroup",
     );
+}
+
+fn node_choice(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
+    let spread = spec.topology_spread_constraints.as_ref();
+    placement::tolerations(causes, path, spec.tolerations.as_ref(), SpecKind::Pod);
+    placement::spread(causes, path, spread, SpecKind::Pod);
+    placement::affinity(causes, path, spec.affinity.as_ref(), SpecKind::Pod);
 }
 
 /// Validates what a template need not satisfy.
@@ -237,8 +242,8 @@ fn security(causes: &mut FieldCauses, path: &str, context: &PodSecurityContext) 
             causes.duplicate(format!("{path}.name"), &sysctl.name);
         }
     }
-    container::seccomp(causes, path, context.seccomp_profile.as_ref());
-    container::app_armor(causes, path, context.app_armor_profile.as_ref());
+    seccomp(causes, path, context.seccomp_profile.as_ref());
+    app_armor(causes, path, context.app_armor_profile.as_ref());
     causes.unsupported(
         at("windowsOptions"),
         context.windows_options.is_some(),

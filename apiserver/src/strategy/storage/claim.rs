@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::names;
 use manifests::storage::{self, STORAGE};
+use manifests::validate::placement;
 use serde_json::{Value, json};
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
     validate_access_modes, validate_positive_size, validate_size, validate_volume_mode,
 };
 use crate::strategy::causes::indexed;
-use crate::strategy::pod::{default_to, placement, template};
+use crate::strategy::pod::{default_to, template};
 use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
 
 const IMMUTABLE: &str =

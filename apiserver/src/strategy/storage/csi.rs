@@ -7,11 +7,12 @@ use k8s_openapi::api::storage::v1::{
     VolumeAttachmentStatus,
 };
 use manifests::names;
+use manifests::validate::placement;
 use serde_json::Value;
 
 use super::{PARAMETER_BYTES_MAX, UNSET, text_cell, validate_driver_name, validate_size};
 use crate::strategy::causes::indexed;
-use crate::strategy::pod::{default_to, placement};
+use crate::strategy::pod::default_to;
 use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
 
 /// The values of `fsGroupPolicy`, the default last.

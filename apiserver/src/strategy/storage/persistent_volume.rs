@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{
 };
 use manifests::names;
 use manifests::storage::{LOCAL_DRIVER, READ_WRITE_ONCE_POD, STORAGE};
+use manifests::validate::{SpecKind, placement, volumes};
 use serde_json::{Value, json};
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
     validate_access_modes, validate_driver_name, validate_positive_size, validate_reclaim_policy,
     validate_volume_mode,
 };
-use crate::strategy::pod::{default_to, placement, volumes};
+use crate::strategy::pod::default_to;
 use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
 
 /// The supported sources.
@@ -79,7 +80,7 @@ impl KindStrategy for PersistentVolume {
         if let Some(affinity) = &spec.node_affinity {
             const PATH: &str = "spec.nodeAffinity.required";
             match &affinity.required {
-                Some(selector) => placement::node_selector(causes, PATH, selector),
+                Some(selector) => placement::node_selector(causes, PATH, selector, SpecKind::Pod),
                 None => causes.required(PATH, "must specify required node constraints"),
             }
         }

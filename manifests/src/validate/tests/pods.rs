@@ -86,7 +86,7 @@ fn a_task_is_one_process_or_several() {
         ),
         (
             task_with_container(&json!({"name": "A", "image": "i"})),
-            "spec.containers[0].name: Invalid value: \"A\": a name must consist",
+            "spec.containers[0].name: Invalid value: \"A\": a lowercase RFC 1123 label",
         ),
         (
             task_with_container(&json!({"name": "a"})),
@@ -127,7 +127,7 @@ fn unsupported_fields_are_rejected() {
     assert_errors(&[
         (
             with(json!({"volumeDevices": [{"name": "d", "devicePath": "/dev/x"}]})),
-            "spec.containers[0].volumeDevices: Forbidden: block devices are not supported",
+            "spec.containers[0].volumeDevices: Forbidden: not supported by Stoa; mount a volume",
         ),
         (
             with(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})),
@@ -143,7 +143,7 @@ fn unsupported_fields_are_rejected() {
         ),
         (
             json!({"volumes": [{"name": "v"}], "volumeMounts": [{"name": "v", "mountPath": "v", "subPath": "a", "subPathExpr": "$(A)"}]}),
-            "spec.volumeMounts[0].subPathExpr: Forbidden",
+            "spec.volumeMounts[0].subPathExpr: Invalid",
         ),
         (
             json!({"volumes": [{"name": "v", "emptyDir": {"medium": "HugePages"}}]}),
@@ -178,8 +178,7 @@ fn volumes_need_one_source_and_distinct_mount_paths() {
         ),
         (
             json!({"volumes": [{"name": "v", "configMap": {"name": "c", "items": [{"key": "k", "path": "../k"}]}}]}),
-            "spec.volumes[0].configMap.items[0].path: Invalid value: \"../k\": must not leave the \
-             volume with '..'",
+            "spec.volumes[0].configMap.items[0].path: Invalid value: \"../k\": must not contain '..'",
         ),
         (
             json!({"volumes": [{"name": "v", "configMap": {"name": "c", "defaultMode": 4095}}]}),
@@ -187,7 +186,7 @@ fn volumes_need_one_source_and_distinct_mount_paths() {
         ),
         (
             json!({"volumeMounts": [{"name": "w", "mountPath": "/w"}]}),
-            "spec.volumeMounts[0].name: Invalid value: \"w\": spec.volumes has no volume",
+            "spec.volumeMounts[0].name: Not found: \"w\"",
         ),
         (
             mounts(json!([{"name": "v", "mountPath": "/"}])),
@@ -219,7 +218,7 @@ fn inconsistent_ports_users_and_probes_are_rejected() {
     assert_errors(&[
         (
             port(json!({"containerPort": 0})),
-            "spec.ports[0].containerPort: Invalid",
+            "spec.ports[0].containerPort: Required",
         ),
         (
             port(json!({"containerPort": 80, "hostPort": 70_000})),
@@ -239,11 +238,11 @@ fn inconsistent_ports_users_and_probes_are_rejected() {
         ),
         (
             json!({"ports": [{"containerPort": 80, "hostPort": 8080}]}),
-            "spec.ports[0].hostPort: Invalid value: 8080: ports are not forwarded on the host network",
+            "spec.ports[0].hostPort: Invalid value: 8080: must match `containerPort`",
         ),
         (
             json!({"ports": [{"containerPort": 80}, {"containerPort": 80}]}),
-            "spec.ports[1]: Invalid",
+            "spec.ports[1].containerPort: Invalid",
         ),
         (
             json!({"network": {"mode": "bridge"}}),
@@ -259,8 +258,7 @@ fn inconsistent_ports_users_and_probes_are_rejected() {
         ),
         (
             json!({"readinessProbe": {"httpGet": {"port": 80, "host": "example.org"}}}),
-            "spec.readinessProbe.httpGet.host: Invalid value: \"example.org\": a probe can only \
-             connect to its own task",
+            "spec.readinessProbe.httpGet.host: Forbidden: not supported by Stoa; omit it",
         ),
         (
             json!({"hostUsers": false, "initContainers": [{"name": "i", "command": ["true"]}]}),
@@ -306,7 +304,7 @@ fn inconsistent_ports_users_and_probes_are_rejected() {
         ),
         (
             json!({"livenessProbe": {}}),
-            "spec.livenessProbe: Invalid value: {}: a probe must have exactly one of exec, httpGet",
+            "spec.livenessProbe: Required value: must specify a handler type",
         ),
         (
             json!({"livenessProbe": {"tcpSocket": {"port": "http"}}}),
@@ -322,7 +320,7 @@ fn inconsistent_ports_users_and_probes_are_rejected() {
         ),
         (
             json!({"lifecycle": {"postStart": {}}}),
-            "spec.lifecycle.postStart.exec.command: Required",
+            "spec.lifecycle.postStart: Required",
         ),
     ]);
 }

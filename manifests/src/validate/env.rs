@@ -3,9 +3,11 @@
 use k8s_openapi::api::core::v1::{
     Container, EnvVarSource, ObjectFieldSelector, ResourceFieldSelector,
 };
-use manifests::names;
 
-use crate::strategy::causes::{FieldCauses, indexed};
+use super::SpecKind;
+use crate::names;
+use crate::resources::{CPUS, DISK, GPUS, MEM};
+use crate::validate::causes::{FieldCauses, indexed};
 
 /// The fields that a variable can have, besides single labels and annotations.
 const VARIABLE_FIELDS: [&str; 9] = [
@@ -33,7 +35,12 @@ const BYTE_DIVISORS: [&str; 12] = [
     "0", "1", "1k", "1M", "1G", "1T", "1P", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi",
 ];
 
-pub(super) fn validate(causes: &mut FieldCauses, path: &str, container: &Container) {
+pub(super) fn validate(
+    causes: &mut FieldCauses,
+    path: &str,
+    container: &Container,
+    kind: SpecKind,
+) {
     for (path, variable) in indexed(&format!("{path}.env"), container.env.as_ref()) {
         causes.required_name(format!("{path}.name"), &variable.name, variable_name);
         if let Some(source) = &variable.value_from {
@@ -42,6 +49,7 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, container: &Contain
                 &format!("{path}.valueFrom"),
                 source,
                 variable.value.is_some(),
+                kind,
             );
         }
     }
@@ -73,19 +81,25 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, container: &Contain
     }
 }
 
-fn variable_name(name: &str) -> Option<String> {
+pub(super) fn variable_name(name: &str) -> Option<String> {
     let is_valid = name
         .bytes()
         .all(|byte| (b' '..=b'~').contains(&byte) && byte != b'=');
     (!is_valid).then(|| "must consist of printable ASCII characters other than '='".to_owned())
 }
 
-fn value_from(causes: &mut FieldCauses, path: &str, source: &EnvVarSource, has_value: bool) {
+fn value_from(
+    causes: &mut FieldCauses,
+    path: &str,
+    source: &EnvVarSource,
+    has_value: bool,
+    kind: SpecKind,
+) {
     if let Some(field) = &source.field_ref {
         field_ref(causes, &format!("{path}.fieldRef"), field, &VARIABLE_FIELDS);
     }
     if let Some(resource) = &source.resource_field_ref {
-        resource_field_ref(causes, &format!("{path}.resourceFieldRef"), resource);
+        resource_field_ref(causes, &format!("{path}.resourceFieldRef"), resource, kind);
     }
     let map = source
         .config_map_key_ref
@@ -133,7 +147,7 @@ pub(super) fn field_ref(
     let mut maps = ["metadata.labels['", "metadata.annotations['"].into_iter();
     let key = maps.find_map(|map| field.field_path.strip_prefix(map)?.strip_suffix("']"));
     match key {
-        _ if field.api_version.as_deref() != Some("v1") => {
+        _ if field.api_version.as_ref().is_some_and(|own| own != "v1") => {
             causes.invalid(own, &field.field_path, "apiVersion must be v1")
         }
         Some(key) => causes.name(path, Some(&key.to_lowercase()), names::label_key),
@@ -147,12 +161,17 @@ pub(super) fn resource_field_ref(
     causes: &mut FieldCauses,
     path: &str,
     field: &ResourceFieldSelector,
+    kind: SpecKind,
 ) {
+    let name = ["limits.", "requests."]
+        .iter()
+        .find_map(|list| field.resource.strip_prefix(list));
     match &*field.resource {
+        _ if kind == SpecKind::Task && matches!(name, Some(CPUS | MEM | DISK | GPUS)) => {}
         "" => causes.required(format!("{path}.resource"), ""),
         resource => causes.one_of(format!("{path}.resource"), Some(resource), &RESOURCE_FIELDS),
     }
-    let divisors: &[&str] = match field.resource.ends_with(".cpu") {
+    let divisors: &[&str] = match matches!(name, Some("cpu" | CPUS)) {
         true => &["0", "1", "1m"],
         false => &BYTE_DIVISORS,
     };

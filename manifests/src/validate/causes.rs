@@ -3,69 +3,83 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use manifests::names;
-use objects::status::StatusCause;
+use crate::names;
+use crate::schema::{FieldError, FieldErrorReason};
+
 use serde::Serialize;
 use serde_json::json;
 
 /// Checks a name. Returns the problem, if any.
-pub(super) type NameRule = fn(&str) -> Option<String>;
+pub type NameRule = fn(&str) -> Option<String>;
 
 /// The invalid fields of an object.
 #[derive(Debug, Default)]
-pub(super) struct FieldCauses(Vec<StatusCause>);
+pub struct FieldCauses(Vec<FieldError>);
 
-impl From<FieldCauses> for Vec<StatusCause> {
+impl From<FieldCauses> for Vec<FieldError> {
     fn from(causes: FieldCauses) -> Self {
         causes.0
     }
 }
 
 impl FieldCauses {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether every field is valid so far.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn len(&self) -> usize {
+    /// Returns the number of errors so far.
+    #[must_use]
+    pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn required(&mut self, path: impl Into<String>, detail: &str) {
-        self.0.push(StatusCause::required(path, detail));
+    /// Reports a missing field.
+    pub fn required(&mut self, path: impl Into<String>, detail: &str) {
+        self.0.push(FieldError::required(path, detail));
     }
 
-    pub(super) fn forbidden(&mut self, path: impl Into<String>, detail: &str) {
-        self.0.push(StatusCause::forbidden(path, detail));
+    /// Reports a field that may not be set.
+    pub fn forbidden(&mut self, path: impl Into<String>, detail: &str) {
+        self.0.push(FieldError::forbidden(path, detail));
     }
 
-    pub(super) fn invalid(&mut self, path: impl Into<String>, value: impl Serialize, detail: &str) {
+    /// Reports a value that breaks a rule.
+    pub fn invalid(&mut self, path: impl Into<String>, value: impl Serialize, detail: &str) {
         self.0
-            .push(StatusCause::invalid(path, &json!(value), detail));
+            .push(FieldError::invalid(path, &json!(value), detail));
     }
 
-    pub(super) fn duplicate(&mut self, path: impl Into<String>, value: &str) {
-        self.0.push(StatusCause::new(
+    /// Reports a value that occurs twice.
+    pub fn duplicate(&mut self, path: impl Into<String>, value: &str) {
+        self.0.push(FieldError::new(
             path,
+            FieldErrorReason::Duplicate,
             format!("Duplicate value: {value:?}"),
         ));
     }
 
-    pub(super) fn not_found(&mut self, path: impl Into<String>, value: &str) {
-        self.0
-            .push(StatusCause::new(path, format!("Not found: {value:?}")));
+    /// Reports a name that refers to nothing.
+    pub fn not_found(&mut self, path: impl Into<String>, value: &str) {
+        self.0.push(FieldError::new(
+            path,
+            FieldErrorReason::NotFound,
+            format!("Not found: {value:?}"),
+        ));
     }
 
     /// Runs checks whose paths are relative to `path`.
-    pub(super) fn below(&mut self, path: &str, check: impl FnOnce(&mut Self)) {
+    pub fn below(&mut self, path: &str, check: impl FnOnce(&mut Self)) {
         let known = self.len();
         check(self);
         for cause in &mut self.0[known..] {
-            cause.field = format!("{path}.{}", cause.field);
+            cause.path = format!("{path}.{}", cause.path);
         }
     }
 
     /// Checks that an update leaves a field as it is.
-    pub(super) fn immutable<T: PartialEq + Serialize>(
+    pub fn immutable<T: PartialEq + Serialize>(
         &mut self,
         path: impl Into<String>,
         new: &T,
@@ -77,56 +91,49 @@ impl FieldCauses {
     }
 
     /// Checks the length of a list.
-    pub(super) fn at_most(&mut self, path: impl Into<String>, count: usize, count_max: usize) {
+    pub fn at_most(&mut self, path: impl Into<String>, count: usize, count_max: usize) {
         if count > count_max {
             let text = format!("Too many: {count}: must have at most {count_max} items");
-            self.0.push(StatusCause::new(path, text));
+            self.0
+                .push(FieldError::new(path, FieldErrorReason::TooMany, text));
         }
     }
 
     /// Checks the length of a text.
-    pub(super) fn at_most_bytes(
-        &mut self,
-        path: impl Into<String>,
-        bytes: usize,
-        bytes_max: usize,
-    ) {
+    pub fn at_most_bytes(&mut self, path: impl Into<String>, bytes: usize, bytes_max: usize) {
         if bytes > bytes_max {
             let text = format!("Too long: may not be more than {bytes_max} bytes");
-            self.0.push(StatusCause::new(path, text));
+            self.0
+                .push(FieldError::new(path, FieldErrorReason::TooLong, text));
         }
     }
 
     /// Rejects a field that Kubernetes has and Stoa does not act on, if it is set.
-    pub(super) fn unsupported(&mut self, path: impl Into<String>, is_set: bool, advice: &str) {
+    pub fn unsupported(&mut self, path: impl Into<String>, is_set: bool, advice: &str) {
         if is_set {
             self.forbidden(path, &format!("not supported by Stoa; {advice}"));
         }
     }
 
     /// Checks that a value, if present, is one of `allowed`.
-    pub(super) fn one_of(
-        &mut self,
-        path: impl Into<String>,
-        value: Option<&str>,
-        allowed: &[&str],
-    ) {
+    pub fn one_of(&mut self, path: impl Into<String>, value: Option<&str>, allowed: &[&str]) {
         if let Some(value) = value.filter(|value| !allowed.contains(value)) {
             let allowed = allowed.join("\", \"");
             let text = format!("Unsupported value: {value:?}: supported values: \"{allowed}\"");
-            self.0.push(StatusCause::new(path, text));
+            self.0
+                .push(FieldError::new(path, FieldErrorReason::NotSupported, text));
         }
     }
 
     /// Checks a name, if present.
-    pub(super) fn name(&mut self, path: impl Into<String>, value: Option<&str>, rule: NameRule) {
+    pub fn name(&mut self, path: impl Into<String>, value: Option<&str>, rule: NameRule) {
         if let Some(problem) = value.and_then(rule) {
             self.invalid(path, value, &problem);
         }
     }
 
     /// Checks a name that must not be empty.
-    pub(super) fn required_name(&mut self, path: impl Into<String>, value: &str, rule: NameRule) {
+    pub fn required_name(&mut self, path: impl Into<String>, value: &str, rule: NameRule) {
         match value {
             "" => self.required(path, ""),
             _ => self.name(path, Some(value), rule),
@@ -134,7 +141,7 @@ impl FieldCauses {
     }
 
     /// Checks that a number, if present, is within a range.
-    pub(super) fn within(
+    pub fn within(
         &mut self,
         path: impl Into<String>,
         value: Option<impl Into<i64>>,
@@ -151,7 +158,7 @@ impl FieldCauses {
     }
 
     /// Checks the keys and values of labels.
-    pub(super) fn labels(&mut self, path: &str, labels: Option<&BTreeMap<String, String>>) {
+    pub fn labels(&mut self, path: &str, labels: Option<&BTreeMap<String, String>>) {
         for (key, value) in labels.into_iter().flatten() {
             self.name(path, Some(key), names::label_key);
             self.name(path, Some(value), names::label_value);
@@ -160,7 +167,7 @@ impl FieldCauses {
 }
 
 /// Iterates over an optional list, with the path of each item.
-pub(super) fn indexed<'a, T>(
+pub fn indexed<'a, T>(
     path: &str,
     list: Option<&'a Vec<T>>,
 ) -> impl Iterator<Item = (String, &'a T)> + use<'a, T> {

@@ -1,28 +1,23 @@
 //! Validates the probes and lifecycle hooks of a container.
 
 use k8s_openapi::api::core::v1::{
-    Container, ExecAction, HTTPGetAction, LifecycleHandler, PodSpec, Probe, TCPSocketAction,
+    Container, ExecAction, HTTPGetAction, LifecycleHandler, Probe, TCPSocketAction,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::container::{PORTS, port_name};
-use crate::strategy::causes::FieldCauses;
 
+use crate::validate::causes::FieldCauses;
 /// The values of a probe's `host` that mean the Pod itself.
 const OWN_HOSTS: [&str; 4] = ["", "localhost", "127.0.0.1", "::1"];
 
-pub(super) fn validate(
-    causes: &mut FieldCauses,
-    path: &str,
-    container: &Container,
-    spec: &PodSpec,
-) {
+pub(super) fn validate(causes: &mut FieldCauses, path: &str, container: &Container, grace_s: i64) {
     for (field, probe) in probes(container) {
         let Some(probe) = probe else { continue };
         let path = format!("{path}.{field}");
         common(causes, &path, probe);
         let is_readiness = field == "readinessProbe";
-        if !is_readiness && probe.success_threshold != Some(1) {
+        if !is_readiness && !matches!(probe.success_threshold, None | Some(0 | 1)) {
             causes.invalid(
                 format!("{path}.successThreshold"),
                 probe.success_threshold,
@@ -43,7 +38,6 @@ pub(super) fn validate(
     let Some(lifecycle) = &container.lifecycle else {
         return;
     };
-    let grace_s = spec.termination_grace_period_seconds.unwrap_or(0);
     for (field, handler) in [
         ("postStart", &lifecycle.post_start),
         ("preStop", &lifecycle.pre_stop),
@@ -72,7 +66,7 @@ pub(super) fn forbid(causes: &mut FieldCauses, path: &str, container: &Container
     }
 }
 
-fn probes(container: &Container) -> [(&'static str, Option<&Probe>); 3] {
+pub(super) fn probes(container: &Container) -> [(&'static str, Option<&Probe>); 3] {
     [
         ("livenessProbe", container.liveness_probe.as_ref()),
         ("readinessProbe", container.readiness_probe.as_ref()),
@@ -100,7 +94,7 @@ fn common(causes: &mut FieldCauses, path: &str, probe: &Probe) {
         causes.unsupported(
             format!("{path}.{field}.host"),
             host.is_some_and(|host| !OWN_HOSTS.contains(&host)),
-            "omit it to probe the Pod's own address, set a Host header, or use an exec probe",
+            "omit it to probe the container's own address, set a Host header, or use an exec probe",
         );
     }
     causes.within(
@@ -229,7 +223,7 @@ mod tests {
             });
             let container: Container = from_value(container).unwrap();
             let mut causes = FieldCauses::default();
-            validate(&mut causes, "main", &container, &PodSpec::default());
+            validate(&mut causes, "main", &container, 0);
             assert_eq!(causes.len(), rejected, "{causes:?}");
         }
     }

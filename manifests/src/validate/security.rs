@@ -1,0 +1,80 @@
+//! Validates security contexts.
+
+use std::ops::RangeInclusive;
+
+use k8s_openapi::api::core::v1::{AppArmorProfile, SeccompProfile, SecurityContext};
+
+use super::causes::FieldCauses;
+use super::volumes;
+
+/// The valid user and group ids.
+pub const IDS: RangeInclusive<i64> = 0..=i32::MAX as i64;
+
+pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityContext) {
+    let at = |field: &str| format!("{path}.{field}");
+    causes.within(at("runAsUser"), context.run_as_user, IDS);
+    causes.within(at("runAsGroup"), context.run_as_group, IDS);
+    if context.allow_privilege_escalation == Some(false) {
+        let mut added = context
+            .capabilities
+            .iter()
+            .flat_map(|all| all.add.iter().flatten());
+        if context.privileged == Some(true) {
+            causes.invalid(
+                path,
+                context,
+                "cannot set `allowPrivilegeEscalation` to false and `privileged` to true",
+            );
+        }
+        if added.any(|name| name == "CAP_SYS_ADMIN") {
+            causes.invalid(path, context, "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN");
+        }
+    }
+    causes.one_of(at("procMount"), context.proc_mount.as_deref(), &["Default"]);
+    seccomp(causes, path, context.seccomp_profile.as_ref());
+    app_armor(causes, path, context.app_armor_profile.as_ref());
+    causes.unsupported(
+        at("windowsOptions"),
+        context.windows_options.is_some(),
+        "containers run on Linux",
+    );
+}
+
+/// Validates the seccomp profile of the security context at `path`.
+pub fn seccomp(causes: &mut FieldCauses, path: &str, profile: Option<&SeccompProfile>) {
+    let Some(profile) = profile else { return };
+    let (type_path, file_path) = (
+        format!("{path}.seccompProfile.type"),
+        format!("{path}.seccompProfile.localhostProfile"),
+    );
+    match &*profile.type_ {
+        "" => causes.required(type_path, "type is required when seccompProfile is set"),
+        type_ => causes.one_of(
+            type_path,
+            Some(type_),
+            &["Localhost", "RuntimeDefault", "Unconfined"],
+        ),
+    }
+    match (&*profile.type_, &profile.localhost_profile) {
+        ("Localhost", None) => {
+            causes.required(file_path, "must be set when seccomp type is Localhost")
+        }
+        ("Localhost", Some(file)) => causes.name(file_path, Some(file), volumes::relative_path),
+        (_, Some(file)) => causes.invalid(
+            file_path,
+            file,
+            "can only be set when seccomp type is Localhost",
+        ),
+        (_, None) => {}
+    }
+}
+
+/// Validates the AppArmor profile of the security context at `path`. No profile is ever applied.
+pub fn app_armor(causes: &mut FieldCauses, path: &str, profile: Option<&AppArmorProfile>) {
+    let type_ = profile.map(|profile| &*profile.type_);
+    causes.one_of(
+        format!("{path}.appArmorProfile.type"),
+        type_,
+        &["Unconfined"],
+    );
+}
