@@ -7,8 +7,6 @@ pub mod inputs;
 
 pub(crate) mod evaluation;
 
-pub(crate) mod labels;
-
 pub(crate) mod limits;
 
 pub(crate) mod matching;

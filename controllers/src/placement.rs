@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{AgentPhase, Constraint, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{PORTS, Ranges, ResourceShortfall, Resources};
+use manifests::selector::tolerates;
 
 pub(crate) use choose::choose;
 pub(crate) use colocated::ColocatedRequest;
@@ -24,9 +25,7 @@ pub(crate) use packing::{PackingResult, PackingSlot, pack};
 use crate::ledger::{AgentAccount, ResourceSource, SoftHold, SoftHoldOwner, is_within};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
-use crate::select::{
-    matches_agent, required_node_terms, stays_during_drain, tolerates, tolerates_cordon,
-};
+use crate::select::{matches_agent, required_node_terms, stays_during_drain, tolerates_cordon};
 
 /// A request for resources on one agent.
 #[derive(Clone, Debug)]

@@ -1,13 +1,12 @@
-//! Evaluates Kubernetes label selectors, node selectors and tolerations for tasks and agents.
+//! Applies selectors and tolerations to cached tasks and agents.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    NodeSelectorTerm, PodAffinityTerm, Taint, Toleration, TopologySpreadConstraint,
+    NodeSelectorTerm, PodAffinityTerm, Taint, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use manifests::kinds::HOST_TOPOLOGY_KEYS;
-use manifests::selector;
+use manifests::selector::{self, tolerates};
 
 use crate::model::{CachedAgent, CachedTask, ObjectName, PlacementRules, TaskShape};
 
@@ -27,10 +26,7 @@ pub(crate) fn matches_labels(selector: Option<&LabelSelector>, labels: &TaskLabe
 /// Returns the agent's topology domain for the key, such as its rack or zone.
 #[must_use]
 pub(crate) fn domain<'a>(agent: &'a CachedAgent, key: &str) -> Option<&'a str> {
-    if HOST_TOPOLOGY_KEYS.contains(&key) {
-        return Some(&agent.name);
-    }
-    agent.attributes.get(key).map(String::as_str)
+    selector::node_label(&agent.name, &agent.attributes, key)
 }
 
 /// Whether the node selector term matches the agent. An empty term matches nothing.
@@ -43,11 +39,7 @@ pub(crate) fn matches_agent(term: &NodeSelectorTerm, agent: &CachedAgent) -> boo
 /// any agent is allowed.
 #[must_use]
 pub(crate) fn required_node_terms(rules: &PlacementRules) -> Option<&[NodeSelectorTerm]> {
-    let affinity = rules.affinity.as_ref()?.node_affinity.as_ref()?;
-    let required = affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()?;
-    Some(&required.node_selector_terms)
+    selector::required_node_terms(rules.affinity.as_ref()?)
 }
 
 /// Whether the shape's constraints and node affinity allow the agent.
@@ -58,19 +50,6 @@ fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
     let terms = shape.rules.as_deref().and_then(required_node_terms);
     broken.next().is_none()
         && terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
-}
-
-/// Whether any of the tolerations matches the taint.
-#[must_use]
-pub(crate) fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
-    let blank = |text: &Option<String>| text.as_deref().is_none_or(str::is_empty);
-    tolerations.iter().any(|one| {
-        let exists = one.operator.as_deref() == Some("Exists");
-        let effect = blank(&one.effect) || one.effect.as_deref() == Some(&*taint.effect);
-        let key = one.key.as_deref() == Some(&*taint.key) || exists && blank(&one.key);
-        let value = one.value.as_deref().unwrap_or_default();
-        effect && key && (exists || value == taint.value.as_deref().unwrap_or_default())
-    })
 }
 
 /// Whether a toleration of the task names the taint that stands for a cordon. One for all taints
@@ -290,28 +269,6 @@ mod tests {
                 let found = whom.matches(&NamespaceLabels::new(), "n", &labels(tenant));
                 assert_eq!(found, expected, "{reported}");
             }
-        }
-    }
-
-    #[test]
-    fn toleration_matches_the_taints_it_names() {
-        let taint = Taint {
-            key: "gpu".to_owned(),
-            value: Some("a100".to_owned()),
-            effect: "NoSchedule".to_owned(),
-            time_added: None,
-        };
-        for (toleration, expected) in [
-            (json!({"operator": "Exists"}), true),
-            (json!({"key": "gpu", "operator": "Exists"}), true),
-            (json!({"key": "gpu", "value": "a100"}), true),
-            (json!({"key": "gpu"}), false),
-            (json!({"key": "cpu", "operator": "Exists"}), false),
-            (json!({"operator": "Exists", "effect": "NoExecute"}), false),
-        ] {
-            let reported = toleration.to_string();
-            let one: Toleration = from_value(toleration).unwrap();
-            assert_eq!(tolerates(&[one], &taint), expected, "{reported}");
         }
     }
 }

@@ -1,63 +1,271 @@
-//! Evaluates Kubernetes' label selectors and node selectors.
+//! Evaluates label selectors, node selectors and tolerations, for every component.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::api::core::v1::{Affinity, NodeSelectorTerm, Taint, Toleration};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use serde_json::{Map, Value};
 
 use crate::kinds::HOST_TOPOLOGY_KEYS;
 
-/// Whether the selector matches these labels. An empty selector matches everything.
+/// How a requirement compares a label with its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LabelOperator {
+    /// Present, with one of the values.
+    In,
+    /// Absent, or with none of the values.
+    NotIn,
+    /// Present.
+    Exists,
+    /// Absent.
+    DoesNotExist,
+    /// A number greater than the value. It may have a fraction, like a scalar attribute in Mesos.
+    Greater,
+    /// A number less than the value.
+    Less,
+}
+
+impl LabelOperator {
+    /// Parses an operator of a label selector.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        match name {
+            "In" => Some(Self::In),
+            "NotIn" => Some(Self::NotIn),
+            "Exists" => Some(Self::Exists),
+            "DoesNotExist" => Some(Self::DoesNotExist),
+            _ => None,
+        }
+    }
+
+    /// Parses an operator of a node selector, which can also compare numbers.
+    #[must_use]
+    pub fn parse_for_nodes(name: &str) -> Option<Self> {
+        match name {
+            "Gt" => Some(Self::Greater),
+            "Lt" => Some(Self::Less),
+            _ => Self::parse(name),
+        }
+    }
+
+    /// Whether a label's value, or its absence, meets the requirement.
+    #[inline]
+    #[must_use]
+    pub fn matches(self, values: &[String], value: Option<&str>) -> bool {
+        let is_listed = || values.iter().any(|one| Some(one.as_str()) == value);
+        let order = || compare_numbers(value?, values.first()?);
+        match self {
+            Self::In => is_listed(),
+            Self::NotIn => !is_listed(),
+            Self::Exists => value.is_some(),
+            Self::DoesNotExist => value.is_none(),
+            Self::Greater => order() == Some(Ordering::Greater),
+            Self::Less => order() == Some(Ordering::Less),
+        }
+    }
+}
+
+/// Integers are compared exactly: an `f64` cannot distinguish two timestamps in nanoseconds.
+fn compare_numbers(left: &str, right: &str) -> Option<Ordering> {
+    if let (Ok(left), Ok(right)) = (left.parse::<i64>(), right.parse::<i64>()) {
+        return Some(left.cmp(&right));
+    }
+    let number = |text: &str| text.trim().parse::<f64>().ok();
+    number(left)?.partial_cmp(&number(right)?)
+}
+
+/// Whether the selector matches these labels. An empty selector matches everything, and one with
+/// an unknown operator nothing.
 #[must_use]
 pub fn matches_labels(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
+    matches_lookup(selector, |key| labels.get(key).map(String::as_str))
+}
+
+/// Like [`matches_labels`], for the labels of an object that has no type here.
+#[must_use]
+pub fn matches_json_labels(selector: &LabelSelector, labels: Option<&Map<String, Value>>) -> bool {
+    matches_lookup(selector, |key| labels?.get(key)?.as_str())
+}
+
+fn matches_lookup<'a>(selector: &LabelSelector, label: impl Fn(&str) -> Option<&'a str>) -> bool {
     let mut equal = selector.match_labels.iter().flatten();
     let mut more = selector.match_expressions.iter().flatten();
-    equal.all(|(key, value)| labels.get(key) == Some(value))
+    equal.all(|(key, value)| label(key) == Some(value))
         && more.all(|one| {
-            let value = labels.get(&one.key).map(String::as_str);
-            matches_value(&one.operator, one.values.as_deref(), value)
+            let values = one.values.as_deref().unwrap_or_default();
+            LabelOperator::parse(&one.operator)
+                .is_some_and(|it| it.matches(values, label(&one.key)))
         })
 }
 
-/// Whether the term matches the agent with this name and these labels. An empty term matches nothing.
+/// Whether the selector has no requirement, and so matches everything.
+#[must_use]
+pub fn is_empty(selector: &LabelSelector) -> bool {
+    selector
+        .match_labels
+        .as_ref()
+        .is_none_or(BTreeMap::is_empty)
+        && selector
+            .match_expressions
+            .as_ref()
+            .is_none_or(Vec::is_empty)
+}
+
+/// Returns the selector that requires these labels.
+#[must_use]
+pub fn selector_of(labels: Option<&BTreeMap<String, String>>) -> LabelSelector {
+    LabelSelector {
+        match_labels: labels.cloned(),
+        match_expressions: None,
+    }
+}
+
+/// Formats a selector as the parameter `labelSelector` takes it.
+#[must_use]
+pub fn format_selector(selector: &LabelSelector) -> String {
+    let labels = selector.match_labels.iter().flatten();
+    let labels = labels.map(|(key, value)| (key, format!("{key}={value}")));
+    let expressions = selector.match_expressions.iter().flatten();
+    let expressions = expressions.map(|one| (&one.key, format_requirement(one)));
+    let mut terms: Vec<_> = labels.chain(expressions).collect();
+    terms.sort_by_key(|(key, _)| *key);
+    let terms: Vec<String> = terms.into_iter().map(|(_, text)| text).collect();
+    terms.join(",")
+}
+
+fn format_requirement(requirement: &LabelSelectorRequirement) -> String {
+    let (key, mut values) = (
+        &requirement.key,
+        requirement.values.clone().unwrap_or_default(),
+    );
+    values.sort();
+    match requirement.operator.as_str() {
+        "Exists" => key.clone(),
+        "DoesNotExist" => format!("!{key}"),
+        other => format!("{key} {} ({})", other.to_lowercase(), values.join(",")),
+    }
+}
+
+/// Returns a label of the node with this name and these labels. The host's topology keys always
+/// have the name as their value.
+#[inline]
+#[must_use]
+pub fn node_label<'a>(
+    name: &'a str,
+    labels: &'a BTreeMap<String, String>,
+    key: &str,
+) -> Option<&'a str> {
+    match HOST_TOPOLOGY_KEYS.contains(&key) {
+        true => Some(name),
+        false => labels.get(key).map(String::as_str),
+    }
+}
+
+/// Returns the terms of which a node must match one. `None` allows any node.
+#[inline]
+#[must_use]
+pub fn required_node_terms(affinity: &Affinity) -> Option<&[NodeSelectorTerm]> {
+    let nodes = affinity.node_affinity.as_ref()?;
+    let required = &nodes.required_during_scheduling_ignored_during_execution;
+    Some(&required.as_ref()?.node_selector_terms)
+}
+
+/// Whether the term matches the node with this name and these labels. An empty term matches nothing.
 #[must_use]
 pub fn matches_node(
     term: &NodeSelectorTerm,
     name: &str,
     labels: &BTreeMap<String, String>,
 ) -> bool {
-    let label = |key: &str| match HOST_TOPOLOGY_KEYS.contains(&key) {
-        true => Some(name),
-        false => labels.get(key).map(String::as_str),
-    };
     let expressions = term.match_expressions.iter().flatten();
     let fields = term.match_fields.iter().flatten();
     let mut required = expressions
-        .map(|one| (one, label(&one.key)))
+        .map(|one| (one, node_label(name, labels, &one.key)))
         .chain(fields.map(|one| (one, (one.key == "metadata.name").then_some(name))))
         .peekable();
-    required.peek().is_some() && required.all(|(one, value)| matches_node_value(one, value))
+    required.peek().is_some()
+        && required.all(|(one, value)| {
+            let values = one.values.as_deref().unwrap_or_default();
+            LabelOperator::parse_for_nodes(&one.operator)
+                .is_some_and(|it| it.matches(values, value))
+        })
 }
 
-fn matches_node_value(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let values = requirement.values.as_deref();
-    let number = |text: &str| text.trim().parse::<f64>().ok();
-    let pair = || Some((number(value?)?, number(values?.first()?)?));
-    match requirement.operator.as_str() {
-        "Gt" => pair().is_some_and(|(own, bound)| own > bound),
-        "Lt" => pair().is_some_and(|(own, bound)| own < bound),
-        operator => matches_value(operator, values, value),
+/// Whether any of the tolerations matches the taint.
+#[must_use]
+pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
+    tolerations.iter().any(|one| matches_taint(one, taint))
+}
+
+/// Returns for how many seconds a `NoExecute` taint is tolerated. `None` means forever.
+#[must_use]
+pub fn toleration_seconds(tolerations: &[Toleration], taint: &Taint) -> Option<u64> {
+    if !tolerates(tolerations, taint) {
+        return Some(0);
     }
+    let matching = tolerations.iter().filter(|one| matches_taint(one, taint));
+    let seconds = matching.filter_map(|one| one.toleration_seconds).min()?;
+    Some(seconds.max(0).unsigned_abs())
 }
 
-/// An unknown operator matches nothing.
-fn matches_value(operator: &str, values: Option<&[String]>, value: Option<&str>) -> bool {
-    let mut values = values.into_iter().flatten();
-    match operator {
-        "In" => values.any(|one| Some(one.as_str()) == value),
-        "NotIn" => values.all(|one| Some(one.as_str()) != value),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        _unknown => false,
+fn matches_taint(toleration: &Toleration, taint: &Taint) -> bool {
+    let [key, effect, value] = [&toleration.key, &toleration.effect, &toleration.value]
+        .map(|text| text.as_deref().unwrap_or_default());
+    let exists = toleration.operator.as_deref() == Some("Exists");
+    (effect.is_empty() || effect == taint.effect)
+        && (key == taint.key || exists && key.is_empty())
+        && (exists || value == taint.value.as_deref().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn numbers_may_have_fractions_and_integers_are_exact() {
+        for (value, bound, is_greater) in [
+            ("12.4", "11", true),
+            ("11", "11.0", false),
+            ("9007199254740993", "9007199254740992", true),
+            ("new", "11", false),
+        ] {
+            let found = LabelOperator::Greater.matches(&[bound.to_owned()], Some(value));
+            assert_eq!(found, is_greater, "{value} > {bound}");
+        }
+    }
+
+    #[test]
+    fn a_label_selector_with_another_operator_matches_nothing() {
+        for (operator, expected) in [("NotIn", true), ("Gt", false), ("Like", false)] {
+            let requirement = json!({"key": "n", "operator": operator, "values": ["1"]});
+            let selector = from_value(json!({"matchExpressions": [requirement]})).unwrap();
+            let found = matches_json_labels(&selector, json!({"n": "2"}).as_object());
+            assert_eq!(found, expected, "{operator}");
+        }
+    }
+
+    #[test]
+    fn toleration_matches_the_taints_it_names() {
+        let taint = Taint {
+            key: "gpu".to_owned(),
+            value: Some("a100".to_owned()),
+            effect: "NoSchedule".to_owned(),
+            time_added: None,
+        };
+        for (toleration, expected) in [
+            (json!({"operator": "Exists"}), true),
+            (json!({"key": "gpu", "operator": "Exists"}), true),
+            (json!({"key": "gpu", "value": "a100"}), true),
+            (json!({"key": "gpu"}), false),
+            (json!({"key": "cpu", "operator": "Exists"}), false),
+            (json!({"operator": "Exists", "effect": "NoExecute"}), false),
+        ] {
+            let reported = toleration.to_string();
+            let one: Toleration = from_value(toleration).unwrap();
+            assert_eq!(tolerates(&[one], &taint), expected, "{reported}");
+        }
     }
 }

@@ -12,9 +12,9 @@ use std::net::Ipv4Addr;
 use k8s_openapi::api::core::v1::ContainerPort;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPort, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::core::{Selector, SelectorExt};
 use manifests::kinds::Task;
 use manifests::kinds::peer_set::{PeerQuery, PeerSet};
+use manifests::selector::matches_labels;
 use manifests::subnet::Ipv4Range;
 use sha2::{Digest, Sha256};
 
@@ -141,10 +141,10 @@ impl PolicyTable {
         peer_set: Option<&PeerSet>,
         runs: &[(Ipv4Addr, &PolicyTarget)],
     ) {
-        let Ok(selector) = Selector::try_from(spec.pod_selector.clone().unwrap_or_default()) else {
-            return;
-        };
-        let selected = runs.iter().filter(|run| selector.matches(&run.1.labels));
+        let selector = spec.pod_selector.clone().unwrap_or_default();
+        let selected = runs
+            .iter()
+            .filter(|run| matches_labels(&selector, &run.1.labels));
         let selected: Vec<_> = selected.collect();
         if selected.is_empty() {
             return;

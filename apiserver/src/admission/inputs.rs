@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cel::{CelResourceAttributes, CostBudget, Error, Value, ValueShape, VariableResolver};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::codec;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::user::{RequestAttributes, User};
 use objects::{keys, object};
 use serde_json::Value as Json;
 
 use super::expression::{Expression, ExpressionError};
-use super::matching::{AdmissionRequest, with_type_meta};
+use super::matching::{AdmissionRequest, labels_match, with_type_meta};
 use super::policy::{AdmissionPolicy, Compiled, PolicyBinding};
+use super::review;
 use super::snapshot::str_field;
 use super::variables::{namespace_schema, request_schema};
-use super::{labels, review};
 use crate::admission::cel_authorizer::AdmissionAuthorizer;
 use crate::authorize::Authorizer;
 use crate::staged_txn::StagedTxn;
@@ -338,18 +340,15 @@ fn find(
             .into_iter()
             .collect());
     }
-    let requirements = labels::requirements(&reference["selector"])?;
+    let selector: Option<LabelSelector> =
+        codec::from_value(&reference["selector"]).map_err(|error| error.to_string())?;
+    let selector = selector.unwrap_or_default();
     let prefix = keys::list_prefix(resource, namespace);
     let all = staged
         .view()
         .prefix(&prefix)
         .map(|item| object::decode(&staged.vault().open(item)));
-    let selected = all.filter(|one| {
-        let labels = one.pointer("/metadata/labels").and_then(Json::as_object);
-        requirements
-            .iter()
-            .all(|requirement| requirement.matches(labels))
-    });
+    let selected = all.filter(|one| labels_match(&selector, one));
     Ok(selected
         .map(|one| with_type_meta(Some(&one), resource))
         .collect())

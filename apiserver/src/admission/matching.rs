@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::codec;
+use manifests::selector::{self, matches_json_labels};
 use objects::metadata;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
-use objects::selector::label::LabelRequirement;
 use objects::user::User;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::labels;
 use crate::authorize::Authorizer;
 
 /// A request as admission sees it.
@@ -59,8 +60,8 @@ pub struct AdmissionMatcher {
     rules: Vec<MatchRule>,
     excluded: Vec<MatchRule>,
     exact: bool,
-    namespaces: Vec<LabelRequirement>,
-    objects: Vec<LabelRequirement>,
+    namespaces: LabelSelector,
+    objects: LabelSelector,
 }
 
 impl AdmissionMatcher {
@@ -75,7 +76,7 @@ impl AdmissionMatcher {
                 .collect()
         };
         let selector = |field: &str| {
-            let found = value.get(field).map(labels::requirements);
+            let found = value.get(field).map(codec::from_value::<LabelSelector>);
             found.and_then(Result::ok).unwrap_or_default()
         };
         let mut rules = list("rules");
@@ -148,7 +149,7 @@ impl AdmissionMatcher {
         let selected = |object: Option<&Value>| {
             object.is_some_and(|object| labels_match(&self.objects, object))
         };
-        self.objects.is_empty() || selected(request.object) || selected(request.old)
+        selector::is_empty(&self.objects) || selected(request.object) || selected(request.old)
     }
 
     /// True if the selector matches the request's namespace. For cluster-scoped resources it only
@@ -159,7 +160,7 @@ impl AdmissionMatcher {
         request: &AdmissionRequest<'_>,
         namespace: impl FnOnce(&str) -> Option<Arc<Value>>,
     ) -> bool {
-        if self.namespaces.is_empty() {
+        if selector::is_empty(&self.namespaces) {
             return true;
         }
         match request.namespace {
@@ -176,13 +177,14 @@ impl AdmissionMatcher {
     }
 }
 
-fn labels_match(requirements: &[LabelRequirement], object: &Value) -> bool {
-    let labels: Option<&Map<String, Value>> = object
-        .pointer("/metadata/labels")
-        .and_then(Value::as_object);
-    requirements
-        .iter()
-        .all(|requirement| requirement.matches(labels))
+/// Whether the selector matches the labels of an object.
+pub(super) fn labels_match(selector: &LabelSelector, object: &Value) -> bool {
+    matches_json_labels(
+        selector,
+        object
+            .pointer("/metadata/labels")
+            .and_then(Value::as_object),
+    )
 }
 
 impl MatchRule {

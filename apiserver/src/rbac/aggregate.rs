@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use manifests::selector::matches_json_labels;
+
 use super::parse::RbacRole;
 use super::rule::PolicyRule;
 
@@ -45,11 +47,8 @@ fn aggregate(role: &RbacRole, roles: &BTreeMap<&str, &RbacRole>) -> Arc<[PolicyR
 }
 
 fn selects(role: &RbacRole, other: &RbacRole) -> bool {
-    let holds = |selector: &Vec<objects::selector::label::LabelRequirement>| {
-        let mut requirements = selector.iter();
-        requirements.all(|requirement| requirement.matches(other.labels.as_ref()))
-    };
-    role.selectors.iter().any(holds)
+    let mut selectors = role.selectors.iter().flatten();
+    selectors.any(|selector| matches_json_labels(selector, other.labels.as_ref()))
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Parses stored roles and bindings.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::codec;
 use objects::keys::ObjectKeyParts;
 use objects::metadata;
-use objects::selector::label::{LabelOperator, LabelRequirement};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
@@ -29,9 +30,9 @@ pub struct RbacRole {
     pub rules: Arc<[PolicyRule]>,
     /// Its labels, by which aggregated roles select it.
     pub labels: Option<Map<String, Value>>,
-    /// The selectors of an aggregated role; each is a list of requirements. Empty: it has only its
-    /// own rules.
-    pub selectors: Vec<Vec<LabelRequirement>>,
+    /// The selectors of an aggregated role; a malformed one is `None` and selects nothing. Empty: it
+    /// has only its own rules.
+    pub selectors: Vec<Option<LabelSelector>>,
 }
 
 /// A RoleBinding or ClusterRoleBinding.
@@ -85,41 +86,14 @@ fn role(parts: &ObjectKeyParts<'_>, object: &Value) -> RbacRole {
 
 /// The selectors of an aggregated role.
 #[must_use]
-pub(crate) fn aggregation_selectors(object: &Value) -> Vec<Vec<LabelRequirement>> {
+pub(crate) fn aggregation_selectors(object: &Value) -> Vec<Option<LabelSelector>> {
     let selectors = object.pointer("/aggregationRule/clusterRoleSelectors");
     let selectors = selectors.and_then(Value::as_array);
-    selectors.into_iter().flatten().map(requirements).collect()
-}
-
-/// A LabelSelector as requirements. An unknown operator selects nothing.
-fn requirements(selector: &Value) -> Vec<LabelRequirement> {
-    let labels = selector.get("matchLabels").and_then(Value::as_object);
-    let equal = labels
+    selectors
         .into_iter()
         .flatten()
-        .map(|(key, value)| LabelRequirement {
-            key: key.clone(),
-            operator: LabelOperator::In,
-            values: value.as_str().map(String::from).into_iter().collect(),
-        });
-    let expressions = selector.get("matchExpressions").and_then(Value::as_array);
-    let others = expressions.into_iter().flatten().map(|one| {
-        let values = one.get("values").and_then(Value::as_array);
-        let values = values.into_iter().flatten().filter_map(Value::as_str);
-        let (operator, values) = match one.get("operator").and_then(Value::as_str) {
-            Some("NotIn") => (LabelOperator::NotIn, values.map(String::from).collect()),
-            Some("Exists") => (LabelOperator::Exists, Vec::new()),
-            Some("DoesNotExist") => (LabelOperator::DoesNotExist, Vec::new()),
-            Some("In") => (LabelOperator::In, values.map(String::from).collect()),
-            Some(_) | None => (LabelOperator::In, Vec::new()),
-        };
-        LabelRequirement {
-            key: text(one, "key").to_owned(),
-            operator,
-            values,
-        }
-    });
-    equal.chain(others).collect()
+        .map(|one| codec::from_value(one).ok())
+        .collect()
 }
 
 fn binding(parts: &ObjectKeyParts<'_>, object: &Value) -> RbacBinding {

@@ -21,10 +21,9 @@ mod autoscaler;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
-    LabelSelector, LabelSelectorRequirement, ObjectMeta,
-};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::selector::{format_selector, matches_labels, selector_of};
 use manifests::validate::placement;
 use serde::Deserialize;
 use serde_json::Value;
@@ -47,57 +46,6 @@ pub(crate) fn format_stored_selector(stored: &Value) -> String {
     format_selector(&selector.unwrap_or_default())
 }
 
-fn selector_of(labels: Option<&Labels>) -> LabelSelector {
-    LabelSelector {
-        match_labels: labels.cloned(),
-        match_expressions: None,
-    }
-}
-
-fn format_selector(selector: &LabelSelector) -> String {
-    let labels = selector.match_labels.iter().flatten();
-    let labels = labels.map(|(key, value)| (key, format!("{key}={value}")));
-    let expressions = selector.match_expressions.iter().flatten();
-    let expressions = expressions.map(|one| (&one.key, format_requirement(one)));
-    let mut terms: Vec<_> = labels.chain(expressions).collect();
-    terms.sort_by_key(|(key, _)| *key);
-    let terms: Vec<String> = terms.into_iter().map(|(_, text)| text).collect();
-    terms.join(",")
-}
-
-fn format_requirement(requirement: &LabelSelectorRequirement) -> String {
-    let (key, mut values) = (
-        &requirement.key,
-        requirement.values.clone().unwrap_or_default(),
-    );
-    values.sort();
-    match requirement.operator.as_str() {
-        "Exists" => key.clone(),
-        "DoesNotExist" => format!("!{key}"),
-        other => format!("{key} {} ({})", other.to_lowercase(), values.join(",")),
-    }
-}
-
-fn selects(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
-    let get = |key: &String| labels?.get(key);
-    let is_met = |one: &LabelSelectorRequirement| {
-        let is_listed = one
-            .values
-            .iter()
-            .flatten()
-            .any(|own| Some(own) == get(&one.key));
-        match one.operator.as_str() {
-            "In" => is_listed,
-            "NotIn" => !is_listed,
-            "Exists" => get(&one.key).is_some(),
-            _ => get(&one.key).is_none(),
-        }
-    };
-    let mut equalities = selector.match_labels.iter().flatten();
-    equalities.all(|(key, value)| get(key) == Some(value))
-        && selector.match_expressions.iter().flatten().all(is_met)
-}
-
 fn labels_of(template: &PodTemplateSpec) -> Option<&Labels> {
     template.metadata.as_ref()?.labels.as_ref()
 }
@@ -112,7 +60,7 @@ fn default_labels(metadata: &mut ObjectMeta, template: &PodTemplateSpec) {
 /// Checks `spec.selector`, and that it selects the Pods of the template.
 fn validate_selector(causes: &mut FieldCauses, selector: &LabelSelector, pods: &PodTemplateSpec) {
     placement::selector(causes, "spec.selector", Some(selector));
-    if !selects(selector, labels_of(pods)) {
+    if !matches_labels(selector, labels_of(pods).unwrap_or(&Labels::new())) {
         let text = "`selector` does not match template `labels`";
         causes.invalid("spec.template.metadata.labels", labels_of(pods), text);
     }

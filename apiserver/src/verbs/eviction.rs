@@ -1,20 +1,21 @@
 //! `POST .../pods/NAME/eviction`: deletes a Pod if its disruption budgets allow it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::{GROUP, Task};
 use manifests::lifecycle::{self, TaskState};
+use manifests::selector::matches_labels;
 use objects::params::Params;
-use objects::selector::label::LabelRequirement;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, delete, versions};
-use crate::admission::labels;
 use crate::special::pod::read_task;
 use crate::staged_txn::StagedTxn;
 use crate::strategy::{self, pod::status};
@@ -96,9 +97,11 @@ fn is_healthy(task: &Task) -> bool {
         && task.metadata.deletion_timestamp.is_none()
 }
 
-fn selects(selector: &[LabelRequirement], task: &Task) -> bool {
-    let labels = json!(task.metadata.labels);
-    selector.iter().all(|one| one.matches(labels.as_object()))
+fn selects(selector: &LabelSelector, task: &Task) -> bool {
+    matches_labels(
+        selector,
+        task.metadata.labels.as_ref().unwrap_or(&BTreeMap::new()),
+    )
 }
 
 /// Checks a budget that selects the task, and writes its status. The healthy tasks are counted here,
@@ -113,10 +116,7 @@ fn charge_budget(
         return Ok(());
     };
     let spec = budget.spec.clone().unwrap_or_default();
-    let selector = spec
-        .selector
-        .and_then(|selector| labels::requirements(&json!(selector)).ok());
-    let Some(selector) = selector.filter(|selector| selects(selector, task)) else {
+    let Some(selector) = spec.selector.filter(|selector| selects(selector, task)) else {
         return Ok(());
     };
     let is_unready = !is_healthy(task);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use kube::core::Selector;
 use manifests::condition::Condition;
+use manifests::selector::{format_selector, selector_of};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -156,12 +156,11 @@ impl WorkloadView {
 
     /// Returns the selector of its Pods as the value of a `labelSelector` parameter.
     pub fn selector(&self) -> String {
-        let selector = match self.spec.selector.clone() {
-            Some(EitherSelector::Labels(labels)) => Some(Selector::from_iter(labels)),
-            Some(EitherSelector::Expressions(selector)) => Selector::try_from(selector).ok(),
-            None => None,
-        };
-        selector.unwrap_or_default().to_string()
+        match &self.spec.selector {
+            Some(EitherSelector::Labels(labels)) => format_selector(&selector_of(Some(labels))),
+            Some(EitherSelector::Expressions(selector)) => format_selector(selector),
+            None => String::new(),
+        }
     }
 
     /// Returns the labels of the Pods that it creates.

@@ -2,12 +2,13 @@
 //! spread.
 
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
+use manifests::selector::tolerates;
 
 use super::{PlacementRequest, tolerations};
 use crate::ledger::{AgentAccount, Ledger};
 use crate::model::{CachedAgent, TaskShape};
 use crate::object_cache::ObjectCache;
-use crate::select::{matches_agent, tolerates};
+use crate::select::matches_agent;
 
 /// The taint effect that only lowers an agent's score.
 pub(super) const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";

@@ -5,14 +5,13 @@
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::core::SelectorExt;
+use manifests::selector::matches_labels;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::kind_store::ObjectVersions;
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::parse_selector;
 use crate::plan::WritePlan;
 
 const ANNOTATION: &str = "stoa.dev/desired-replicas";
@@ -76,11 +75,11 @@ fn desired_replicas(budget: &PodDisruptionBudget, cache: &WorkloadCache) -> i32 
     let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else {
         return 0;
     };
-    let (selector, namespace) = (parse_selector(selector), budget.namespace());
+    let namespace = budget.namespace();
     let count = |replicas: Option<i32>, template: &PodTemplateSpec| {
         replicas.filter(|_| {
             let labels = template.metadata.as_ref().and_then(|it| it.labels.as_ref());
-            labels.is_some_and(|labels| selector.matches(labels))
+            labels.is_some_and(|labels| matches_labels(selector, labels))
         })
     };
     let deployments = cache.deployments.in_namespace(namespace);

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use kube::core::{Selector, SelectorExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::selector::matches_labels;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::{parse_selector, queue_owners};
+use crate::ownership::queue_owners;
 use crate::plan::WritePlan;
 use crate::pods;
 use crate::replicas::{self, PodAvailability, PodBatch, ReplacementBackoff, nonzero};
@@ -93,8 +94,8 @@ impl WorkloadController for DaemonSetController {
     }
 }
 
-fn selector(set: &DaemonSet) -> Selector {
-    let selector = set.spec.as_ref().map(|spec| parse_selector(&spec.selector));
+fn selector(set: &DaemonSet) -> LabelSelector {
+    let selector = set.spec.as_ref().map(|spec| spec.selector.clone());
     selector.unwrap_or_default()
 }
 
@@ -105,7 +106,7 @@ impl<'a> DaemonSetSync<'a> {
         context: &'a SyncContext<'a>,
     ) -> Result<(Self, WritePlan), WritePlan> {
         let selector = &selector(set);
-        let matches = |pod: &Pod| selector.matches(pod.labels());
+        let matches = |pod: &Pod| matches_labels(selector, pod.labels());
         let pods = replicas::claim(set, &context.cache.pods, context, matches)?;
         let source = HistoryOwnerSpec {
             selector,

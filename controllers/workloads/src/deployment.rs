@@ -12,16 +12,16 @@ mod tests;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::core::{Selector, SelectorExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use manifests::bundle::TransactionVerb;
+use manifests::selector::matches_labels;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::history::{self, TemplateName};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::{parse_selector, queue_owners};
+use crate::ownership::queue_owners;
 use crate::plan::WritePlan;
 use crate::replicas::{self, nonzero};
 use sizes::{RolloutLimits, RolloutSizes};
@@ -76,7 +76,7 @@ impl WorkloadController for DeploymentController {
             return WritePlan::default();
         };
         let selector = selector(deployment);
-        let matches = |set: &ReplicaSet| selector.matches(set.labels());
+        let matches = |set: &ReplicaSet| matches_labels(&selector, set.labels());
         let mut sets =
             match replicas::claim(deployment, &context.cache.replica_sets, context, matches) {
                 Ok(sets) if sets.iter().all(|set| is_observed(set)) => sets,
@@ -98,11 +98,8 @@ impl WorkloadController for DeploymentController {
     }
 }
 
-fn selector(deployment: &Deployment) -> Selector {
-    let selector = deployment
-        .spec
-        .as_ref()
-        .map(|spec| parse_selector(&spec.selector));
+fn selector(deployment: &Deployment) -> LabelSelector {
+    let selector = deployment.spec.as_ref().map(|spec| spec.selector.clone());
     selector.unwrap_or_default()
 }
 

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use kube::core::{Selector, SelectorExt};
+use manifests::selector::matches_labels;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -35,7 +35,7 @@ pub(crate) struct RevisionHistory<'a> {
 /// What decides the revisions of an owner.
 #[derive(Debug)]
 pub(crate) struct HistoryOwnerSpec<'a> {
-    pub selector: &'a Selector,
+    pub selector: &'a LabelSelector,
     pub template: &'a PodTemplateSpec,
     pub collision_count: Option<i32>,
     /// The label in which a revision has its hash.
@@ -85,7 +85,7 @@ impl<'a> RevisionHistory<'a> {
         context: &SyncContext<'a>,
     ) -> Result<(Self, WritePlan), WritePlan> {
         let store = &context.cache.revisions;
-        let matches = |one: &ControllerRevision| source.selector.matches(one.labels());
+        let matches = |one: &ControllerRevision| matches_labels(source.selector, one.labels());
         let mut old = replicas::claim(owner, store, context, matches)?;
         old.sort_by_key(|one| (one.revision, one.created()));
         let data = Some(patch_of(source.template));

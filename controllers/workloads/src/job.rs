@@ -16,13 +16,13 @@ mod tracking;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
-use kube::core::Selector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::{claim, parse_selector, queue_owners};
+use crate::ownership::{claim, queue_owners};
 use crate::plan::WritePlan;
 pub(crate) use tracking::UntrackedPodController;
 
@@ -68,9 +68,9 @@ impl WorkloadController for JobController {
     }
 }
 
-fn selector(job: &Job) -> Selector {
+fn selector(job: &Job) -> LabelSelector {
     let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    parse_selector(&selector.cloned().unwrap_or_default())
+    selector.cloned().unwrap_or_default()
 }
 
 fn is_managed(job: &Job) -> bool {

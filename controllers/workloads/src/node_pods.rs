@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::selector::{tolerates, toleration_seconds};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
@@ -129,16 +130,18 @@ fn taints(node: &Node) -> impl Iterator<Item = &Taint> {
 
 /// Returns when a Pod stops tolerating a `NoExecute` taint, or `None` if it never does.
 fn tolerated_until(pod: &Pod, taint: &Taint, now: Timestamp) -> Option<Timestamp> {
-    let all = pod.spec.as_ref()?.tolerations.iter().flatten();
-    let mut matching = all.filter(|it| pods::tolerates(it, taint)).peekable();
-    if matching.peek().is_none() {
+    let all = pod
+        .spec
+        .as_ref()?
+        .tolerations
+        .as_deref()
+        .unwrap_or_default();
+    if !tolerates(all, taint) {
         return Some(now);
     }
-    let seconds = matching.filter_map(|it| it.toleration_seconds).min()?;
+    let seconds = i64::try_from(toleration_seconds(all, taint)?).ok()?;
     let since = taint.time_added.as_ref().map_or(now, |time| time.0);
-    since
-        .checked_add(SignedDuration::from_secs(seconds.max(0)))
-        .ok()
+    since.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
 fn evict(plan: &mut WritePlan, node: &Node, on_node: &[&Pod], now: Timestamp) {

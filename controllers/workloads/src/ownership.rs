@@ -1,19 +1,13 @@
 //! Which objects belong to an owner: label selectors, adoption and release.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kube::core::{Expression, Selector, SelectorExt};
+use manifests::selector::matches_labels;
 use serde_json::json;
 
 use crate::controller::BATCH_MAX;
 use crate::kind_store::{KindStore, ObjectVersions};
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
-
-/// Parses a selector. An invalid one, which the server does not store, selects nothing.
-pub(crate) fn parse_selector(selector: &LabelSelector) -> Selector {
-    let nothing = || Expression::Exists(String::new()).into();
-    Selector::try_from(selector.clone()).unwrap_or_else(|_| nothing())
-}
 
 /// Returns the objects that `owner` controls.
 ///
@@ -22,10 +16,12 @@ pub(crate) fn parse_selector(selector: &LabelSelector) -> Selector {
 /// that no longer match it. An owner that is being deleted adopts and releases nothing.
 pub(crate) fn claim<'a, K: ApiObject>(
     owner: &impl ApiObject,
-    selector: &Selector,
+    selector: &LabelSelector,
     store: &'a KindStore<K>,
 ) -> Result<Vec<&'a K>, WritePlan> {
-    claim_if(owner, store, |object| selector.matches(object.labels()))
+    claim_if(owner, store, |object| {
+        matches_labels(selector, object.labels())
+    })
 }
 
 /// Like [`claim`], for an owner that chooses its children by more than their labels.
@@ -65,7 +61,7 @@ pub(crate) fn claim_if<'a, K: ApiObject>(
 pub(crate) fn queue_owners<O: ApiObject, K: ApiObject>(
     change: &ObjectVersions<K>,
     owners: &KindStore<O>,
-    selector: impl Fn(&O) -> Selector,
+    selector: impl Fn(&O) -> LabelSelector,
     queue: &mut Vec<NamespacedName>,
 ) {
     queue.extend(change.both().filter_map(ApiObject::controller_key::<O>));
@@ -75,7 +71,7 @@ pub(crate) fn queue_owners<O: ApiObject, K: ApiObject>(
         && change.differs(|child| (child.labels(), child.controller()))
     {
         let candidates = owners.in_namespace(orphan.namespace());
-        let matching = candidates.filter(|owner| selector(owner).matches(orphan.labels()));
+        let matching = candidates.filter(|owner| matches_labels(&selector(owner), orphan.labels()));
         queue.extend(matching.map(ApiObject::key));
     }
 }

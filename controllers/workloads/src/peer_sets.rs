@@ -7,22 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicySpec};
-use kube::core::{Selector, SelectorExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::kinds::peer_set::{PeerGroup, PeerPort, PeerQuery, PeerSet, PeerSetSpec};
+use manifests::selector::matches_labels;
 use manifests::subnet::Ipv4Range;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::endpoint_task::EndpointTask;
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::parse_selector;
 use crate::plan::WritePlan;
 
 /// Keeps the PeerSets current.
 #[derive(Debug, Default)]
 pub(crate) struct PeerSetController {
     /// The policies that can select Tasks of other namespaces, with the selectors of those Tasks.
-    across_namespaces: BTreeMap<NamespacedName, Vec<Selector>>,
+    across_namespaces: BTreeMap<NamespacedName, Vec<LabelSelector>>,
 }
 
 impl WorkloadController for PeerSetController {
@@ -65,9 +65,9 @@ impl WorkloadController for PeerSetController {
                 .network_policies
                 .in_namespace(task.latest().namespace());
             queue.extend(own.map(ApiObject::key));
-            let selects = |selector: &Selector| {
+            let selects = |selector: &LabelSelector| {
                 let mut addressed = task.both().filter(|own| address(own).is_some());
-                addressed.any(|own| selector.matches(own.labels()))
+                addressed.any(|own| matches_labels(selector, own.labels()))
             };
             let others = self.across_namespaces.iter();
             let others = others.filter(|(_, selectors)| selectors.iter().any(selects));
@@ -140,18 +140,18 @@ fn names_ports_of_any_pod(query: &PeerQuery<'_>) -> bool {
     !query.ports.is_empty() && (query.peers.is_empty() || has_block)
 }
 
-fn pod_selector(peer: &NetworkPolicyPeer) -> Selector {
+fn pod_selector(peer: &NetworkPolicyPeer) -> LabelSelector {
     let selector = peer.pod_selector.as_ref();
-    selector.map(parse_selector).unwrap_or_default()
+    selector.cloned().unwrap_or_default()
 }
 
-fn foreign_selectors(spec: &NetworkPolicySpec) -> Vec<Selector> {
+fn foreign_selectors(spec: &NetworkPolicySpec) -> Vec<LabelSelector> {
     let mut selectors = Vec::new();
     for query in queries(spec) {
         let peers = query.peers.iter();
         let foreign = peers.filter(|peer| peer.namespace_selector.is_some());
         selectors.extend(foreign.map(pod_selector));
-        selectors.extend(names_ports_of_any_pod(&query).then(Selector::default));
+        selectors.extend(names_ports_of_any_pod(&query).then(LabelSelector::default));
     }
     selectors
 }
@@ -162,12 +162,12 @@ fn unprotected<'a>(
     policy: &NetworkPolicy,
     spec: &NetworkPolicySpec,
 ) -> Vec<&'a str> {
-    let selector = parse_selector(&spec.pod_selector.clone().unwrap_or_default());
+    let selector = spec.pod_selector.clone().unwrap_or_default();
     let tasks = cache.tasks.in_namespace(policy.namespace()).filter(|task| {
         let mode = task.spec.network.as_ref().map(|own| own.mode.as_str());
         is_active(task)
             && !matches!(mode, Some("Bridge" | "None"))
-            && selector.matches(task.labels())
+            && matches_labels(&selector, task.labels())
     });
     tasks.map(ApiObject::name).collect()
 }
@@ -202,12 +202,12 @@ fn selected<'a>(
     namespace: &str,
     peer: &NetworkPolicyPeer,
 ) -> Vec<(Ipv4Addr, &'a EndpointTask)> {
-    let namespaces = match peer.namespace_selector.as_ref().map(parse_selector) {
+    let namespaces = match peer.namespace_selector.as_ref() {
         _ if peer.ip_block.is_some() => Vec::new(),
         None => vec![namespace],
         Some(selector) => {
             let all = cache.namespaces.all();
-            let matching = all.filter(|one| selector.matches(one.labels()));
+            let matching = all.filter(|one| matches_labels(selector, one.labels()));
             matching.map(ApiObject::name).collect()
         }
     };
@@ -219,7 +219,7 @@ fn selected<'a>(
         Some(labels) => cache.tasks.with_labels(name, labels),
         None => cache.tasks.in_namespace(name).collect(),
     });
-    with_address(candidates.filter(|task| selector.matches(task.labels()))).collect()
+    with_address(candidates.filter(|task| matches_labels(&selector, task.labels()))).collect()
 }
 
 /// Leaves out finished Tasks, because their addresses may belong to others by now.

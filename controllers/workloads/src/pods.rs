@@ -1,7 +1,7 @@
 //! What every controller needs to know about a Pod, and how it makes one.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::object::ApiObject;
@@ -69,12 +69,4 @@ pub(crate) fn from_template(
         spec: template.spec.clone(),
         status: None,
     }
-}
-
-/// Whether a toleration matches a taint.
-pub(crate) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let is_any = |own: &Option<String>, wanted: &str| own.as_ref().is_none_or(|own| own == wanted);
-    is_any(&toleration.effect, &taint.effect)
-        && is_any(&toleration.key, &taint.key)
-        && (toleration.operator.as_deref() == Some("Exists") || toleration.value == taint.value)
 }

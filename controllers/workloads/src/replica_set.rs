@@ -10,14 +10,14 @@ mod tests;
 use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::core::{Selector, SelectorExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use manifests::selector::{matches_labels, selector_of};
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::{parse_selector, queue_owners};
+use crate::ownership::queue_owners;
 use crate::plan::WritePlan;
 use crate::pods;
 use crate::replicas::{self, PodAvailability, PodBatch, nonzero};
@@ -46,7 +46,7 @@ pub(crate) struct ReplicationManager;
 struct ReplicatedPods<'a> {
     replicas: Option<i32>,
     min_ready_s: Option<i32>,
-    selector: Selector,
+    selector: LabelSelector,
     template: &'a PodTemplateSpec,
     status: ReplicaSetStatus,
     /// The status of a ReplicationController lacks this field.
@@ -132,19 +132,18 @@ impl WorkloadController for ReplicationManager {
     }
 }
 
-fn set_selector(set: &ReplicaSet) -> Selector {
-    let selector = set.spec.as_ref().map(|spec| parse_selector(&spec.selector));
+fn set_selector(set: &ReplicaSet) -> LabelSelector {
+    let selector = set.spec.as_ref().map(|spec| spec.selector.clone());
     selector.unwrap_or_default()
 }
 
-fn map_selector(owner: &ReplicationController) -> Selector {
-    let labels = owner.spec.as_ref().and_then(|spec| spec.selector.clone());
-    labels.into_iter().flatten().collect()
+fn map_selector(owner: &ReplicationController) -> LabelSelector {
+    selector_of(owner.spec.as_ref().and_then(|spec| spec.selector.as_ref()))
 }
 
 impl ReplicatedPods<'_> {
     fn reconcile(&self, owner: &impl ApiObject, context: &SyncContext<'_>) -> WritePlan {
-        let matches = |pod: &Pod| self.selector.matches(pod.labels());
+        let matches = |pod: &Pod| matches_labels(&self.selector, pod.labels());
         let owned = match replicas::claim(owner, &context.cache.pods, context, matches) {
             Ok(owned) => owned,
             Err(plan) => return plan,

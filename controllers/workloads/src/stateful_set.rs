@@ -14,14 +14,15 @@ use k8s_openapi::api::apps::v1::{
     RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec, StatefulSetStatus,
 };
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use kube::core::{Selector, SelectorExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::selector::matches_labels;
 use serde_json::json;
 
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{BATCH_MAX, SyncContext, WorkloadController};
 use crate::history::{self, HistoryOwnerSpec, REVISION_LABEL, RevisionHistory};
 use crate::object::{ApiObject, NamespacedName};
-use crate::ownership::{parse_selector, queue_owners};
+use crate::ownership::queue_owners;
 use crate::plan::WritePlan;
 use crate::replicas::{
     self, PercentRounding, PodAvailability, PodBatch, ReplacementBackoff, nonzero,
@@ -104,8 +105,8 @@ impl WorkloadController for StatefulSetController {
     }
 }
 
-fn selector(set: &StatefulSet) -> Selector {
-    let selector = set.spec.as_ref().map(|spec| parse_selector(&spec.selector));
+fn selector(set: &StatefulSet) -> LabelSelector {
+    let selector = set.spec.as_ref().map(|spec| spec.selector.clone());
     selector.unwrap_or_default()
 }
 
@@ -125,7 +126,7 @@ impl<'a> StatefulSetSync<'a> {
         let selector = &selector(set);
         let is_member = |pod: &Pod| {
             split_name(pod.name()).is_some_and(|(name, _)| name == set.name())
-                && selector.matches(pod.labels())
+                && matches_labels(selector, pod.labels())
         };
         let owned = replicas::claim(set, &context.cache.pods, context, is_member)?;
         let status = set.status.as_ref();

@@ -1,12 +1,12 @@
 //! `Constraint`: a requirement on an agent's attributes.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::pattern;
+use crate::selector::LabelOperator;
 
 /// Topology keys whose domain is the agent itself instead of an attribute.
 pub const HOST_TOPOLOGY_KEYS: [&str; 2] = ["agent", "kubernetes.io/hostname"];
@@ -37,33 +37,23 @@ impl Constraint {
             "agent" => Some(agent),
             attribute => attributes.get(attribute).map(String::as_str),
         };
-        let named = value.is_some_and(|value| self.values.iter().any(|v| v == value));
-        match self.operator {
-            ConstraintOperator::In => named,
-            ConstraintOperator::NotIn => !named,
-            ConstraintOperator::Exists => value.is_some(),
-            ConstraintOperator::DoesNotExist => value.is_none(),
-            ConstraintOperator::Gt => self.compares(value, Ordering::Greater),
-            ConstraintOperator::Lt => self.compares(value, Ordering::Less),
-            ConstraintOperator::Matches => self.matches(value),
-            ConstraintOperator::DoesNotMatch => !self.matches(value),
-        }
+        let operator = match self.operator {
+            ConstraintOperator::In => LabelOperator::In,
+            ConstraintOperator::NotIn => LabelOperator::NotIn,
+            ConstraintOperator::Exists => LabelOperator::Exists,
+            ConstraintOperator::DoesNotExist => LabelOperator::DoesNotExist,
+            ConstraintOperator::Gt => LabelOperator::Greater,
+            ConstraintOperator::Lt => LabelOperator::Less,
+            ConstraintOperator::Matches => return self.matches(value),
+            ConstraintOperator::DoesNotMatch => return !self.matches(value),
+        };
+        operator.matches(&self.values, value)
     }
 
     /// Returns true if the attribute is present and one of the patterns matches all of it.
     fn matches(&self, value: Option<&str>) -> bool {
         let mut patterns = self.values.iter();
         value.is_some_and(|value| patterns.any(|pattern| pattern::matches_whole(pattern, value)))
-    }
-
-    /// Returns true if the attribute and the first value are numbers that compare as `order`.
-    fn compares(&self, value: Option<&str>, order: Ordering) -> bool {
-        let number = |text: &str| text.trim().parse::<f64>().ok();
-        let (actual, bound) = (value.and_then(number), self.values.first());
-        let bound = bound.and_then(|text| number(text));
-        actual
-            .zip(bound)
-            .is_some_and(|(actual, bound)| actual.partial_cmp(&bound) == Some(order))
     }
 }
 

@@ -1,25 +1,9 @@
 //! Label selectors: `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>5`.
 
+use manifests::selector::LabelOperator;
 use serde_json::{Map, Value};
 
 use crate::status::StatusError;
-
-/// How a requirement compares a label with its values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LabelOperator {
-    /// Present, with one of the values.
-    In,
-    /// Absent, or with none of the values.
-    NotIn,
-    /// Present.
-    Exists,
-    /// Absent.
-    DoesNotExist,
-    /// An integer greater than the value.
-    Greater,
-    /// An integer less than the value.
-    Less,
-}
 
 /// One requirement on a label.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,14 +23,10 @@ impl LabelRequirement {
         let value = labels
             .and_then(|all| all.get(&self.key))
             .and_then(Value::as_str);
-        match self.operator {
-            LabelOperator::In => value.is_some_and(|v| self.has(v)),
-            LabelOperator::NotIn => value.is_none_or(|v| !self.has(v)),
-            LabelOperator::Exists => value.is_some(),
-            LabelOperator::DoesNotExist => value.is_none(),
-            LabelOperator::Greater => self.compare(value).is_some_and(|(own, bound)| own > bound),
-            LabelOperator::Less => self.compare(value).is_some_and(|(own, bound)| own < bound),
-        }
+        // As in Kubernetes, `>` and `<` in a query select only integers.
+        let compares = matches!(self.operator, LabelOperator::Greater | LabelOperator::Less);
+        let value = value.filter(|text| !compares || text.parse::<i64>().is_ok());
+        self.operator.matches(&self.values, value)
     }
 
     /// Returns the value that the label must have, if exactly one is allowed.
@@ -64,14 +44,6 @@ impl LabelRequirement {
                 [..],
             ) => None,
         }
-    }
-
-    fn has(&self, value: &str) -> bool {
-        self.values.iter().any(|own| own == value)
-    }
-
-    fn compare(&self, value: Option<&str>) -> Option<(i64, i64)> {
-        Some((value?.parse().ok()?, self.values.first()?.parse().ok()?))
     }
 }
 

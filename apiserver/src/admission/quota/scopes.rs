@@ -2,6 +2,7 @@
 //! without a deadline and without a priority class.
 
 use k8s_openapi::api::core::v1::{ResourceQuotaSpec, ScopedResourceSelectorRequirement};
+use manifests::selector::LabelOperator;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -47,16 +48,16 @@ impl QuotaScopes {
     /// Returns true if the task meets every requirement.
     pub(super) fn cover(&self, task: &TaskQuotaUsage) -> bool {
         self.0.iter().all(|one| {
-            let class = task.priority_class.as_ref();
-            let is_listed = || one.values.iter().flatten().any(|own| Some(own) == class);
+            let class = task.priority_class.as_deref();
+            let values = one.values.as_deref().unwrap_or_default();
             match (&*one.scope_name, &*one.operator) {
                 ("Terminating", _) => task.has_deadline,
                 ("NotTerminating", _) => !task.has_deadline,
                 (BEST_EFFORT, _) => task.is_best_effort(),
                 ("NotBestEffort", _) => !task.is_best_effort(),
-                (PRIORITY_CLASS, "In") => is_listed(),
-                (PRIORITY_CLASS, "NotIn") => !is_listed(),
-                (PRIORITY_CLASS, operator) => class.is_some() == (operator == "Exists"),
+                (PRIORITY_CLASS, operator) => {
+                    LabelOperator::parse(operator).is_some_and(|it| it.matches(values, class))
+                }
                 _ => task.has_cross_namespace_affinity,
             }
         })

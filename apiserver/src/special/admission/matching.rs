@@ -1,12 +1,13 @@
 //! Defaults and checks of the rules and selectors that webhooks and policies share.
 
-use manifests::names;
-use objects::selector::label;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::validate::causes::FieldCauses;
+use manifests::validate::placement;
+use manifests::{codec, names};
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 use super::{duplicate, items, not_supported, set_default, str_field};
-use crate::admission::labels;
 
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
@@ -49,21 +50,19 @@ pub(super) fn check_selector(value: Option<&Value>, path: &str, causes: &mut Vec
     let Some(value) = value.filter(|value| !value.is_null()) else {
         return;
     };
-    let requirements = match labels::requirements(value) {
-        Ok(requirements) => requirements,
+    let selector: LabelSelector = match codec::from_value(value) {
+        Ok(selector) => selector,
         Err(problem) => {
             return causes.push(StatusCause::new(path, format!("Invalid value: {problem}")));
         }
     };
-    for label::LabelRequirement { key, values, .. } in &requirements {
-        let words = values.iter().map(|word| names::label_value(word));
-        for problem in std::iter::once(names::label_key(key))
-            .chain(words)
-            .flatten()
-        {
-            causes.push(StatusCause::invalid(path, &key.as_str().into(), &problem));
-        }
+    let mut found = FieldCauses::default();
+    placement::selector(&mut found, path, Some(&selector));
+    let requirements = selector.match_expressions.iter().flatten();
+    for value in requirements.flat_map(|one| one.values.iter().flatten()) {
+        found.name(path, Some(value), names::label_value);
     }
+    causes.extend(StatusCause::all(found));
 }
 
 fn check_rule(rule: &Value, path: &str, causes: &mut Vec<StatusCause>) {

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::selector::format_selector;
 use manifests::validate::container::port_name;
 use manifests::validate::placement::selector;
 use serde_json::Value;
 
-use super::{PORTS, PROTOCOLS, cidr, joined, parse_cidr};
+use super::{PORTS, PROTOCOLS, cidr, parse_cidr};
 use crate::strategy::causes::indexed;
 use crate::strategy::pod::default_to;
 use crate::strategy::{AgeFormatter, FieldCauses, KindStrategy};
@@ -65,21 +65,11 @@ impl KindStrategy for NetworkPolicy {
             .spec
             .as_ref()
             .and_then(|spec| spec.pod_selector.clone());
-        let own = own.unwrap_or_default();
-        let labels = own.match_labels.iter().flatten();
-        let labels = labels.map(|(key, value)| format!("{key}={value}"));
-        let expressions = own.match_expressions.iter().flatten().map(requirement_text);
-        vec![joined(labels.chain(expressions), "<none>").into()]
-    }
-}
-
-fn requirement_text(requirement: &LabelSelectorRequirement) -> String {
-    let key = &requirement.key;
-    let values = joined(requirement.values.iter().flatten().cloned(), "");
-    match requirement.operator.as_str() {
-        "Exists" => key.clone(),
-        "DoesNotExist" => format!("!{key}"),
-        operator => format!("{key} {} ({values})", operator.to_lowercase()),
+        let text = own
+            .as_ref()
+            .map(format_selector)
+            .filter(|text| !text.is_empty());
+        vec![text.as_deref().unwrap_or("<none>").into()]
     }
 }
 

@@ -2,9 +2,9 @@
 //! immediately. A task whose toleration has `tolerationSeconds` is evicted after that many seconds.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
+use manifests::selector::toleration_seconds;
 
 use crate::model::CachedTask;
-use crate::select::tolerates;
 
 /// The taint effect that evicts running tasks.
 const NO_EXECUTE: &str = "NoExecute";
@@ -38,16 +38,7 @@ pub(super) fn first_eviction<'a>(
 
 /// Returns how long the taint is tolerated. `None` means forever.
 fn toleration_ms(tolerations: &[Toleration], taint: &Taint) -> Option<u64> {
-    let mut fitting = tolerations
-        .iter()
-        .filter(|one| tolerates(std::slice::from_ref(one), taint));
-    let Some(first) = fitting.next() else {
-        return Some(0);
-    };
-    let limits = std::iter::once(first).chain(fitting);
-    let seconds = limits.filter_map(|one| one.toleration_seconds).min()?;
-    // A negative value means immediate eviction.
-    Some(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000))
+    Some(toleration_seconds(tolerations, taint)?.saturating_mul(1_000))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
     Taint, Toleration,
 };
+use manifests::selector::{matches_node, node_label, required_node_terms, tolerates};
 
 use crate::object::ApiObject;
 use crate::pods;
@@ -41,13 +42,7 @@ pub(super) fn fit(template: &PodTemplateSpec, node: &Node) -> DaemonFit {
     };
     let is_repelled = |effect: &str| {
         let mut with_effect = taints(node).iter().filter(|taint| taint.effect == effect);
-        with_effect.any(|taint| {
-            !spec
-                .tolerations
-                .iter()
-                .flatten()
-                .any(|it| pods::tolerates(it, taint))
-        })
+        with_effect.any(|taint| !tolerates(spec.tolerations.as_deref().unwrap_or_default(), taint))
     };
     match (is_repelled("NoExecute"), is_repelled("NoSchedule")) {
         (true, _) => DaemonFit::Leaves,
@@ -109,55 +104,14 @@ pub(super) fn target_node(pod: &Pod) -> Option<&str> {
 }
 
 fn required_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
-    let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
-    let required = affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()?;
-    Some(&required.node_selector_terms)
+    required_node_terms(spec.affinity.as_ref()?)
 }
 
 fn selects(spec: &PodSpec, node: &Node) -> bool {
-    let matches = |term: &NodeSelectorTerm| {
-        let labels = term
-            .match_expressions
-            .iter()
-            .flatten()
-            .map(|it| is_met(it, node.label(&it.key)));
-        let fields = term
-            .match_fields
-            .iter()
-            .flatten()
-            .map(|it| is_met(it, Some(node.name())));
-        // An empty term matches no node.
-        labels.chain(fields).reduce(|a, b| a && b) == Some(true)
-    };
-    spec.node_name
-        .as_ref()
-        .is_none_or(|name| name == node.name())
-        && spec
-            .node_selector
-            .iter()
-            .flatten()
-            .all(|(key, value)| node.label(key) == Some(value))
+    let (name, labels) = (node.name(), node.labels());
+    let mut required_labels = spec.node_selector.iter().flatten();
+    let matches = |term| matches_node(term, name, labels);
+    spec.node_name.as_ref().is_none_or(|own| own == name)
+        && required_labels.all(|(key, value)| node_label(name, labels, key) == Some(value))
         && required_terms(spec).is_none_or(|terms| terms.iter().any(matches))
-}
-
-fn is_met(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let values = requirement.values.as_deref().unwrap_or_default();
-    let is_listed = values.iter().any(|one| Some(one.as_str()) == value);
-    let numbers = || {
-        Some((
-            value?.parse::<i64>().ok()?,
-            values.first()?.parse::<i64>().ok()?,
-        ))
-    };
-    match requirement.operator.as_str() {
-        "In" => is_listed,
-        "NotIn" => !is_listed,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => numbers().is_some_and(|(own, bound)| own > bound),
-        "Lt" => numbers().is_some_and(|(own, bound)| own < bound),
-        _ => false,
-    }
 }
