@@ -19,6 +19,8 @@ mod changes;
 
 mod claims;
 
+mod containers;
+
 mod groups;
 
 mod owners;

@@ -13,7 +13,7 @@ fn pod(name: &str) -> Value {
 }
 
 /// Writes a subresource of a Task as the system does.
-async fn write_task(
+pub(super) async fn write_task(
     fixture: &EngineFixture,
     name: &str,
     (verb, subresource): (&str, &str),

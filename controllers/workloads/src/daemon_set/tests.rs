@@ -105,7 +105,8 @@ fn a_pod_of_the_current_generation_survives_the_loss_of_its_revision() {
 
 #[test]
 fn the_template_selects_nodes() {
-    let node = json!({"metadata": {"name": "n", "labels": {"size": "5"}}, "spec": {}});
+    let node =
+        json!({"metadata": {"name": "n", "labels": {"size": "5", "cuda": "12.4"}}, "spec": {}});
     let required = |term: Value| {
         let terms = json!({"nodeSelectorTerms": [{}, term]});
         json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
@@ -131,6 +132,12 @@ fn the_template_selects_nodes() {
         (size("DoesNotExist"), false),
         (size("Gt"), true),
         (size("Lt"), false),
+        (
+            required(
+                json!({"matchExpressions": [{"key": "cuda", "operator": "Gt", "values": ["11"]}]}),
+            ),
+            true,
+        ),
     ] {
         let template = serde_json::from_value(json!({"spec": spec})).unwrap();
         let fit = placement::fit(&template, &serde_json::from_value(node.clone()).unwrap());

@@ -69,6 +69,19 @@ fn commands_follow_the_rules_of_their_containerizer() {
 }
 
 #[test]
+fn docker_may_add_a_capability_that_a_pod_cannot_have_without_escalation() {
+    let parameters = json!([
+        {"key": "cap-add", "value": "CAP_SYS_ADMIN"},
+        {"key": "security-opt", "value": "no-new-privileges"},
+    ]);
+    let spec = convert(
+        "",
+        &json!({"container": docker(&json!({"parameters": parameters}))}),
+    );
+    assert_eq!(spec["securityContext"]["allowPrivilegeEscalation"], false);
+}
+
+#[test]
 fn the_user_is_the_commands_or_else_the_frameworks() {
     let parameter = docker(&json!({"parameters": [{"key": "user", "value": "web"}]}));
     let docker = docker(&json!({}));
