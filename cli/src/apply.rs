@@ -13,6 +13,7 @@ mod single;
 mod server;
 
 use manifests::kinds::{STAGE_LAST, StoaKindInfo};
+use objects::strategic::three_way;
 use serde_json::Value;
 
 use crate::cluster::ClusterConnection;
@@ -156,6 +157,18 @@ struct PreparedObject {
     name: String,
     object: Value,
     location: String,
+}
+
+impl PreparedObject {
+    /// Returns the object as a client-side apply leaves it, before the server's defaults.
+    fn merged(&self, live: Option<&Value>) -> Value {
+        let Some(mut object) = live.cloned() else {
+            return three_way::with_last_applied(&self.object);
+        };
+        let kind = &self.kind;
+        three_way::apply(&kind.api_version(), &kind.kind, &mut object, &self.object);
+        object
+    }
 }
 
 /// Applies objects in dependency order, and calls `on_applied` for each result. A failure does not

@@ -53,8 +53,6 @@ mod target;
 
 mod source;
 
-mod merge;
-
 mod final_state;
 
 mod effect;

@@ -26,6 +26,8 @@ pub enum BodyMediaType {
     MergePatch,
     /// `application/strategic-merge-patch+json`.
     StrategicMerge,
+    /// `application/vnd.stoa.three-way-merge+json`: a manifest, to merge as `kubectl apply` does.
+    ThreeWayMerge,
     /// `application/apply-patch+yaml`.
     Apply,
     /// `application/vnd.kubernetes.protobuf`.
@@ -73,7 +75,8 @@ pub fn parse(body: &RawBody) -> Result<ParsedBody, StatusError> {
         BodyMediaType::Json
         | BodyMediaType::JsonPatch
         | BodyMediaType::MergePatch
-        | BodyMediaType::StrategicMerge => parse_json(&body.bytes),
+        | BodyMediaType::StrategicMerge
+        | BodyMediaType::ThreeWayMerge => parse_json(&body.bytes),
         BodyMediaType::Yaml | BodyMediaType::Apply => parse_yaml(&body.bytes),
         BodyMediaType::Protobuf => protobuf::decode(&body.bytes).map(ParsedBody::from_value),
     }

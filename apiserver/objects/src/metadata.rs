@@ -26,7 +26,7 @@ const FIELDS: [(&str, MetadataFieldType); 15] = [
 ];
 
 /// The annotation in which client-side apply stores the applied configuration.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 #[derive(Clone, Copy)]
 enum MetadataFieldType {

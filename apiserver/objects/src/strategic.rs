@@ -6,6 +6,8 @@ mod list;
 
 mod duplicate_keys;
 
+pub mod three_way;
+
 use std::cell::RefCell;
 
 use serde_json::{Map, Value};

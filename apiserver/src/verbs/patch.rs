@@ -1,11 +1,12 @@
-//! PATCH: JSON patch (RFC 6902), merge patch (RFC 7396), strategic merge for built-in kinds.
+//! PATCH: JSON patch (RFC 6902), merge patch (RFC 7396), strategic merge for built-in kinds, and
+//! the three-way merge of `stoa apply`.
 
 use json_patch::PatchOperation;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::params::FieldValidation;
 use objects::status::{StatusCause, StatusError};
-use objects::strategic;
+use objects::strategic::{self, three_way};
 use serde_json::Value;
 
 use super::{PlannedResult, create, task_status, update, validation, versions};
@@ -86,6 +87,7 @@ pub(crate) fn check_media(write: &ObjectWrite, media: BodyMediaType) -> Result<(
     let accepted = match media {
         BodyMediaType::JsonPatch | BodyMediaType::MergePatch | BodyMediaType::Apply => true,
         BodyMediaType::StrategicMerge => write.resource.strategic_merge,
+        BodyMediaType::ThreeWayMerge => write.subresource.is_empty(),
         BodyMediaType::Json | BodyMediaType::Yaml | BodyMediaType::Protobuf => false,
     };
     if accepted {
@@ -117,7 +119,14 @@ pub fn apply_to(
             object,
             patch,
         ),
-        BodyMediaType::MergePatch | BodyMediaType::StrategicMerge => {
+        BodyMediaType::ThreeWayMerge if patch.is_object() => {
+            let resource = &write.resource;
+            three_way::apply(&resource.api_version(), &resource.kind, object, patch);
+            Ok(Vec::new())
+        }
+        BodyMediaType::MergePatch
+        | BodyMediaType::StrategicMerge
+        | BodyMediaType::ThreeWayMerge => {
             Err(StatusError::bad_request("a merge patch must be an object"))
         }
         BodyMediaType::Json

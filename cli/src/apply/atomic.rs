@@ -5,14 +5,15 @@ use std::time::Duration;
 use client::transaction::{PATH, UnresolvedTransaction};
 use client::{ApiRequestError, Backoff, TransactionOutcome, submit};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
+use objects::strategic::three_way;
 use serde_json::Value;
 
-use super::single::with_write_params;
+use super::single::{action_taken, with_write_params};
 use super::{Applied, ApplyAction, Options, PreparedObject};
 use crate::cluster::{ClusterConnection, with_query};
 use crate::effect::WriteMode;
 use crate::exit::{self, CliError};
-use crate::{merge, output};
+use crate::output;
 
 /// How long to retry a transaction whose response was lost. Long enough for a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,7 +85,7 @@ pub(super) async fn try_create(
     options: Options,
 ) -> Option<Vec<Applied>> {
     let plan = new.iter();
-    let plan = plan.map(|one| plan_create(one, merge::with_last_applied(&one.object)));
+    let plan = plan.map(|one| plan_create(one, one.merged(None)));
     let plan: Vec<_> = plan.collect();
     let transaction = Transaction::new(Vec::new(), operations(&plan));
     match send(cluster, &with_write_params(PATH, options), transaction).await {
@@ -157,7 +158,6 @@ async fn plan<'a>(
 ) -> exit::CliResult<Vec<PlannedApply<'a>>> {
     let mut steps = Vec::new();
     for prepared in prepared {
-        let wanted = merge::with_last_applied(&prepared.object);
         let live = cluster
             .find(
                 &prepared
@@ -165,7 +165,8 @@ async fn plan<'a>(
                     .object_path(&prepared.namespace, &prepared.name),
             )
             .await?;
-        if !merge::annotations_fit(&wanted, live.as_ref()) {
+        let wanted = prepared.merged(live.as_ref());
+        if !three_way::annotations_fit(&wanted) {
             let text = format!(
                 "{}: {} is too large for --atomic",
                 prepared.location, prepared.name
@@ -193,10 +194,10 @@ fn plan_create(prepared: &PreparedObject, wanted: Value) -> PlannedApply<'_> {
 }
 
 fn plan_update<'a>(prepared: &'a PreparedObject, live: Value, wanted: &Value) -> PlannedApply<'a> {
-    let patch = merge::patch(merge::last_applied(&live).as_ref(), &live, wanted);
-    let (action, body) = match patch {
-        None => (ApplyAction::Unchanged, Value::Null),
-        Some(mut patch) => {
+    let (action, body) = match *wanted == live {
+        true => (ApplyAction::Unchanged, Value::Null),
+        false => {
+            let mut patch = Value::from(three_way::merge_patch(&live, wanted));
             // The patch is only valid for the resourceVersion that it was computed against.
             patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
             (ApplyAction::Configured, patch)
@@ -258,6 +259,8 @@ fn finish(plan: Vec<PlannedApply<'_>>, results: Vec<Value>) -> exit::CliResult<V
             .next()
             .ok_or_else(|| CliError::new("the server returned fewer objects than were sent"))?;
         let before = (action == ApplyAction::Configured).then_some(&live);
+        // The server's defaults may have undone the change.
+        let action = before.map_or(action, |it| action_taken(it, &object, Options::default()));
         Ok(Applied::new(
             prepared,
             before,

@@ -1,5 +1,6 @@
 //! Migrates field ownership (`managedFields`) from client-side to server-side apply. No I/O.
 
+use objects::strategic::three_way;
 use serde_json::Value;
 
 /// The field manager for server-side apply.
@@ -19,7 +20,7 @@ fn is_entry_of(entry: &Value, operation: &str, managers: &[&str]) -> bool {
 pub(super) fn is_server_side_applied(object: &Value) -> bool {
     let entries = object["metadata"]["managedFields"].as_array();
     let mut entries = entries.into_iter().flatten();
-    crate::merge::last_applied(object).is_none()
+    three_way::last_applied(object).is_none()
         && entries.any(|entry| is_entry_of(entry, "Apply", &[MANAGER]))
 }
 
@@ -112,7 +113,7 @@ mod tests {
         let served = json!({"metadata": {"managedFields": managed}});
         assert!(is_server_side_applied(&served));
         let mut recorded = served;
-        recorded["metadata"]["annotations"] = json!({crate::merge::LAST_APPLIED: "{}"});
+        recorded["metadata"]["annotations"] = json!({objects::metadata::LAST_APPLIED: "{}"});
         assert!(
             !is_server_side_applied(&recorded) && !is_server_side_applied(&json!({"metadata": {}}))
         );

@@ -1,12 +1,13 @@
 //! Server-side apply: the server merges the object and tracks field ownership.
 
 use client::ApiRequestError;
+use objects::strategic::three_way;
 use serde_json::{Value, json};
 
 use super::single::{self, action_taken, with_write_params};
 use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
-use crate::{merge, output};
+use crate::output;
 
 /// Media type of a server-side apply.
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
@@ -91,10 +92,19 @@ pub(super) async fn apply_without_last_applied(
         // A dry run does not migrate ownership, so a server-side one would still show fields that
         // will be removed.
         Some(live) if options.dry_run && !managed_fields::is_server_side_applied(&live) => {
-            let wanted = merge::with_last_applied(&ready.object);
-            let patch = merge::patch(merge::last_applied(&live).as_ref(), &live, &wanted);
-            let patch = patch.and_then(|patch| merge::strip_last_applied(patch, &live));
-            single::update(cluster, ready, live, patch, options).await
+            let wanted = three_way::record(&ready.merged(Some(&live)));
+            if wanted == three_way::record(&live) {
+                return Ok(single::unchanged(ready, live, options));
+            }
+            let patch = Value::from(three_way::merge_patch(&live, &wanted));
+            single::update(
+                cluster,
+                ready,
+                &live,
+                (single::MERGE_PATCH, &patch),
+                options,
+            )
+            .await
         }
         live => {
             let options = Options {

@@ -1,12 +1,13 @@
-//! Applies one object: create, or a three-way merge patch.
+//! Applies one object: create, or a three-way merge.
 
 use client::ApiRequestError;
+use objects::strategic::three_way;
 use serde_json::Value;
 
 use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields, server};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
-use crate::{merge, output};
+use crate::output;
 
 /// Maximum attempts when other clients create and delete the object concurrently.
 const ATTEMPTS_MAX: usize = 5;
@@ -67,18 +68,36 @@ async fn try_apply(
     if options.server_side {
         return server::apply(cluster, ready, live, options).await;
     }
-    let wanted = merge::with_last_applied(&ready.object);
+    let wanted = ready.merged(live.as_ref());
     let is_server_side = live
         .as_ref()
         .is_some_and(managed_fields::is_server_side_applied);
-    if is_server_side || !merge::annotations_fit(&wanted, live.as_ref()) {
+    if is_server_side || !three_way::annotations_fit(&wanted) {
         return server::apply_without_last_applied(cluster, ready, live, options).await;
     }
     let Some(live) = live else {
         return create(cluster, ready, &wanted, options).await;
     };
-    let patch = merge::patch(merge::last_applied(&live).as_ref(), &live, &wanted);
-    update(cluster, ready, live, patch, options).await
+    if wanted == live {
+        return Ok(unchanged(ready, live, options));
+    }
+    // The server merges again, so that a concurrent change to the same list is not lost.
+    match update(
+        cluster,
+        ready,
+        &live,
+        (three_way::MEDIA_TYPE, &ready.object),
+        options,
+    )
+    .await
+    {
+        // A server before 0.2.0 lacks this media type.
+        Err(e) if e.code() == Some(415) => {
+            let patch = three_way::merge_patch(&live, &wanted).into();
+            update(cluster, ready, &live, (MERGE_PATCH, &patch), options).await
+        }
+        result => result,
+    }
 }
 
 /// Creates an object.
@@ -101,36 +120,36 @@ pub(super) async fn create(
     ))
 }
 
-/// Sends a merge patch, if there is anything to change.
+/// Returns the result for an object that needs no write.
+pub(super) fn unchanged(ready: &PreparedObject, live: Value, options: Options) -> Applied {
+    Applied::new(
+        ready,
+        None,
+        ApplyAction::Unchanged,
+        live,
+        options.write_mode(),
+    )
+}
+
+/// Sends a patch of this media type.
 pub(super) async fn update(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
-    live: Value,
-    patch: Option<Value>,
+    live: &Value,
+    (media, patch): (&'static str, &Value),
     options: Options,
 ) -> Result<Applied, ApiRequestError> {
-    let mode = options.write_mode();
-    let Some(patch) = patch else {
-        return Ok(Applied::new(
-            ready,
-            None,
-            ApplyAction::Unchanged,
-            live,
-            mode,
-        ));
-    };
     let path = ready.kind.object_path(&ready.namespace, &ready.name);
-    let request = CliRequest::patch(with_write_params(&path, options), MERGE_PATCH, &patch);
+    let request = CliRequest::patch(with_write_params(&path, options), media, patch);
     let response = cluster.send(request).await?;
     output::warn(&response.warnings);
-    let change = action_taken(&live, &response.value, options);
-    Ok(Applied::new(
-        ready,
-        Some(&live),
-        change,
-        response.value,
-        mode,
-    ))
+    let (object, mode) = (response.value, options.write_mode());
+    // The server's defaults may have undone the change.
+    if object == *live {
+        return Ok(unchanged(ready, object, options));
+    }
+    let change = action_taken(live, &object, options);
+    Ok(Applied::new(ready, Some(live), change, object, mode))
 }
 
 /// Returns whether a write changed an existing object. A dry run does not bump the resourceVersion.

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Event;
 use manifests::kinds::Task;
+use objects::metadata::LAST_APPLIED;
 use serde_json::{Map, Value};
 use why::explain;
 
@@ -10,7 +11,6 @@ use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
-use crate::merge;
 use crate::output::{self, Grid};
 use crate::target::{self, ResourceArg};
 
@@ -148,7 +148,7 @@ fn format_map(map: &Value) -> Value {
     let Some(map) = map.as_object() else {
         return Value::Null;
     };
-    let shown = map.iter().filter(|(key, _)| *key != merge::LAST_APPLIED);
+    let shown = map.iter().filter(|(key, _)| *key != LAST_APPLIED);
     let text: Vec<_> = shown
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();

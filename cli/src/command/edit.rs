@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use manifests::decode;
+use objects::strategic::three_way::merge_patch;
 use serde_json::{Map, Value};
 
 use crate::apply::MERGE_PATCH;
@@ -126,52 +127,4 @@ fn run_editor(file: &Path) -> CliResult {
         "the editor {editor:?} failed with {status}; nothing was changed"
     ))
     .hint("set EDITOR to use a different editor"))
-}
-
-/// Returns the merge patch that turns `live` into `wanted`.
-fn merge_patch(live: &Value, wanted: &Value) -> Map<String, Value> {
-    let empty = Map::new();
-    let (live, wanted) = (
-        live.as_object().unwrap_or(&empty),
-        wanted.as_object().unwrap_or(&empty),
-    );
-    let mut patch = Map::new();
-    for (key, want) in wanted {
-        match live.get(key) {
-            Some(have) if have == want => {}
-            Some(have) if have.is_object() && want.is_object() => {
-                patch.insert(key.clone(), merge_patch(have, want).into());
-            }
-            Some(_) | None => _ = patch.insert(key.clone(), want.clone()),
-        }
-    }
-    for key in live.keys().filter(|key| !wanted.contains_key(*key)) {
-        patch.insert(key.clone(), Value::Null);
-    }
-    patch
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn patch_contains_only_changed_fields() {
-        for (live, wanted, patch) in [
-            (json!({"a": 1}), json!({"a": 1}), json!({})),
-            (
-                json!({"a": {"b": 1, "c": [1]}}),
-                json!({"a": {"b": 2, "c": [1]}}),
-                json!({"a": {"b": 2}}),
-            ),
-            (
-                json!({"a": {"b": 1}, "x": 1}),
-                json!({"a": {}, "y": {"z": 1}}),
-                json!({"a": {"b": null}, "x": null, "y": {"z": 1}}),
-            ),
-        ] {
-            assert_eq!(Value::from(merge_patch(&live, &wanted)), patch);
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! Tests with the installed kubectl, and with a newer one from PyPI that uses streaming lists.
 
+pub(crate) mod apply;
 pub(crate) mod definition;
 pub(crate) mod everyday;
 pub(crate) mod limits;

@@ -21,7 +21,8 @@ use harness::prerequisite::Prerequisite;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
-    let trials = trials().into_iter().chain(console::trials()).collect();
+    let trials = trials().into_iter().chain(kubectl::apply::trials());
+    let trials = trials.chain(console::trials()).collect();
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 

@@ -92,6 +92,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-manifests",
             "stoa-client",
             "stoa-apiserver",
+            "stoa-objects",
             "stoa-console",
             "stoa-master",
             "stoa-controllers",

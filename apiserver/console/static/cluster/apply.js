@@ -4,7 +4,7 @@ import { ApiError, get, request } from "../api.js";
 import { query } from "../router.js";
 import { pathOf, typeOf } from "./discovery.js";
 import { rejectRoundedIntegers } from "./manifests.js";
-import { isEqual, LAST_APPLIED, MERGE_PATCH, threeWayPatch } from "./merge.js";
+import { isEqual, LAST_APPLIED } from "./merge.js";
 
 /** @typedef {import("./manifests.js").ManifestDocument} ManifestDocument */
 /** @typedef {{namespace: string, dryRun: boolean, onWarning: (warning: string) => void}} ApplyOptions */
@@ -20,6 +20,9 @@ const STAGES = [
   "Deployment ReplicaSet ReplicationController StatefulSet DaemonSet Job CronJob".split(" "),
   ["HorizontalPodAutoscaler"],
 ];
+
+/** The media type of a manifest that the server merges as `kubectl apply` does. */
+const THREE_WAY_MERGE = "application/vnd.stoa.three-way-merge+json";
 
 /** The limit of an object's annotations. */
 const ANNOTATION_BYTES_MAX = 256 * 1024;
@@ -59,9 +62,7 @@ export async function applyObject(manifest, { namespace: fallback, dryRun, onWar
   const live = await get(path).catch((error) =>
     error.code === 404 ? null : Promise.reject(error),
   );
-  const write = planWrite(object, live);
-  if (!write) return { outcome: "unchanged", namespace };
-  const { method, params, ...content } = write;
+  const { method, params, ...content } = planWrite(object, live);
   const all = {
     fieldManager: "stoa-apply",
     fieldValidation: "Strict",
@@ -73,11 +74,12 @@ export async function applyObject(manifest, { namespace: fallback, dryRun, onWar
     onWarning,
   });
   if (!live) return { outcome: "created", namespace };
-  return { outcome: isEqual(stored, live) ? "unchanged" : "configured", namespace };
+  const isSame = isEqual(withoutStatus(stored), withoutStatus(live));
+  return { outcome: isSame ? "unchanged" : "configured", namespace };
 }
 
 /**
- * Returns the request that makes `live` match `object`, or null if it does.
+ * Returns the request that makes `live` match `object`.
  * @param {any} object
  * @param {import("../types/objects.js").ApiObject | null} live
  */
@@ -89,7 +91,7 @@ function planWrite(object, live) {
   });
   const record = withAnnotations(own);
   const annotations = { ...own, [LAST_APPLIED]: `${JSON.stringify(record)}\n` };
-  const last = lastApplied(live);
+  const last = live?.metadata.annotations?.[LAST_APPLIED];
   const isServerSide = live?.metadata.managedFields?.some(
     (entry) => entry.manager === "stoa" && entry.operation === "Apply" && !entry.subresource,
   );
@@ -100,24 +102,14 @@ function planWrite(object, live) {
     return { method: "PATCH", params, contentType: "application/apply-patch+yaml", body: object };
   }
   if (!live) return { method: "POST", params: {}, body: withAnnotations(annotations) };
-  // Another client may have written the same record in another key order.
-  if (isEqual(last, record)) annotations[LAST_APPLIED] = live.metadata.annotations?.[LAST_APPLIED];
-  const patch = threeWayPatch(last, live, withAnnotations(annotations));
-  for (const strategy of live.apiVersion === "apps/v1"
-    ? [patch.spec?.strategy, patch.spec?.updateStrategy]
-    : []) {
-    // The defaults of a rolling update must go, although no manifest has named them.
-    if (["Recreate", "OnDelete"].includes(strategy?.type)) strategy.rollingUpdate ??= null;
-  }
-  if (Object.keys(patch).length === 0) return null;
-  return { method: "PATCH", params: {}, contentType: MERGE_PATCH, body: patch };
+  return { method: "PATCH", params: {}, contentType: THREE_WAY_MERGE, body: object };
 }
 
-/** @param {import("../types/objects.js").ApiObject | null} live */
-function lastApplied(live) {
-  try {
-    return JSON.parse(live?.metadata.annotations?.[LAST_APPLIED] ?? "null");
-  } catch {
-    return null;
-  }
+/**
+ * Blanks what a concurrent write of the status changes.
+ * @param {any} object
+ */
+function withoutStatus(object) {
+  const metadata = { ...object.metadata, resourceVersion: null, managedFields: null };
+  return { ...object, metadata, status: null };
 }

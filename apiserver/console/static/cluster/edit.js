@@ -4,7 +4,7 @@
 import { ApiError, get, request } from "../api.js";
 import { query } from "../router.js";
 import { decodeManifests, describeProblem, rejectRoundedIntegers } from "./manifests.js";
-import { conflicts, MERGE_PATCH, threeWayPatch } from "./merge.js";
+import { conflicts, MERGE_PATCH, mergePatch } from "./merge.js";
 
 /**
  * @typedef {object} EditReview
@@ -72,7 +72,7 @@ export async function reviewEdit(path, original, edited) {
   if (problems.length > 0) throw new Error(problems.map(describeProblem).join("\n"));
   const [base, wanted] = [was.documents[0]?.object, is.documents[0]?.object];
   if (!base || is.documents.length !== 1) throw new Error("The text must have exactly one object.");
-  const patch = threeWayPatch(base, base, wanted);
+  const patch = mergePatch(base, wanted);
   rejectRoundedIntegers(patch);
   return untilCurrent(async () => {
     const before = await readYaml(path);

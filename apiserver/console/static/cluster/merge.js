@@ -1,4 +1,4 @@
-// JSON merge patches (RFC 7386), computed as in cli/src/merge.rs.
+// JSON merge patches (RFC 7386) for the editor. The server does the three-way merge of an apply.
 
 export const MERGE_PATCH = "application/merge-patch+json";
 export const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
@@ -25,24 +25,18 @@ export function isEqual(a, b) {
 }
 
 /**
- * Returns a patch with the fields of `wanted` that differ from `live`, and a null for each field
- * that is in `last` and `live` but not in `wanted`.
- * @param {any} last
- * @param {Record<string, any>} live
- * @param {Record<string, any>} wanted
+ * Returns the patch that turns `from` into `to`.
+ * @param {Record<string, any>} from
+ * @param {Record<string, any>} to
  * @returns {Record<string, any>}
  */
-export function threeWayPatch(last, live, wanted) {
-  const changed = Object.entries(wanted).flatMap(([key, want]) => {
-    const have = field(live, key);
-    if (!isMap(have) || !isMap(want)) return isEqual(have ?? null, want) ? [] : [[key, want]];
-    const inner = threeWayPatch(field(last, key), have, want);
-    return Object.keys(inner).length > 0 ? [[key, inner]] : [];
+export function mergePatch(from, to) {
+  const changes = Object.keys({ ...from, ...to }).flatMap((key) => {
+    const [was, is] = [field(from, key) ?? null, field(to, key) ?? null];
+    if (isEqual(was, is)) return [];
+    return [[key, isMap(was) && isMap(is) ? mergePatch(was, is) : is]];
   });
-  const removed = Object.keys(isMap(last) ? last : {})
-    .filter((key) => !Object.hasOwn(wanted, key) && Object.hasOwn(live, key))
-    .map((key) => [key, null]);
-  return Object.fromEntries([...changed, ...removed]);
+  return Object.fromEntries(changes);
 }
 
 /**

@@ -7,19 +7,19 @@ use serde_json::Value;
 use super::apply::Applier;
 use super::conflict::Conflict;
 use super::set::FieldSet;
+use crate::metadata::LAST_APPLIED;
 
 /// The only manager to which this applies.
 pub(crate) const KUBECTL: &str = "kubectl";
 
-const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
-
 /// Size limit of all annotations, as in Kubernetes.
-const BYTES_MAX: usize = 256 << 10;
+pub(crate) const BYTES_MAX: usize = 256 << 10;
 
-fn annotation(object: &Value) -> Option<&str> {
+/// Returns the text of the last-applied annotation.
+pub(crate) fn annotation(object: &Value) -> Option<&str> {
     let annotations = object.get("metadata")?.get("annotations")?;
     annotations
-        .get(ANNOTATION)?
+        .get(LAST_APPLIED)?
         .as_str()
         .filter(|text| !text.is_empty())
 }
@@ -66,13 +66,13 @@ impl Applier<'_> {
         };
         let others: usize = annotations
             .iter()
-            .filter(|(name, _)| *name != ANNOTATION)
+            .filter(|(name, _)| *name != LAST_APPLIED)
             .map(|(name, value)| name.len() + value.as_str().map_or(0, str::len))
             .sum();
-        if others + ANNOTATION.len() + text.len() > BYTES_MAX {
-            annotations.remove(ANNOTATION);
+        if others + LAST_APPLIED.len() + text.len() > BYTES_MAX {
+            annotations.remove(LAST_APPLIED);
         } else {
-            annotations.insert(ANNOTATION.to_owned(), text.into());
+            annotations.insert(LAST_APPLIED.to_owned(), text.into());
         }
     }
 }
@@ -86,7 +86,7 @@ fn last_applied(config: &Value) -> String {
             .get_mut("annotations")
             .and_then(Value::as_object_mut);
         let is_empty = annotations.is_some_and(|annotations| {
-            annotations.remove(ANNOTATION);
+            annotations.remove(LAST_APPLIED);
             annotations.is_empty()
         });
         if is_empty {

@@ -91,6 +91,13 @@ impl MergeRules {
         strategies.any(|one| one == "merge").then_some(key)
     }
 
+    /// Returns true if this map, or each entry of this list, holds one of several alternatives, so
+    /// that an apply removes the fields that it does not name.
+    pub(crate) fn retains_keys(self) -> bool {
+        let strategies = self.options().get("patch").unwrap_or_default();
+        strategies.split(',').any(|one| one == "retainKeys")
+    }
+
     /// Returns true if a strategic merge patch replaces this map.
     pub(crate) fn is_replaced_by_patches(self) -> bool {
         self.options().get("patch") == Some("replace")

@@ -219,22 +219,18 @@ fn sort(
         taken[rank] = true;
         Some(rank)
     };
-    // An unlisted entry moves together with the entry before it.
-    let (mut first, mut named) = (Vec::new(), Vec::new());
-    for entry in present.drain(..) {
-        match rank(&entry) {
-            Some(rank) => named.push((rank, vec![entry])),
-            None => named
-                .last_mut()
-                .map_or(&mut first, |(_, group)| group)
-                .push(entry),
-        }
-    }
-    named.sort_by_key(|(rank, _)| *rank);
-    present.extend(
-        first
-            .into_iter()
-            .chain(named.into_iter().flat_map(|(_, group)| group)),
-    );
+    *present = order_by_rank(present.drain(..).map(|it| (rank(&it), it)).collect());
     Ok(())
+}
+
+/// Sorts the entries that have a rank. Any other moves together with the entry before it.
+pub(super) fn order_by_rank(entries: Vec<(Option<usize>, Value)>) -> Vec<Value> {
+    let mut previous = None;
+    let inherit = |(rank, entry): (Option<usize>, Value)| {
+        previous = rank.or(previous);
+        (previous, entry)
+    };
+    let mut ranked: Vec<_> = entries.into_iter().map(inherit).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, entry)| entry).collect()
 }

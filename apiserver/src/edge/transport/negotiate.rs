@@ -2,6 +2,7 @@
 
 use objects::body::BodyMediaType;
 use objects::status::StatusError;
+use objects::strategic::three_way;
 
 /// The encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +157,7 @@ pub(crate) fn patch_media(
         "application/json-patch+json" => Ok(BodyMediaType::JsonPatch),
         "application/merge-patch+json" => Ok(BodyMediaType::MergePatch),
         "application/strategic-merge-patch+json" => Ok(BodyMediaType::StrategicMerge),
+        three_way::MEDIA_TYPE => Ok(BodyMediaType::ThreeWayMerge),
         "application/apply-patch+yaml" | "application/apply-patch+json" => Ok(BodyMediaType::Apply),
         _ => Err(StatusError::unsupported_media(accepted)),
     }

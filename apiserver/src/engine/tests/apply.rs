@@ -369,3 +369,19 @@ async fn options() {
         .unwrap_err();
     assert_eq!(failure.code(), 409);
 }
+
+#[tokio::test]
+async fn a_three_way_merge_removes_only_what_the_last_manifest_had() {
+    let fixture = EngineFixture::start().await;
+    let with = |finalizer: &str| json!({"metadata": {"name": "c", "finalizers": [finalizer]}});
+    fixture.create("configmaps", with("x.org/z")).await.unwrap();
+    for own in ["x.org/a", "x.org/b"] {
+        let manifest = with(own);
+        let merged = fixture.patch("configmaps", "c", "three-way", &manifest);
+        let merged = merged.await.unwrap();
+        assert_eq!(merged["metadata"]["finalizers"], json!(["x.org/z", own]));
+    }
+    let list = json!([]);
+    let no_object = fixture.patch("configmaps", "c", "three-way", &list);
+    assert_eq!(no_object.await.unwrap_err().code(), 400);
+}

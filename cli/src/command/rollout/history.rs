@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use objects::metadata::LAST_APPLIED;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use why::workload::{PodOwnerKind, WorkloadView, is_controlled_by};
 
 use crate::exit::{CliError, CliResult};
-use crate::merge::LAST_APPLIED;
 use crate::output::Grid;
 
 const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
