@@ -19,6 +19,7 @@ use serde_json::Value;
 use crate::cluster::ClusterConnection;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::source::{FieldValidationArg, ManifestObject};
 
@@ -138,13 +139,13 @@ impl Applied {
 
     /// `metadata.name`.
     pub(crate) fn name(&self) -> &str {
-        self.object["metadata"]["name"].as_str().unwrap_or_default()
+        ObjectIdentity::of(&self.object).name
     }
 
     /// `metadata.namespace`.
     pub(crate) fn namespace(&self) -> &str {
-        self.object["metadata"]["namespace"]
-            .as_str()
+        ObjectIdentity::of(&self.object)
+            .namespace
             .unwrap_or_default()
     }
 }
@@ -241,7 +242,7 @@ fn combine_errors(failures: &[CliError]) -> Option<CliError> {
 fn group_into_stages(objects: Vec<ManifestObject>) -> Vec<Vec<ManifestObject>> {
     let mut stages: [Vec<ManifestObject>; STAGE_LAST + 3] = Default::default();
     for given in objects {
-        stages[stage(given.object["kind"].as_str().unwrap_or_default())].push(given);
+        stages[stage(ObjectHeader::of(&given.object).kind)].push(given);
     }
     stages.into_iter().flat_map(dependencies::split).collect()
 }
@@ -274,19 +275,18 @@ fn prepare(
         location,
     } = given;
     let Some(kind) = kinds.for_object(&object) else {
-        let (version, kind) = (&object["apiVersion"], &object["kind"]);
+        let ObjectHeader {
+            api_version, kind, ..
+        } = ObjectHeader::of(&object);
         return Err(CliError::new(format!(
-            "{location}: the server does not recognize kind {kind} in {version}"
+            "{location}: the server does not recognize kind {kind:?} in {api_version:?}"
         ))
         .hint(
             "check apiVersion and kind against `stoa api-resources`, or apply its \
                  CustomResourceDefinition first",
         ));
     };
-    let name = object["metadata"]["name"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned();
+    let name = ObjectIdentity::of(&object).name.to_owned();
     if name.is_empty() {
         return Err(
             CliError::new(format!("{location}: metadata.name is missing"))
@@ -295,8 +295,8 @@ fn prepare(
     }
     let mut namespace = String::new();
     if kind.namespaced {
-        namespace = object["metadata"]["namespace"]
-            .as_str()
+        namespace = ObjectIdentity::of(&object)
+            .namespace
             .unwrap_or(&cluster.namespace)
             .to_owned();
         if options.namespace_is_fixed && namespace != cluster.namespace {

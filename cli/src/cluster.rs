@@ -15,8 +15,10 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use kube::config::AuthInfo;
+use manifests::codec;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 pub(crate) use why::url::{path_segment, with_query};
@@ -305,20 +307,25 @@ fn client_cert_validity(user: &AuthInfo) -> Option<Validity> {
     Validity::from_certificate(&CertificateDer::from_pem_slice(&pem).ok()?)
 }
 
+/// Converts a failure for a command that knows better than the usual hint.
+pub(crate) fn without_hint(status: &FailureStatus) -> CliError {
+    CliError::new(format!("{} ({})", status.message, status.reason))
+}
+
+/// Decodes a response.
+pub(crate) fn decode<'a, T: Deserialize<'a>>(response: &'a Value) -> CliResult<T> {
+    codec::from_value(response)
+        .map_err(|e| CliError::new("cannot decode the server's response").with_cause(e))
+}
+
 fn status_to_cli_error(status: &FailureStatus) -> CliError {
-    let failure = CliError::new(format!("{} ({})", status.message, status.reason));
+    let failure = without_hint(status);
     match status.code {
         401 => failure.hint(
             "this cluster does not accept the kubeconfig's credentials; use the kubeconfig that \
              the cluster generated",
         ),
         404 => failure.with_code(CliExitCode::NotFound),
-        409 if status.message.starts_with("Apply failed with ") => failure.hint(
-            "remove those fields from the manifest, set them to their current values, or take \
-             ownership with --force-conflicts",
-        ),
-        // The message already says what to do.
-        409 if status.message.contains("`stoa auth rotate-ca") => failure,
         409 if status.reason == "Conflict" => {
             failure.hint("the object was modified concurrently; get it again and retry")
         }

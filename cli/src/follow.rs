@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::CliResult;
+use crate::header::ObjectIdentity;
 
 /// Retry interval after a failure: about the duration of an election.
 const RETRY_INTERVAL_MS: u64 = 300;
@@ -124,7 +125,7 @@ fn parse_watch_event(mut event: Value) -> Result<Event<Value>, ApiRequestError> 
     // The rows of a table carry the metadata of their objects.
     let row = object["rows"].as_array().and_then(|rows| rows.last());
     let shown = row.map_or(&object, |row| &row["object"]);
-    let version = shown["metadata"]["resourceVersion"].as_str();
+    let version = ObjectIdentity::of(shown).resource_version;
     Ok(Event {
         version: version.unwrap_or_default().to_owned(),
         change: change.map(|change| change(object)),

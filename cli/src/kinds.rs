@@ -1,6 +1,8 @@
 //! API discovery: the kinds that the server supports, and the resolution of names, short names and
 //! categories.
 
+mod discovery;
+
 use std::collections::BTreeSet;
 
 use manifests::kinds::definitions;
@@ -8,6 +10,7 @@ use serde_json::Value;
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectHeader;
 
 const ACCEPT_AGGREGATED: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
@@ -108,8 +111,8 @@ impl Kinds {
         let groups = cluster
             .fetch(CliRequest::get("/apis").accept(ACCEPT_AGGREGATED))
             .await?;
-        let mut kinds = parse_discovery(&core);
-        kinds.extend(parse_discovery(&groups));
+        let mut kinds = discovery::parse(&core)?;
+        kinds.extend(discovery::parse(&groups)?);
         Ok(Self(kinds))
     }
 
@@ -163,10 +166,10 @@ impl Kinds {
 
     /// Returns the kind that matches the object's `apiVersion` and `kind`.
     pub(crate) fn for_object(&self, object: &Value) -> Option<&DiscoveredKind> {
-        let (version, kind) = (object["apiVersion"].as_str()?, object["kind"].as_str()?);
+        let header = ObjectHeader::of(object);
         self.0
             .iter()
-            .find(|k| k.kind == kind && k.api_version() == version)
+            .find(|k| k.kind == header.kind && k.api_version() == header.api_version)
     }
 }
 
@@ -201,52 +204,6 @@ fn core_kinds() -> Vec<DiscoveredKind> {
             false,
         ),
     ]
-}
-
-/// Reads an `APIGroupDiscoveryList`; the first version of a group is the preferred one.
-fn parse_discovery(list: &Value) -> Vec<DiscoveredKind> {
-    let mut kinds = Vec::new();
-    for group in array(&list["items"]) {
-        let name = text(&group["metadata"]["name"]);
-        for version in array(&group["versions"]) {
-            let resources = array(&version["resources"]);
-            kinds.extend(
-                resources
-                    .iter()
-                    .map(|r| parse_resource(&name, &text(&version["version"]), r)),
-            );
-        }
-    }
-    kinds
-}
-
-fn parse_resource(group: &str, version: &str, resource: &Value) -> DiscoveredKind {
-    let words = |key: &str| array(&resource[key]).iter().map(text).collect();
-    let kind = text(&resource["responseKind"]["kind"]);
-    let singular = text(&resource["singularResource"]);
-    DiscoveredKind {
-        group: group.to_owned(),
-        version: version.to_owned(),
-        plural: text(&resource["resource"]),
-        singular: if singular.is_empty() {
-            kind.to_lowercase()
-        } else {
-            singular
-        },
-        kind,
-        short_names: words("shortNames"),
-        categories: words("categories"),
-        namespaced: resource["scope"] == "Namespaced",
-        verbs: words("verbs"),
-    }
-}
-
-fn array(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]
@@ -304,7 +261,7 @@ mod tests {
             {"version": "v1", "resources": [{"resource": "tasks", "scope": "Namespaced",
              "responseKind": {"group": "stoa.dev", "version": "v1", "kind": "Task"},
              "singularResource": "task", "verbs": ["get"], "shortNames": ["tk"]}]}]}]});
-        let kinds = parse_discovery(&list);
+        let kinds = discovery::parse(&list).unwrap();
         assert_eq!(kinds[0].label(), "task.stoa.dev");
         assert!(kinds[0].namespaced);
     }

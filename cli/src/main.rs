@@ -37,6 +37,8 @@ mod heap;
 
 mod quote;
 
+mod header;
+
 mod kubeconfig;
 
 mod connect;

@@ -15,6 +15,7 @@ use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use serde_json::Value;
 
 use crate::exit::{CliError, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity};
 
 /// Flags that select manifests.
 #[derive(Args, Clone, Debug, Default)]
@@ -196,13 +197,11 @@ impl LoadedManifests {
             let Some(before) = first.insert(identity(&given.object), given.location.clone()) else {
                 return true;
             };
-            let name = given.object["metadata"]["name"]
-                .as_str()
-                .unwrap_or_default();
+            let name = ObjectIdentity::of(&given.object).name;
             if name.is_empty() {
                 return true;
             }
-            let kind = given.object["kind"].as_str().unwrap_or_default();
+            let kind = ObjectHeader::of(&given.object).kind;
             let location = &given.location;
             problems.push(format!(
                 "{location}: {kind} {name} is already defined in {before}"
@@ -223,14 +222,18 @@ fn is_unknown_field(problem: &ManifestProblem) -> bool {
 }
 
 fn identity(object: &Value) -> [String; 4] {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let metadata = &object["metadata"];
+    let ObjectHeader {
+        api_version,
+        kind,
+        metadata,
+    } = ObjectHeader::of(object);
     [
-        text(&object["apiVersion"]),
-        text(&object["kind"]),
-        text(&metadata["namespace"]),
-        text(&metadata["name"]),
+        api_version,
+        kind,
+        metadata.namespace.unwrap_or_default(),
+        metadata.name,
     ]
+    .map(str::to_owned)
 }
 
 fn manifest_object(name: &str, document: ManifestDocument) -> ManifestObject {

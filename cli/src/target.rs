@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::exit::{CliError, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::{DiscoveredKind, Kinds};
 
 /// A kind and an optional name from the command line.
@@ -101,17 +102,21 @@ impl TargetObject {
         kinds: &Kinds,
         object: &Value,
     ) -> CliResult<Self> {
+        let header = ObjectHeader::of(object);
         let kind = kinds.for_object(object).cloned().ok_or_else(|| {
             CliError::new(format!(
-                "the server does not recognize kind {} in {}",
-                object["kind"], object["apiVersion"]
+                "the server does not recognize kind {:?} in {:?}",
+                header.kind, header.api_version
             ))
         })?;
-        let text = |field: &str| object["metadata"][field].as_str().map(str::to_owned);
         Ok(Self {
             kind,
-            namespace: text("namespace").unwrap_or_else(|| cluster.namespace.clone()),
-            name: text("name").unwrap_or_default(),
+            namespace: header
+                .metadata
+                .namespace
+                .unwrap_or(&cluster.namespace)
+                .to_owned(),
+            name: header.metadata.name.to_owned(),
         })
     }
 
@@ -156,7 +161,7 @@ pub(crate) async fn by_selector(
         }
         let list = cluster.fetch(CliRequest::get(path)).await?;
         let items = list["items"].as_array().into_iter().flatten();
-        let names = items.filter_map(|item| item["metadata"]["name"].as_str());
+        let names = items.map(|item| ObjectIdentity::of(item).name);
         found.extend(names.map(|name| TargetObject {
             kind: target.kind.clone(),
             namespace: cluster.namespace.clone(),

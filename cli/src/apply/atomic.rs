@@ -13,6 +13,7 @@ use super::{Applied, ApplyAction, Options, PreparedObject};
 use crate::cluster::{ClusterConnection, with_query};
 use crate::effect::WriteMode;
 use crate::exit::{self, CliError};
+use crate::header::ObjectIdentity;
 use crate::output;
 
 /// How long to retry a transaction whose response was lost. Long enough for a leader election.
@@ -199,7 +200,8 @@ fn plan_update<'a>(prepared: &'a PreparedObject, live: Value, wanted: &Value) ->
         false => {
             let mut patch = Value::from(three_way::merge_patch(&live, wanted));
             // The patch is only valid for the resourceVersion that it was computed against.
-            patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+            patch["metadata"]["resourceVersion"] =
+                ObjectIdentity::of(&live).resource_version.into();
             (ApplyAction::Configured, patch)
         }
     };

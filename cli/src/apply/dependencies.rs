@@ -11,6 +11,7 @@ use super::Applied;
 use crate::cluster::ClusterConnection;
 use crate::command::wait::{self, WaitGoal};
 use crate::exit::CliResult;
+use crate::header::ObjectIdentity;
 use crate::source::ManifestObject;
 use crate::target::TargetObject;
 
@@ -32,7 +33,7 @@ pub(super) fn split(mut objects: Vec<ManifestObject>) -> Vec<Vec<ManifestObject>
     while !objects.is_empty() {
         let names = objects
             .iter()
-            .filter_map(|one| one.object["metadata"]["name"].as_str());
+            .map(|one| ObjectIdentity::of(&one.object).name);
         let names: BTreeSet<String> = names.map(str::to_owned).collect();
         let waits =
             |one: &ManifestObject| dependencies(&one.object).any(|name| names.contains(name));

@@ -1,7 +1,10 @@
 //! Migrates field ownership (`managedFields`) from client-side to server-side apply. No I/O.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use objects::strategic::three_way;
 use serde_json::Value;
+
+use crate::header::object_meta;
 
 /// The field manager for server-side apply.
 pub(super) const MANAGER: &str = "stoa";
@@ -9,26 +12,27 @@ pub(super) const MANAGER: &str = "stoa";
 /// The field managers that stoa and kubectl use for client-side apply.
 const CLIENT_SIDE: [&str; 2] = ["stoa-apply", "kubectl-client-side-apply"];
 
-fn is_entry_of(entry: &Value, operation: &str, managers: &[&str]) -> bool {
-    let is_subresource = entry["subresource"].as_str().is_some_and(|s| !s.is_empty());
-    let manager = entry["manager"].as_str().unwrap_or_default();
-    entry["operation"] == operation && !is_subresource && managers.contains(&manager)
+fn is_entry_of(entry: &ManagedFieldsEntry, operation: &str, managers: &[&str]) -> bool {
+    entry.operation.as_deref() == Some(operation)
+        && entry.subresource.as_deref().is_none_or(str::is_empty)
+        && managers.contains(&entry.manager.as_deref().unwrap_or_default())
 }
 
 /// Returns true if stoa applied the object server-side and it has no last-applied annotation. Only
 /// the server then knows which fields to remove.
 pub(super) fn is_server_side_applied(object: &Value) -> bool {
-    let entries = object["metadata"]["managedFields"].as_array();
-    let mut entries = entries.into_iter().flatten();
+    let mut entries = object_meta(object).managed_fields.into_iter().flatten();
     three_way::last_applied(object).is_none()
-        && entries.any(|entry| is_entry_of(entry, "Apply", &[MANAGER]))
+        && entries.any(|entry| is_entry_of(&entry, "Apply", &[MANAGER]))
 }
 
 /// Returns `managedFields` with the client-side apply fields transferred to [`MANAGER`], or `None`
 /// if there are none.
-pub(super) fn migrated(managed: &Value) -> Option<Value> {
-    let entries = managed.as_array()?.iter().cloned();
-    let (old, mut kept): (Vec<Value>, Vec<Value>) =
+pub(super) fn migrated(
+    managed: Option<Vec<ManagedFieldsEntry>>,
+) -> Option<Vec<ManagedFieldsEntry>> {
+    let entries = managed?.into_iter();
+    let (old, mut kept): (Vec<_>, Vec<_>) =
         entries.partition(|entry| is_entry_of(entry, "Update", &CLIENT_SIDE));
     let mut apply_entry = old.first()?.clone();
     if let Some(at) = kept
@@ -37,15 +41,20 @@ pub(super) fn migrated(managed: &Value) -> Option<Value> {
     {
         apply_entry = kept.remove(at);
     }
-    apply_entry["manager"] = MANAGER.into();
-    apply_entry["operation"] = "Apply".into();
+    apply_entry.manager = Some(MANAGER.to_owned());
+    apply_entry.operation = Some("Apply".to_owned());
     // Field names differ between API versions.
-    let version = apply_entry["apiVersion"].clone();
-    for entry in old.iter().filter(|entry| entry["apiVersion"] == version) {
-        merge_fields(&mut apply_entry["fieldsV1"], &entry["fieldsV1"]);
+    let same_version = old
+        .iter()
+        .filter(|entry| entry.api_version == apply_entry.api_version);
+    for fields in same_version.flat_map(|entry| &entry.fields_v1) {
+        merge_fields(
+            &mut apply_entry.fields_v1.get_or_insert_default().0,
+            &fields.0,
+        );
     }
     kept.push(apply_entry);
-    Some(Value::Array(kept))
+    Some(kept)
 }
 
 /// Merges the field set `other`, a tree of keys, into `fields`.
@@ -102,9 +111,10 @@ mod tests {
             ),
         ];
         for (managed, expected) in table {
-            assert_eq!(migrated(&managed), expected, "{managed}");
+            let found = migrated(manifests::codec::from_value(&managed).unwrap());
+            assert_eq!(found.map(|all| json!(all)), expected, "{managed}");
         }
-        assert_eq!(migrated(&Value::Null), None);
+        assert_eq!(migrated(None), None);
     }
 
     #[test]

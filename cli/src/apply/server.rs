@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::single::{self, action_taken, with_write_params};
 use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
+use crate::header::object_meta;
 use crate::output;
 
 /// Media type of a server-side apply.
@@ -59,13 +60,13 @@ async fn migrate_ownership(
     mut live: Value,
 ) -> Result<Value, ApiRequestError> {
     for _ in 0..ATTEMPTS_MAX {
-        let metadata = &live["metadata"];
-        let Some(owners) = managed_fields::migrated(&metadata["managedFields"]) else {
+        let metadata = object_meta(&live);
+        let Some(owners) = managed_fields::migrated(metadata.managed_fields) else {
             break;
         };
         let patch = json!([
             {"op": "replace", "path": "/metadata/managedFields", "value": owners},
-            {"op": "replace", "path": "/metadata/resourceVersion", "value": metadata["resourceVersion"]},
+            {"op": "replace", "path": "/metadata/resourceVersion", "value": metadata.resource_version},
         ]);
         let manager = with_query(path, &[("fieldManager", managed_fields::MANAGER)]);
         match cluster

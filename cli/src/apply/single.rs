@@ -5,12 +5,16 @@ use objects::strategic::three_way;
 use serde_json::Value;
 
 use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields, server};
-use crate::cluster::{CliRequest, ClusterConnection, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, with_query, without_hint};
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectIdentity;
 use crate::output;
 
 /// Maximum attempts when other clients create and delete the object concurrently.
 const ATTEMPTS_MAX: usize = 5;
+
+const FIELD_CONFLICT_HINT: &str = "remove those fields from the manifest, set them to their current \
+    values, or take ownership with --force-conflicts";
 
 /// Media type of a merge patch.
 pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -36,7 +40,15 @@ pub(super) async fn apply(
     options: Options,
 ) -> CliResult<Applied> {
     let with_location = |e| {
-        let failure = cluster.to_cli_error(e);
+        let failure = match e {
+            // Only a conflict between field managers has fields as its causes.
+            ApiRequestError::Status(status)
+                if options.server_side && status.code == 409 && !status.fields.is_empty() =>
+            {
+                without_hint(&status).hint(FIELD_CONFLICT_HINT)
+            }
+            ApiRequestError::Status(_) | ApiRequestError::NoResponse(_) => cluster.to_cli_error(e),
+        };
         let code = failure.code();
         let label = ready.kind.label();
         CliError::new(format!(
@@ -154,7 +166,7 @@ pub(super) async fn update(
 
 /// Returns whether a write changed an existing object. A dry run does not bump the resourceVersion.
 pub(super) fn action_taken(before: &Value, after: &Value, options: Options) -> ApplyAction {
-    let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+    let version = |object| ObjectIdentity::of(object).resource_version;
     if version(before) == version(after) && !options.dry_run {
         ApplyAction::Unchanged
     } else {

@@ -17,6 +17,7 @@ use crate::apply::{self, Applied, Options};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
 use crate::output::{self, OutputFormat, format};
 use crate::progress::{ProgressDisplay, ProgressTarget, TrackedKey};
@@ -179,26 +180,17 @@ fn print_client_dry_run(objects: &[ManifestObject], form: Option<&OutputFormat>)
         let object = &given.object;
         let label = match kinds.for_object(object) {
             Some(kind) => kind.label(),
-            None => custom_kind_label(object),
+            None => ObjectHeader::of(object).kind_label(),
         };
         match form {
             None => {
-                let name = object["metadata"]["name"].as_str().unwrap_or_default();
+                let name = ObjectIdentity::of(object).name;
                 output::line(&format!("{label}/{name} applied (client dry run)"))?;
             }
             Some(form) => form.print(object, &label)?,
         }
     }
     Ok(())
-}
-
-/// Returns a label such as `widget.example.com` for a kind that is not built in.
-fn custom_kind_label(object: &Value) -> String {
-    let kind = object["kind"].as_str().unwrap_or_default().to_lowercase();
-    let version = object["apiVersion"].as_str().unwrap_or_default();
-    version
-        .split_once('/')
-        .map_or(kind.clone(), |(group, _)| format!("{kind}.{group}"))
 }
 
 fn print(applied: &[Applied], form: &OutputFormat) -> CliResult {
@@ -281,7 +273,7 @@ async fn wait_for_tasks(
         .filter_map(|one| {
             let mut found = progress_target(&one.object, one.namespace())?;
             if let ProgressTarget::Group(_, uid, _) = &mut found {
-                *uid = one.object["metadata"]["uid"].as_str().map(str::to_owned);
+                *uid = ObjectIdentity::of(&one.object).uid.map(str::to_owned);
             }
             Some(found)
         })
@@ -322,10 +314,10 @@ pub(crate) fn progress_target(object: &Value, namespace: &str) -> Option<Progres
         namespace: namespace.to_owned(),
         name,
     };
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
-    match object["kind"].as_str() {
-        Some("Task" | "Pod") => Some(ProgressTarget::Task(key(name.to_owned()))),
-        Some("TaskGroup") => {
+    let name = ObjectIdentity::of(object).name;
+    match ObjectHeader::of(object).kind {
+        "Task" | "Pod" => Some(ProgressTarget::Task(key(name.to_owned()))),
+        "TaskGroup" => {
             let members = object["spec"]["tasks"].as_array().into_iter().flatten();
             let members = members.filter_map(|member| {
                 let spec = serde_json::from_value(member["spec"].clone());
@@ -338,6 +330,6 @@ pub(crate) fn progress_target(object: &Value, namespace: &str) -> Option<Progres
                 members.collect(),
             ))
         }
-        Some(_) | None => None,
+        _ => None,
     }
 }

@@ -4,11 +4,13 @@ mod revoke;
 mod rotate;
 
 use clap::Subcommand;
+use k8s_openapi::api::authentication::v1::SelfSubjectReviewStatus;
+use k8s_openapi::api::authorization::v1::{SubjectAccessReviewStatus, SubjectRulesReviewStatus};
 use manifests::duration::Span;
 use manifests::kinds::GROUP;
 use serde_json::{Value, json};
 
-use crate::cluster::{CliRequest, ClusterConnection, path_segment};
+use crate::cluster::{CliRequest, ClusterConnection, decode, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
@@ -104,10 +106,11 @@ async fn can_i(args: CanI, outer: &ConnectionFlags) -> CliResult {
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec,
     });
     let response = cluster.fetch(CliRequest::post(path, &review)).await?;
-    let status = &response["status"];
-    let allowed = status["allowed"] == true;
+    let SubjectAccessReviewStatus {
+        allowed, reason, ..
+    } = decode(&response["status"])?;
     if !args.quiet {
-        let reason = status["reason"].as_str().filter(|text| !text.is_empty());
+        let reason = reason.filter(|text| !text.is_empty());
         let word = if allowed { "yes" } else { "no" };
         let reason = reason.map_or(String::new(), |text| format!(" - {text}"));
         output::line(&format!("{word}{reason}"))?;
@@ -160,28 +163,24 @@ async fn list_rules(cluster: &ClusterConnection) -> CliResult {
     let response = cluster.fetch(CliRequest::post(path, &review)).await?;
     let headers = ["RESOURCES", "GROUPS", "URLS", "NAMES", "VERBS"];
     let mut grid = Grid::new(&headers);
-    let words = |rule: &Value, field: &str| {
-        let words = rule[field].as_array().into_iter().flatten();
-        words
-            .filter_map(Value::as_str)
-            .collect::<Vec<_>>()
-            .join(",")
-    };
-    let status = &response["status"];
-    for field in ["resourceRules", "nonResourceRules"] {
-        for rule in status[field].as_array().into_iter().flatten() {
-            let cells = [
-                "resources",
-                "apiGroups",
-                "nonResourceURLs",
-                "resourceNames",
-                "verbs",
-            ];
-            grid.add_row(cells.map(|field| words(rule, field)).to_vec());
-        }
+    let words = |list: Option<Vec<String>>| list.unwrap_or_default().join(",");
+    let status: SubjectRulesReviewStatus = decode(&response["status"])?;
+    for rule in status.resource_rules {
+        let cells = [
+            rule.resources,
+            rule.api_groups,
+            None,
+            rule.resource_names,
+            Some(rule.verbs),
+        ];
+        grid.add_row(cells.map(words).to_vec());
+    }
+    for rule in status.non_resource_rules {
+        let cells = [None, None, rule.non_resource_urls, None, Some(rule.verbs)];
+        grid.add_row(cells.map(words).to_vec());
     }
     output::line(&grid.render())?;
-    if status["incomplete"] == true {
+    if status.incomplete {
         eprintln!("warning: the list may be incomplete");
     }
     Ok(())
@@ -191,15 +190,17 @@ async fn whoami(cluster: &ClusterConnection) -> CliResult {
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let response = cluster.fetch(CliRequest::post(path, &review)).await?;
-    let user = &response["status"]["userInfo"];
+    let status: SelfSubjectReviewStatus = decode(&response["status"])?;
+    let user = status.user_info.unwrap_or_default();
     let mut grid = Grid::new(&["ATTRIBUTE", "VALUE"]);
-    let text = |field: &str| user[field].as_str().unwrap_or_default().to_owned();
-    grid.add_row(vec!["Username".to_owned(), text("username")]);
-    if !text("uid").is_empty() {
-        grid.add_row(vec!["UID".to_owned(), text("uid")]);
+    grid.add_row(vec![
+        "Username".to_owned(),
+        user.username.unwrap_or_default(),
+    ]);
+    if let Some(uid) = user.uid.filter(|uid| !uid.is_empty()) {
+        grid.add_row(vec!["UID".to_owned(), uid]);
     }
-    let groups = user["groups"].as_array().into_iter().flatten();
-    let groups: Vec<_> = groups.filter_map(Value::as_str).collect();
+    let groups = user.groups.unwrap_or_default();
     grid.add_row(vec!["Groups".to_owned(), groups.join(", ")]);
     output::line(&grid.render())
 }

@@ -1,11 +1,12 @@
 //! `stoa cordon` and `stoa uncordon`.
 
 use jiff::Timestamp;
+use manifests::kinds::agent::{AgentSpec, Maintenance};
 use serde_json::{Value, json};
 
 use crate::ambient::now;
 use crate::apply::MERGE_PATCH;
-use crate::cluster::CliRequest;
+use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::kinds::Kinds;
@@ -31,7 +32,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> 
         let name = agent.strip_prefix("agent/").unwrap_or(agent);
         let path = kind.object_path("", name);
         let before = cluster.fetch(CliRequest::get(&path)).await?;
-        let Some(patch) = cordon_patch(&before, cordoned, now()) else {
+        let spec: Option<AgentSpec> = decode(&before["spec"])?;
+        let Some(patch) = cordon_patch(&spec.unwrap_or_default(), cordoned, now()) else {
             output::line(&format!("{}/{name} already {done}", kind.label()))?;
             continue;
         };
@@ -45,20 +47,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> 
 
 /// Returns the patch to send, if any. Uncordoning also cancels a drain and removes maintenance
 /// windows that have started.
-fn cordon_patch(agent: &Value, cordoned: bool, now: Timestamp) -> Option<Value> {
-    let spec = &agent["spec"];
-    let was = spec["unschedulable"].as_bool().unwrap_or(false);
+fn cordon_patch(spec: &AgentSpec, cordoned: bool, now: Timestamp) -> Option<Value> {
+    let was = spec.unschedulable;
     if cordoned {
         return (!was).then(|| json!({"spec": {"unschedulable": true}}));
     }
-    let windows = spec["maintenance"].as_array().cloned().unwrap_or_default();
-    let is_later = |window: &&Value| {
-        let from = window["from"].as_str();
-        let from = from.and_then(|from| from.parse::<Timestamp>().ok());
-        from.is_some_and(|from| from > now)
-    };
-    let later: Vec<&Value> = windows.iter().filter(is_later).collect();
-    let is_drained = !spec["drain"].is_null();
+    let windows = &spec.maintenance;
+    let is_later = |window: &&Maintenance| window.from.as_ref().is_some_and(|from| from.0 > now);
+    let later: Vec<_> = windows.iter().filter(is_later).collect();
+    let is_drained = spec.drain.is_some();
     if !was && !is_drained && later.len() == windows.len() {
         return None;
     }
@@ -98,7 +95,7 @@ mod tests {
                 Some(json!({"unschedulable": false, "drain": null, "maintenance": [later]})),
             ),
         ] {
-            let written = cordon_patch(&json!({"spec": spec}), cordoned, now);
+            let written = cordon_patch(&decode(&spec).unwrap(), cordoned, now);
             let expected = expected.map(|expected| json!({"spec": expected}));
             assert_eq!(written, expected, "{spec} {cordoned}");
         }

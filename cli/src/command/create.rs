@@ -6,6 +6,7 @@ use super::apply::check_manifests;
 use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
 use crate::output::{self, OutputFormat};
 use crate::source::{FieldValidationArg, ManifestFlags};
@@ -51,13 +52,13 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let kinds = Kinds::discover(&cluster).await?;
     for given in loaded.objects {
         let Some(kind) = kinds.for_object(&given.object) else {
-            let word = &given.object["kind"];
+            let word = ObjectHeader::of(&given.object).kind;
             return Err(CliError::new(format!(
-                "{}: the server does not recognize kind {word}",
+                "{}: the server does not recognize kind {word:?}",
                 given.location
             )));
         };
-        let namespace = given.object["metadata"]["namespace"].as_str();
+        let namespace = ObjectIdentity::of(&given.object).namespace;
         let path = kind.collection_path(Some(namespace.unwrap_or(&cluster.namespace)));
         let params = [
             ("fieldManager", "stoa-create"),
@@ -76,9 +77,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         match &args.output {
             Some(form) => form.print(&response.value, &kind.label())?,
             None => {
-                let name = response.value["metadata"]["name"]
-                    .as_str()
-                    .unwrap_or_default();
+                let name = ObjectIdentity::of(&response.value).name;
                 output::line(&format!("{}/{name} created", kind.label()))?;
             }
         }

@@ -1,6 +1,9 @@
 //! `stoa describe`.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::Task;
 use objects::metadata::LAST_APPLIED;
 use serde_json::{Map, Value};
@@ -10,6 +13,7 @@ use super::events;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::object_meta;
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output::{self, Grid};
 use crate::target::{self, ResourceArg};
@@ -100,63 +104,34 @@ fn indented_table(mut grid: Grid) -> Vec<String> {
 }
 
 fn write_metadata(kind: &DiscoveredKind, object: &Value, out: &mut Vec<String>) {
-    let metadata = &object["metadata"];
-    let mut line = |label: &str, value: &Value| {
-        let value = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
-        if value != "null" {
-            out.push(format!("{:<14}{value}", format!("{label}:")));
-        }
+    let metadata = object_meta(object);
+    let mut line = |label: &str, value: Option<String>| {
+        out.extend(value.map(|value| format!("{:<14}{value}", format!("{label}:"))));
     };
-    line("Name", &metadata["name"]);
-    line("Namespace", &metadata["namespace"]);
+    let time = |time: Time| time.0.to_string();
+    line("Name", metadata.name);
+    line("Namespace", metadata.namespace);
     line(
         "Kind",
-        &Value::String(format!("{} ({})", kind.kind, kind.api_version())),
+        Some(format!("{} ({})", kind.kind, kind.api_version())),
     );
-    line("Labels", &format_map(&metadata["labels"]));
-    line("Annotations", &format_map(&metadata["annotations"]));
-    line("Created", &metadata["creationTimestamp"]);
-    line("Deleted", &metadata["deletionTimestamp"]);
-    line("Finalizers", &format_list(&metadata["finalizers"]));
-    line("UID", &metadata["uid"]);
-    line("Generation", &metadata["generation"]);
-    for owner in metadata["ownerReferences"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice)
-    {
-        let text = |key: &str| owner[key].as_str().unwrap_or_default().to_owned();
-        line(
-            "Owned by",
-            &Value::String(format!("{}/{}", text("kind"), text("name"))),
-        );
+    line("Labels", format_map(metadata.labels));
+    line("Annotations", format_map(metadata.annotations));
+    line("Created", metadata.creation_timestamp.map(time));
+    line("Deleted", metadata.deletion_timestamp.map(time));
+    line("Finalizers", metadata.finalizers.map(|all| all.join(", ")));
+    line("UID", metadata.uid);
+    line("Generation", metadata.generation.map(|n| n.to_string()));
+    for owner in metadata.owner_references.into_iter().flatten() {
+        line("Owned by", Some(format!("{}/{}", owner.kind, owner.name)));
     }
-}
-
-/// Formats a list of strings as `a, b`.
-fn format_list(items: &Value) -> Value {
-    let Some(items) = items.as_array() else {
-        return Value::Null;
-    };
-    let texts: Vec<_> = items.iter().filter_map(Value::as_str).collect();
-    Value::String(texts.join(", "))
 }
 
 /// Formats a map as `a=b c=d`, without the last-applied annotation.
-fn format_map(map: &Value) -> Value {
-    let Some(map) = map.as_object() else {
-        return Value::Null;
-    };
-    let shown = map.iter().filter(|(key, _)| *key != LAST_APPLIED);
-    let text: Vec<_> = shown
-        .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
-        .collect();
-    if text.is_empty() {
-        Value::Null
-    } else {
-        Value::String(text.join("  "))
-    }
+fn format_map(map: Option<BTreeMap<String, String>>) -> Option<String> {
+    let shown = map?.into_iter().filter(|(key, _)| key != LAST_APPLIED);
+    let text: Vec<_> = shown.map(|(key, value)| format!("{key}={value}")).collect();
+    (!text.is_empty()).then(|| text.join("  "))
 }
 
 fn write_section(title: &str, value: &Value, out: &mut Vec<String>) {

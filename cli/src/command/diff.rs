@@ -5,9 +5,10 @@ use serde_json::Value;
 
 use super::apply::check_manifests;
 use crate::apply::{self, Options};
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
 use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
@@ -53,21 +54,19 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let applied = apply::apply_all(&cluster, loaded.objects, options, &mut |_| Ok(())).await?;
     let mut differs = false;
     for (was, object) in before.into_iter().zip(&manifests) {
+        let ObjectHeader { kind, metadata, .. } = ObjectHeader::of(object);
+        let namespace = metadata.namespace.unwrap_or(&cluster.namespace);
+        // The server drops the namespace of a cluster-scoped object.
         let same = |one: &&apply::Applied| {
-            // The server drops the namespace of a cluster-scoped object.
-            let namespace = one.object["metadata"]["namespace"].as_str();
-            let wanted = object["metadata"]["namespace"]
-                .as_str()
-                .unwrap_or(&cluster.namespace);
-            namespace.is_none_or(|namespace| namespace == wanted)
-                && one.object["kind"] == object["kind"]
-                && one.name() == object["metadata"]["name"].as_str().unwrap_or_default()
+            one.kind.kind == kind
+                && one.name() == metadata.name
+                && ["", namespace].contains(&one.namespace())
         };
         let Some(one) = applied.iter().find(same) else {
             continue;
         };
         let (mut was, mut is) = (was.unwrap_or_default(), one.object.clone());
-        if is["kind"] == "Secret" {
+        if kind == "Secret" {
             text_diff::mask_secret(&mut was, &mut is);
         }
         let (old, new) = (comparable_yaml(was, &args)?, comparable_yaml(is, &args)?);
@@ -94,17 +93,11 @@ async fn get_live(
     let Some(kind) = kinds.for_object(object) else {
         return Ok(None);
     };
-    let metadata = &object["metadata"];
-    let namespace = metadata["namespace"].as_str().unwrap_or(&cluster.namespace);
-    let name = metadata["name"].as_str().unwrap_or_default();
-    match cluster
-        .send(CliRequest::get(kind.object_path(namespace, name)))
-        .await
-    {
-        Ok(response) => Ok(Some(response.value)),
-        Err(e) if e.is_not_found() => Ok(None),
-        Err(e) => Err(cluster.to_cli_error(e)),
-    }
+    let ObjectIdentity {
+        name, namespace, ..
+    } = ObjectIdentity::of(object);
+    let path = kind.object_path(namespace.unwrap_or(&cluster.namespace), name);
+    cluster.find(&path).await
 }
 
 /// The object as YAML, without fields that always differ. Empty for a missing object.

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use client::ListWatchUpdate;
 use manifests::duration::Span;
-use manifests::kinds::agent::DRAINED;
-use serde_json::{Value, json};
+use manifests::kinds::agent::{Agent, DRAINED};
+use serde_json::json;
 
 use super::wait::WaitTimeout;
 use crate::apply::MERGE_PATCH;
-use crate::cluster::{CliRequest, ClusterConnection, JSON};
+use crate::cluster::{CliRequest, ClusterConnection, JSON, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
@@ -105,8 +105,8 @@ async fn follow(
     let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
     while !tracker.is_done() {
         let update = match feed.next().await? {
-            ListWatchUpdate::Item(agent) => tracker.on_update(&agent),
-            ListWatchUpdate::Deleted(agent) => tracker.on_delete(&agent),
+            ListWatchUpdate::Item(agent) => tracker.on_update(&decode(&agent)?),
+            ListWatchUpdate::Deleted(agent) => tracker.on_delete(&decode(&agent)?),
             ListWatchUpdate::Synced(_) | ListWatchUpdate::Reset => continue,
         };
         match update {
@@ -157,26 +157,28 @@ impl DrainTracker {
     }
 
     /// Handles an update of an agent.
-    fn on_update(&mut self, agent: &Value) -> Option<DrainUpdate> {
-        let name = agent["metadata"]["name"].as_str()?;
+    fn on_update(&mut self, agent: &Agent) -> Option<DrainUpdate> {
+        let name = agent.metadata.name.as_deref()?;
         let last_message = self.0.get_mut(name)?;
-        let spec = &agent["spec"];
-        if spec["drain"].is_null() || spec["unschedulable"] != true {
+        let Some(drain) = agent
+            .spec
+            .drain
+            .as_ref()
+            .filter(|_| agent.spec.unschedulable)
+        else {
             let text = format!("agent {name} was uncordoned, which cancelled the drain");
             return Some(DrainUpdate::Aborted(text));
-        }
+        };
         // Until the controller starts this drain, the condition is left over from an earlier one.
-        if spec["drain"]["since"].is_null() {
-            return None;
-        }
-        let mut conditions = agent["status"]["conditions"].as_array()?.iter();
-        let condition = conditions.find(|known| known["type"] == DRAINED)?;
-        if condition["status"] == "True" {
+        drain.since.as_ref()?;
+        let mut conditions = agent.status.as_ref()?.conditions.iter();
+        let condition = conditions.find(|known| known.type_ == DRAINED)?;
+        if condition.status == "True" {
             let line = DrainUpdate::Progress(name.to_owned(), "drained".to_owned());
             self.0.remove(name);
             return Some(line);
         }
-        let message = condition["message"].as_str().unwrap_or_default();
+        let message = condition.message.as_str();
         if last_message == message {
             return None;
         }
@@ -188,8 +190,8 @@ impl DrainTracker {
     }
 
     /// Handles the deletion of an agent.
-    fn on_delete(&self, agent: &Value) -> Option<DrainUpdate> {
-        let name = agent["metadata"]["name"].as_str()?;
+    fn on_delete(&self, agent: &Agent) -> Option<DrainUpdate> {
+        let name = agent.metadata.name.as_deref()?;
         let known = self.0.contains_key(name);
         known.then(|| DrainUpdate::Aborted(format!("agent {name} was deleted during the drain")))
     }
@@ -197,14 +199,18 @@ impl DrainTracker {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
-    fn agent(drain: &Value, drained: &str, message: &str) -> Value {
-        json!({
-            "metadata": {"name": "a"},
+    fn agent(drain: &Value, drained: &str, message: &str) -> Agent {
+        let agent = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "a"},
             "spec": {"unschedulable": true, "drain": drain},
-            "status": {"conditions": [{"type": DRAINED, "status": drained, "message": message}]},
-        })
+            "status": {"conditions": [{"type": DRAINED, "status": drained, "message": message,
+                "lastTransitionTime": "2026-01-01T00:00:00Z"}]},
+        });
+        decode(&agent).unwrap()
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectIdentity;
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::{output, target};
 
@@ -71,7 +72,7 @@ async fn edit_object(
     let metadata = patch
         .entry("metadata")
         .or_insert_with(|| Value::Object(Map::new()));
-    metadata["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+    metadata["resourceVersion"] = ObjectIdentity::of(&live).resource_version.into();
     let manager = [("fieldManager", "stoa-edit"), ("fieldValidation", "Strict")];
     let request = CliRequest::patch(
         with_query(&path, &manager),

@@ -9,6 +9,7 @@ use crate::cluster::{CliRequest, ClusterConnection, JSON, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
+use crate::header::ObjectIdentity;
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output::{self, Grid};
 use crate::{ambient, target};
@@ -70,11 +71,9 @@ pub(crate) async fn for_object(
     kind: &DiscoveredKind,
     object: &Value,
 ) -> CliResult<Vec<Event>> {
-    let namespace = object["metadata"]["namespace"]
-        .as_str()
-        .unwrap_or("default");
+    let namespace = ObjectIdentity::of(object).namespace.unwrap_or("default");
     let mut events = list(cluster, &collection_path(namespace)).await?;
-    let name = object["metadata"]["name"].as_str();
+    let name = Some(ObjectIdentity::of(object).name);
     events.retain(|event| {
         let involved = &event.involved_object;
         involved.kind.as_ref() == Some(&kind.kind) && involved.name.as_deref() == name

@@ -1,10 +1,14 @@
 //! `stoa explain`: field documentation from the server's OpenAPI schemas.
 
-use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
-use crate::cluster::CliRequest;
+use kube::core::GroupVersionKind;
+use serde::Deserialize;
+
+use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::or_default;
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output;
 
@@ -37,7 +41,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let path = format!("/openapi/v3/{root}/{version}");
     let document = cluster.fetch(CliRequest::get(path)).await?;
     let group_version = version.rsplit_once('/').unwrap_or(("", &version));
-    let schemas = &document["components"]["schemas"];
+    let schemas = &decode(&document["components"]["schemas"])?;
     let Some(schema) = schema_for_kind(schemas, group_version, &kind.kind) else {
         return Err(CliError::new(format!(
             "the server has no schema for {} in {version}",
@@ -72,58 +76,80 @@ fn parse_kind_and_fields(kinds: &Kinds, args: &Args) -> CliResult<(DiscoveredKin
     Ok((kind, fields.map(str::to_owned).collect()))
 }
 
-fn schema_for_kind<'a>(schemas: &'a Value, version: (&str, &str), kind: &str) -> Option<&'a Value> {
-    let matches_kind = |schema: &&Value| {
-        let mut names = schema["x-kubernetes-group-version-kind"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        names.any(|gvk| {
-            gvk["kind"] == kind && gvk["group"] == version.0 && gvk["version"] == version.1
-        })
-    };
-    schemas.as_object()?.values().find(matches_kind)
+fn schema_for_kind<'a>(
+    schemas: &'a NamedSchemas,
+    version: (&str, &str),
+    kind: &str,
+) -> Option<&'a OpenApiSchema> {
+    let wanted = GroupVersionKind::gvk(version.0, version.1, kind);
+    schemas
+        .values()
+        .find(|schema| schema.kinds.contains(&wanted))
+}
+
+type NamedSchemas = BTreeMap<String, OpenApiSchema>;
+
+/// The keywords of a schema that `explain` shows.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct OpenApiSchema {
+    #[serde(rename = "$ref")]
+    reference: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    all_of: Vec<Self>,
+    #[serde(rename = "type")]
+    type_: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    description: Option<String>,
+    properties: Option<NamedSchemas>,
+    #[serde(deserialize_with = "or_default")]
+    required: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    items: Option<Box<Self>>,
+    /// `None` if it is a boolean.
+    #[serde(deserialize_with = "or_default")]
+    additional_properties: Option<Box<Self>>,
+    #[serde(rename = "x-kubernetes-int-or-string")]
+    is_int_or_string: bool,
+    #[serde(rename = "x-kubernetes-group-version-kind")]
+    kinds: Vec<GroupVersionKind>,
 }
 
 /// A schema, with the schemas that its `$ref`s may point to.
 #[derive(Clone, Copy)]
 struct Schema<'a> {
-    schema: &'a Value,
-    schemas: &'a Value,
+    schema: &'a OpenApiSchema,
+    schemas: &'a NamedSchemas,
 }
 
 impl<'a> Schema<'a> {
-    fn with(self, schema: &'a Value) -> Self {
+    fn with(self, schema: &'a OpenApiSchema) -> Self {
         Self { schema, ..self }
     }
 
     /// Follows the schema's `$ref`, if it has one.
     fn resolved(self) -> Self {
-        let all_of = &self.schema["allOf"][0];
-        let reference = self.schema["$ref"].as_str().or(all_of["$ref"].as_str());
-        let name = reference.and_then(|text| text.rsplit('/').next());
-        match name.map(|name| &self.schemas[name]) {
-            Some(found) if found.is_object() => self.with(found),
-            Some(_) | None => self,
-        }
+        let mut candidates = std::iter::once(self.schema).chain(self.schema.all_of.first());
+        let reference = candidates.find_map(|schema| schema.reference.as_ref());
+        let found = reference.and_then(|text| self.schemas.get(text.rsplit('/').next()?));
+        found.map_or(self, |found| self.with(found))
     }
 
     /// Returns the element schema, unwrapping nested lists and maps.
     fn element(self) -> Self {
         let mut at = self.resolved();
         for _ in 0..DEPTH_MAX {
-            let next = match (&at.schema["items"], &at.schema["additionalProperties"]) {
-                (items @ Value::Object(_), _) => items,
-                (_, values @ Value::Object(_)) => values,
-                _ => return at,
+            let values = at.schema.additional_properties.as_ref();
+            let Some(next) = at.schema.items.as_ref().or(values) else {
+                return at;
             };
             at = at.with(next).resolved();
         }
         at
     }
 
-    fn properties(self) -> Option<&'a Map<String, Value>> {
-        self.element().schema["properties"].as_object()
+    fn properties(self) -> Option<&'a NamedSchemas> {
+        self.element().schema.properties.as_ref()
     }
 
     fn field(self, name: &str) -> Option<Self> {
@@ -131,13 +157,13 @@ impl<'a> Schema<'a> {
     }
 
     fn field_names(self) -> Vec<&'a str> {
-        let fields = self.properties().into_iter().flat_map(Map::keys);
+        let fields = self.properties().into_iter().flat_map(BTreeMap::keys);
         fields.map(String::as_str).collect()
     }
 
     fn description(self) -> &'a str {
-        let own = self.schema["description"].as_str();
-        own.or(self.resolved().schema["description"].as_str())
+        let own = self.schema.description.as_deref();
+        own.or(self.resolved().schema.description.as_deref())
             .unwrap_or("<empty>")
     }
 
@@ -145,25 +171,24 @@ impl<'a> Schema<'a> {
     fn type_name(self) -> String {
         let at = self.resolved();
         let schema = at.schema;
-        if schema["items"].is_object() {
-            return format!("[]{}", at.with(&schema["items"]).type_name());
+        if let Some(items) = &schema.items {
+            return format!("[]{}", at.with(items).type_name());
         }
-        if schema["additionalProperties"].is_object() {
-            let values = at.with(&schema["additionalProperties"]).type_name();
+        if let Some(values) = &schema.additional_properties {
+            let values = at.with(values).type_name();
             return format!("map[string]{values}");
         }
-        if schema["x-kubernetes-int-or-string"] == true {
+        if schema.is_int_or_string {
             return "IntOrString".to_owned();
         }
-        match schema["type"].as_str() {
+        match schema.type_.as_deref() {
             Some("object") | None => "Object".to_owned(),
             Some(other) => other.to_owned(),
         }
     }
 
     fn requires(self, name: &str) -> bool {
-        let required = self.element().schema["required"].as_array();
-        required.is_some_and(|names| names.iter().any(|own| own == name))
+        self.element().schema.required.iter().any(|own| own == name)
     }
 }
 
@@ -242,6 +267,7 @@ mod tests {
             },
             "M": {"type": "object", "properties": {"name": {"type": "string", "description": "Its name."}}},
         });
+        let schemas = decode(&schemas).unwrap();
         let schema = schema_for_kind(&schemas, ("g", "v1"), "Widget").unwrap();
         let root = Schema {
             schema,

@@ -6,6 +6,7 @@ use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectIdentity;
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output;
 use crate::target::{self, ResourceArg};
@@ -124,7 +125,7 @@ async fn target_names(
     }
     let list = cluster.fetch(CliRequest::get(path)).await?;
     let items = list["items"].as_array().into_iter().flatten();
-    let names = items.filter_map(|item| item["metadata"]["name"].as_str());
+    let names = items.map(|item| ObjectIdentity::of(item).name);
     Ok(names.map(str::to_owned).collect())
 }
 
@@ -151,7 +152,7 @@ async fn update_object(
     let mut patch = json!({"metadata": {field.field(): changes}});
     if !args.overwrite {
         // Fail if the object has changed since the conflict check.
-        patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+        patch["metadata"]["resourceVersion"] = ObjectIdentity::of(&live).resource_version.into();
     }
     let mut path = with_query(&path, &[("fieldManager", field.manager())]);
     if args.dry_run {

@@ -10,6 +10,7 @@ use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
 use crate::output::{self, OutputFormat};
 use crate::target;
@@ -85,7 +86,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
             form.print(&response.value, &kind.label())?;
             continue;
         }
-        let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+        let version = |object| ObjectIdentity::of(object).resource_version;
         let same = version(&before) == version(&response.value);
         let word = if same {
             "patched (no change)".to_owned()

@@ -7,6 +7,7 @@ use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
+use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
 use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
@@ -35,16 +36,16 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     for mut given in loaded.objects {
         let location = given.location;
         let Some(kind) = kinds.for_object(&given.object) else {
-            let word = &given.object["kind"];
+            let word = ObjectHeader::of(&given.object).kind;
             return Err(CliError::new(format!(
-                "{location}: the server does not recognize kind {word}"
+                "{location}: the server does not recognize kind {word:?}"
             )));
         };
-        let metadata = &given.object["metadata"];
-        let name = metadata["name"].as_str().unwrap_or_default().to_owned();
-        let namespace = metadata["namespace"].as_str().unwrap_or(&cluster.namespace);
+        let metadata = ObjectIdentity::of(&given.object);
+        let name = metadata.name.to_owned();
+        let namespace = metadata.namespace.unwrap_or(&cluster.namespace);
         let path = kind.object_path(namespace, &name);
-        let unconditional = metadata["resourceVersion"].is_null();
+        let unconditional = given.object["metadata"]["resourceVersion"].is_null();
         let live = match cluster.send(CliRequest::get(&path)).await {
             Ok(response) => response.value,
             Err(e) if unconditional => return Err(cluster.to_cli_error(e)),
@@ -53,7 +54,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         if unconditional {
             // The manifest has no resourceVersion, so replace the current version.
             given.object["metadata"]["resourceVersion"] =
-                live["metadata"]["resourceVersion"].clone();
+                ObjectIdentity::of(&live).resource_version.into();
         }
         let validation = args.validate.as_str();
         let mut path = with_query(

@@ -19,6 +19,7 @@ use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectIdentity;
 use crate::{output, runtime};
 
 /// Name of the default framework and of its pool. Both are created on first use.
@@ -71,9 +72,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let response = cluster.send(CliRequest::post(path, &task)).await;
     let response = response.map_err(|e| cluster.to_cli_error(e))?;
     output::warn(&response.warnings);
-    let name = response.value["metadata"]["name"]
-        .as_str()
-        .unwrap_or_default();
+    let name = ObjectIdentity::of(&response.value).name;
     if args.detach {
         return output::line(&format!("task/{name}"));
     }

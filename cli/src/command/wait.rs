@@ -16,6 +16,7 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::final_state::FinalResult;
 use crate::follow::ChangeFeed;
+use crate::header::object_meta;
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
@@ -204,7 +205,7 @@ impl ObjectWait<'_> {
             GoalStatus::Met => Some(Ok(())),
             GoalStatus::Pending => None,
             // The task was stopped because it is being deleted.
-            GoalStatus::Unsatisfiable(_) if !object["metadata"]["deletionTimestamp"].is_null() => {
+            GoalStatus::Unsatisfiable(_) if object_meta(object).deletion_timestamp.is_some() => {
                 missing(deleted)
             }
             GoalStatus::Unsatisfiable(end) => {

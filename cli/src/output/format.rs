@@ -7,6 +7,7 @@ use manifests::jsonpath::JsonPathTemplate;
 use serde_json::{Value, json};
 
 use crate::exit::CliResult;
+use crate::header::ObjectIdentity;
 
 /// An output format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,10 +103,7 @@ impl OutputFormat {
             }
             Self::JsonPath(template) => template.render(object),
             Self::Name | Self::Wide => {
-                format!(
-                    "{label}/{}",
-                    object["metadata"]["name"].as_str().unwrap_or_default()
-                )
+                format!("{label}/{}", ObjectIdentity::of(object).name)
             }
         }
     }

@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+use crate::header::ObjectIdentity;
+
 /// Display options for a table.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TableStyle<'a> {
@@ -35,9 +37,12 @@ pub(crate) fn rows(table: &Value, columns: &Value, style: TableStyle<'_>) -> Vec
 }
 
 fn cells(row: &Value, columns: &[(usize, &Value)], style: TableStyle<'_>) -> Vec<String> {
-    let namespace = style
-        .namespaces
-        .then(|| text(&row["object"]["metadata"]["namespace"]));
+    let namespace = style.namespaces.then(|| {
+        ObjectIdentity::of(&row["object"])
+            .namespace
+            .unwrap_or("<none>")
+            .to_owned()
+    });
     let cells = columns.iter().enumerate().map(|(position, &(index, _))| {
         let cell = text(&row["cells"][index]);
         if position == 0 {

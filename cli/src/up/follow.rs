@@ -12,6 +12,7 @@ use crate::apply::{self, Applied};
 use crate::cluster::ClusterConnection;
 use crate::command::apply as command;
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::header::ObjectIdentity;
 use crate::progress::{ProgressDisplay, ProgressTarget};
 use crate::source::LoadedManifests;
 
@@ -21,7 +22,7 @@ const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 /// Returns the tasks and groups that the manifests define.
 fn progress_targets(cluster: &ClusterConnection, loaded: &LoadedManifests) -> Vec<ProgressTarget> {
     let each = loaded.objects.iter().filter_map(|given| {
-        let namespace = given.object["metadata"]["namespace"].as_str();
+        let namespace = ObjectIdentity::of(&given.object).namespace;
         command::progress_target(&given.object, namespace.unwrap_or(&cluster.namespace))
     });
     each.collect()

@@ -11,6 +11,7 @@ use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::command::wait::{self, WaitGoal};
 use crate::exit::{CliError, CliResult};
 use crate::final_state::{self, StatusFinality};
+use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
 use crate::output;
 use crate::progress::{ProgressDisplay, TrackedKey};
@@ -117,7 +118,7 @@ pub(super) async fn delete_finished(
             .fetch(CliRequest::delete(one.path(), &options))
             .await?;
         let goal = WaitGoal::Deleted {
-            uid: live["metadata"]["uid"].as_str().map(str::to_owned),
+            uid: ObjectIdentity::of(&live).uid.map(str::to_owned),
         };
         wait::until(cluster, &one, &goal, deadline).await?;
     }

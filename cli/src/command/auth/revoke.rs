@@ -17,6 +17,7 @@ use crate::cluster::{CliRequest, path_segment};
 use crate::command::console::SESSIONS_PATH;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectIdentity;
 use crate::output;
 
 const PATH: &str = "/apis/stoa.dev/v1/revocations";
@@ -95,7 +96,7 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     });
     let cluster = args.connect.or(outer).cluster().await?;
     let created = cluster.fetch(CliRequest::post(PATH, &object)).await?;
-    let name = created["metadata"]["name"].as_str().unwrap_or_default();
+    let name = ObjectIdentity::of(&created).name;
     output::line(&format!("revocation/{name} created"))
 }
 

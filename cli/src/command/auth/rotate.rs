@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use client::ApiRequestError;
+use manifests::codec;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::{CliRequest, ClusterConnection, without_hint};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output;
@@ -37,6 +40,29 @@ pub(crate) struct Args {
     connect: ConnectionFlags,
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct RotationStatus {
+    stage: String,
+    behind: Vec<LaggingServer>,
+    /// Some of the clients that still have an old certificate.
+    late: Vec<String>,
+    late_count: u64,
+}
+
+#[derive(Debug, Deserialize)]
+struct LaggingServer {
+    name: String,
+    reason: String,
+}
+
+impl RotationStatus {
+    /// A CA that has never been rotated has no status.
+    fn of(rotation: &Value) -> Self {
+        codec::from_value(&rotation["status"]).unwrap_or_default()
+    }
+}
+
 /// Runs `auth rotate-ca`.
 pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
@@ -48,7 +74,14 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         false => (PATH.to_owned(), "Issue"),
     };
     let body = json!({"force": args.force});
-    let started = cluster.fetch(CliRequest::post(path, &body)).await?;
+    let started = match cluster.send(CliRequest::post(path, &body)).await {
+        Ok(response) => response.value,
+        // The rotation is at another stage, and the message says what to do.
+        Err(ApiRequestError::Status(status)) if status.code == 409 => {
+            return Err(without_hint(&status));
+        }
+        Err(e) => return Err(cluster.to_cli_error(e)),
+    };
     let rotation = wait_for_stage(&cluster, started, goal).await?;
     output::line(&format_status(&rotation))?;
     if has_reached(&rotation, goal) {
@@ -76,16 +109,16 @@ async fn wait_for_stage(
 
 /// Returns true if the rotation has reached or passed this stage on every server.
 fn has_reached(rotation: &Value, goal: &str) -> bool {
-    let status = &rotation["status"];
-    let is_there = status["stage"] == goal || (status["stage"] == "Show" && goal == "Issue");
-    is_there && status["behind"].as_array().is_none_or(Vec::is_empty)
+    let status = RotationStatus::of(rotation);
+    let is_there = status.stage == goal || (status.stage == "Show" && goal == "Issue");
+    is_there && status.behind.is_empty()
 }
 
 /// Formats the status of a rotation.
 fn format_status(rotation: &Value) -> String {
-    let status = &rotation["status"];
+    let status = RotationStatus::of(rotation);
     let mut lines =
-        vec![match status["stage"].as_str().unwrap_or_default() {
+        vec![match status.stage.as_str() {
         "Trust" => "the servers are adding the new CA to their trust bundles",
         "Issue" => {
             "all servers trust the new CA, which now signs agent and user certificates. Agents \
@@ -98,17 +131,13 @@ fn format_status(rotation: &Value) -> String {
         _ => "the CA has never been rotated",
     }
     .to_owned()];
-    for server in status["behind"].as_array().into_iter().flatten() {
-        let word = |field: &str| server[field].as_str().unwrap_or_default();
-        lines.push(format!("  server {}: {}", word("name"), word("reason")));
+    for LaggingServer { name, reason } in &status.behind {
+        lines.push(format!("  server {name}: {reason}"));
     }
-    let late = status["late"].as_array().into_iter().flatten();
-    let late: Vec<&str> = late.filter_map(Value::as_str).collect();
-    if !late.is_empty() {
-        let count = &status["lateCount"];
-        let late = late.join(", ");
+    if !status.late.is_empty() {
+        let (count, late) = (status.late_count, status.late.join(", "));
         lines.push(format!("  {count} still with an old certificate: {late}"));
-        if status["stage"] == "Done" {
+        if status.stage == "Done" {
             lines.push(REJOIN_HINT.to_owned());
         }
     }

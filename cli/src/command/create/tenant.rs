@@ -16,6 +16,7 @@ use crate::cluster::{ClusterConnection, with_query};
 use crate::command::apply::DryRun;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::header::ObjectHeader;
 use crate::output::{self, OutputFormat, format};
 
 /// How long to retry a transaction whose response was lost. Long enough for a leader election.
@@ -163,13 +164,13 @@ fn operations(args: &Args) -> Vec<TransactionOperation> {
 }
 
 fn create_operation(resource: &str, body: Value) -> TransactionOperation {
-    let text = |value: &Value| value.as_str().map(str::to_owned);
+    let header = ObjectHeader::of(&body);
     TransactionOperation {
         target: TransactionTarget {
-            api_version: text(&body["apiVersion"]).unwrap_or_default(),
+            api_version: header.api_version.to_owned(),
             resource: resource.to_owned(),
-            namespace: text(&body["metadata"]["namespace"]),
-            name: text(&body["metadata"]["name"]).unwrap_or_default(),
+            namespace: header.metadata.namespace.map(str::to_owned),
+            name: header.metadata.name.to_owned(),
         },
         subresource: None,
         verb: TransactionVerb::Create,
@@ -211,12 +212,8 @@ fn print(objects: &[Value], output: Option<&OutputFormat>, suffix: &str) -> CliR
         return format.print(&format::list(objects), "");
     }
     objects.iter().try_for_each(|object| {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_lowercase();
-        let (kind, name) = (text(&object["kind"]), text(&object["metadata"]["name"]));
-        let label = match text(&object["apiVersion"]).split_once('/') {
-            Some((group, _)) => format!("{kind}.{group}"),
-            None => kind,
-        };
+        let header = ObjectHeader::of(object);
+        let (label, name) = (header.kind_label(), header.metadata.name);
         match output {
             Some(form) => form.print(object, &label),
             None => output::line(&format!("{label}/{name} created{suffix}")),

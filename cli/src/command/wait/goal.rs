@@ -9,6 +9,7 @@ use serde_json::Value;
 use why::workload::{WorkloadPhase, WorkloadView};
 
 use crate::final_state::{self, FinalResult, StatusFinality};
+use crate::header::{CommonStatus, ObjectIdentity};
 use crate::kinds::DiscoveredKind;
 
 /// The state to wait for.
@@ -106,7 +107,7 @@ impl WaitGoal {
     pub(super) fn pinned_to(&self, object: Option<&Value>) -> Self {
         match (self, object) {
             (Self::Deleted { uid: None }, Some(object)) => Self::Deleted {
-                uid: object["metadata"]["uid"].as_str().map(str::to_owned),
+                uid: ObjectIdentity::of(object).uid.map(str::to_owned),
             },
             (goal, _) => goal.clone(),
         }
@@ -121,10 +122,12 @@ impl WaitGoal {
             Self::Created => true,
             Self::Deleted { uid } => uid
                 .as_deref()
-                .is_some_and(|uid| object["metadata"]["uid"] != uid),
+                .is_some_and(|uid| ObjectIdentity::of(object).uid != Some(uid)),
             Self::Condition { name, value } => {
-                let conditions = object["status"]["conditions"].as_array();
-                conditions.is_some_and(|all| all.iter().any(|c| condition_matches(c, name, value)))
+                let mut conditions = CommonStatus::of(object).conditions.into_iter();
+                conditions.any(|it| {
+                    it.type_.eq_ignore_ascii_case(name) && it.status.eq_ignore_ascii_case(value)
+                })
             }
             Self::Path {
                 template, value, ..
@@ -141,7 +144,7 @@ impl WaitGoal {
                 )
             }),
             Self::Started => {
-                let state = object["status"]["state"].as_str().unwrap_or("Pending");
+                let state = CommonStatus::of(object).state.unwrap_or("Pending");
                 !matches!(state, "Pending" | "Staging" | "Starting")
             }
         }
@@ -227,15 +230,6 @@ impl WaitGoal {
     }
 }
 
-fn condition_matches(condition: &Value, name: &str, value: &str) -> bool {
-    let is = |key: &str, expected: &str| {
-        condition[key]
-            .as_str()
-            .is_some_and(|text| text.eq_ignore_ascii_case(expected))
-    };
-    is("type", name) && is("status", value)
-}
-
 /// Returns the known condition types of a kind.
 fn known_conditions(kind: &str, object: &Value) -> Vec<String> {
     let usual: &[&str] = match kind {
@@ -254,9 +248,8 @@ fn known_conditions(kind: &str, object: &Value) -> Vec<String> {
         _ => &[],
     };
     let mut known: Vec<String> = usual.iter().map(|&name| name.to_owned()).collect();
-    let present = object["status"]["conditions"].as_array();
-    for condition in present.into_iter().flatten() {
-        let name = condition["type"].as_str().unwrap_or_default();
+    for condition in CommonStatus::of(object).conditions {
+        let name = condition.type_;
         if !known.iter().any(|known| known == name) {
             known.push(name.to_owned());
         }
