@@ -85,7 +85,7 @@ impl ExecutorView<'_> {
             "agent_id": {"value": agent_info.agent},
             "state": status::state(task.state()),
             "resources": resources(task),
-            "statuses": [status::from_task(&task.task, id)],
+            "statuses": [Value::from(status::from_task(&task.task, id))],
         })
     }
 
@@ -129,7 +129,8 @@ fn resources(task: &MesosTaskVersion) -> Vec<Value> {
 
 fn state_status(task: &MesosTaskVersion) -> Value {
     let status = status::from_task(&task.task, task.task_id());
-    json!({"state": status["state"], "timestamp": status["timestamp"], "container_status": status["container_status"]})
+    let container = Value::from(status.container_status);
+    json!({"state": status.state, "timestamp": status.timestamp, "container_status": container})
 }
 
 /// Renders resources for `/state`: a number per scalar resource, and port ranges as a string.

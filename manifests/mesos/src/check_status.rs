@@ -5,6 +5,8 @@ use manifests::kinds::TaskStatus;
 use manifests::lifecycle::{KILL_REQUESTED, TaskState};
 use serde_json::{Value, json};
 
+use crate::message::MesosTaskStatus;
+
 /// The `reason` of an update with a new result of the health check.
 const HEALTH_UPDATED: &str = "REASON_TASK_HEALTH_CHECK_STATUS_UPDATED";
 
@@ -31,24 +33,22 @@ pub fn update_reasons(
 
 /// Completes the status of a task. `info` is its `TaskInfo`. A custom executor reports all of this
 /// itself.
-pub(crate) fn add(status: &mut Value, from: &TaskStatus, info: &Value) {
+pub(crate) fn add(status: &mut MesosTaskStatus, from: &TaskStatus, info: &Value) {
     if info.get("command").is_none() || from.agent.is_none() {
         return;
     }
-    if let Some(healthy) = from.healthy.filter(|_| !from.state.is_terminal()) {
-        status["healthy"] = healthy.into();
-    }
+    status.healthy = from.healthy.filter(|_| !from.state.is_terminal());
     let reason = from.reason.as_deref();
     if from.state == TaskState::Failed && reason == Some("Unhealthy") {
-        (status["state"], status["healthy"]) = ("TASK_KILLED".into(), false.into());
+        (status.state, status.healthy) = ("TASK_KILLED".into(), Some(false));
     } else if from.state == TaskState::Finished && reason == Some(KILL_REQUESTED) {
-        status["state"] = "TASK_KILLED".into();
+        status.state = "TASK_KILLED".into();
     } else if from.state == TaskState::Failed
         && from.started_at.is_none()
-        && status.get("reason").is_none()
+        && status.reason.is_none()
     {
         // An image, a volume or the network could not be provided.
-        status["reason"] = "REASON_CONTAINER_LAUNCH_FAILED".into();
+        status.reason = Some("REASON_CONTAINER_LAUNCH_FAILED".to_owned());
     }
     let (type_, result) = (&info["check"]["type"], from.check_result);
     let (part, field, result) = match type_.as_str() {
@@ -59,5 +59,5 @@ pub(crate) fn add(status: &mut Value, from: &TaskStatus, info: &Value) {
     };
     // The part is empty while the check has no result.
     let result = result.map_or(json!({}), |result| json!({field: result}));
-    status["check_status"] = json!({"type": type_, part: result});
+    status.check_status = Some(json!({"type": type_, part: result}));
 }

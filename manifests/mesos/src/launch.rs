@@ -1,15 +1,16 @@
 //! Converts `TaskInfo` and `ExecutorInfo` to Task specs.
 //!
-//! `messages.rs` has the types. Each of the other files adds one part of a message to a
-//! `SpecDraft`. [`crate::fields`] lists the fields that are rejected.
+//! Each file adds one part of a message to a `SpecDraft`. [`crate::fields`] lists the fields that
+//! are rejected.
 
 mod checks;
 mod command;
 mod container;
 mod docker;
 mod linux;
-mod messages;
 mod volumes;
+
+use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 use manifests::kinds::{
@@ -19,7 +20,7 @@ use manifests::resources::{MEM, ResourceList, Resources};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::messages::{DurationInfo, FrameworkDefaults, LimitsInfo, ProcessInfo};
+use crate::message::{DurationInfo, ExecutorInfo, FrameworkInfo, MesosScalar, TaskInfo};
 use crate::{amounts, fields, names};
 
 /// A validation error message, in Mesos's terms.
@@ -34,14 +35,10 @@ struct SpecDraft {
     security: Security,
 }
 
-/// Returns the task id of a `TaskInfo`.
+/// Returns the task id of a stored `TaskInfo`, without copying the message.
 #[must_use]
 pub fn task_id(info: &Value) -> &str {
-    id_at(info, "task_id")
-}
-
-fn id_at<'a>(info: &'a Value, field: &str) -> &'a str {
-    info[field]["value"].as_str().unwrap_or_default()
+    info["task_id"]["value"].as_str().unwrap_or_default()
 }
 
 /// Converts a `TaskInfo` to a Task spec. `framework` is the `FrameworkInfo`, and `agent` is the
@@ -50,45 +47,46 @@ fn id_at<'a>(info: &'a Value, field: &str) -> &'a str {
 /// # Errors
 /// The task is invalid or uses an unsupported field.
 pub fn task(
-    info: &Value,
-    framework: &Value,
+    info: &TaskInfo,
+    framework: &FrameworkInfo,
     agent: &str,
     executor: Option<String>,
 ) -> Result<TaskSpec, TaskInfoError> {
-    if let Some(reason) = names::id_problem(task_id(info)) {
-        return Err(format!("Task ID '{}' {reason}", task_id(info)));
+    if let Some(reason) = names::id_problem(&info.task_id) {
+        return Err(format!("Task ID '{}' {reason}", info.task_id.0));
     }
-    let requested = id_at(info, "agent_id");
+    let requested = &*info.agent_id;
     if requested != agent {
         return Err(format!(
             "Task uses invalid agent {requested} while agent {agent} is expected"
         ));
     }
-    if info.get("command").is_some() == info.get("executor").is_some() {
+    if info.command.is_some() == info.executor.is_some() {
         return Err(
             "Task should have at least one (but not both) of CommandInfo or ExecutorInfo present"
                 .to_owned(),
         );
     }
-    let mut draft = if info.get("command").is_some() {
-        ensure_supported("TaskInfo", info)?;
-        SpecDraft::new(&parse(info)?, &parse(framework)?)?
+    let json = Value::from(info.clone());
+    let mut draft = if info.command.is_some() {
+        ensure_supported("TaskInfo", &json)?;
+        SpecDraft::new(info, framework)?
     } else {
         // The other fields are the executor's business.
-        ensure_supported("TaskInfo", &json!({"resources": info["resources"]}))?;
+        ensure_supported("TaskInfo", &json!({"resources": info.resources}))?;
         SpecDraft::default()
     };
-    let resources = amounts::from_mesos(&info["resources"])?;
+    let resources = amounts::from_mesos(&info.resources)?;
     if resources.is_empty() && executor.is_none() {
         return Err("Task uses no resources".to_owned());
     }
-    if let Some(wanted) = info.get("limits") {
-        draft.add_limits(&parse(wanted)?, &resources)?;
+    if !info.limits.is_empty() {
+        draft.add_limits(&info.limits, &resources)?;
     }
     draft.spec.resources = resources;
     draft.spec.executor = executor;
-    draft.spec.kill_policy = kill_policy(&info["kill_policy"]);
-    draft.mesos.task = Some(info.clone());
+    draft.spec.kill_policy = info.kill_policy.grace_period.as_ref().map(kill_policy);
+    draft.mesos.task = Some(json);
     Ok(draft.finish())
 }
 
@@ -97,46 +95,49 @@ pub fn task(
 ///
 /// # Errors
 /// The executor is invalid or uses an unsupported field.
-pub fn executor(info: &Value, framework: &Value) -> Result<TaskSpec, TaskInfoError> {
-    let id = id_at(info, "executor_id");
+pub fn executor(info: &ExecutorInfo, framework: &FrameworkInfo) -> Result<TaskSpec, TaskInfoError> {
+    let id = &*info.executor_id;
     if let Some(reason) = names::id_problem(id) {
         return Err(format!("Executor ID '{id}' {reason}"));
     }
-    ensure_supported("ExecutorInfo", info)?;
-    let process: ProcessInfo = parse(info)?;
-    if process.command.is_none() && info["type"] != "DEFAULT" {
+    let json = Value::from(info.clone());
+    ensure_supported("ExecutorInfo", &json)?;
+    let process = TaskInfo {
+        command: info.command.clone(),
+        container: info.container.clone(),
+        resources: info.resources.clone(),
+        ..TaskInfo::default()
+    };
+    if process.command.is_none() && !info.is_default() {
         return Err("Custom executors must specify a command".to_owned());
     }
-    let mut draft = SpecDraft::new(&process, &parse(framework)?)?;
+    let mut draft = SpecDraft::new(&process, framework)?;
     if process.command.is_none() && draft.spec.image.is_some() {
         return Err("A DEFAULT executor cannot have an image; set it on each task".to_owned());
     }
     if process.command.is_none() {
         // The framework's user owns the executor's volumes, so that its tasks can write to them.
-        draft.mesos.user = non_empty(&parse::<FrameworkDefaults>(framework)?.user);
+        draft.mesos.user = non_empty(&framework.user);
     }
-    draft.spec.resources = amounts::from_mesos(&info["resources"])?;
-    draft.spec.kill_policy = grace_period(&info["shutdown_grace_period"]);
-    draft.mesos.executor = Some(info.clone());
+    draft.spec.resources = amounts::from_mesos(&info.resources)?;
+    draft.spec.kill_policy = info.shutdown_grace_period.as_ref().map(kill_policy);
+    draft.mesos.executor = Some(json);
     Ok(draft.finish())
 }
 
-/// Converts a `kill_policy`.
+/// Returns the kill policy with this grace period.
 #[must_use]
-pub fn kill_policy(from: &Value) -> Option<KillPolicy> {
-    grace_period(&from["grace_period"])
-}
-
-fn grace_period(from: &Value) -> Option<KillPolicy> {
-    let grace_period = Some(Span::from_ms(DurationInfo::deserialize(from).ok()?.ms()));
-    Some(KillPolicy { grace_period })
+pub fn kill_policy(grace_period: &DurationInfo) -> KillPolicy {
+    let grace_period = Some(Span::from_ms(grace_period.ms()));
+    KillPolicy { grace_period }
 }
 
 fn ensure_supported(message_name: &str, info: &Value) -> Result<(), TaskInfoError> {
     fields::rejection(message_name, info).map_or(Ok(()), Err)
 }
 
-fn parse<'a, T: Deserialize<'a> + Default>(message: &'a Value) -> Result<T, TaskInfoError> {
+/// Converts a field to a type with narrower numbers than the protocol's.
+fn in_range<'a, T: Deserialize<'a> + Default>(message: &'a Value) -> Result<T, TaskInfoError> {
     let parsed = Option::<T>::deserialize(message).map(Option::unwrap_or_default);
     parsed.map_err(|error| format!("A field is out of range: {error}"))
 }
@@ -148,13 +149,13 @@ fn non_empty(text: &str) -> Option<String> {
 
 impl DurationInfo {
     /// Returns the whole milliseconds, or 0 for a negative duration.
-    fn ms(self) -> u64 {
+    fn ms(&self) -> u64 {
         u64::try_from(self.nanoseconds / 1_000_000).unwrap_or(0)
     }
 }
 
 impl SpecDraft {
-    fn new(info: &ProcessInfo, framework: &FrameworkDefaults) -> Result<Self, TaskInfoError> {
+    fn new(info: &TaskInfo, framework: &FrameworkInfo) -> Result<Self, TaskInfoError> {
         let mut draft = Self::default();
         if let Some(container) = &info.container {
             draft.add_container(container)?;
@@ -170,7 +171,7 @@ impl SpecDraft {
         for parameter in docker.iter().flat_map(|docker| &docker.parameters) {
             draft.add_docker_parameter(parameter)?;
         }
-        if let Some(longest) = info.max_completion_time {
+        if let Some(longest) = &info.max_completion_time {
             if longest.nanoseconds < 0 {
                 return Err("Task's `max_completion_time` must be non-negative".to_owned());
             }
@@ -182,7 +183,7 @@ impl SpecDraft {
     /// Adds a task's `limits`. None may be lower than the request.
     fn add_limits(
         &mut self,
-        from: &LimitsInfo,
+        from: &BTreeMap<String, MesosScalar>,
         requested: &ResourceList,
     ) -> Result<(), TaskInfoError> {
         // The decoder represents `Infinity` as `f64::MAX`.

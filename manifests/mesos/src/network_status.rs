@@ -1,16 +1,21 @@
 //! The `network_infos` of a task's status: the address at which the task is reached.
 
 use manifests::kinds::{MesosTask, TaskStatus};
-use serde_json::{Value, json};
+use serde_json::json;
+
+use crate::message::{MesosTaskStatus, NetworkRequest};
 
 /// Adds the task's IP address to its Mesos `TaskStatus`, unless an executor has reported one. A task
 /// without a network of its own has the address of its agent.
-pub fn add(status: &mut Value, from: &TaskStatus, mesos: &MesosTask) {
+pub fn add(status: &mut MesosTaskStatus, from: &TaskStatus, mesos: &MesosTask) {
     let Some(ip) = from.address.as_ref().or(mesos.agent_ip.as_ref()) else {
         return;
     };
-    let container = &status["container_status"];
-    if !container.is_object() || container["network_infos"][0]["ip_addresses"][0].is_object() {
+    let Some(container) = &mut status.container_status else {
+        return;
+    };
+    let reported = container.network_infos.first();
+    if reported.is_some_and(|network| !network.ip_addresses.is_empty()) {
         return;
     }
     // As in Mesos, a joined network is reported with its name, labels and port mappings.
@@ -19,18 +24,16 @@ pub fn add(status: &mut Value, from: &TaskStatus, mesos: &MesosTask) {
         let own = info.pointer("/container/network_infos/0");
         own.or_else(|| info.pointer("/executor/container/network_infos/0"))
     });
-    let mut network = joined
-        .and_then(Value::as_object)
-        .cloned()
-        .unwrap_or_default();
+    let mut network = NetworkRequest::from(joined.cloned().unwrap_or_default());
     let protocol = if ip.contains(':') { "IPv6" } else { "IPv4" };
-    let addresses = json!([{"protocol": protocol, "ip_address": ip}]);
-    network.insert("ip_addresses".to_owned(), addresses);
-    status["container_status"]["network_infos"] = json!([network]);
+    network.ip_addresses = vec![json!({"protocol": protocol, "ip_address": ip})];
+    container.network_infos = vec![network];
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
     #[test]
@@ -59,8 +62,9 @@ mod tests {
                 address: address.map(str::to_owned),
                 ..TaskStatus::default()
             };
-            let mut status = json!({"container_status": container});
+            let mut status = json!({"container_status": container}).into();
             add(&mut status, &from, &mesos);
+            let status = Value::from(status);
             assert_eq!(status["container_status"]["network_infos"][0], wanted);
         }
     }

@@ -1,10 +1,13 @@
 //! Converts an Offer to the Mesos `Offer` message.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{Maintenance, OfferSpec};
 use serde_json::{Value, json};
 
 use crate::agent_resources::AgentResources;
+use crate::message::without_nulls;
 use crate::status::FrameworkCapabilities;
 
 /// Returns the Mesos `Offer`. `role` is the offer's role as the framework spells it. `address` is
@@ -32,37 +35,30 @@ pub fn to_mesos(
         .iter()
         .map(|(name, value)| json!({"name": name, "type": "TEXT", "text": {"value": value}}));
     let attributes: Vec<Value> = attributes.collect();
-    let mut message = json!({
-        "id": {"value": name}, "framework_id": {"value": offer.framework},
-        "agent_id": {"value": offer.agent}, "hostname": host,
-        "url": {"scheme": "http", "address": {"hostname": host, "ip": host, "port": port}, "path": "/slave(1)"},
-        "attributes": attributes,
-    });
-    if host.parse::<std::net::IpAddr>().is_err()
-        && let Some(address) = message
-            .pointer_mut("/url/address")
-            .and_then(Value::as_object_mut)
-    {
-        address.remove("ip");
-    }
-    if capabilities.multi_role {
-        let info = json!({"role": role});
+    let allocation = capabilities.multi_role.then(|| json!({"role": role}));
+    if let Some(info) = &allocation {
         for resource in &mut resources {
             resource["allocation_info"] = info.clone();
         }
-        message["allocation_info"] = info;
     }
-    if let (Some(region), Some(zone)) =
-        (offer.attributes.get("region"), offer.attributes.get("zone"))
-    {
-        message["domain"] =
-            json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}});
-    }
-    if let Some(window) = &offer.maintenance {
-        message["unavailability"] = unavailability(window);
-    }
+    let ip = host.parse::<std::net::IpAddr>().is_ok().then_some(host);
+    let address = without_nulls(json!({"hostname": host, "ip": ip, "port": port}));
+    let mut message = without_nulls(json!({
+        "id": {"value": name}, "framework_id": {"value": offer.framework},
+        "agent_id": {"value": offer.agent}, "hostname": host,
+        "url": {"scheme": "http", "address": address, "path": "/slave(1)"},
+        "attributes": attributes, "allocation_info": allocation, "domain": domain(&offer.attributes),
+        "unavailability": offer.maintenance.as_ref().map(unavailability),
+    }));
     message["resources"] = resources.into();
     message
+}
+
+/// Returns `DomainInfo` if an agent has region and zone attributes.
+#[must_use]
+pub fn domain(attributes: &BTreeMap<String, String>) -> Option<Value> {
+    let (region, zone) = (attributes.get("region")?, attributes.get("zone")?);
+    Some(json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}}))
 }
 
 /// Converts a maintenance window to `Unavailability`.

@@ -5,6 +5,8 @@ use manifests::kinds::{AgentPhase, AgentStatus, Task, TaskStatus};
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
+use crate::message::{FrameworkInfo, MesosContainerStatus, MesosId, MesosTaskStatus};
+
 /// The `reason` of status updates that are sent in response to RECONCILE.
 pub(crate) const RECONCILIATION: &str = "REASON_RECONCILIATION";
 
@@ -39,12 +41,9 @@ impl FrameworkCapabilities {
 
     /// Reads the capabilities of a `FrameworkInfo`.
     #[must_use]
-    pub fn from_info(info: &Value) -> Self {
-        let list = info["capabilities"].as_array();
-        let has = |name: &str| {
-            let mut types = list.into_iter().flatten().map(|one| &one["type"]);
-            types.any(|own| own == name)
-        };
+    pub fn from_info(info: &FrameworkInfo) -> Self {
+        let types = || info.capabilities.iter().flat_map(|one| &one.type_);
+        let has = |name: &str| types().any(|own| own == name);
         Self {
             partition_aware: has("PARTITION_AWARE"),
             killing_state: has("TASK_KILLING_STATE"),
@@ -112,7 +111,7 @@ pub fn is_terminal(state: &str) -> bool {
 
 /// Returns a task's current status, without a uuid. `id` is its Mesos task id.
 #[must_use]
-pub fn from_task(task: &Task, id: &str) -> Value {
+pub fn from_task(task: &Task, id: &str) -> MesosTaskStatus {
     let none = TaskStatus::default();
     let uid = task.metadata.uid.as_deref().unwrap_or_default();
     let info = task.spec.mesos.as_ref().and_then(|own| own.task.as_ref());
@@ -127,55 +126,50 @@ pub fn from_task(task: &Task, id: &str) -> Value {
 /// Like [`from_task`], but takes the parts of a Task separately: its status, its uid and its
 /// `TaskInfo`, if any.
 #[must_use]
-pub fn from_status(from: &TaskStatus, id: &str, uid: &str, info: Option<&Value>) -> Value {
-    let mut status = json!({"task_id": {"value": id}, "state": state(from.state)});
+pub fn from_status(
+    from: &TaskStatus,
+    id: &str,
+    uid: &str,
+    info: Option<&Value>,
+) -> MesosTaskStatus {
     // Clients cannot acknowledge an update that has no agent id.
-    let requested = info.and_then(|info| info.pointer("/agent_id/value"));
-    let agent = from.agent.as_deref().or(requested.and_then(Value::as_str));
-    if let Some(agent) = agent {
-        status["agent_id"] = json!({"value": agent});
-    }
-    if from.agent.is_some() {
-        let container = format!("{uid}-{}", from.attempt);
-        status["container_status"] = json!({"container_id": {"value": container}});
-        if let Some(parent) = &from.parent_container_id {
-            status["container_status"]["container_id"]["parent"] = json!({"value": parent});
+    let requested = || info?.pointer("/agent_id/value")?.as_str();
+    let executor = info.and_then(|info| info.pointer("/executor/executor_id/value")?.as_str());
+    let container = from.agent.as_ref().map(|_| {
+        let id = format!("{uid}-{}", from.attempt);
+        MesosContainerStatus {
+            container_id: match &from.parent_container_id {
+                Some(parent) => json!({"value": id, "parent": {"value": parent}}),
+                None => json!({"value": id}),
+            },
+            ..MesosContainerStatus::default()
         }
-    }
-    let executor = info.and_then(|info| info.pointer("/executor/executor_id/value"));
-    let executor = executor.and_then(Value::as_str).unwrap_or(id);
-    status["executor_id"] = json!({"value": executor});
-    status["source"] = source(from).into();
-    if let Some(reason) =
-        eviction_reason(from).or_else(|| from.reason.as_deref().and_then(mesos_reason))
-    {
-        status["reason"] = reason.into();
-    }
-    if let Some(message) = &from.message {
-        status["message"] = message.as_str().into();
-    }
-    if let Some(at) = last_change_time(from) {
-        status["timestamp"] = unix_seconds(at).into();
-        if from.state == TaskState::Unreachable {
-            status["unreachable_time"] = time_info(at.0.as_microsecond());
-        }
-    }
+    });
+    let reason = eviction_reason(from).or_else(|| from.reason.as_deref().and_then(mesos_reason));
+    let lost_at = last_change_time(from).filter(|_| from.state == TaskState::Unreachable);
+    let mut status = MesosTaskStatus {
+        task_id: Some(id.into()),
+        agent_id: from.agent.as_deref().or_else(requested).map(MesosId::from),
+        executor_id: Some(executor.unwrap_or(id).into()),
+        state: state(from.state).to_owned(),
+        source: source(from).to_owned(),
+        reason: reason.map(str::to_owned),
+        message: from.message.clone(),
+        timestamp: last_change_time(from).map(unix_seconds),
+        unreachable_time: lost_at.map(|at| time_info(at.0.as_microsecond())),
+        container_status: container,
+        ..MesosTaskStatus::default()
+    };
     if let Some(info) = info {
         crate::check_status::add(&mut status, from, info);
     }
     // Copy additional fields from the last status update that the executor sent.
-    if let Some(report) = &from.report {
-        for field in [
-            "data",
-            "healthy",
-            "labels",
-            "check_status",
-            "container_status",
-        ] {
-            if let Some(value) = report.get(field) {
-                status[field] = value.clone();
-            }
-        }
+    if let Some(report) = from.report.clone().map(MesosTaskStatus::from) {
+        status.data = report.data;
+        status.labels = report.labels;
+        status.healthy = report.healthy.or(status.healthy);
+        status.check_status = report.check_status.or(status.check_status);
+        status.container_status = report.container_status.or(status.container_status);
     }
     status
 }
@@ -263,9 +257,11 @@ pub fn unix_seconds(at: &MicroTime) -> f64 {
 /// Adapts a status to a framework's capabilities. Returns `None` if the status must not be sent to
 /// this framework. The caller then acknowledges the update on the framework's behalf.
 #[must_use]
-pub fn for_framework(status: &Value, capabilities: FrameworkCapabilities) -> Option<Value> {
-    let state = status["state"].as_str().unwrap_or_default();
-    let known = match state {
+pub fn for_framework(
+    mut status: MesosTaskStatus,
+    capabilities: FrameworkCapabilities,
+) -> Option<MesosTaskStatus> {
+    match status.state.as_str() {
         "TASK_KILLING" if !capabilities.killing_state => return None,
         "TASK_DROPPED"
         | "TASK_UNREACHABLE"
@@ -274,53 +270,68 @@ pub fn for_framework(status: &Value, capabilities: FrameworkCapabilities) -> Opt
         | "TASK_UNKNOWN"
             if !capabilities.partition_aware =>
         {
-            "TASK_LOST"
+            status.state = "TASK_LOST".to_owned();
         }
-        state => state,
-    };
-    let mut adapted = status.clone();
-    if known != state {
-        adapted["state"] = known.into();
+        _ => {}
     }
-    Some(adapted)
+    Some(status)
 }
 
 /// Returns the RECONCILE response for an unknown task. `agent` is the agent that the call names, and
 /// `known` is the status of that agent, if it exists.
 #[must_use]
-pub fn unknown(id: &str, agent: Option<&str>, known: Option<&AgentStatus>, now_s: f64) -> Value {
+pub fn unknown(
+    id: &str,
+    agent: Option<&str>,
+    known: Option<&AgentStatus>,
+    now_s: f64,
+) -> MesosTaskStatus {
     let lost = known.filter(|known| known.phase == AgentPhase::Unreachable);
     let (state, message) = match (known, lost) {
         (_, Some(_)) => ("TASK_UNREACHABLE", "Reconciliation: Task is unreachable"),
         (Some(_), None) => ("TASK_GONE", "Reconciliation: Task is unknown to the agent"),
         (None, None) => ("TASK_UNKNOWN", "Reconciliation: Task is unknown"),
     };
-    let mut status = json!({
-        "task_id": {"value": id}, "state": state, "source": "SOURCE_MASTER",
-        "reason": RECONCILIATION, "message": message, "timestamp": now_s,
-    });
-    if let Some(agent) = agent {
-        status["agent_id"] = json!({"value": agent});
+    let since = lost.and_then(|lost| lost.since.as_ref());
+    MesosTaskStatus {
+        unreachable_time: since.map(|since| time_info(since.0.as_microsecond())),
+        ..from_master((id, agent), state, RECONCILIATION, message, now_s)
     }
-    if let Some(since) = lost.and_then(|lost| lost.since.as_ref()) {
-        status["unreachable_time"] = time_info(since.0.as_microsecond());
+}
+
+/// Returns a status that the master generates for a task that has no object.
+#[must_use]
+pub fn from_master(
+    (id, agent): (&str, Option<&str>),
+    state: &str,
+    reason: &str,
+    message: &str,
+    now_s: f64,
+) -> MesosTaskStatus {
+    MesosTaskStatus {
+        task_id: Some(id.into()),
+        agent_id: agent.map(MesosId::from),
+        state: state.to_owned(),
+        source: "SOURCE_MASTER".to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        timestamp: Some(now_s),
+        ..MesosTaskStatus::default()
     }
-    status
 }
 
 /// Returns the RECONCILE response for a known task.
 #[must_use]
-pub fn reconciled(mut status: Value, now_s: f64) -> Value {
-    if let Some(map) = status.as_object_mut() {
-        for field in ["uuid", "data"] {
-            map.remove(field);
-        }
+pub fn reconciled(status: MesosTaskStatus, now_s: f64) -> MesosTaskStatus {
+    MesosTaskStatus {
+        uuid: None,
+        data: None,
+        timestamp: Some(now_s),
+        reason: Some(RECONCILIATION.to_owned()),
+        source: "SOURCE_MASTER".to_owned(),
+        message: Some("Reconciliation: Latest task state".to_owned()),
+        ..status
     }
-    status["timestamp"] = now_s.into();
-    status["reason"] = RECONCILIATION.into();
-    status["source"] = "SOURCE_MASTER".into();
-    status["message"] = "Reconciliation: Latest task state".into();
-    status
 }
 
 #[cfg(test)]
@@ -337,7 +348,7 @@ mod tests {
                 "message": "used too much", "finishedAt": "2026-01-01T00:00:00.500000Z"},
         }))
         .unwrap();
-        let status = from_task(&task, "0");
+        let status = Value::from(from_task(&task, "0"));
         for (field, wanted) in [
             ("task_id", json!({"value": "0"})),
             ("agent_id", json!({"value": "a1"})),
@@ -364,7 +375,7 @@ mod tests {
             }))
             .unwrap();
             assert_eq!(
-                from_status(&status, "0", "u", None)["reason"],
+                Value::from(from_status(&status, "0", "u", None))["reason"],
                 reported,
                 "{reason}"
             );
@@ -374,7 +385,7 @@ mod tests {
     #[test]
     fn an_unbound_task_reports_the_requested_agent() {
         let info = json!({"agent_id": {"value": "a1"}});
-        let status = from_status(&TaskStatus::default(), "0", "u", Some(&info));
+        let status = Value::from(from_status(&TaskStatus::default(), "0", "u", Some(&info)));
         assert_eq!(status["agent_id"]["value"], "a1");
         assert!(status.get("container_status").is_none());
     }
@@ -397,7 +408,8 @@ mod tests {
             ),
         ] {
             let reported = |capabilities| {
-                for_framework(&json!({"state": state}), capabilities).map(|s| s["state"].clone())
+                for_framework(json!({"state": state}).into(), capabilities)
+                    .map(|s| Value::from(s.state))
             };
             assert_eq!(
                 reported(FrameworkCapabilities::default()),
@@ -419,10 +431,7 @@ mod tests {
             (Some(agent(AgentPhase::Unreachable)), "TASK_UNREACHABLE"),
             (None, "TASK_UNKNOWN"),
         ] {
-            assert_eq!(
-                unknown("1", Some("a"), known.as_ref(), 1.0)["state"],
-                wanted
-            );
+            assert_eq!(unknown("1", Some("a"), known.as_ref(), 1.0).state, wanted);
         }
     }
 }

@@ -10,9 +10,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Agent, Framework, Letter, Refusal, Task};
+use mesos::message::{
+    AcknowledgeCall, ExecutorMessageCall, InverseOffersCall, MesosTaskStatus, ReconcileCall,
+    RolesCall, SchedulerCall, TaskCall, without_nulls,
+};
 use mesos::{launch, names, status};
 use mesos_listener::{MesosResponse, text};
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 
 use super::framework_stream::{self, FrameworkStream};
@@ -20,7 +24,7 @@ use super::scheduler::SchedulerApiState;
 use super::subresources::{SubresourceClient, status_code};
 use super::{now_ms, now_s, subscribe};
 use crate::auth::MesosCaller;
-use crate::scheduler::{check, framework};
+use crate::scheduler::framework;
 
 /// Maximum queued messages per executor. Further ones are dropped, which Mesos allows.
 const MESSAGES_MAX: usize = 256;
@@ -45,17 +49,17 @@ pub(super) async fn perform(
     state: &Arc<SchedulerApiState>,
     caller: &MesosCaller,
     framework_stream: &Arc<FrameworkStream>,
-    call: &Value,
+    mut call: SchedulerCall,
 ) -> MesosResponse {
     let context = SchedulerCallContext {
         state,
         caller,
         stream: framework_stream,
     };
-    let body = check::body(call);
+    let mut body = call.take_body();
     // MESSAGE and TEARDOWN write a status with the server's own client, so the caller's permission
     // must be checked here.
-    let permitted = match check::kind(call) {
+    let permitted = match call.type_.as_str() {
         "MESSAGE" => caller.require("patch", "tasks", ""),
         "TEARDOWN" => caller.require("delete", "frameworks", &framework_stream.framework),
         _ => Ok(()),
@@ -63,31 +67,30 @@ pub(super) async fn perform(
     if let Err(reason) = permitted {
         return text(StatusCode::FORBIDDEN, reason);
     }
-    let done = match check::kind(call) {
-        "ACCEPT" => context.accept(body).await,
-        "DECLINE" => {
-            context
-                .decline(&ids(&body["offer_ids"]), parse_refuse_seconds(body))
-                .await
+    let done = match call.type_.as_str() {
+        // A DECLINE is an ACCEPT without operations.
+        "ACCEPT" | "DECLINE" => {
+            state.context.legacy_pools.normalize(&mut body);
+            context.accept(body.into()).await
         }
-        "REVIVE" => return context.revive_or_suppress(body, false).await,
-        "SUPPRESS" => return context.revive_or_suppress(body, true).await,
-        "KILL" => context.kill(body).await,
-        "SHUTDOWN" => context.shutdown(body).await,
+        "REVIVE" => return context.revive_or_suppress(body.into(), false).await,
+        "SUPPRESS" => return context.revive_or_suppress(body.into(), true).await,
+        "KILL" => context.kill(body.into()).await,
+        "SHUTDOWN" => context.shutdown(&body.into()).await,
         "ACKNOWLEDGE" => {
-            context.acknowledge(body);
+            context.acknowledge(&body.into());
             Ok(())
         }
-        "RECONCILE" => context.reconcile(body).await,
-        "MESSAGE" => context.send_message(body).await,
+        "RECONCILE" => context.reconcile(&ReconcileCall::from(body).tasks).await,
+        "MESSAGE" => context.send_message(body.into()).await,
         "TEARDOWN" => teardown(&state.context.client, framework_stream).await,
-        "UPDATE_FRAMEWORK" => return subscribe::update(caller, &state.context, call).await,
+        "UPDATE_FRAMEWORK" => return subscribe::update(caller, &state.context, body.into()).await,
         "ACCEPT_INVERSE_OFFERS" | "DECLINE_INVERSE_OFFERS" => {
-            context.resolve_inverse_offers(body);
+            context.resolve_inverse_offers(body.into());
             Ok(())
         }
-        "ACKNOWLEDGE_OPERATION_STATUS" => context.acknowledge_operation(body).await,
-        "RECONCILE_OPERATIONS" => context.reconcile_operations(body).await,
+        "ACKNOWLEDGE_OPERATION_STATUS" => context.acknowledge_operation(&body.into()).await,
+        "RECONCILE_OPERATIONS" => context.reconcile_operations(body.into()).await,
         // Mesos's own allocator ignores REQUEST too.
         _ => Ok(()),
     };
@@ -99,17 +102,6 @@ pub(super) async fn perform(
             text(status, error.to_string())
         }
     }
-}
-
-pub(super) fn ids(list: &Value) -> Vec<String> {
-    let list = list.as_array().into_iter().flatten();
-    list.filter_map(check::id_value)
-        .map(str::to_owned)
-        .collect()
-}
-
-pub(super) fn parse_refuse_seconds(body: &Value) -> Option<f64> {
-    body["filters"]["refuse_seconds"].as_f64()
 }
 
 impl SchedulerCallContext<'_> {
@@ -138,10 +130,10 @@ impl SchedulerCallContext<'_> {
 
     /// Records the response to inverse offers. Accepting and declining are treated alike, because
     /// both are advisory.
-    fn resolve_inverse_offers(&self, body: &Value) {
-        let responded = ids(&body["inverse_offer_ids"]).into_iter().collect();
-        let refuse_for = parse_refuse_seconds(body)
-            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    fn resolve_inverse_offers(&self, body: InverseOffersCall) {
+        let responded = body.inverse_offer_ids.into_iter().map(|id| id.0).collect();
+        let seconds = body.filters.refuse_seconds;
+        let refuse_for = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         let refuse_ms =
             refuse_for.map(|refuse_for| u64::try_from(refuse_for.as_millis()).unwrap_or(u64::MAX));
         self.stream.update_session(|session| {
@@ -161,14 +153,12 @@ impl SchedulerCallContext<'_> {
     }
 
     /// Handles REVIVE and SUPPRESS.
-    async fn revive_or_suppress(&self, body: &Value, suppress: bool) -> MesosResponse {
-        let roles = body["roles"].as_array().into_iter().flatten();
-        let roles: Vec<String> = roles.filter_map(Value::as_str).map(str::to_owned).collect();
+    async fn revive_or_suppress(&self, body: RolesCall, suppress: bool) -> MesosResponse {
         let revived = i64::try_from(now_ms()).unwrap_or(0);
         let changed = subscribe::modify_spec(self.caller, &self.stream.framework, |spec| {
             framework::revive_or_suppress(
                 spec,
-                &roles,
+                &body.roles,
                 suppress,
                 revived,
                 &self.state.context.legacy_pools,
@@ -183,17 +173,16 @@ impl SchedulerCallContext<'_> {
 
     /// Handles KILL. If the task is terminal or unknown, sends the status update that a RECONCILE
     /// call would produce.
-    async fn kill(&self, body: &Value) -> kube::Result<()> {
-        let id = check::id_value(&body["task_id"]).unwrap_or_default();
+    async fn kill(&self, body: TaskCall) -> kube::Result<()> {
+        let id = &*body.task_id;
         let known = self
             .stream
             .with_session(|session| session.task_name(id).map(str::to_owned));
         // The session may not have seen a task that was just launched.
         let name = known.unwrap_or_else(|| names::task(&self.stream.framework, id));
-        let mut patch = json!({"spec": {"killed": true}});
-        if let Some(policy) = launch::kill_policy(&body["kill_policy"]) {
-            patch["spec"]["killPolicy"] = serde_json::to_value(policy).unwrap_or_default();
-        }
+        let grace_period = body.kill_policy.grace_period.as_ref();
+        let spec = json!({"killed": true, "killPolicy": grace_period.map(launch::kill_policy)});
+        let patch = json!({"spec": without_nulls(spec)});
         match framework_stream::kill(&self.tasks(), &name, &patch).await {
             Ok(())
                 if !self
@@ -206,12 +195,10 @@ impl SchedulerCallContext<'_> {
             Err(error) if status_code(&error) == 404 => {}
             Err(error) => return Err(error),
         }
-        let request =
-            json!({"tasks": [{"task_id": body["task_id"], "agent_id": body["agent_id"]}]});
-        self.reconcile(&request).await
+        self.reconcile(&[body]).await
     }
 
-    async fn shutdown(&self, body: &Value) -> kube::Result<()> {
+    async fn shutdown(&self, body: &ExecutorMessageCall) -> kube::Result<()> {
         self.stream.wait_for_task_list().await;
         match self.executor_task_name(body) {
             Some(name) => {
@@ -223,18 +210,15 @@ impl SchedulerCallContext<'_> {
     }
 
     /// Returns the Task name of the executor that a call refers to.
-    fn executor_task_name(&self, body: &Value) -> Option<String> {
-        let (agent, id) = (
-            check::id_value(&body["agent_id"])?,
-            check::id_value(&body["executor_id"])?,
-        );
+    fn executor_task_name(&self, body: &ExecutorMessageCall) -> Option<String> {
+        let (agent, id) = (&body.agent_id, &body.executor_id);
         self.stream
             .with_session(|session| session.executor_task_name(agent, id).map(str::to_owned))
     }
 
-    fn acknowledge(&self, body: &Value) {
-        let id = check::id_value(&body["task_id"]).unwrap_or_default();
-        let uuid = body["uuid"].as_str().unwrap_or_default();
+    fn acknowledge(&self, body: &AcknowledgeCall) {
+        let id = &*body.task_id;
+        let uuid = &body.uuid;
         if let Some(name) = self
             .stream
             .with_session(|session| session.task_with_update(id, uuid).map(str::to_owned))
@@ -243,23 +227,19 @@ impl SchedulerCallContext<'_> {
         }
     }
 
-    async fn reconcile(&self, body: &Value) -> kube::Result<()> {
-        let requested = body["tasks"].as_array().cloned().unwrap_or_default();
+    async fn reconcile(&self, requested: &[TaskCall]) -> kube::Result<()> {
         self.stream.wait_for_task_list().await;
         let unknown: Vec<(String, Option<String>)> = self.stream.with_session(|session| {
-            let ids = requested.iter().filter_map(|one| {
-                let id = check::id_value(&one["task_id"])?;
-                Some((id, check::id_value(&one["agent_id"])))
-            });
-            let unknown = ids.filter(|(id, _)| session.task_name(id).is_none());
-            let owned = unknown.map(|(id, agent)| (id.to_owned(), agent.map(str::to_owned)));
-            owned.collect()
+            let all = requested.iter().cloned();
+            let ids = all.map(|one| (one.task_id.0, one.agent_id.map(|id| id.0)));
+            ids.filter(|(id, _)| session.task_name(id).is_none())
+                .collect()
         });
         let found = stream::iter(unknown).map(|(id, agent)| self.look_up_status(id, agent));
-        let others: BTreeMap<String, Value> =
+        let others: BTreeMap<String, MesosTaskStatus> =
             found.buffer_unordered(CONCURRENCY).try_collect().await?;
         self.stream
-            .update_session(|session| session.reconcile(&requested, &others, now_s()));
+            .update_session(|session| session.reconcile(requested, &others, now_s()));
         Ok(())
     }
 
@@ -269,7 +249,7 @@ impl SchedulerCallContext<'_> {
         &self,
         id: String,
         agent: Option<String>,
-    ) -> kube::Result<(String, Value)> {
+    ) -> kube::Result<(String, MesosTaskStatus)> {
         let name = names::task(&self.stream.framework, &id);
         if let Some(task) = self.tasks().get_opt(&name).await? {
             let status = status::reconciled(status::from_task(&task, &id), now_s());
@@ -286,14 +266,14 @@ impl SchedulerCallContext<'_> {
     }
 
     /// Appends a framework message to the executor's inbox.
-    async fn send_message(&self, body: &Value) -> kube::Result<()> {
+    async fn send_message(&self, body: ExecutorMessageCall) -> kube::Result<()> {
         self.stream.wait_for_task_list().await;
-        let Some(name) = self.executor_task_name(body) else {
+        let Some(name) = self.executor_task_name(&body) else {
             return Ok(());
         };
         let message = Letter {
             id: Uuid::new_v4().to_string(),
-            data: body["data"].as_str().unwrap_or_default().to_owned(),
+            data: body.data,
         };
         let tasks: Api<Task> =
             Api::namespaced(self.state.context.client.clone(), &self.caller.namespace);

@@ -13,6 +13,7 @@ use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
 use kube::api::GetParams;
 use kube::{Api, Client};
 use manifests::kinds::{Agent, Framework, Offer, Task};
+use mesos::message::FrameworkInfo;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::RecordSender;
 use serde_json::{Value, json};
@@ -27,9 +28,9 @@ use super::agent_watch::AgentWatch;
 use super::subresources::{Dequeue, SubresourceClient};
 use super::{now_ms, subscribe};
 use crate::auth::MesosCaller;
+use crate::scheduler::events;
 use crate::scheduler::legacy_pools::LegacyPools;
 use crate::scheduler::session::{MaintenanceWindowsByAgent, SchedulerSession, SessionEffect};
-use crate::scheduler::{check, events};
 
 /// Maximum number of queued API writes. When the queue is full, a write is dropped. It is requested
 /// again when the event that caused it is resent.
@@ -83,7 +84,7 @@ pub(super) struct FrameworkStreamParams {
     pub(super) stream: String,
     pub(super) caller: MesosCaller,
     pub(super) format: MesosWireFormat,
-    pub(super) info: Value,
+    pub(super) info: FrameworkInfo,
     pub(super) legacy_pools: LegacyPools,
 }
 
@@ -96,9 +97,7 @@ impl FrameworkStream {
         let session = SchedulerSession::new(&params.stream, &params.info);
         let stream = Self {
             session: Mutex::new(session.with_legacy_pools(params.legacy_pools)),
-            id: check::id_value(&params.info["id"])
-                .unwrap_or_default()
-                .to_owned(),
+            id: params.info.id.unwrap_or_default().0,
             is_muted: AtomicBool::new(false),
             namespace: params.namespace,
             framework: params.framework,

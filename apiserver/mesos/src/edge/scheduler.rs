@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use http::{HeaderValue, Method, StatusCode};
+use mesos::message::SchedulerCall;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::Value;
@@ -111,7 +112,7 @@ pub(super) async fn handle(
         Err(refused) => return refused,
     };
     let (mut call, format) = match decode_call(request, MesosMessageType::SchedulerCall) {
-        Ok(read) => read,
+        Ok((call, format)) => (SchedulerCall::from(call), format),
         Err(refused) => return refused,
     };
     if let Some(reason) = check::validation_error(&call, caller.principal.as_deref()) {
@@ -122,10 +123,7 @@ pub(super) async fn handle(
         .operator
         .counters
         .count_call(&caller.namespace, caller.principal.as_deref(), &call);
-    if let Some(accept) = call.get_mut("accept") {
-        state.context.legacy_pools.normalize(accept);
-    }
-    let kind = check::kind(&call);
+    let kind = call.type_.as_str();
     if matches!(kind, "SUBSCRIBE" | "RECONCILE_OPERATIONS")
         && MesosWireFormat::from_accept(request.header("accept")).is_none()
     {
@@ -133,7 +131,7 @@ pub(super) async fn handle(
         return text(StatusCode::NOT_ACCEPTABLE, reason);
     }
     if kind != "SUBSCRIBE" {
-        return handle_call(state, &caller, request, &call).await;
+        return handle_call(state, &caller, request, call).await;
     }
     if request.header(STREAM_ID_HEADER).is_some() {
         return text(
@@ -142,7 +140,7 @@ pub(super) async fn handle(
         );
     }
     let stream = MesosWireFormat::from_accept(request.header("accept")).unwrap_or(format);
-    subscribe::subscribe(state, caller, request, &call, stream).await
+    subscribe::subscribe(state, caller, request, call.take_body().into(), stream).await
 }
 
 /// Decodes the call in a request, or returns the error response.
@@ -184,9 +182,9 @@ async fn handle_call(
     state: &Arc<SchedulerApiState>,
     caller: &MesosCaller,
     request: &MesosRequest,
-    call: &Value,
+    call: SchedulerCall,
 ) -> MesosResponse {
-    let id = check::framework_id(call).unwrap_or_default();
+    let id = call.framework_id.as_deref().unwrap_or_default();
     let name = mesos::names::framework_name(id);
     if let Err(reason) = subscribe::authorize(caller, &name) {
         return text(StatusCode::FORBIDDEN, reason);
@@ -214,10 +212,10 @@ async fn handle_call(
         }
         Some(_) => {}
     }
-    if check::is_unknown(call) {
+    if check::is_unknown(&call) {
         return text(
             StatusCode::NOT_IMPLEMENTED,
-            format!("Stoa does not support the call {}", check::kind(call)),
+            format!("Stoa does not support the call {}", call.type_),
         );
     }
     calls::perform(state, caller, &framework_stream, call).await

@@ -10,6 +10,7 @@ use http::{Response, StatusCode};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::core::ObjectMeta;
 use manifests::kinds::{Framework, ResourcePool, ResourcePoolSpec};
+use mesos::message::{FrameworkInfo, MesosId, SubscribeCall};
 use mesos::names;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::{MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream};
@@ -68,18 +69,15 @@ pub(super) async fn subscribe(
     state: &Arc<SchedulerApiState>,
     caller: MesosCaller,
     request: &MesosRequest,
-    call: &Value,
+    body: SubscribeCall,
     format: MesosWireFormat,
 ) -> MesosResponse {
-    let body = &call["subscribe"];
-    let mut info = body["framework_info"].clone();
-    if let (None, Some(principal)) = (info.get("principal"), &caller.principal) {
-        info["principal"] = principal.as_str().into();
-    }
+    let mut info = body.framework_info.clone();
+    info.principal = info.principal.or_else(|| caller.principal.clone());
     let stream = Uuid::new_v4().to_string();
     let registered = match check::framework_info_error(&info) {
         Some(reason) => Err(SubscribeError::Rejected(reason)),
-        None => register(&state.context, &caller, &mut info, body, &stream).await,
+        None => register(&state.context, &caller, &mut info, &body, &stream).await,
     };
     match registered {
         Ok(name) => {
@@ -129,24 +127,24 @@ pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), Str
 async fn register(
     context: &MasterContext,
     caller: &MesosCaller,
-    info: &mut Value,
-    body: &Value,
+    info: &mut FrameworkInfo,
+    body: &SubscribeCall,
     stream: &str,
 ) -> Result<String, SubscribeError> {
     let options =
         OfferOptions::from_call(body, &context.legacy_pools).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
     let revived = i64::try_from(now_ms()).unwrap_or(0);
-    let known = check::non_empty_id(&info["id"]).map(str::to_owned);
+    let known = info.known_id().map(str::to_owned);
     let id = known.unwrap_or_else(|| {
         let random = Uuid::new_v4().as_u64_pair().0;
-        names::framework(info["name"].as_str().unwrap_or_default(), random)
+        names::framework(&info.name, random)
     });
     let name = names::framework_name(&id);
     authorize(caller, &name).map_err(|reason| {
         SubscribeError::Rejected(format!("Not authorized to subscribe: {reason}"))
     })?;
-    info["id"] = json!({"value": id});
+    info.id = Some(MesosId(id));
     let mut tries = 0;
     loop {
         tries += 1;
@@ -179,26 +177,25 @@ async fn register(
     Ok(name)
 }
 
-fn check_resubscribe(known: &Framework, info: &Value) -> Result<(), SubscribeError> {
+fn check_resubscribe(known: &Framework, info: &FrameworkInfo) -> Result<(), SubscribeError> {
     let status = known.status.clone().unwrap_or_default();
     if status.ended_at.is_some() || known.metadata.deletion_timestamp.is_some() {
         return Err(SubscribeError::Rejected(
             "Framework has been removed".to_owned(),
         ));
     }
-    let before = known.spec.mesos.as_ref();
-    let Some(before) = before else {
+    let Some(before) = FrameworkInfo::from_spec(&known.spec) else {
         return Err(SubscribeError::Rejected(
             "this framework was not registered through the Mesos API".to_owned(),
         ));
     };
     // An id can be spelled like the name that was derived from another id.
-    if check::non_empty_id(&before["id"]).is_some_and(|id| info["id"]["value"] != id) {
+    if before.known_id().is_some() && before.id != info.id {
         return Err(SubscribeError::Rejected(
             "another framework has an object of this name: choose another ID".to_owned(),
         ));
     }
-    if check::differs(&before["principal"], &info["principal"]) {
+    if before.known_principal() != info.known_principal() {
         return Err(SubscribeError::Rejected(
             "Framework has a different principal: only the principal that registered it may resubscribe"
                 .to_owned(),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde_json::Value;
+use mesos::message::SchedulerCall;
 
 use super::snapshot::OperatorSnapshot;
 use crate::scheduler::agent_changes::AgentChange;
@@ -59,9 +59,14 @@ struct CountedMessages {
 
 impl MessageCounters {
     /// Counts a valid scheduler call. `principal` is the authenticated sender.
-    pub(crate) fn count_call(&self, namespace: &str, principal: Option<&str>, call: &Value) {
-        let kind = match check::kind(call) {
-            "SUBSCRIBE" if check::non_empty_id(&call["framework_id"]).is_some() => RESUBSCRIBE,
+    pub(crate) fn count_call(
+        &self,
+        namespace: &str,
+        principal: Option<&str>,
+        call: &SchedulerCall,
+    ) {
+        let kind = match call.type_.as_str() {
+            "SUBSCRIBE" if check::known_id(call).is_some() => RESUBSCRIBE,
             kind => kind,
         };
         let of_kind = CALL_METRICS.iter().filter(|(own, _)| *own == kind);

@@ -17,7 +17,7 @@ use crate::operator::OperatorContext;
 /// Returns this server's current details.
 pub(crate) fn details(context: &OperatorContext) -> MasterDetails {
     MasterDetails {
-        info: context.master.master_info(),
+        info: context.master.master_info().into(),
         server: context.master.server.clone(),
         started: context.master.started,
         now: now(),

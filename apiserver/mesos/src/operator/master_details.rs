@@ -1,6 +1,7 @@
 //! This server's identity, version and flags, as the operator API reports them.
 
 use jiff::Timestamp;
+use mesos::message::{MasterInfo, without_nulls};
 use serde_json::{Map, Value, json};
 
 use super::counters::MessageCounters;
@@ -10,7 +11,7 @@ use super::message::unix_seconds;
 #[derive(Clone, Debug)]
 pub(crate) struct MasterDetails {
     /// `MasterInfo`.
-    pub(crate) info: Value,
+    pub(crate) info: MasterInfo,
     /// Name of the server.
     pub(crate) server: String,
     /// The time at which the server started serving.
@@ -31,7 +32,7 @@ impl MasterDetails {
 
     /// Returns the host name of this endpoint.
     pub(crate) fn host(&self) -> &str {
-        self.info["hostname"].as_str().unwrap_or_default()
+        &self.info.hostname
     }
 
     /// Returns the seconds since the server started serving.
@@ -48,39 +49,25 @@ impl MasterDetails {
     /// reports itself as the leader.
     pub(crate) fn state_fields(&self) -> Value {
         let (info, started) = (&self.info, unix_seconds(self.started));
-        let types = info["capabilities"].as_array().into_iter().flatten();
-        let types: Vec<&Value> = types.map(|capability| &capability["type"]).collect();
-        let mut leader = json!({
-            "id": info["id"], "pid": info["pid"], "port": info["port"], "hostname": info["hostname"],
-        });
-        let domain = info.get("domain");
-        if let Some(domain) = domain {
-            leader["domain"] = domain.clone();
-        }
-        let mut fields = json!({
-            "version": crate::VERSION, "start_time": started, "elected_time": started, "id": info["id"], "pid": info["pid"],
-            "hostname": info["hostname"], "capabilities": types, "leader": info["pid"],
-            "leader_info": leader, "cluster": self.cluster_name(),
-        });
-        if let Some(domain) = domain {
-            fields["domain"] = domain.clone();
-        }
-        fields
+        let types = Vec::from_iter(info.capabilities.iter().map(|one| &one.type_));
+        let leader = without_nulls(json!({
+            "id": info.id, "pid": info.pid, "port": info.port, "hostname": info.hostname,
+            "domain": info.domain,
+        }));
+        without_nulls(json!({
+            "version": crate::VERSION, "start_time": started, "elected_time": started, "id": info.id,
+            "pid": info.pid, "hostname": info.hostname, "capabilities": types, "leader": info.pid,
+            "leader_info": leader, "cluster": self.cluster_name(), "domain": info.domain,
+        }))
     }
 
     /// Returns the master flags that tools look for.
     pub(crate) fn flags(&self) -> Map<String, Value> {
-        let address = &self.info["address"];
-        let text = |value: &Value| {
-            value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned)
-        };
         let flags = [
             ("cluster", self.cluster_name().to_owned()),
             ("hostname", self.host().to_owned()),
-            ("ip", text(&address["ip"])),
-            ("port", text(&address["port"])),
+            ("ip", self.info.address.ip.clone()),
+            ("port", self.info.address.port.to_string()),
             ("server", self.server.clone()),
         ];
         flags
@@ -92,6 +79,7 @@ impl MasterDetails {
     /// `GetMaster`.
     pub(crate) fn get_master(&self) -> Value {
         let started = unix_seconds(self.started);
-        json!({"master_info": self.info, "start_time": started, "elected_time": started})
+        let info = Value::from(self.info.clone());
+        json!({"master_info": info, "start_time": started, "elected_time": started})
     }
 }

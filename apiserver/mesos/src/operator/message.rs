@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use manifests::kinds::{Agent, AgentPhase, Framework, ResourcePool};
 use manifests::resources::{ResourceList, Resources};
+use mesos::message::{FrameworkInfo, MesosId, OperatorTask, without_nulls};
 use mesos::resource::ResourceFormat;
 use mesos::status::{FrameworkCapabilities, state};
 use mesos::{amounts, names, offer};
@@ -41,18 +42,17 @@ pub(crate) fn unix_seconds(at: Timestamp) -> f64 {
 
 /// Builds a Mesos `Task` message.
 pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
-    let mut task = parse_json(&summary.details);
-    task["name"] = summary.name.as_str().into();
-    task["task_id"] = json!({"value": summary.id});
-    task["framework_id"] = json!({"value": summary.framework_id});
-    task["agent_id"] = json!({"value": summary.agent});
-    task["state"] = state(summary.state).into();
-    task["resources"] = allocated(&summary.resources, role).into();
-    task["statuses"] = json!([parse_json(&summary.status)]);
-    if let Some(executor) = &summary.executor {
-        task["executor_id"] = json!({"value": executor});
-    }
-    task
+    Value::from(OperatorTask {
+        name: Some(summary.name.clone()),
+        task_id: MesosId(summary.id.clone()),
+        framework_id: MesosId(summary.framework_id.clone()),
+        agent_id: MesosId(summary.agent.clone()),
+        executor_id: summary.executor.clone().map(MesosId),
+        state: state(summary.state).to_owned(),
+        resources: allocated(&summary.resources, role).into(),
+        statuses: vec![parse_json(&summary.status)],
+        ..parse_json(&summary.details).into()
+    })
 }
 
 /// Returns an executor's `ExecutorInfo` and agent id.
@@ -93,9 +93,9 @@ pub(crate) fn is_connected(framework: &Framework) -> bool {
 
 /// Returns the `FrameworkInfo` that the framework sent, or a synthesized one for a non-Mesos
 /// framework.
-pub(crate) fn framework_info(key: &SnapshotKey, framework: &Framework) -> Value {
+pub(crate) fn framework_info(key: &SnapshotKey, framework: &Framework) -> FrameworkInfo {
     let spec = &framework.spec;
-    let mut info = spec.mesos.clone().unwrap_or_else(|| {
+    let info = spec.mesos.clone().unwrap_or_else(|| {
         let pools = std::iter::once(&spec.pool).chain(&spec.pools);
         let roles: Vec<String> = pools.map(|pool| names::role(pool)).collect();
         json!({
@@ -103,32 +103,25 @@ pub(crate) fn framework_info(key: &SnapshotKey, framework: &Framework) -> Value 
             "capabilities": [{"type": "MULTI_ROLE"}, {"type": "PARTITION_AWARE"}],
         })
     });
-    info["id"] = json!({"value": mesos_framework_id(key, framework)});
-    info
+    let id = Some(MesosId(mesos_framework_id(key, framework)));
+    FrameworkInfo { id, ..info.into() }
 }
 
 /// Builds a Mesos `GetFrameworks.Framework` message.
 pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTotals<'_>) -> Value {
     let connected = is_connected(framework);
-    let mut output = json!({
-        "framework_info": framework_info(key, framework),
-        "active": connected, "connected": connected, "recovered": false,
-    });
-    if let Some(created) = &framework.metadata.creation_timestamp {
-        output["registered_time"] = time_info(created.0);
-    }
+    let created = framework.metadata.creation_timestamp.as_ref();
     let status = framework.status.as_ref();
-    let connection = status.and_then(|status| status.connection.as_ref());
-    let since = connection.and_then(|connection| connection.since.as_ref());
-    if let Some(since) = since.filter(|_| connected) {
-        output["reregistered_time"] = time_info(since.0);
-    }
-    if let Some(ended) = status.and_then(|status| status.ended_at.as_ref()) {
-        output["unregistered_time"] = time_info(ended.0);
-    }
-    if !sum.used.is_zero() {
-        output["allocated_resources"] = resources_without_role(&sum.used).into();
-    }
+    let since = status.and_then(|status| status.connection.as_ref()?.since.as_ref());
+    let ended = status.and_then(|status| status.ended_at.as_ref());
+    let mut output = without_nulls(json!({
+        "framework_info": Value::from(framework_info(key, framework)),
+        "active": connected, "connected": connected, "recovered": false,
+        "registered_time": created.map(|at| time_info(at.0)),
+        "reregistered_time": since.filter(|_| connected).map(|at| time_info(at.0)),
+        "unregistered_time": ended.map(|at| time_info(at.0)),
+        "allocated_resources": (!sum.used.is_zero()).then(|| resources_without_role(&sum.used)),
+    }));
     if !sum.offers.is_empty() {
         let capabilities = FrameworkCapabilities {
             multi_role: true,
@@ -184,21 +177,23 @@ pub(crate) fn agent_info(name: &str, agent: &Agent) -> Value {
     let attributes = agent.spec.attributes.iter();
     let attributes = attributes
         .map(|(name, value)| json!({"name": name, "type": "TEXT", "text": {"value": value}}));
-    let mut info = json!({
+    without_nulls(json!({
         "id": {"value": name}, "hostname": hostname, "port": port,
         "resources": resources_without_role(&allocatable(agent)), "attributes": attributes.collect::<Vec<_>>(),
-    });
-    if let Some(domain) = domain(agent) {
-        info["domain"] = domain;
-    }
-    info
+        "domain": offer::domain(&agent.spec.attributes),
+    }))
 }
 
-/// Returns `DomainInfo` if the agent has region and zone attributes.
-pub(crate) fn domain(agent: &Agent) -> Option<Value> {
-    let attributes = &agent.spec.attributes;
-    let (region, zone) = (attributes.get("region")?, attributes.get("zone")?);
-    Some(json!({"fault_domain": {"region": {"name": region}, "zone": {"name": zone}}}))
+/// Returns when the agent registered, and when it last reregistered.
+pub(crate) fn registration_times(agent: &Agent) -> [Option<Timestamp>; 2] {
+    let created = agent.metadata.creation_timestamp.as_ref();
+    let since = agent.status.as_ref().and_then(|it| it.since.as_ref());
+    [created.map(|at| at.0), since.map(|at| at.0)]
+}
+
+/// Returns true if the agent's resources are offered.
+pub(crate) fn is_active(agent: &Agent) -> bool {
+    phase(agent) == AgentPhase::Ready && !agent.spec.unschedulable
 }
 
 /// Returns the agent's total resources: first the unreserved resources, then reservations and
@@ -220,28 +215,16 @@ pub(crate) fn unreserved(agent: &Agent, sum: &UsageTotals<'_>) -> Resources {
 /// Builds a Mesos `GetAgents.Agent` message.
 pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
     let capabilities = AGENT_CAPABILITIES.map(|capability| json!({"type": capability}));
-    let deactivated = agent.spec.unschedulable;
-    let mut output = json!({
+    let [registered, reregistered] = registration_times(agent).map(|at| at.map(time_info));
+    without_nulls(json!({
         "agent_info": agent_info(name, agent),
-        "active": phase(agent) == AgentPhase::Ready && !deactivated, "deactivated": deactivated,
+        "active": is_active(agent), "deactivated": agent.spec.unschedulable,
         "version": crate::VERSION, "pid": pid(name, agent),
         "total_resources": total_resources(agent, sum), "allocated_resources": resources_without_role(&sum.used),
         "offered_resources": resources_without_role(&sum.offered), "capabilities": capabilities,
-    });
-    if let Some(created) = &agent.metadata.creation_timestamp {
-        output["registered_time"] = time_info(created.0);
-    }
-    let since = agent
-        .status
-        .as_ref()
-        .and_then(|status| status.since.as_ref());
-    if let Some(since) = since {
-        output["reregistered_time"] = time_info(since.0);
-    }
-    if let Some(drain) = drain_info(agent, sum) {
-        output["drain_info"] = drain;
-    }
-    output
+        "registered_time": registered, "reregistered_time": reregistered,
+        "drain_info": drain_info(agent, sum),
+    }))
 }
 
 /// Returns an agent's address as a libprocess PID.

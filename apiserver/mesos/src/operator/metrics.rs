@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use manifests::kinds::AgentPhase;
 use manifests::lifecycle::TaskState;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Resources};
+use mesos::message::MesosTaskStatus;
 use mesos::status::state;
 use mesos::{amounts, names};
 
@@ -65,9 +66,8 @@ fn failures(view: &OperatorView<'_>) -> BTreeMap<String, u64> {
         if !task.is_task() || !task.state.is_terminal() || task.state == TaskState::Finished {
             continue;
         }
-        let status = message::parse_json(&task.status);
-        if let (Some(source), Some(reason)) = (status["source"].as_str(), status["reason"].as_str())
-        {
+        let status = MesosTaskStatus::from(message::parse_json(&task.status));
+        if let (source, Some(reason)) = (status.source, status.reason) {
             // The metrics have the names of the v0 API.
             let name = format!("master/{}/{source}/{reason}", state(task.state));
             let name = name.replace("AGENT", "SLAVE").to_ascii_lowercase();
@@ -150,8 +150,7 @@ fn frameworks(view: &OperatorView<'_>, set: &mut impl FnMut(&str, f64)) {
         } else {
             disconnected += 1;
         }
-        let info = message::framework_info(key, framework);
-        let name = info["name"].as_str().unwrap_or_default();
+        let name = message::framework_info(key, framework).name;
         // Escape slashes, which separate the parts of a metric name.
         let prefix = format!(
             "master/frameworks/{}/{}",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use manifests::kinds::Quota;
 use manifests::resources::{PORTS, ResourceList, Resources, canonical};
+use mesos::message::{SetQuotaRequest, UpdateQuotaCall};
 use mesos::{amounts, names};
 use serde_json::{Map, Value, json};
 
@@ -41,16 +42,15 @@ pub(crate) fn resources(list: &ResourceList) -> Vec<Value> {
 ///
 /// # Errors
 /// The call is invalid.
-pub(crate) fn parse_update(body: &Value) -> Result<Vec<RoleQuotaRequest>, String> {
-    let configs = body["quota_configs"].as_array().into_iter().flatten();
-    let read = configs.map(|config| {
+pub(crate) fn parse_update(body: &UpdateQuotaCall) -> Result<Vec<RoleQuotaRequest>, String> {
+    let read = body.quota_configs.iter().map(|config| {
         let quota = Quota {
-            guarantees: parse_amounts(&config["guarantees"])?,
-            limits: parse_amounts(&config["limits"])?,
-            force: body["force"] == true,
+            guarantees: parse_amounts(&config.guarantees)?,
+            limits: parse_amounts(&config.limits)?,
+            force: body.force,
             ..Quota::default()
         };
-        validated_request(&config["role"], quota)
+        validated_request(&config.role, quota)
     });
     read.collect::<Result<_, _>>()
         .map_err(|reason| format!("Invalid QuotaConfig: {reason}"))
@@ -61,10 +61,10 @@ pub(crate) fn parse_update(body: &Value) -> Result<Vec<RoleQuotaRequest>, String
 /// # Errors
 /// The call is invalid.
 pub(crate) fn parse_set(
-    request: &Value,
+    request: &SetQuotaRequest,
     snapshot: &OperatorSnapshot,
 ) -> Result<RoleQuotaRequest, String> {
-    let list = amounts::from_mesos(&request["guarantee"]);
+    let list = amounts::from_mesos(&request.guarantee);
     let read = list.and_then(|list| {
         if list.is_empty() {
             return Err("it has no guarantee".to_owned());
@@ -75,10 +75,10 @@ pub(crate) fn parse_set(
         let quota = Quota {
             guarantees: list.clone(),
             limits: list,
-            force: request["force"] == true,
+            force: request.force,
             ..Quota::default()
         };
-        let wanted = validated_request(&request["role"], quota)?;
+        let wanted = validated_request(&request.role, quota)?;
         if current_quota(snapshot, &wanted.pool).is_some() {
             let role = &wanted.role;
             return Err(format!(
@@ -97,7 +97,7 @@ const NO_PORTS: &str = "ports cannot have a quota: only scalar resources can";
 /// # Errors
 /// The call is invalid.
 pub(crate) fn parse_remove(
-    role: &Value,
+    role: &str,
     snapshot: &OperatorSnapshot,
 ) -> Result<RoleQuotaRequest, String> {
     let none = validated_request(role, Quota::default());
@@ -117,8 +117,7 @@ fn current_quota<'a>(snapshot: &'a OperatorSnapshot, pool: &str) -> Option<&'a Q
     (!quota.guarantees.is_empty() || !quota.limits.is_empty()).then_some(quota)
 }
 
-fn validated_request(role: &Value, quota: Quota) -> Result<RoleQuotaRequest, String> {
-    let role = role.as_str().unwrap_or_default();
+fn validated_request(role: &str, quota: Quota) -> Result<RoleQuotaRequest, String> {
     if role == "*" {
         return Err("the default role '*' cannot have a quota".to_owned());
     }

@@ -143,9 +143,9 @@ impl MesosTaskSummary {
                 .iter()
                 .filter_map(|one| Some(one.persistent.as_ref()?.name.clone()))
                 .collect(),
-            timestamp_s: mesos_status["timestamp"].as_f64().unwrap_or_default(),
+            timestamp_s: mesos_status.timestamp.unwrap_or_default(),
             acknowledged: status.updates.is_empty(),
-            status: mesos_status.to_string().into(),
+            status: Value::from(mesos_status).to_string().into(),
             details: details.to_string().into(),
         })
     }

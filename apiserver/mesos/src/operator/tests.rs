@@ -128,7 +128,7 @@ fn cluster() -> OperatorSnapshot {
 fn details() -> MasterDetails {
     let address = std::net::Ipv4Addr::LOCALHOST;
     MasterDetails {
-        info: crate::scheduler::events::master_info("m1", "127.0.0.1", address, 5_050),
+        info: crate::scheduler::events::master_info("m1", "127.0.0.1", address, 5_050).into(),
         server: "s1".to_owned(),
         started: "2026-01-01T00:00:00Z".parse().unwrap(),
         now: "2026-01-01T00:01:00Z".parse().unwrap(),

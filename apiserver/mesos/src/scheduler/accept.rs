@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::kinds::{AcceptedTask, OfferSpec, TaskSpec};
 use mesos::agent_resources::{AgentResources, ResourceChanges};
+use mesos::message::{ExecutorInfo, FrameworkInfo, MesosLabels, OfferOperation, TaskInfo};
 use mesos::{launch, names};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::{check, events};
+use super::events;
 
 /// The executor that a task refers to.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,7 +23,7 @@ pub(crate) enum ResolvedExecutor {
         /// Name of the executor's Task object.
         name: String,
         /// The executor's `ExecutorInfo`.
-        info: Value,
+        info: Box<ExecutorInfo>,
     },
     /// The executor must be started.
     New {
@@ -38,7 +39,7 @@ pub(crate) struct LaunchingFramework<'a> {
     pub id: &'a str,
     /// The framework's `FrameworkInfo`. It is copied to each executor's Task, because executors
     /// need it and agents may not read Framework objects.
-    pub info: &'a Value,
+    pub info: &'a FrameworkInfo,
     /// The framework's namespace.
     pub namespace: &'a str,
     /// The objects whose writes the server has rejected in an earlier attempt, with its reasons.
@@ -61,32 +62,22 @@ pub(crate) struct AcceptPlan {
     pub finished: Vec<Value>,
 }
 
-/// Returns the executors that an ACCEPT refers to, with the framework id filled in.
+/// Returns the ids of the executors that an ACCEPT refers to.
 #[must_use]
-pub(crate) fn executors(framework: &str, operations: &[Value]) -> BTreeMap<String, Value> {
-    let tasks = operations
-        .iter()
-        .flat_map(|operation| list(&operation["launch"]["task_infos"]));
-    let groups = operations.iter().map(|one| &one["launch_group"]);
-    let named = tasks.chain(groups).filter_map(|owner| {
-        let info = with_defaults(framework, owner.get("executor")?);
-        Some((check::id_value(&info["executor_id"])?.to_owned(), info))
-    });
-    named.collect()
+pub(crate) fn executors(operations: &[OfferOperation]) -> BTreeSet<String> {
+    let tasks = operations.iter().flat_map(|one| &one.launch.task_infos);
+    let groups = operations.iter().flat_map(|one| &one.launch_group);
+    let of_tasks = tasks.filter_map(|task| task.executor.as_deref());
+    let all = of_tasks.chain(groups.map(|group| &group.executor));
+    all.map(|info| info.executor_id.to_string()).collect()
 }
 
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Fills in an executor's framework id and default type.
-fn with_defaults(framework: &str, info: &Value) -> Value {
-    let mut info = info.clone();
-    info["framework_id"] = json!({"value": framework});
-    if info.get("type").is_none() {
-        info["type"] = "CUSTOM".into();
+/// Returns an executor's type, which defaults to `CUSTOM`.
+fn executor_type(info: &ExecutorInfo) -> &str {
+    match info.type_.as_str() {
+        "" => "CUSTOM",
+        given => given,
     }
-    info
 }
 
 /// The operation that launches a task.
@@ -99,7 +90,7 @@ enum LaunchOperation {
 /// The state while a plan is built.
 struct AcceptPlanner<'a> {
     framework: &'a str,
-    info: &'a Value,
+    info: &'a FrameworkInfo,
     agent: &'a str,
     resolved_executors: &'a BTreeMap<String, ResolvedExecutor>,
     refused: &'a BTreeMap<String, String>,
@@ -119,7 +110,7 @@ struct AcceptPlanner<'a> {
 pub(crate) fn plan(
     framework: LaunchingFramework<'_>,
     offers: &[OfferSpec],
-    operations: &[Value],
+    operations: &[OfferOperation],
     resolved_executors: &BTreeMap<String, ResolvedExecutor>,
     now_s: f64,
 ) -> AcceptPlan {
@@ -141,16 +132,16 @@ pub(crate) fn plan(
         names: BTreeSet::new(),
     };
     for operation in operations {
-        match operation["type"].as_str().unwrap_or_default() {
-            "LAUNCH" | "LAUNCH_GROUP" if operation.get("id").is_some() => {
+        match operation.type_.as_str() {
+            "LAUNCH" | "LAUNCH_GROUP" if operation.id.is_some() => {
                 planner.reject_launch_with_id(operation)
             }
             "LAUNCH" => {
-                for info in list(&operation["launch"]["task_infos"]) {
+                for info in &operation.launch.task_infos {
                     planner.launch(info);
                 }
             }
-            "LAUNCH_GROUP" => planner.launch_group(&operation["launch_group"]),
+            "LAUNCH_GROUP" => planner.launch_group(operation),
             kind => planner.convert(kind, operation),
         }
     }
@@ -161,35 +152,34 @@ pub(crate) fn plan(
 impl AcceptPlanner<'_> {
     /// Returns the framework's Mesos id, which may differ from the name of its object.
     fn framework_id(&self) -> &str {
-        check::id_value(&self.info["id"]).unwrap_or(self.framework)
+        self.info.id.as_deref().unwrap_or(self.framework)
     }
 
-    fn launch(&mut self, info: &Value) {
-        if let Err(reason) = self.add(info, LaunchOperation::Single) {
-            let status = master_status(
-                info,
-                "TASK_ERROR",
-                "REASON_TASK_INVALID",
-                &reason,
-                self.now_s,
-            );
-            self.plan.rejections.push(events::update(&status));
+    fn launch(&mut self, info: &TaskInfo) {
+        if let Err(message) = self.add(info.clone(), LaunchOperation::Single) {
+            self.reject(info, "REASON_TASK_INVALID", &message);
         }
     }
 
+    fn reject(&mut self, info: &TaskInfo, reason: &str, message: &str) {
+        let ids = (&*info.task_id, Some(&*info.agent_id));
+        let status = mesos::status::from_master(ids, "TASK_ERROR", reason, message, self.now_s);
+        self.plan.rejections.push(events::update(status));
+    }
+
     /// Adds a task to the plan. Also adds the task's executor if it is not running yet.
-    fn add(&mut self, info: &Value, operation: LaunchOperation) -> Result<(), String> {
-        let mut info = info.clone();
+    fn add(&mut self, mut info: TaskInfo, operation: LaunchOperation) -> Result<(), String> {
         let mut started = None;
         let mut executor_task = None;
-        if let Some(own) = info.get("executor") {
-            let executor = with_defaults(self.framework_id(), own);
-            let id = check::id_value(&executor["executor_id"]).unwrap_or_default();
+        if let Some(executor) = &mut info.executor {
+            executor.framework_id = Some(self.framework_id().into());
+            executor.type_ = executor_type(executor).to_owned();
+            let id = &*executor.executor_id;
             match self.resolved_executors.get(id) {
                 Some(ResolvedExecutor::Running {
                     name,
                     info: running,
-                }) if !is_same_executor(running, &executor) => {
+                }) if !is_same_executor(running, executor) => {
                     return Err(format!(
                         "Task has invalid ExecutorInfo: executor '{id}' is already running as \
                          {name} with a different ExecutorInfo"
@@ -199,36 +189,36 @@ impl AcceptPlanner<'_> {
                 Some(ResolvedExecutor::New { name }) => {
                     executor_task = Some(name.clone());
                     if !self.names.contains(name) {
-                        started = Some((name.clone(), launch::executor(&executor, self.info)?));
+                        started = Some((name.clone(), launch::executor(executor, self.info)?));
                     }
                 }
                 None => return Err(format!("Executor '{id}' cannot be started")),
             }
-            info["executor"] = executor;
         }
-        let id = launch::task_id(&info);
+        let id = &*info.task_id;
         let name = names::task(self.framework, id);
         if self.names.contains(&name) {
             return Err(format!("Task has duplicate ID: {id}"));
         }
         let spec = match operation {
             LaunchOperation::Group => self.group_task(&info, executor_task)?,
-            LaunchOperation::Single if info["executor"]["type"] == "DEFAULT" => {
+            LaunchOperation::Single if info.executor.as_ref().is_some_and(|it| it.is_default()) => {
                 return Err(
                     "'ExecutorInfo.type' must be CUSTOM; DEFAULT needs LAUNCH_GROUP".to_owned(),
                 );
             }
             LaunchOperation::Single => launch::task(&info, self.info, self.agent, executor_task)?,
         };
-        let mut task = accepted_task(name.clone(), spec);
-        let mut executor = started.map(|(name, spec)| accepted_task(name, spec));
+        let mut task = accepted_task(name.clone(), spec, selectable_labels(&info.labels));
+        let mut executor = started.map(|(name, spec)| accepted_task(name, spec, BTreeMap::new()));
         self.charge(&info, &mut task, executor.as_mut())?;
         self.names.insert(name);
         if let Some(mut executor) = executor {
             let metadata = executor.metadata.get_or_insert_default();
             self.names.extend(metadata.name.clone());
             let annotations = metadata.annotations.get_or_insert_default();
-            annotations.insert(FRAMEWORK_INFO_ANNOTATION.to_owned(), self.info.to_string());
+            let framework = Value::from(self.info.clone());
+            annotations.insert(FRAMEWORK_INFO_ANNOTATION.to_owned(), framework.to_string());
             self.plan.tasks.push(executor);
         }
         self.plan.tasks.push(task);
@@ -236,10 +226,10 @@ impl AcceptPlanner<'_> {
     }
 }
 
-fn accepted_task(name: String, spec: TaskSpec) -> AcceptedTask {
+fn accepted_task(name: String, spec: TaskSpec, labels: BTreeMap<String, String>) -> AcceptedTask {
     let metadata = ObjectMeta {
         name: Some(name),
-        labels: Some(selectable_labels(&spec)).filter(|all| !all.is_empty()),
+        labels: Some(labels).filter(|all| !all.is_empty()),
         ..ObjectMeta::default()
     };
     AcceptedTask {
@@ -251,14 +241,9 @@ fn accepted_task(name: String, spec: TaskSpec) -> AcceptedTask {
 
 /// Returns the labels of a `TaskInfo` that are valid in Kubernetes, so that Services can select the
 /// task. Keys in Stoa's own domain are left out.
-fn selectable_labels(spec: &TaskSpec) -> BTreeMap<String, String> {
-    let info = spec.mesos.as_ref().and_then(|own| own.task.as_ref());
-    let all = info.and_then(|info| info["labels"]["labels"].as_array());
-    let valid = all.into_iter().flatten().filter_map(|label| {
-        let (key, value) = (
-            label["key"].as_str()?,
-            label["value"].as_str().unwrap_or_default(),
-        );
+fn selectable_labels(all: &MesosLabels) -> BTreeMap<String, String> {
+    let valid = all.labels.iter().filter_map(|label| {
+        let (key, value) = (&label.key, &label.value);
         let problem = manifests::names::label_key(key).or(manifests::names::label_value(value));
         (problem.is_none() && !key.contains("stoa.dev/"))
             .then(|| (key.to_owned(), value.to_owned()))
@@ -268,44 +253,24 @@ fn selectable_labels(spec: &TaskSpec) -> BTreeMap<String, String> {
 
 /// Returns true if two `ExecutorInfo`s describe the same executor. Their resources are not
 /// compared, because an executor's resources are charged only once, when it starts.
-fn is_same_executor(one: &Value, other: &Value) -> bool {
-    [
-        "command",
-        "executor_id",
-        "type",
-        "data",
-        "name",
-        "container",
-    ]
-    .iter()
-    .all(|field| one.get(field) == other.get(field))
-}
-
-/// Returns a master-generated status for a task that was not launched.
-#[must_use]
-pub(crate) fn master_status(
-    info: &Value,
-    state: &str,
-    reason: &str,
-    message: &str,
-    now_s: f64,
-) -> Value {
-    json!({
-        "task_id": info["task_id"], "agent_id": info["agent_id"], "state": state,
-        "source": "SOURCE_MASTER", "reason": reason, "message": message, "timestamp": now_s,
-    })
+fn is_same_executor(one: &ExecutorInfo, other: &ExecutorInfo) -> bool {
+    one.executor_id == other.executor_id
+        && executor_type(one) == executor_type(other)
+        && one.command == other.command
+        && one.container == other.container
+        && one.name == other.name
+        && one.data == other.data
 }
 
 /// Returns the `TaskInfo`s of all launch operations.
 #[must_use]
-pub(crate) fn task_infos(operations: &[Value]) -> Vec<Value> {
+pub(crate) fn task_infos(operations: &[OfferOperation]) -> Vec<&TaskInfo> {
     let tasks = operations.iter().flat_map(|operation| {
-        let plain = list(&operation["launch"]["task_infos"]);
-        plain
-            .iter()
-            .chain(list(&operation["launch_group"]["task_group"]["tasks"]))
+        let groups = operation.launch_group.iter();
+        let grouped = groups.flat_map(|group| &group.task_group.tasks);
+        operation.launch.task_infos.iter().chain(grouped)
     });
-    tasks.cloned().collect()
+    tasks.collect()
 }
 
 #[cfg(test)]

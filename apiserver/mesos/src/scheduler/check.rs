@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use mesos::message::{AcknowledgeCall, FrameworkInfo, SchedulerCall, SubscribeCall};
 
 /// The Mesos call types. The flag is true if the call must contain a field named after its type, in
 /// lower case.
@@ -26,94 +26,64 @@ const CALLS: [(&str, bool); 17] = [
     ("UPDATE_FRAMEWORK", true),
 ];
 
-/// Returns the type of a call.
-#[must_use]
-pub(crate) fn kind(call: &Value) -> &str {
-    call["type"].as_str().unwrap_or_default()
-}
-
-/// Returns the type-specific body of a call.
-#[must_use]
-pub(crate) fn body(call: &Value) -> &Value {
-    &call[kind(call).to_ascii_lowercase()]
-}
-
-/// Returns the framework id of a call.
-#[must_use]
-pub(crate) fn framework_id(call: &Value) -> Option<&str> {
-    id_value(&call["framework_id"])
-}
-
-/// Returns the string value of a Mesos id.
-#[must_use]
-pub(crate) fn id_value(id: &Value) -> Option<&str> {
-    id["value"].as_str()
-}
-
 /// Returns the id of a subscribing framework, or `None` if it needs a new one. Mesos treats an
 /// empty id as unset.
 #[must_use]
-pub(crate) fn non_empty_id(id: &Value) -> Option<&str> {
-    id_value(id).filter(|id| !id.is_empty())
-}
-
-/// Returns true if two field values differ. As in Mesos, an unset field counts as equal to `false`
-/// or an empty string, because some clients always send all fields.
-#[must_use]
-pub(crate) fn differs(one: &Value, other: &Value) -> bool {
-    let is_unset = |value: &Value| value.is_null() || value == false || value == "";
-    one != other && !(is_unset(one) && is_unset(other))
+pub(crate) fn known_id(call: &SchedulerCall) -> Option<&str> {
+    call.framework_id.as_deref().filter(|id| !id.is_empty())
 }
 
 /// Returns true for a call type that Mesos does not define.
 #[must_use]
-pub(crate) fn is_unknown(call: &Value) -> bool {
-    !CALLS.iter().any(|(own, _)| *own == kind(call))
+pub(crate) fn is_unknown(call: &SchedulerCall) -> bool {
+    !CALLS.iter().any(|(own, _)| *own == call.type_)
 }
 
 /// Returns the validation error of a call, if any, without looking at cluster state. `principal` is
 /// the authenticated sender.
 #[must_use]
-pub(crate) fn validation_error(call: &Value, principal: Option<&str>) -> Option<String> {
-    let kind = kind(call);
+pub(crate) fn validation_error(call: &SchedulerCall, principal: Option<&str>) -> Option<String> {
+    let kind = call.type_.as_str();
     if kind.is_empty() {
         return Some("Expecting 'type' to be present".to_owned());
     }
     let (_, has_body) = CALLS.iter().find(|(own, _)| *own == kind)?;
     let field = kind.to_ascii_lowercase();
-    if *has_body && !call[&field].is_object() {
+    if *has_body && call.body().is_none() {
         return Some(format!("Expecting '{field}' to be present"));
     }
+    let body = || call.body().cloned().unwrap_or_default();
+    let info = || SubscribeCall::from(body()).framework_info;
     if kind == "SUBSCRIBE" {
-        return subscribe_error(call, &call["subscribe"]["framework_info"], principal);
+        return subscribe_error(call, &info(), principal);
     }
-    let Some(framework) = framework_id(call) else {
+    let Some(framework) = call.framework_id.as_deref() else {
         return Some("Expecting 'framework_id' to be present".to_owned());
     };
     match kind {
-        "UPDATE_FRAMEWORK" => {
-            let info = &call["update_framework"]["framework_info"];
-            (id_value(&info["id"]) != Some(framework)).then(|| {
-                "'framework_id' differs from 'update_framework.framework_info.id'".to_owned()
-            })
-        }
-        "ACKNOWLEDGE" => uuid_error(&call["acknowledge"]["uuid"]),
+        "UPDATE_FRAMEWORK" => (info().id.as_deref() != Some(framework))
+            .then(|| "'framework_id' differs from 'update_framework.framework_info.id'".to_owned()),
+        "ACKNOWLEDGE" => uuid_error(&AcknowledgeCall::from(body()).uuid),
         "ACKNOWLEDGE_OPERATION_STATUS" => {
-            let body = &call["acknowledge_operation_status"];
-            if body.get("agent_id").is_none() {
+            let body = AcknowledgeCall::from(body());
+            if body.agent_id.is_none() {
                 return Some("Expecting 'agent_id' to be present".to_owned());
             }
-            uuid_error(&body["uuid"])
+            uuid_error(&body.uuid)
         }
         _ => None,
     }
 }
 
-fn subscribe_error(call: &Value, info: &Value, principal: Option<&str>) -> Option<String> {
-    if non_empty_id(&call["framework_id"]) != non_empty_id(&info["id"]) {
+fn subscribe_error(
+    call: &SchedulerCall,
+    info: &FrameworkInfo,
+    principal: Option<&str>,
+) -> Option<String> {
+    if known_id(call) != info.known_id() {
         return Some("'framework_id' differs from 'subscribe.framework_info.id'".to_owned());
     }
-    match (principal, info["principal"].as_str()) {
+    match (principal, info.principal.as_deref()) {
         (Some(own), Some(named)) if own != named => Some(format!(
             "Authenticated principal '{own}' does not match principal '{named}' set in `FrameworkInfo`"
         )),
@@ -121,9 +91,8 @@ fn subscribe_error(call: &Value, info: &Value, principal: Option<&str>) -> Optio
     }
 }
 
-fn uuid_error(text: &Value) -> Option<String> {
-    let bytes = text.as_str().and_then(|text| STANDARD.decode(text).ok());
-    match bytes {
+fn uuid_error(text: &str) -> Option<String> {
+    match STANDARD.decode(text).ok() {
         Some(bytes) if bytes.len() == 16 => None,
         Some(_) | None => Some("Not a valid UUID: 16 bytes are expected".to_owned()),
     }
@@ -131,30 +100,27 @@ fn uuid_error(text: &Value) -> Option<String> {
 
 /// Returns the validation error of a `FrameworkInfo`, if any. Mesos reports it as an ERROR event.
 #[must_use]
-pub(crate) fn framework_info_error(info: &Value) -> Option<String> {
-    if let Some(reason) = mesos::fields::rejection("FrameworkInfo", info) {
+pub(crate) fn framework_info_error(info: &FrameworkInfo) -> Option<String> {
+    if let Some(reason) = mesos::fields::rejection("FrameworkInfo", &info.clone().into()) {
         return Some(reason);
     }
     let capabilities = mesos::status::FrameworkCapabilities::from_info(info);
-    let has_roles = info["roles"]
-        .as_array()
-        .is_some_and(|roles| !roles.is_empty());
-    if capabilities.multi_role && info.get("role").is_some() {
+    if capabilities.multi_role && info.role.is_some() {
         return Some(
             "'FrameworkInfo.role' must not be set when the framework is MULTI_ROLE capable"
                 .to_owned(),
         );
     }
-    if !capabilities.multi_role && has_roles {
+    if !capabilities.multi_role && !info.roles.is_empty() {
         return Some(
             "'FrameworkInfo.roles' must not be set when the framework is not MULTI_ROLE capable"
                 .to_owned(),
         );
     }
-    if let Some(reason) = non_empty_id(&info["id"]).and_then(mesos::names::id_problem) {
+    if let Some(reason) = info.known_id().and_then(mesos::names::id_problem) {
         return Some(format!("'FrameworkInfo.id' {reason}"));
     }
-    let timeout = info["failover_timeout"].as_f64().unwrap_or(0.0);
+    let timeout = info.failover_timeout;
     if !(0.0..=9.0e9).contains(&timeout) {
         return Some(format!(
             "The framework failover_timeout ({timeout} seconds) is invalid"
@@ -174,21 +140,37 @@ pub(crate) fn framework_info_error(info: &Value) -> Option<String> {
     None
 }
 
+/// Completes the `FrameworkInfo` of an UPDATE_FRAMEWORK with the immutable fields that it omits. As
+/// in Mesos, an unset field equals `false` or an empty string.
+///
+/// # Errors
+/// It changes such a field.
+pub(crate) fn updated_info(
+    old: FrameworkInfo,
+    new: &FrameworkInfo,
+) -> Result<FrameworkInfo, String> {
+    let mut new = new.clone();
+    let changed = if new.principal.is_some() && new.known_principal() != old.known_principal() {
+        "principal"
+    } else if new.user != old.user {
+        "user"
+    } else if new.checkpoint == Some(!old.checkpoint.unwrap_or(false)) {
+        "checkpoint"
+    } else {
+        new.principal = new.principal.or(old.principal);
+        new.checkpoint = new.checkpoint.or(old.checkpoint);
+        return Ok(new);
+    };
+    Err(format!("Updating 'FrameworkInfo.{changed}' is unsupported"))
+}
+
 /// Returns the roles of a framework. A single-role framework defaults to `*`.
 #[must_use]
-pub(crate) fn roles(info: &Value) -> Vec<String> {
-    let several = info["roles"].as_array().into_iter().flatten();
-    let several: Vec<String> = several
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect();
-    if !several.is_empty() {
-        return several;
+pub(crate) fn roles(info: &FrameworkInfo) -> Vec<String> {
+    if !info.roles.is_empty() || mesos::status::FrameworkCapabilities::from_info(info).multi_role {
+        return info.roles.clone();
     }
-    if mesos::status::FrameworkCapabilities::from_info(info).multi_role {
-        return Vec::new();
-    }
-    vec![info["role"].as_str().unwrap_or("*").to_owned()]
+    vec![info.role.as_deref().unwrap_or("*").to_owned()]
 }
 
 #[cfg(test)]
@@ -238,7 +220,7 @@ mod tests {
                 Some("differs"),
             ),
         ] {
-            let problem = validation_error(&call, None);
+            let problem = validation_error(&call.clone().into(), None);
             match words {
                 Some(words) => assert!(
                     problem.as_ref().is_some_and(|p| p.contains(words)),
@@ -247,26 +229,36 @@ mod tests {
                 None => assert_eq!(problem, None, "{call}"),
             }
         }
-        assert!(is_unknown(&json!({"type": "UNKNOWN"})));
+        assert!(is_unknown(&json!({"type": "UNKNOWN"}).into()));
     }
 
     #[test]
     fn unset_fields_equal_their_defaults() {
-        for (one, other, differ) in [
-            (json!(null), json!(false), false),
-            (json!(""), json!(null), false),
-            (json!(true), json!(null), true),
-            (json!("a"), json!("b"), true),
-            (json!("a"), json!("a"), false),
+        for (field, old, new, kept) in [
+            ("checkpoint", json!(null), json!(false), Some(json!(false))),
+            ("checkpoint", json!(true), json!(null), Some(json!(true))),
+            ("checkpoint", json!(null), json!(true), None),
+            ("principal", json!(null), json!(""), Some(json!(""))),
+            ("principal", json!("a"), json!(null), Some(json!("a"))),
+            ("principal", json!("a"), json!(""), None),
+            ("user", json!("a"), json!("b"), None),
+            ("user", json!("a"), json!("a"), Some(json!("a"))),
         ] {
-            assert_eq!(differs(&one, &other), differ, "{one} {other}");
+            let updated = updated_info(json!({field: old}).into(), &json!({field: new}).into());
+            let kept = kept.map(|kept| json!({field: kept}));
+            assert_eq!(
+                updated.ok().map(serde_json::Value::from),
+                kept,
+                "{field} {old} {new}"
+            );
         }
     }
 
     #[test]
     fn the_principal_must_match_the_authenticated_one() {
         let call =
-            json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": {"principal": "p"}}});
+            json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": {"principal": "p"}}})
+                .into();
         assert!(validation_error(&call, Some("q")).is_some());
         assert!(validation_error(&call, Some("p")).is_none());
         assert!(validation_error(&call, None).is_none());
@@ -287,9 +279,13 @@ mod tests {
             (json!({"id": {"value": "a/b"}}), false),
             (json!({"failover_timeout": -1.0}), false),
         ] {
-            assert_eq!(framework_info_error(&info).is_none(), good, "{info}");
+            assert_eq!(
+                framework_info_error(&info.clone().into()).is_none(),
+                good,
+                "{info}"
+            );
         }
-        assert_eq!(roles(&json!({})), ["*"]);
-        assert!(roles(&json!({"capabilities": multi})).is_empty());
+        assert_eq!(roles(&json!({}).into()), ["*"]);
+        assert!(roles(&json!({"capabilities": multi}).into()).is_empty());
     }
 }

@@ -1,5 +1,6 @@
 //! Builds the events of the scheduler API.
 
+use mesos::message::MesosTaskStatus;
 use serde_json::{Value, json};
 
 /// Seconds between heartbeats, as in Mesos.
@@ -28,8 +29,8 @@ pub(crate) fn error(message: &str) -> Value {
 
 /// `UPDATE`.
 #[must_use]
-pub(crate) fn update(status: &Value) -> Value {
-    json!({"type": "UPDATE", "update": {"status": status}})
+pub(crate) fn update(status: MesosTaskStatus) -> Value {
+    json!({"type": "UPDATE", "update": {"status": Value::from(status)}})
 }
 
 /// Builds an `OFFERS` event. It carries a single offer, because some clients cannot read large
@@ -97,8 +98,10 @@ pub(crate) fn operation_update(status: &Value) -> Value {
 
 /// `UPDATE_OPERATION_STATUS` for an operation that had no effect.
 #[must_use]
-pub(crate) fn operation_failed(id: &Value, message: &str) -> Value {
-    operation_update(&json!({"operation_id": id, "state": "OPERATION_ERROR", "message": message}))
+pub(crate) fn operation_failed(id: &str, message: &str) -> Value {
+    operation_update(
+        &json!({"operation_id": {"value": id}, "state": "OPERATION_ERROR", "message": message}),
+    )
 }
 
 /// Returns a server's `MasterInfo`. `ip` is its IPv4 address.

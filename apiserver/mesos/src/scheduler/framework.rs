@@ -7,6 +7,7 @@ use manifests::kinds::{
 };
 use manifests::pattern;
 use manifests::resources::ResourceList;
+use mesos::message::{AttributeConstraint, AttributeConstraintGroup, FrameworkInfo, SubscribeCall};
 use mesos::names;
 use serde_json::Value;
 
@@ -41,12 +42,10 @@ impl OfferOptions {
     ///
     /// # Errors
     /// A constraint is malformed or unsupported.
-    pub(crate) fn from_call(body: &Value, legacy: &LegacyPools) -> Result<Self, String> {
-        let suppressed = body["suppressed_roles"].as_array().into_iter().flatten();
-        let suppressed = suppressed.filter_map(Value::as_str).map(str::to_owned);
-        let roles = body["offer_constraints"]["role_constraints"].as_object();
-        let constraints = roles.into_iter().flatten().map(|(role, options)| {
-            let groups = options["groups"].as_array().into_iter().flatten();
+    pub(crate) fn from_call(body: &SubscribeCall, legacy: &LegacyPools) -> Result<Self, String> {
+        let roles = &body.offer_constraints.role_constraints;
+        let constraints = roles.iter().map(|(role, options)| {
+            let groups = options.groups.iter();
             let groups: Vec<Vec<Constraint>> = groups.map(parse_group).collect::<Result<_, _>>()?;
             if groups.is_empty() {
                 return Err(format!(
@@ -57,19 +56,16 @@ impl OfferOptions {
             Ok(OfferConstraints { pool, groups })
         });
         Ok(Self {
-            pools: pools(&check::roles(&body["framework_info"]), legacy),
-            suppressed: pools(&suppressed.collect::<Vec<_>>(), legacy),
+            pools: pools(&check::roles(&body.framework_info), legacy),
+            suppressed: pools(&body.suppressed_roles, legacy),
             constraints: constraints.collect::<Result<_, String>>()?,
         })
     }
 }
 
 /// Parses a group of constraints that must all hold.
-fn parse_group(group: &Value) -> Result<Vec<Constraint>, String> {
-    let list = group["attribute_constraints"]
-        .as_array()
-        .into_iter()
-        .flatten();
+fn parse_group(group: &AttributeConstraintGroup) -> Result<Vec<Constraint>, String> {
+    let list = group.attribute_constraints.iter();
     let list: Vec<Constraint> = list.map(parse_constraint).collect::<Result<_, _>>()?;
     if list.is_empty() {
         return Err("'offer_constraints' has a group without constraints".to_owned());
@@ -77,21 +73,18 @@ fn parse_group(group: &Value) -> Result<Vec<Constraint>, String> {
     Ok(list)
 }
 
-fn parse_constraint(from: &Value) -> Result<Constraint, String> {
-    let selector = &from["selector"];
-    let attribute = match selector["pseudoattribute_type"].as_str() {
-        Some("HOSTNAME") => HOSTNAME_ATTRIBUTE,
-        Some("REGION") => "region",
-        Some("ZONE") => "zone",
-        Some(_) | None => selector["attribute_name"].as_str().unwrap_or_default(),
+fn parse_constraint(from: &AttributeConstraint) -> Result<Constraint, String> {
+    let selector = &from.selector;
+    let attribute = match selector.pseudoattribute_type.as_str() {
+        "HOSTNAME" => HOSTNAME_ATTRIBUTE,
+        "REGION" => "region",
+        "ZONE" => "zone",
+        _ => &selector.attribute_name,
     };
     if attribute.is_empty() {
         return Err("'offer_constraints' has a constraint without a selector".to_owned());
     }
-    let predicate = from["predicate"]
-        .as_object()
-        .and_then(|map| map.iter().next());
-    let Some((kind, operand)) = predicate else {
+    let Some((kind, operand)) = from.predicate.first_key_value() else {
         return Err("'offer_constraints' has a constraint without a predicate".to_owned());
     };
     let operator = match kind.as_str() {
@@ -123,7 +116,7 @@ fn parse_constraint(from: &Value) -> Result<Constraint, String> {
 /// is one. The value of `revived` must be higher for each new subscription.
 #[must_use]
 pub(crate) fn spec(
-    info: &Value,
+    info: &FrameworkInfo,
     options: &OfferOptions,
     before: Option<&FrameworkSpec>,
     revived: i64,
@@ -146,10 +139,7 @@ pub(crate) fn spec(
         .iter()
         .chain([&default_pool])
         .all(|pool| suppressed.contains(pool));
-    let timeout = info["failover_timeout"]
-        .as_f64()
-        .unwrap_or(0.0)
-        .clamp(0.0, 9.0e9);
+    let timeout = info.failover_timeout.clamp(0.0, 9.0e9);
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -176,23 +166,23 @@ pub(crate) fn spec(
                 .and_then(|before| before.demand.clone())
                 .unwrap_or_default()
         }),
-        mesos: Some(info.clone()),
+        mesos: Some(info.clone().into()),
     }
 }
 
 /// Returns the minimum offer size from `offer_filters`. Stoa supports only one minimum per
 /// framework. The result is therefore empty unless the framework has exactly one role with exactly
 /// one set of quantities.
-fn minimum_offer(info: &Value) -> ResourceList {
+fn minimum_offer(info: &FrameworkInfo) -> ResourceList {
     let roles = check::roles(info);
     let [role] = roles.as_slice() else {
         return ResourceList::default();
     };
-    let filter = &info["offer_filters"][role]["min_allocatable_resources"]["quantities"];
-    let Some([one]) = filter.as_array().map(Vec::as_slice) else {
+    let filter = info.offer_filters.get(role);
+    let Some([one]) = filter.map(|it| &it.min_allocatable_resources.quantities[..]) else {
         return ResourceList::default();
     };
-    let quantities = one["quantities"].as_object().into_iter().flatten();
+    let quantities = one.quantities.iter();
     let list: Vec<Value> = quantities
         .map(|(name, scalar)| serde_json::json!({"name": name, "scalar": scalar}))
         .collect();
@@ -207,7 +197,7 @@ pub(crate) fn revive_or_suppress(
     revived: i64,
     legacy: &LegacyPools,
 ) {
-    let info = spec.mesos.clone().unwrap_or_default();
+    let info = FrameworkInfo::from_spec(spec).unwrap_or_default();
     let own = pools(&check::roles(&info), legacy);
     let named = if roles.is_empty() {
         own.clone()
@@ -245,12 +235,12 @@ mod tests {
     use super::*;
 
     fn options_of(body: &Value) -> Result<OfferOptions, String> {
-        OfferOptions::from_call(body, &LegacyPools::default())
+        OfferOptions::from_call(&body.clone().into(), &LegacyPools::default())
     }
 
     fn spec_of(info: &Value, before: Option<&FrameworkSpec>, revived: i64) -> FrameworkSpec {
         let options = options_of(&json!({"framework_info": info})).unwrap();
-        spec(info, &options, before, revived)
+        spec(&info.clone().into(), &options, before, revived)
     }
 
     fn roles(names: &[&str]) -> Vec<String> {

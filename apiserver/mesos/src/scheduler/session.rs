@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::{Framework, Offer, OfferPhase};
 use manifests::lifecycle::TaskState;
+use mesos::message::{FrameworkInfo, MesosTaskStatus};
 use mesos::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
@@ -67,7 +68,7 @@ pub(crate) enum SessionEffect {
 pub(crate) struct SchedulerSession {
     stream: String,
     /// The framework's `FrameworkInfo`.
-    info: Value,
+    info: FrameworkInfo,
     capabilities: FrameworkCapabilities,
     legacy_pools: LegacyPools,
     tasks: BTreeMap<String, SessionTask>,
@@ -105,9 +106,9 @@ struct SessionTask {
     agent: Option<String>,
     state: TaskState,
     /// The task's current Mesos `TaskStatus`.
-    status: Value,
+    status: MesosTaskStatus,
     /// Unacknowledged status updates.
-    updates: Vec<Value>,
+    updates: Vec<MesosTaskStatus>,
     last_sent: Option<SentUpdate>,
     group: Option<String>,
     /// True if a kill was requested.
@@ -131,7 +132,7 @@ struct SentUpdate {
 impl SchedulerSession {
     /// Creates the session for a stream id and a `FrameworkInfo`.
     #[must_use]
-    pub(crate) fn new(stream: &str, info: &Value) -> Self {
+    pub(crate) fn new(stream: &str, info: &FrameworkInfo) -> Self {
         Self {
             stream: stream.to_owned(),
             info: info.clone(),
@@ -175,8 +176,8 @@ impl SchedulerSession {
 
     /// Writes the framework's id and role into an offer of this pool as the framework spells them.
     fn respell_offer(&self, offer: &mut Value, pool: &str) {
-        if let Some(id) = self.info.get("id") {
-            offer["framework_id"] = id.clone();
+        if let Some(id) = &self.info.id {
+            offer["framework_id"] = id.clone().into();
         }
         let mut roles = check::roles(&self.info).into_iter();
         let own = roles.find(|role| self.legacy_pools.pool(role).is_ok_and(|own| own == pool));
@@ -205,9 +206,9 @@ impl SchedulerSession {
 
     /// Handles a change of the Framework.
     pub(crate) fn on_framework(&mut self, framework: &Framework) -> Option<SessionEffect> {
-        if let Some(info) = &framework.spec.mesos {
-            self.capabilities = FrameworkCapabilities::from_info(info);
-            self.info.clone_from(info);
+        if let Some(info) = FrameworkInfo::from_spec(&framework.spec) {
+            self.capabilities = FrameworkCapabilities::from_info(&info);
+            self.info = info;
         }
         let status = framework.status.clone().unwrap_or_default();
         if status.ended_at.is_some() || framework.metadata.deletion_timestamp.is_some() {
@@ -304,7 +305,7 @@ impl SchedulerSession {
 
     /// Returns the `FrameworkInfo`.
     #[must_use]
-    pub(crate) const fn info(&self) -> &Value {
+    pub(crate) const fn info(&self) -> &FrameworkInfo {
         &self.info
     }
 
@@ -326,7 +327,8 @@ impl SchedulerSession {
     pub(crate) fn task_with_update(&self, id: &str, uuid: &str) -> Option<&str> {
         let name = self.task_name(id)?;
         let mut updates = self.tasks.get(name)?.updates.iter();
-        updates.any(|update| update["uuid"] == uuid).then_some(name)
+        let is_pending = updates.any(|update| update.uuid.as_deref() == Some(uuid));
+        is_pending.then_some(name)
     }
 
     /// Returns true if the Task with this name is terminal.

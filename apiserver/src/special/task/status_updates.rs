@@ -36,7 +36,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     let reported_uuid = now.report.as_ref().and_then(uuid);
     if reported_uuid.is_some() && reported_uuid != before.report.as_ref().and_then(uuid) {
         // Use the executor's own status update.
-        new_updates.extend(now.report.clone());
+        new_updates.extend(now.report.clone().map(Into::into));
     } else if is_reportable(before.state, now.state) {
         let mut add = |state: TaskState| {
             let mut shown = now.clone();
@@ -56,7 +56,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
                 (shown.healthy, shown.check_result) = (before.healthy, before.check_result);
             }
             let mut update = status::from_status(&shown, &id, &uid, Some(info));
-            update["uuid"] = update_uuid(&seed, state).into();
+            update.uuid = update_uuid(&seed, state).into();
             new_updates.push(update);
         };
         let unseen = matches!(before.state, TaskState::Staging | TaskState::Starting);
@@ -68,8 +68,8 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     for reason in check_status::update_reasons(&before, &now) {
         now.updated_at = Some(MicroTime(at));
         let mut update = status::from_status(&now, &id, &uid, Some(info));
-        update["reason"] = reason.into();
-        update["uuid"] = update_uuid(&format!("{seed} {reason}"), now.state).into();
+        update.reason = Some(reason.to_owned());
+        update.uuid = update_uuid(&format!("{seed} {reason}"), now.state).into();
         new_updates.push(update);
     }
     if new_updates.is_empty() {
@@ -81,7 +81,7 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
         network_status::add(update, &now, &mesos);
     }
     let mut updates = now.updates;
-    updates.extend(new_updates);
+    updates.extend(new_updates.into_iter().map(Value::from));
     let surplus = updates.len().saturating_sub(UPDATES_MAX);
     updates.drain(..surplus);
     object["status"]["updates"] = updates.into();
@@ -156,7 +156,7 @@ mod tests {
         let update = &running["status"]["updates"][0];
         assert_eq!(
             STANDARD
-                .decode(update["uuid"].as_str().unwrap())
+                .decode(update.uuid.as_str().unwrap())
                 .unwrap()
                 .len(),
             16

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use manifests::kinds::MesosCheck;
 
-use super::messages::{
-    CheckEndpoint, CheckInfo, CheckTimes, CommandInfo, FrameworkDefaults, HealthCheckInfo,
-    ProcessInfo,
-};
 use super::{SpecDraft, TaskInfoError};
+use crate::message::{
+    CheckEndpoint, CheckInfo, CommandInfo, FrameworkInfo, HealthCheckInfo, TaskInfo,
+};
 
 /// The command whose health is checked.
 #[derive(Clone, Copy)]
@@ -20,9 +19,9 @@ struct CheckedCommand<'a> {
 impl SpecDraft {
     pub(super) fn add_checks(
         &mut self,
-        info: &ProcessInfo,
+        info: &TaskInfo,
         command: &CommandInfo,
-        framework: &FrameworkDefaults,
+        framework: &FrameworkInfo,
     ) -> Result<(), TaskInfoError> {
         let user = command.user_or(framework);
         let task = CheckedCommand { command, user };
@@ -47,10 +46,15 @@ impl CheckedCommand<'_> {
             ("TCP", _, _, Some(tcp)) => connect(tcp),
             _ => Err(NO_ACTION.to_owned()),
         };
+        let times = [
+            from.delay_seconds,
+            from.interval_seconds,
+            from.timeout_seconds,
+        ];
         Ok(MesosCheck {
             grace_ms: ms("grace_period", from.grace_period_seconds, 10.0)?,
             failures_max: from.consecutive_failures.unwrap_or(3),
-            ..with_times(action?, &from.times)?
+            ..with_times(action?, times)?
         })
     }
 
@@ -61,7 +65,12 @@ impl CheckedCommand<'_> {
             ("TCP", _, _, Some(tcp)) => connect(tcp),
             _ => Err(NO_ACTION.to_owned()),
         };
-        with_times(action?, &from.times)
+        let times = [
+            from.delay_seconds,
+            from.interval_seconds,
+            from.timeout_seconds,
+        ];
+        with_times(action?, times)
     }
 
     /// A check inherits the task's environment, so it needs only the variables that differ.
@@ -73,7 +82,10 @@ impl CheckedCommand<'_> {
         let mut command = Vec::new();
         for variable in &from.environment.variables {
             let name = &variable.name;
-            if inherited.iter().rfind(|own| own.name == *name) == Some(variable) {
+            if let Some(own) = inherited.iter().rfind(|own| own.name == *name)
+                && (&own.type_, &own.value) == (&variable.type_, &variable.value)
+                && own.secret == variable.secret
+            {
                 continue;
             }
             if variable.secret.is_some() {
@@ -121,11 +133,12 @@ fn connect(from: &CheckEndpoint) -> Result<MesosCheck, String> {
     })
 }
 
-fn with_times(action: MesosCheck, from: &CheckTimes) -> Result<MesosCheck, String> {
+fn with_times(action: MesosCheck, seconds: [Option<f64>; 3]) -> Result<MesosCheck, String> {
+    let [delay, interval, timeout] = seconds;
     Ok(MesosCheck {
-        delay_ms: ms("delay", from.delay_seconds, 15.0)?,
-        interval_ms: ms("interval", from.interval_seconds, 10.0)?,
-        timeout_ms: ms("timeout", from.timeout_seconds, 20.0)?,
+        delay_ms: ms("delay", delay, 15.0)?,
+        interval_ms: ms("interval", interval, 10.0)?,
+        timeout_ms: ms("timeout", timeout, 20.0)?,
         ..action
     })
 }

@@ -2,9 +2,9 @@
 
 use manifests::kinds::{MesosSecretVariable, Uri};
 
-use super::messages::{CommandInfo, CommandUri, CommandVariable, FrameworkDefaults, ProcessInfo};
 use super::volumes::DEFAULT_SECRET_KEY;
 use super::{SpecDraft, TaskInfoError, non_empty};
+use crate::message::{CommandInfo, CommandUri, CommandVariable, FrameworkInfo, TaskInfo};
 
 impl CommandInfo {
     /// Returns the program and its arguments, without `argv[0]`.
@@ -20,7 +20,7 @@ impl CommandInfo {
     }
 
     /// Returns the name of the command's user, which is empty if nobody names one.
-    pub(super) fn user_or<'a>(&'a self, framework: &'a FrameworkDefaults) -> &'a str {
+    pub(super) fn user_or<'a>(&'a self, framework: &'a FrameworkInfo) -> &'a str {
         if self.user.is_empty() {
             &framework.user
         } else {
@@ -57,7 +57,7 @@ impl SpecDraft {
     pub(super) fn add_user(
         &mut self,
         command: &CommandInfo,
-        framework: &FrameworkDefaults,
+        framework: &FrameworkInfo,
         is_docker: bool,
     ) {
         if is_docker && command.user.is_empty() && framework.user == "root" {
@@ -71,9 +71,9 @@ impl SpecDraft {
         }
     }
 
-    pub(super) fn add_role(&mut self, info: &ProcessInfo, framework: &FrameworkDefaults) {
-        let mut resources = info.resources.iter();
-        let allocated = resources.find_map(|one| one.allocation_info.role.as_deref());
+    pub(super) fn add_role(&mut self, info: &TaskInfo, framework: &FrameworkInfo) {
+        let mut resources = info.resources.as_array().into_iter().flatten();
+        let allocated = resources.find_map(|one| one["allocation_info"]["role"].as_str());
         let only = match framework.roles.as_slice() {
             [] => Some(framework.role.as_deref().unwrap_or("*")),
             [role] => Some(role.as_str()),

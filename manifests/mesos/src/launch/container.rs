@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::{ContainerPort, LocalObjectReference};
 use serde_json::json;
 
-use super::messages::{ContainerInfo, DockerImageInfo, ImageCredential, PortMappingInfo};
 use super::{SpecDraft, TaskInfoError, non_empty};
+use crate::message::{ContainerInfo, DockerImageInfo, ImageCredential, PortMappingInfo};
 
 /// The key of a Secret that holds registry credentials.
 const DOCKER_CONFIG_KEY: &str = ".dockerconfigjson";
@@ -67,7 +67,10 @@ impl SpecDraft {
     }
 
     fn add_network(&mut self, from: &ContainerInfo) -> Result<(), TaskInfoError> {
-        let names = from.network_infos.iter().map(|one| one.name.as_str());
+        let names = from
+            .network_infos
+            .iter()
+            .map(|one| one.name.as_deref().unwrap_or_default());
         let names: Vec<&str> = names.filter(|name| !name.is_empty()).collect();
         let docker = from.docker.as_ref();
         let name = match (docker.map_or("", |own| own.network.as_str()), &names[..]) {
@@ -92,6 +95,7 @@ impl SpecDraft {
         let mappings = from.network_infos.iter().flat_map(|one| &one.port_mappings);
         let of_docker = docker.into_iter().flat_map(|own| &own.port_mappings);
         for port in mappings.chain(of_docker).map(port) {
+            let port = port?;
             // Marathon sends the mappings of a Docker container in both places.
             if !self.spec.ports.contains(&port) {
                 self.spec.ports.push(port);
@@ -112,13 +116,13 @@ impl SpecDraft {
     }
 }
 
-fn port(from: &PortMappingInfo) -> ContainerPort {
-    ContainerPort {
-        container_port: from.container_port,
-        host_port: Some(from.host_port),
+fn port(from: &PortMappingInfo) -> Result<ContainerPort, TaskInfoError> {
+    Ok(ContainerPort {
+        container_port: super::in_range(&from.container_port.into())?,
+        host_port: super::in_range(&from.host_port.into())?,
         protocol: non_empty(&from.protocol.to_ascii_uppercase()),
         ..ContainerPort::default()
-    }
+    })
 }
 
 /// Returns a Docker configuration with this credential for the image's registry.

@@ -2,8 +2,8 @@
 
 use manifests::resources::{CPUS, PIDS};
 
-use super::messages::{ContainerVolume, DockerParameter, RlimitInfo, SeccompInfo};
 use super::{SpecDraft, TaskInfoError, non_empty};
+use crate::message::{ContainerVolume, DockerParameter, RlimitInfo, SeccompInfo};
 
 /// The supported keys, for the error message.
 const SUPPORTED: &str = "cap-add, cap-drop, cpu-quota, cpus, entrypoint, env, hostname, init, \
@@ -14,7 +14,7 @@ const SUPPORTED: &str = "cap-add, cap-drop, cpu-quota, cpus, entrypoint, env, ho
 impl SpecDraft {
     pub(super) fn add_docker_parameter(
         &mut self,
-        DockerParameter { key, value }: &DockerParameter,
+        DockerParameter { key, value, .. }: &DockerParameter,
     ) -> Result<(), TaskInfoError> {
         let added = self.add_parameter(key, value);
         added.map_err(|reason| format!("container.docker.parameters: '{key}': {reason}"))
@@ -140,6 +140,7 @@ fn rlimit(text: &str) -> Option<RlimitInfo> {
         type_: name.to_ascii_uppercase(),
         soft: Some(number(soft)?),
         hard: Some(number(hard)?),
+        ..RlimitInfo::default()
     })
 }
 
@@ -151,6 +152,6 @@ fn volume(text: &str) -> Option<ContainerVolume> {
         mode: mode.to_ascii_uppercase(),
         container_path: at.to_owned(),
         host_path: host.to_owned(),
-        source: None,
+        ..ContainerVolume::default()
     })
 }

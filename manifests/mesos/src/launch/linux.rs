@@ -5,8 +5,8 @@ use manifests::kinds::{MesosRlimit, MesosRlimitResource};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::messages::{ContainerInfo, LinuxInfo, RlimitInfo, SeccompInfo};
 use super::{SpecDraft, TaskInfoError, non_empty};
+use crate::message::{ContainerInfo, LinuxInfo, RlimitInfo, SeccompInfo};
 
 impl SpecDraft {
     /// Call it after the image has been added.
@@ -16,7 +16,8 @@ impl SpecDraft {
         self.add_seccomp(&linux.seccomp)?;
         self.add_ipc(linux)?;
         self.container.host_pid = self.unless_default(linux.share_pid_namespace);
-        self.container.terminal = from.tty_info.as_ref().map(|tty| tty.window_size);
+        let size = from.tty_info.as_ref().map(|tty| &tty.window_size);
+        self.container.terminal = size.map(super::in_range).transpose()?;
         let mut rlimits = from.rlimit_info.rlimits.iter();
         rlimits.try_for_each(|rlimit| self.add_rlimit(rlimit))
     }

@@ -18,7 +18,13 @@ fn info(more: &Value) -> Value {
 
 /// Converts a task of a framework of `user`, and checks that the server accepts the spec.
 fn convert(user: &str, more: &Value) -> Value {
-    let spec = task(&info(more), &json!({"user": user}), "a1", None).unwrap();
+    let spec = task(
+        &info(more).into(),
+        &json!({"user": user}).into(),
+        "a1",
+        None,
+    )
+    .unwrap();
     let object = json!({"metadata": {"name": "t"}, "spec": spec});
     let errors = validate("Task", &object);
     assert!(errors.is_empty(), "{more}: {errors:?}");
@@ -190,20 +196,29 @@ fn a_task_in_a_custom_executor_is_only_passed_on() {
         "container": docker(&json!({"volume_driver": "rexray"})),
     });
     let framework = json!({"user": "alice"});
-    let spec = task(&info(&more), &framework, "a1", Some("f.e".to_owned())).unwrap();
+    let spec = task(
+        &info(&more).into(),
+        &framework.clone().into(),
+        "a1",
+        Some("f.e".to_owned()),
+    )
+    .unwrap();
     let expected = json!({
         "/executor": "f.e", "/command": null, "/image": null, "/mesos": {"task": info(&more)},
     });
     assert_fields(&json!(spec), &expected);
     let expected = json!({"/command/2": "./run", "/mesos/user": "alice", "/mesos/executor": own});
-    assert_fields(&json!(executor(&own, &framework).unwrap()), &expected);
+    assert_fields(
+        &json!(executor(&own.clone().into(), &framework.into()).unwrap()),
+        &expected,
+    );
 }
 
 #[test]
 fn a_default_executor_has_a_network_but_no_command() {
     let container = json!({"type": "MESOS", "network_infos": [{"name": "dcos"}]});
     let own = json!({"executor_id": {"value": "E"}, "type": "DEFAULT", "container": container});
-    let spec = executor(&own, &json!({"user": "alice"})).unwrap();
+    let spec = executor(&own.into(), &json!({"user": "alice"}).into()).unwrap();
     assert!(spec.is_default_executor());
     assert_eq!(spec.network.unwrap().mode, "dcos");
 }
@@ -253,7 +268,7 @@ fn invalid_tasks_are_rejected_with_a_reason() {
             "container.volumes[0].image: ",
         ),
     ] {
-        let problem = task(&info(&more), &json!({}), "a1", None).unwrap_err();
+        let problem = task(&info(&more).into(), &json!({}).into(), "a1", None).unwrap_err();
         assert!(problem.contains(words), "{more}: {problem}");
     }
 }

@@ -8,8 +8,8 @@ use manifests::kinds::{SandboxVolume, Volume};
 use manifests::names::dns_subdomain;
 use sha2::{Digest, Sha256};
 
-use super::messages::{ContainerVolume, SecretInfo, VolumeSourceInfo};
 use super::{SpecDraft, TaskInfoError, non_empty};
+use crate::message::{ContainerVolume, SecretInfo, VolumeSourceInfo};
 
 /// The key of a secret reference that names none.
 pub(super) const DEFAULT_SECRET_KEY: &str = "value";

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
+use mesos::message::OfferOperation;
 use mesos::names;
-use serde_json::Value;
 
 use crate::edge::calls::SchedulerCallContext;
 use crate::edge::now_ms;
@@ -16,10 +16,10 @@ impl SchedulerCallContext<'_> {
     pub(super) async fn resolve_executors(
         &self,
         agent: &str,
-        operations: &[Value],
+        operations: &[OfferOperation],
     ) -> kube::Result<BTreeMap<String, ResolvedExecutor>> {
         let mut executors = BTreeMap::new();
-        for (executor, _) in accept::executors(&self.stream.framework, operations) {
+        for executor in accept::executors(operations) {
             let resolved = self.resolve_executor(agent, &executor).await?;
             executors.insert(executor, resolved);
         }
@@ -59,7 +59,7 @@ impl SchedulerCallContext<'_> {
                 };
                 if is_usable(&task) {
                     let info = task.spec.mesos.and_then(|own| own.executor);
-                    let info = info.unwrap_or_default();
+                    let info = Box::new(info.unwrap_or_default().into());
                     return Ok(ResolvedExecutor::Running { name, info });
                 }
             }

@@ -3,7 +3,8 @@
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::Framework;
-use serde_json::{Value, json};
+use mesos::message::{AcknowledgeCall, OfferOperationStatus, ReconcileOperationsCall};
+use serde_json::json;
 
 use crate::edge::calls::SchedulerCallContext;
 use crate::edge::subresources::status_code;
@@ -18,12 +19,15 @@ impl SchedulerCallContext<'_> {
         Api::namespaced(self.state.context.client.clone(), &self.caller.namespace)
     }
 
-    pub(in crate::edge) async fn acknowledge_operation(&self, body: &Value) -> kube::Result<()> {
+    pub(in crate::edge) async fn acknowledge_operation(
+        &self,
+        body: &AcknowledgeCall,
+    ) -> kube::Result<()> {
         let (frameworks, name) = (self.frameworks(), &self.stream.framework);
         for _ in 0..ATTEMPTS_MAX {
             let framework = frameworks.get(name).await?;
             let mut results = framework.status.unwrap_or_default().operations;
-            results.retain(|result| result["uuid"]["value"] != body["uuid"]);
+            results.retain(|result| result["uuid"]["value"] != body.uuid);
             let patch = Patch::Merge(json!({
                 "metadata": {"resourceVersion": framework.metadata.resource_version},
                 "status": {"operations": results},
@@ -41,31 +45,30 @@ impl SchedulerCallContext<'_> {
 
     /// An operation is never pending: it is stored with its result. As in Mesos, it is unknown once
     /// that is acknowledged.
-    pub(in crate::edge) async fn reconcile_operations(&self, body: &Value) -> kube::Result<()> {
+    pub(in crate::edge) async fn reconcile_operations(
+        &self,
+        body: ReconcileOperationsCall,
+    ) -> kube::Result<()> {
         let framework = self.frameworks().get(&self.stream.framework).await?;
-        let mut results = framework.status.unwrap_or_default().operations;
-        for result in results.iter_mut().filter_map(Value::as_object_mut) {
-            result.remove("uuid");
-        }
-        if let Some(requested) = body["operations"]
-            .as_array()
-            .filter(|list| !list.is_empty())
-        {
-            let statuses = requested.iter().map(|one| {
+        let stored = framework.status.unwrap_or_default().operations;
+        let mut results = Vec::from_iter(stored.into_iter().map(OfferOperationStatus::from));
+        if !body.operations.is_empty() {
+            let statuses = body.operations.into_iter().map(|one| {
                 let known = results
                     .iter()
-                    .rfind(|result| result["operation_id"] == one["operation_id"]);
-                known.cloned().unwrap_or_else(|| {
-                    let mut unknown = one.clone();
-                    unknown["state"] = "OPERATION_UNKNOWN".into();
-                    unknown["message"] = "Reconciliation: Operation is unknown".into();
-                    unknown
+                    .rfind(|result| result.operation_id == one.operation_id);
+                known.cloned().unwrap_or_else(|| OfferOperationStatus {
+                    state: "OPERATION_UNKNOWN".to_owned(),
+                    message: "Reconciliation: Operation is unknown".to_owned(),
+                    ..one
                 })
             });
             results = statuses.collect();
         }
-        for status in &results {
-            self.stream.send_event(&events::operation_update(status));
+        for mut status in results {
+            status.uuid = None;
+            self.stream
+                .send_event(&events::operation_update(&status.into()));
         }
         Ok(())
     }

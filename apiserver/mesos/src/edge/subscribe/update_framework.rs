@@ -3,8 +3,8 @@
 use http::StatusCode;
 use kube::api::{Api, PostParams};
 use manifests::kinds::{Framework, FrameworkSpec};
+use mesos::message::{FrameworkInfo, SubscribeCall};
 use mesos_listener::MesosResponse;
-use serde_json::Value;
 
 use super::{ATTEMPTS_MAX, SubscribeError, ensure_pool};
 use crate::auth::MesosCaller;
@@ -17,31 +17,19 @@ use crate::scheduler::{check, framework};
 pub(in crate::edge) async fn update(
     caller: &MesosCaller,
     context: &MasterContext,
-    call: &Value,
+    body: SubscribeCall,
 ) -> MesosResponse {
-    let body = &call["update_framework"];
-    let info = &body["framework_info"];
+    let info = &body.framework_info;
     if let Some(reason) = check::framework_info_error(info) {
         return mesos_listener::text(StatusCode::BAD_REQUEST, reason);
     }
-    let options = match OfferOptions::from_call(body, &context.legacy_pools) {
+    let options = match OfferOptions::from_call(&body, &context.legacy_pools) {
         Ok(options) => options,
         Err(reason) => return mesos_listener::text(StatusCode::BAD_REQUEST, reason),
     };
-    let name = mesos::names::framework_name(check::framework_id(call).unwrap_or_default());
+    let name = mesos::names::framework_name(info.id.as_deref().unwrap_or_default());
     let changed = modify_spec(caller, &name, |spec| {
-        let before = spec.mesos.clone().unwrap_or_default();
-        for field in ["principal", "user", "checkpoint"] {
-            if info.get(field).is_some() && check::differs(&info[field], &before[field]) {
-                return Err(format!("Updating 'FrameworkInfo.{field}' is unsupported"));
-            }
-        }
-        let mut merged = info.clone();
-        for field in ["principal", "user", "checkpoint"] {
-            if let (None, Some(value)) = (merged.get(field), before.get(field)) {
-                merged[field] = value.clone();
-            }
-        }
+        let merged = check::updated_info(FrameworkInfo::from_spec(spec).unwrap_or_default(), info)?;
         let revived = spec.demand.as_ref().map_or(0, |demand| demand.revived);
         *spec = framework::spec(&merged, &options, Some(spec), revived);
         Ok(())

@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::{Agent, Maintenance};
+use mesos::message::MesosSchedule;
 use mesos::offer::unavailability;
 use serde_json::{Map, Value, json};
 
@@ -55,9 +56,9 @@ pub(crate) fn update_schedule(
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
     let targets = MaintenanceTargets::from_snapshot(snapshot);
     let mut wanted: BTreeMap<&str, Vec<Maintenance>> = BTreeMap::new();
-    for window in schedule["windows"].as_array().into_iter().flatten() {
-        let times = parse_unavailability(&window["unavailability"])?;
-        for name in targets.resolve(&window["machine_ids"])?.into_keys() {
+    for window in MesosSchedule::from(schedule.clone()).windows {
+        let times = parse_unavailability(&window.unavailability)?;
+        for name in targets.resolve(&window.machine_ids)?.into_keys() {
             wanted.entry(name).or_default().push(times.clone());
         }
     }

@@ -3,6 +3,7 @@
 use manifests::bundle::{TransactionOperation, TransactionVerb};
 use manifests::kinds::{API_VERSION, Quota};
 use manifests::resources::ResourceList;
+use mesos::message::WeightInfo;
 use mesos::names;
 use serde_json::{Map, Value, json};
 
@@ -21,12 +22,11 @@ pub(crate) fn update_weights(
 ) -> Result<Vec<TransactionOperation>, OperatorError> {
     let infos = infos.as_array().into_iter().flatten();
     let read = infos.map(|info| {
-        let role = info["role"].as_str().unwrap_or_default();
-        let pool = names::pool(role);
+        let WeightInfo { role, weight, .. } = info.clone().into();
+        let pool = names::pool(&role);
         let pool = pool.map_err(|reason| {
             OperatorError::bad_request(format!("Invalid role in weight: {reason}"))
         })?;
-        let weight = info["weight"].as_f64().unwrap_or_default();
         if !WEIGHT_RANGE.contains(&weight) {
             return Err(OperatorError::bad_request(format!(
                 "Invalid weight '{weight}' for role '{role}': it must be between 0.001 and 1000000"

@@ -91,17 +91,18 @@ pub(crate) async fn perform(
         "STOP_MAINTENANCE" => maintenance::stop(snapshot, body, now())?,
         "UPDATE_WEIGHTS" => pools::update_weights(snapshot, &body["weight_infos"])?,
         "UPDATE_QUOTA" => {
-            let wanted = quota::parse_update(body).map_err(OperatorError::bad_request)?;
-            call.plan_quotas(&wanted, &body["force"], false)?
+            let request = body.clone().into();
+            let wanted = quota::parse_update(&request).map_err(OperatorError::bad_request)?;
+            call.plan_quotas(&wanted, request.force, false)?
         }
         "SET_QUOTA" => {
-            let request = &body["quota_request"];
+            let request = &body["quota_request"].clone().into();
             let wanted = quota::parse_set(request, snapshot).map_err(OperatorError::bad_request)?;
-            call.plan_quotas(&[wanted], &request["force"], true)?
+            call.plan_quotas(&[wanted], request.force, true)?
         }
         "REMOVE_QUOTA" => {
-            let wanted =
-                quota::parse_remove(&body["role"], snapshot).map_err(OperatorError::bad_request)?;
+            let role = body["role"].as_str().unwrap_or_default();
+            let wanted = quota::parse_remove(role, snapshot).map_err(OperatorError::bad_request)?;
             pools::update_quotas(snapshot, &[wanted])
         }
         other => {
@@ -254,7 +255,7 @@ impl OperatorCallContext<'_> {
     fn plan_quotas(
         &self,
         wanted: &[RoleQuotaRequest],
-        force: &Value,
+        force: bool,
         is_set_quota: bool,
     ) -> Result<Vec<TransactionOperation>, OperatorError> {
         for one in wanted {
@@ -262,7 +263,7 @@ impl OperatorCallContext<'_> {
             self.require("create", "resourcepools", pool)
                 .or_else(|_denied| self.require("patch", "resourcepools", pool))?;
         }
-        let objection = quota::check(&self.snapshot, wanted).filter(|_| *force != true);
+        let objection = quota::check(&self.snapshot, wanted).filter(|_| !force);
         match objection {
             None => Ok(pools::update_quotas(&self.snapshot, wanted)),
             // SET_QUOTA has no explicit limit: its guarantee also serves as the limit.

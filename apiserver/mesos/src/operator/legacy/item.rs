@@ -4,6 +4,7 @@
 use manifests::kinds::{Agent, Framework};
 use manifests::lifecycle::TaskState;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, PORTS, Ranges, Resources};
+use mesos::message::{ExecutorInfo, MesosLabels, MesosTaskStatus, OperatorTask, without_nulls};
 use mesos::status::state;
 use mesos::{amounts, names};
 use serde_json::{Map, Value, json};
@@ -50,72 +51,54 @@ fn format_ranges(ports: &Ranges) -> String {
 
 /// Formats a task.
 pub(crate) fn task(summary: &MesosTaskSummary, role: &str) -> Value {
-    let mut details = parse_json(&summary.details);
-    let status = parse_json(&summary.status);
-    let mut task = json!({
+    let details = OperatorTask::from(parse_json(&summary.details));
+    let status = MesosTaskStatus::from(parse_json(&summary.status));
+    let status = without_nulls(json!({
+        "state": status.state, "timestamp": status.timestamp, "healthy": status.healthy,
+        "container_status": Value::from(status.container_status),
+        "labels": status.labels.and_then(label_list),
+    }));
+    let limits = details.limits.into_iter();
+    let limits = Map::from_iter(limits.map(|(name, limit)| (name, limit.value.into())));
+    without_nulls(json!({
         "id": summary.id, "name": summary.name, "framework_id": summary.framework_id,
         "executor_id": summary.executor.as_deref().unwrap_or_default(), "slave_id": summary.agent,
         "state": state(summary.state), "resources": resources(&summary.resources), "role": role,
-        "statuses": [pick_fields(&status, &["state", "timestamp", "container_status", "healthy"])],
-    });
-    for field in ["user", "discovery", "container", "health_check"] {
-        if let Some(value) = details.get_mut(field) {
-            task[field] = value.take();
-        }
-    }
-    if let Some(labels) = details.pointer_mut("/labels/labels") {
-        task["labels"] = labels.take();
-    }
-    if let Some(labels) = status.pointer("/labels/labels") {
-        task["statuses"][0]["labels"] = labels.clone();
-    }
-    if let Some(limits) = details["limits"].as_object() {
-        let limits = limits
-            .iter()
-            .map(|(name, amount)| (name.clone(), amount["value"].clone()));
-        task["limits"] = limits.collect::<Map<_, _>>().into();
-    }
-    task
+        "statuses": [status], "user": details.user, "discovery": details.discovery,
+        "container": details.container, "health_check": details.health_check,
+        "labels": label_list(details.labels), "limits": (!limits.is_empty()).then_some(limits),
+    }))
 }
 
 /// Formats an executor.
 pub(crate) fn executor(summary: &MesosTaskSummary, role: &str) -> Value {
-    let info = parse_json(&summary.details);
-    let command = &info["command"];
-    let list = |field: &str| command.get(field).cloned().unwrap_or_else(|| json!([]));
-    let mut output = pick_fields(command, &["shell", "value", "environment"]);
-    output["argv"] = list("arguments");
-    output["uris"] = list("uris");
-    let mut executor = json!({
+    let info = ExecutorInfo::from(parse_json(&summary.details));
+    let command = info.command.unwrap_or_default();
+    let mut output = json!({"argv": command.arguments, "uris": Value::from(command.uris.clone())});
+    if let Value::Object(mut given) = command.into() {
+        given.retain(|field, _| matches!(field.as_str(), "shell" | "value" | "environment"));
+        merge(&mut output, given.into());
+    }
+    without_nulls(json!({
         "executor_id": summary.id, "name": summary.name, "framework_id": summary.framework_id,
         "slave_id": summary.agent, "command": output, "resources": resources(&summary.resources),
-        "role": role, "type": info["type"].as_str().unwrap_or("CUSTOM"),
-    });
-    if let Some(labels) = info.pointer("/labels/labels") {
-        executor["labels"] = labels.clone();
-    }
-    executor
+        "role": role, "type": if info.type_.is_empty() { "CUSTOM" } else { &info.type_ },
+        "labels": label_list(info.labels),
+    }))
 }
 
-/// Copies the given fields of an object.
-fn pick_fields(from: &Value, fields: &[&str]) -> Value {
-    let there = fields.iter().filter_map(|field| {
-        let value = from.get(field)?;
-        Some(((*field).to_owned(), value.clone()))
-    });
-    there.collect::<Map<_, _>>().into()
+fn label_list(all: MesosLabels) -> Option<Value> {
+    (!all.labels.is_empty()).then(|| all.labels.into())
 }
 
 /// Returns the framework fields that all endpoints include.
 pub(crate) fn framework(key: &SnapshotKey, framework: &Framework, sum: &UsageTotals<'_>) -> Value {
     let info = message::framework_info(key, framework);
-    let types = info["capabilities"].as_array().into_iter().flatten();
-    let types: Vec<&Value> = types.map(|capability| &capability["type"]).collect();
+    let types = Vec::from_iter(info.capabilities.iter().map(|one| &one.type_));
     let connected = message::is_connected(framework);
-    let text = |field: &str| info[field].as_str().unwrap_or_default();
     json!({
-        "id": message::id(&info["id"]), "name": text("name"), "hostname": text("hostname"),
-        "webui_url": text("webui_url"), "capabilities": types,
+        "id": info.id.as_deref(), "name": info.name, "hostname": info.hostname,
+        "webui_url": info.webui_url, "capabilities": types,
         "used_resources": resources(&sum.used), "offered_resources": resources(&sum.offered),
         "active": connected, "connected": connected, "recovered": false,
     })
@@ -131,70 +114,52 @@ pub(crate) fn framework_details(
     let mut taken = sum.used.clone();
     add(&mut taken, &sum.offered);
     let status = framework.status.as_ref();
-    let connection = status.and_then(|status| status.connection.as_ref());
+    let since = status.and_then(|status| status.connection.as_ref()?.since.as_ref());
     let ended = status.and_then(|status| status.ended_at.as_ref());
     let created = framework.metadata.creation_timestamp.as_ref();
-    let mut details = json!({
-        "user": info["user"].as_str().unwrap_or_default(),
-        "failover_timeout": info["failover_timeout"].as_f64().unwrap_or_default(),
-        "checkpoint": info["checkpoint"].as_bool().unwrap_or_default(),
+    // A multi-role framework has the field `roles`. Any other framework has `role`.
+    let roles = Some(info.roles).filter(|roles| !roles.is_empty());
+    without_nulls(json!({
+        "user": info.user, "principal": info.principal, "labels": label_list(info.labels),
+        "failover_timeout": info.failover_timeout, "checkpoint": info.checkpoint.unwrap_or(false),
+        "roles": roles, "role": roles.is_none().then(|| info.role.as_deref().unwrap_or("*")),
+        "reregistered_time": since.map(|at| message::unix_seconds(at.0)),
         "registered_time": created.map_or(0.0, |at| message::unix_seconds(at.0)),
         "unregistered_time": ended.map_or(0.0, |at| message::unix_seconds(at.0)),
         "resources": resources(&taken),
-    });
-    if let Some(since) = connection.and_then(|connection| connection.since.as_ref()) {
-        details["reregistered_time"] = message::unix_seconds(since.0).into();
-    }
-    if let Some(principal) = info.get("principal") {
-        details["principal"] = principal.clone();
-    }
-    if let Some(labels) = info.pointer("/labels/labels") {
-        details["labels"] = labels.clone();
-    }
-    // A multi-role framework has the field `roles`. Any other framework has `role`.
-    match info.get("roles") {
-        Some(roles) => details["roles"] = roles.clone(),
-        None => details["role"] = info["role"].as_str().unwrap_or("*").into(),
-    }
-    details
+    }))
 }
 
 /// Returns the fields that all endpoints include for a ready agent.
 pub(crate) fn agent(name: &str, agent: &Agent, sum: &UsageTotals<'_>) -> Value {
-    let full = message::agent(name, agent, sum);
     let mut output = agent_identity(name, agent);
     let reserved = sum
         .reserved
         .iter()
         .map(|(pool, held)| (names::role(pool), resources(held)));
-    let seconds = |field: &str| full[field]["nanoseconds"].as_f64().map(|n| n / 1.0e9);
+    let seconds = |at: jiff::Timestamp| at.as_nanosecond() as f64 / 1.0e9;
+    let [registered, reregistered] = message::registration_times(agent).map(|at| at.map(seconds));
     let more = json!({
-        "pid": message::pid(name, agent), "registered_time": seconds("registered_time"),
-        "reregistered_time": seconds("reregistered_time"),
+        "pid": message::pid(name, agent), "registered_time": registered,
+        "reregistered_time": reregistered, "drain_info": message::drain_info(agent, sum),
         "resources": resources(&message::allocatable(agent)),
         "used_resources": resources(&sum.used), "offered_resources": resources(&sum.offered),
         "reserved_resources": reserved.collect::<Map<_, _>>(),
         "unreserved_resources": resources(&message::unreserved(agent, sum)),
-        "active": full["active"], "deactivated": full["deactivated"], "version": crate::VERSION,
-        "capabilities": message::AGENT_CAPABILITIES,
+        "active": message::is_active(agent), "deactivated": agent.spec.unschedulable,
+        "version": crate::VERSION, "capabilities": message::AGENT_CAPABILITIES,
     });
     merge(&mut output, more);
-    if let Some(drain) = full.get("drain_info") {
-        output["drain_info"] = drain.clone();
-    }
     output
 }
 
 /// Returns the fields that all endpoints include for any agent.
 pub(crate) fn agent_identity(name: &str, agent: &Agent) -> Value {
     let (hostname, port) = message::host_and_port(name, agent);
-    let mut output = json!({
+    without_nulls(json!({
         "id": name, "hostname": hostname, "port": port, "attributes": agent.spec.attributes,
-    });
-    if let Some(domain) = message::domain(agent) {
-        output["domain"] = domain;
-    }
-    output
+        "domain": mesos::offer::domain(&agent.spec.attributes),
+    }))
 }
 
 /// Returns an agent's reserved, unreserved, used and offered resources as lists of `Resource`.

@@ -159,7 +159,7 @@ fn quotas_are_parsed_validated_and_replaced() {
     let snapshot = cluster();
     let config = |role: &str, limits: Value, guarantees: Value| {
         let config = json!({"role": role, "limits": limits, "guarantees": guarantees});
-        quota::parse_update(&json!({"quota_configs": [config]}))
+        quota::parse_update(&json!({"quota_configs": [config]}).into())
     };
     let none = || json!({});
     let cpus = |n: f64| json!({"cpus": {"value": n}});
@@ -194,23 +194,25 @@ fn quotas_are_parsed_validated_and_replaced() {
     let writes = pools::update_quotas(&snapshot, &wanted);
     let quota = json!({"guarantees": {"cpus": null}, "limits": {"cpus": "4", "gpus": null}});
     assert_eq!(writes[0].body, json!({"spec": {"quota": quota}}));
-    let removed = quota::parse_remove(&json!("eng"), &snapshot).unwrap();
+    let removed = quota::parse_remove("eng", &snapshot).unwrap();
     assert_eq!(
         pools::update_quotas(&snapshot, &[removed])[0].body,
         json!({"spec": {"quota": null}})
     );
-    assert!(quota::parse_remove(&json!("none"), &snapshot).is_err());
+    assert!(quota::parse_remove("none", &snapshot).is_err());
     let request = |role: &str| {
         json!({"role": role, "guarantee": [
         {"name": "cpus", "type": "SCALAR", "scalar": {"value": 1.0}}]})
     };
     assert!(
-        quota::parse_set(&request("eng"), &snapshot)
+        quota::parse_set(&request("eng").into(), &snapshot)
             .unwrap_err()
             .contains("already has quota")
     );
     assert_eq!(
-        quota::parse_set(&request("new"), &snapshot).unwrap().pool,
+        quota::parse_set(&request("new").into(), &snapshot)
+            .unwrap()
+            .pool,
         "new"
     );
 }

@@ -4,11 +4,10 @@ mod share;
 mod validate;
 
 use manifests::kinds::TaskSpec;
+use mesos::message::{ExecutorInfo, OfferOperation, TaskInfo};
 use mesos::{launch, names};
-use serde_json::Value;
 
-use super::{AcceptPlanner, LaunchOperation, list, master_status};
-use crate::scheduler::events;
+use super::{AcceptPlanner, LaunchOperation};
 use crate::scheduler::session::GROUP_LABEL;
 
 /// The annotation on a group's task in a custom executor: `GROUP/INDEX/SIZE`. The agent delivers
@@ -17,10 +16,13 @@ const POSITION_ANNOTATION: &str = "mesos.stoa.dev/group-position";
 
 impl AcceptPlanner<'_> {
     /// Adds all tasks of a task group to the plan, or none if one is invalid.
-    pub(super) fn launch_group(&mut self, group: &Value) {
-        let infos = list(&group["task_group"]["tasks"]);
+    pub(super) fn launch_group(&mut self, operation: &OfferOperation) {
+        let Some(group) = &operation.launch_group else {
+            return;
+        };
+        let infos = &group.task_group.tasks;
         let (remaining, count) = (self.remaining.clone(), self.plan.tasks.len());
-        let Err(reason) = self.add_group(&group["executor"], infos) else {
+        let Err(reason) = self.add_group(&group.executor, infos) else {
             return;
         };
         self.remaining = remaining;
@@ -29,32 +31,24 @@ impl AcceptPlanner<'_> {
             self.names.remove(&name.unwrap_or_default());
         }
         for info in infos {
-            let status = master_status(
-                info,
-                "TASK_ERROR",
-                "REASON_TASK_GROUP_INVALID",
-                &reason,
-                self.now_s,
-            );
-            self.plan.rejections.push(events::update(&status));
+            self.reject(info, "REASON_TASK_GROUP_INVALID", &reason);
         }
     }
 
-    fn add_group(&mut self, executor: &Value, infos: &[Value]) -> Result<(), String> {
+    fn add_group(&mut self, executor: &ExecutorInfo, infos: &[TaskInfo]) -> Result<(), String> {
         validate::group(self.framework_id(), executor, infos)?;
-        let first = infos.first().map(launch::task_id).unwrap_or_default();
+        let first = infos.first().map_or("", |info| &info.task_id);
         let (group, start) = (names::group(first, self.now_s), self.plan.tasks.len());
         for (index, info) in infos.iter().enumerate() {
-            let mut info = info.clone();
-            info["executor"] = executor.clone();
-            let added = self.add(&info, LaunchOperation::Group);
-            let id = launch::task_id(&info);
+            let (id, mut info) = (&*info.task_id, info.clone());
+            info.executor = Some(Box::new(executor.clone()));
+            let added = self.add(info, LaunchOperation::Group);
             added.map_err(|reason| format!("Task '{id}' is invalid: {reason}"))?;
             let added = self.plan.tasks.last_mut();
             let Some(metadata) = added.and_then(|task| task.metadata.as_mut()) else {
                 continue;
             };
-            if is_default(executor) {
+            if executor.is_default() {
                 let labels = metadata.labels.get_or_insert_default();
                 labels.insert(GROUP_LABEL.to_owned(), group.clone());
             } else {
@@ -70,36 +64,27 @@ impl AcceptPlanner<'_> {
     /// of the executor's Task.
     pub(super) fn group_task(
         &self,
-        info: &Value,
+        info: &TaskInfo,
         executor: Option<String>,
     ) -> Result<TaskSpec, String> {
         // The agent runs the command itself, or else leaves it to the custom executor.
-        let (field, parent, custom) = if is_default(&info["executor"]) {
-            ("executor", executor, None)
-        } else {
-            ("command", None, executor)
-        };
         let mut plain = info.clone();
-        let removed = plain.as_object_mut().and_then(|own| own.remove(field));
+        let default = plain.executor.take_if(|own| own.is_default());
+        let (parent, custom) = if default.is_some() {
+            (executor, None)
+        } else {
+            plain.command = None;
+            (None, executor)
+        };
         let mut spec = launch::task(&plain, self.info, self.agent, custom)?;
-        if parent.is_some() {
-            share::inherit(
-                &mut spec,
-                info,
-                &launch::executor(&info["executor"], self.info)?,
-            );
+        if let Some(default) = default {
+            share::inherit(&mut spec, info, &launch::executor(&default, self.info)?);
         }
         let mesos = spec.mesos.get_or_insert_default();
         mesos.parent = parent;
-        if let (Some(stored), Some(removed)) = (&mut mesos.task, removed) {
-            stored[field] = removed;
-        }
+        mesos.task = Some(info.clone().into());
         Ok(spec)
     }
-}
-
-fn is_default(executor: &Value) -> bool {
-    executor["type"] == "DEFAULT"
 }
 
 #[cfg(test)]

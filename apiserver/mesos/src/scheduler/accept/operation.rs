@@ -3,10 +3,11 @@
 
 use manifests::kinds::AcceptedTask;
 use mesos::agent_resources::{ClaimedResources, OperationAuthor};
+use mesos::message::{OfferOperation, TaskInfo};
 use mesos::status::FrameworkCapabilities;
 use serde_json::{Value, json};
 
-use super::{AcceptPlanner, master_status, task_infos};
+use super::{AcceptPlanner, task_infos};
 use crate::scheduler::events;
 
 impl AcceptPlanner<'_> {
@@ -14,7 +15,7 @@ impl AcceptPlanner<'_> {
     /// their persistent volumes.
     pub(super) fn charge(
         &mut self,
-        info: &Value,
+        info: &TaskInfo,
         task: &mut AcceptedTask,
         mut started: Option<&mut AcceptedTask>,
     ) -> Result<(), String> {
@@ -25,14 +26,12 @@ impl AcceptPlanner<'_> {
         }
         let mut remaining = self.remaining.clone();
         let explain = |reason| format!("Task and its executor cannot use the offer: {reason}");
-        if let Some(executor) = started.as_deref_mut() {
-            let claim = remaining
-                .claim(&info["executor"]["resources"])
-                .map_err(explain)?;
+        if let (Some(executor), Some(info)) = (started.as_deref_mut(), &info.executor) {
+            let claim = remaining.claim(&info.resources).map_err(explain)?;
             record(&claim, executor);
             claim.mount_volumes(executor.spec.get_or_insert_default());
         }
-        let claim = remaining.claim(&info["resources"]).map_err(explain)?;
+        let claim = remaining.claim(&info.resources).map_err(explain)?;
         record(&claim, task);
         let spec = task.spec.get_or_insert_default();
         match (&spec.executor, started) {
@@ -56,12 +55,12 @@ impl AcceptPlanner<'_> {
     }
 
     /// Applies an operation on reservations or volumes, or reports why it has no effect.
-    pub(super) fn convert(&mut self, kind: &str, operation: &Value) {
-        let id = operation.get("id");
-        match self.try_convert(kind, operation) {
+    pub(super) fn convert(&mut self, kind: &str, operation: &OfferOperation) {
+        let id = operation.id.as_deref();
+        match self.try_convert(kind, &operation.clone().into()) {
             Ok(converted) => self.plan.finished.extend(id.map(|id| {
                 json!({
-                    "operation_id": id, "state": "OPERATION_FINISHED",
+                    "operation_id": {"value": id}, "state": "OPERATION_FINISHED",
                     "agent_id": {"value": self.agent}, "converted_resources": converted,
                 })
             })),
@@ -83,9 +82,7 @@ impl AcceptPlanner<'_> {
         mesos::fields::rejection("Offer.Operation", operation).map_or(Ok(()), Err)?;
         let capabilities = FrameworkCapabilities::from_info(self.info);
         let author = OperationAuthor {
-            principal: self.info["principal"]
-                .as_str()
-                .filter(|own| !own.is_empty()),
+            principal: self.info.known_principal(),
             pool: Some(self.pool),
             may_share: capabilities.shared_resources,
             may_refine: capabilities.reservation_refinement,
@@ -113,9 +110,9 @@ impl AcceptPlanner<'_> {
     }
 
     /// As in Mesos, a launch has no operation feedback: its tasks have status updates.
-    pub(super) fn reject_launch_with_id(&mut self, operation: &Value) {
-        let (kind, id) = (&operation["type"], &operation["id"]);
-        let message = format!("An operation of type {kind} must not have an id");
+    pub(super) fn reject_launch_with_id(&mut self, operation: &OfferOperation) {
+        let (kind, id) = (&operation.type_, operation.id.as_deref().unwrap_or(""));
+        let message = format!("An operation of type {kind:?} must not have an id");
         let reason = match kind == "LAUNCH" {
             true => "REASON_TASK_INVALID",
             false => "REASON_TASK_GROUP_INVALID",
@@ -124,8 +121,7 @@ impl AcceptPlanner<'_> {
             .rejections
             .push(events::operation_failed(id, &message));
         for info in task_infos(std::slice::from_ref(operation)) {
-            let status = master_status(&info, "TASK_ERROR", reason, &message, self.now_s);
-            self.plan.rejections.push(events::update(&status));
+            self.reject(info, reason, &message);
         }
     }
 }

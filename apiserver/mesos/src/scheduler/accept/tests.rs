@@ -1,5 +1,7 @@
 //! Tests of which tasks an ACCEPT launches and which it rejects.
 
+use serde_json::json;
+
 use super::*;
 
 pub(super) fn offer() -> OfferSpec {
@@ -23,7 +25,7 @@ pub(super) fn info(id: &str, cpus: f64, more: &Value) -> Value {
 pub(super) fn framework() -> LaunchingFramework<'static> {
     LaunchingFramework {
         id: "f",
-        info: &Value::Null,
+        info: Box::leak(Box::default()),
         namespace: "default",
         refused: const { &BTreeMap::new() },
     }
@@ -39,7 +41,7 @@ pub(super) fn names(plan: &AcceptPlan) -> Vec<&str> {
 }
 
 fn launch(infos: &[Value]) -> AcceptPlan {
-    let operations = [json!({"type": "LAUNCH", "launch": {"task_infos": infos}})];
+    let operations = [json!({"type": "LAUNCH", "launch": {"task_infos": infos}}).into()];
     let hosts = BTreeMap::from([(
         "E".to_owned(),
         ResolvedExecutor::New {
@@ -105,7 +107,13 @@ fn resources_reserved_for_another_role_are_rejected() {
 #[test]
 fn unsupported_operations_report_an_error() {
     let operation = json!({"type": "CREATE_DISK", "id": {"value": "op1"}, "create_disk": {}});
-    let plan = plan(framework(), &[offer()], &[operation], &BTreeMap::new(), 0.0);
+    let plan = plan(
+        framework(),
+        &[offer()],
+        &[operation.into()],
+        &BTreeMap::new(),
+        0.0,
+    );
     assert_eq!(
         plan.rejections[0]["update_operation_status"]["status"]["state"],
         "OPERATION_ERROR"
@@ -135,7 +143,7 @@ fn operations_apply_in_order_and_a_rejected_write_drops_what_depends_on_it() {
         let plan = plan(
             framework,
             &offers,
-            &operations.map(Value::clone),
+            &operations.map(|one| one.clone().into()),
             &BTreeMap::new(),
             0.0,
         );

@@ -1,6 +1,7 @@
 //! Delivers the results of offer operations until the framework acknowledges them.
 
 use manifests::kinds::Framework;
+use mesos::message::OfferOperationStatus;
 
 use super::{RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect};
 use crate::scheduler::events;
@@ -12,17 +13,14 @@ impl SchedulerSession {
         framework: &Framework,
         now_ms: u64,
     ) -> Vec<SessionEffect> {
-        let stored = framework
-            .status
-            .as_ref()
-            .map_or(&[][..], |status| &status.operations);
+        let stored = framework.status.iter().flat_map(|it| &it.operations);
+        let stored = Vec::from_iter(stored.map(|result| {
+            let uuid = OfferOperationStatus::from(result.clone()).uuid;
+            (result, uuid.unwrap_or_default().0)
+        }));
         self.operations
-            .retain(|(_, sent)| stored.iter().any(|one| one["uuid"]["value"] == sent.uuid));
-        for result in stored {
-            let uuid = result["uuid"]["value"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned();
+            .retain(|(_, sent)| stored.iter().any(|(_, uuid)| *uuid == sent.uuid));
+        for (result, uuid) in stored {
             if !self.operations.iter().any(|(_, sent)| sent.uuid == uuid) {
                 let sent = SentUpdate {
                     uuid,

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use mesos::message::{MesosTaskStatus, TaskCall};
 use mesos::status;
-use serde_json::Value;
 
-use super::{SchedulerSession, SessionEffect, SessionTask, check, events};
+use super::{SchedulerSession, SessionEffect, SessionTask, events};
 
 impl SchedulerSession {
     /// Handles RECONCILE for the tasks in `requested`, or for all tasks if that list is empty.
@@ -14,8 +14,8 @@ impl SchedulerSession {
     #[must_use]
     pub(crate) fn reconcile(
         &self,
-        requested: &[Value],
-        others: &BTreeMap<String, Value>,
+        requested: &[TaskCall],
+        others: &BTreeMap<String, MesosTaskStatus>,
         now_s: f64,
     ) -> Vec<SessionEffect> {
         let latest = |task: &SessionTask| status::reconciled(task.status.clone(), now_s);
@@ -26,9 +26,7 @@ impl SchedulerSession {
                 .filter_map(|task| self.update_for(latest(task)))
                 .collect();
         }
-        let ids = requested
-            .iter()
-            .filter_map(|one| check::id_value(&one["task_id"]));
+        let ids = requested.iter().map(|one| &*one.task_id);
         let statuses = ids.filter_map(|id| {
             let known = self
                 .names_by_id
@@ -43,11 +41,11 @@ impl SchedulerSession {
 
     /// Adapts a status to the framework's capabilities. Without `TASK_KILLING` support, a stopping
     /// task is reported as running.
-    fn update_for(&self, mut status: Value) -> Option<SessionEffect> {
-        if status["state"] == "TASK_KILLING" && !self.capabilities.killing_state {
-            status["state"] = "TASK_RUNNING".into();
+    fn update_for(&self, mut status: MesosTaskStatus) -> Option<SessionEffect> {
+        if status.state == "TASK_KILLING" && !self.capabilities.killing_state {
+            status.state = "TASK_RUNNING".into();
         }
-        let status = status::for_framework(&status, self.capabilities)?;
-        Some(SessionEffect::Send(events::update(&status)))
+        let status = status::for_framework(status, self.capabilities)?;
+        Some(SessionEffect::Send(events::update(status)))
     }
 }

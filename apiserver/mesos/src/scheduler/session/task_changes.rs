@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 
 use manifests::kinds::{Letter, Task};
 use manifests::lifecycle::TaskState;
+use mesos::message::MesosTaskStatus;
 use mesos::status;
-use serde_json::Value;
 
 use super::{
     GROUP_LABEL, RESEND_INITIAL_MS, RESEND_MAX_MS, SchedulerSession, SentUpdate, SessionEffect,
     SessionTask,
 };
-use crate::scheduler::{check, events};
+use crate::scheduler::events;
 
 impl SchedulerSession {
     /// Handles the start of a relist of the framework's tasks. Marks all known tasks as stale.
@@ -50,11 +50,11 @@ impl SchedulerSession {
         let executor = info
             .executor
             .as_ref()
-            .and_then(|info| check::id_value(&info["executor_id"]));
+            .and_then(|info| info.pointer("/executor_id/value")?.as_str());
         let mut effects = Vec::new();
         self.planned_executors.remove(&name);
         let known = self.tasks.entry(name.clone()).or_default();
-        let before = (!known.status.is_null()).then_some(known.state);
+        let before = (!known.status.state.is_empty()).then_some(known.state);
         known.stale = false;
         known.agent = task_status
             .agent
@@ -62,7 +62,8 @@ impl SchedulerSession {
             .or_else(|| task.spec.agent.clone());
         known.state = task_status.state;
         known.status = status::from_task(task, &id);
-        known.updates.clone_from(&task_status.updates);
+        let updates = task_status.updates.iter().cloned();
+        known.updates = updates.map(MesosTaskStatus::from).collect();
         known.executor = executor.map(str::to_owned);
         known.killed = task.spec.killed;
         let labels = task.metadata.labels.as_ref();
@@ -132,20 +133,20 @@ impl SchedulerSession {
         }
         let task = self.tasks.get_mut(name)?;
         let update = task.updates.first()?;
-        let uuid = update["uuid"].as_str().unwrap_or_default().to_owned();
+        let uuid = update.uuid.clone().unwrap_or_default();
         let backoff_ms = match &task.last_sent {
             Some(sent) if sent.uuid == uuid && now_ms < sent.resend_at_ms => return None,
             Some(sent) if sent.uuid == uuid => (sent.backoff_ms * 2).min(RESEND_MAX_MS),
             Some(_) | None => RESEND_INITIAL_MS,
         };
-        let sent = status::for_framework(update, self.capabilities);
+        let sent = status::for_framework(update.clone(), self.capabilities);
         task.last_sent = Some(SentUpdate {
             uuid: uuid.clone(),
             resend_at_ms: now_ms.saturating_add(backoff_ms),
             backoff_ms,
         });
         Some(match sent {
-            Some(status) => SessionEffect::Send(events::update(&status)),
+            Some(status) => SessionEffect::Send(events::update(status)),
             None => SessionEffect::Acknowledge {
                 task: name.to_owned(),
                 uuid,
@@ -181,22 +182,21 @@ impl SchedulerSession {
             return Vec::new();
         }
         let sent = task.last_sent.map(|sent| sent.uuid);
-        let is_sent = |update: &&Value| sent.as_deref() == update["uuid"].as_str();
-        let skip = usize::from(task.updates.first().filter(is_sent).is_some());
-        let mut left: Vec<Value> = task.updates.into_iter().skip(skip).collect();
+        let skip = usize::from(task.updates.first().is_some_and(|it| it.uuid == sent));
+        let mut left: Vec<_> = task.updates.into_iter().skip(skip).collect();
         if !task.state.is_terminal() {
             let mut gone = task.status;
-            gone["state"] = "TASK_GONE".into();
-            gone["source"] = "SOURCE_MASTER".into();
-            gone["message"] = "The task was deleted".into();
+            gone.state = "TASK_GONE".into();
+            gone.source = "SOURCE_MASTER".into();
+            gone.message = Some("The task was deleted".into());
             left.push(gone);
         }
         let plain = left.into_iter().filter_map(|mut status| {
-            _ = status.as_object_mut().and_then(|map| map.remove("uuid"));
-            status::for_framework(&status, self.capabilities)
+            status.uuid = None;
+            status::for_framework(status, self.capabilities)
         });
         plain
-            .map(|status| SessionEffect::Send(events::update(&status)))
+            .map(|status| SessionEffect::Send(events::update(status)))
             .collect()
     }
 }

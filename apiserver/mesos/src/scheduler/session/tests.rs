@@ -22,7 +22,7 @@ fn task(state: &str, updates: &[(&str, &str)]) -> Task {
 }
 
 fn session() -> SchedulerSession {
-    let mut session = SchedulerSession::new("s", &json!({}));
+    let mut session = SchedulerSession::new("s", &FrameworkInfo::default());
     assert!(session.release_updates(0).is_empty());
     session
 }
@@ -92,7 +92,7 @@ fn a_framework_that_tears_itself_down_gets_no_error() {
 
 #[test]
 fn updates_wait_for_the_first_offers() {
-    let mut session = SchedulerSession::new("s", &json!({}));
+    let mut session = SchedulerSession::new("s", &FrameworkInfo::default());
     let running = task("Running", &[("TASK_RUNNING", A)]);
     assert!(session.on_task(&running, 0).is_empty());
     assert_eq!(
@@ -160,7 +160,8 @@ fn reconciliation_reports_each_requested_task() {
     let request = [
         json!({"task_id": {"value": "T"}}),
         json!({"task_id": {"value": "U"}}),
-    ];
+    ]
+    .map(Into::into);
     let unknown = status::unknown(
         "U",
         Some("a1"),

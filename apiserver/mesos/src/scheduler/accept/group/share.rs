@@ -5,12 +5,13 @@ use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::VolumeMount;
 use manifests::kinds::{AcceptedTask, SandboxVolume, TaskSpec, Volume};
-use serde_json::Value;
+use mesos::message::TaskInfo;
 
 /// Gives a task what a nested container inherits in Mesos: its executor's network unless it names
 /// one, and its executor's mounts unless it has an image.
-pub(super) fn inherit(task: &mut TaskSpec, info: &Value, executor: &TaskSpec) {
-    if info.pointer("/container/network_infos/0/name").is_none() && executor.network.is_some() {
+pub(super) fn inherit(task: &mut TaskSpec, info: &TaskInfo, executor: &TaskSpec) {
+    let mut networks = info.container.iter().flat_map(|it| &it.network_infos);
+    if networks.next().is_none_or(|it| it.name.is_none()) && executor.network.is_some() {
         task.network.clone_from(&executor.network);
     }
     if task.image.is_some() {
@@ -97,7 +98,7 @@ fn is_within(path: &str, directory: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -113,7 +114,7 @@ mod tests {
             "volumeMounts": [{"name": "a", "mountPath": "/tmp"}, {"name": "b", "mountPath": "b"}],
         }));
         let mut task = TaskSpec::default();
-        inherit(&mut task, &json!({}), &executor);
+        inherit(&mut task, &TaskInfo::default(), &executor);
         let expected = json!({
             "network": {"mode": "Bridge"},
             "volumes": [{"name": "shared-0", "sandbox": {"path": "tmp", "ofParent": true}}],
@@ -123,7 +124,7 @@ mod tests {
         let own = spec(json!({"image": "app", "network": {"mode": "other"}}));
         let info = json!({"container": {"network_infos": [{"name": "other"}]}});
         let mut task = own.clone();
-        inherit(&mut task, &info, &executor);
+        inherit(&mut task, &info.into(), &executor);
         assert_eq!(task, own);
     }
 

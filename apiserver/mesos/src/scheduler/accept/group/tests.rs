@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::super::tests::{command, framework, info, names, offer};
 use super::super::{AcceptPlan, ResolvedExecutor, executors, plan};
@@ -23,7 +23,8 @@ fn accept(operations: &[Value]) -> AcceptPlan {
         let name = format!("f.{id}");
         (id, ResolvedExecutor::New { name })
     };
-    let resolved: BTreeMap<_, _> = executors("f", operations).into_keys().map(new).collect();
+    let operations = &Vec::from_iter(operations.iter().cloned().map(OfferOperation::from));
+    let resolved: BTreeMap<_, _> = executors(operations).into_iter().map(new).collect();
     plan(framework(), &[offer()], operations, &resolved, 0.0)
 }
 
@@ -118,11 +119,11 @@ fn an_executor_names_its_framework_by_the_mesos_id() {
     let own = json!({"id": {"value": "My Service"}});
     let mut executor = default_executor();
     executor["framework_id"] = own["id"].clone();
-    let operations = [group(&executor, &[info("1", 0.1, &command())])];
+    let operations = [group(&executor, &[info("1", 0.1, &command())]).into()];
     let name = "f.d".to_owned();
     let resolved = BTreeMap::from([("D".to_owned(), ResolvedExecutor::New { name })]);
-    let mut framework = framework();
-    framework.info = &own;
+    let (mut framework, typed) = (framework(), own.clone().into());
+    framework.info = &typed;
     let plan = plan(framework, &[offer()], &operations, &resolved, 0.0);
     let stored = plan.tasks[0]
         .spec

@@ -1,19 +1,20 @@
 //! The rules for a task group as a whole, from `group::validate` in Mesos's
 //! `src/master/validation.cpp`.
 
-use mesos::launch;
-use serde_json::Value;
+use mesos::message::{ExecutorInfo, TaskInfo};
 
-use super::is_default;
-use crate::scheduler::accept::{is_same_executor, list, with_defaults};
-use crate::scheduler::check;
+use crate::scheduler::accept::is_same_executor;
 
 /// Returns the first rule that a group breaks.
-pub(super) fn group(framework: &str, executor: &Value, tasks: &[Value]) -> Result<(), String> {
+pub(super) fn group(
+    framework: &str,
+    executor: &ExecutorInfo,
+    tasks: &[TaskInfo],
+) -> Result<(), String> {
     first_broken(&executor_rules(framework, executor))?;
     for task in tasks {
-        first_broken(&task_rules(framework, executor, task)).map_err(|reason| {
-            let id = launch::task_id(task);
+        first_broken(&task_rules(executor, task)).map_err(|reason| {
+            let id = &*task.task_id;
             format!("Task '{id}' is invalid: {reason}")
         })?;
     }
@@ -32,67 +33,66 @@ fn first_broken(rules: &[GroupRule]) -> Result<(), String> {
     broken.map_or(Ok(()), |(_, message)| Err((*message).to_owned()))
 }
 
-fn executor_rules(framework: &str, executor: &Value) -> [GroupRule; 6] {
-    let container = &executor["container"];
+fn executor_rules(framework: &str, executor: &ExecutorInfo) -> [GroupRule; 6] {
+    let container = executor.container.as_ref();
+    let named = executor.framework_id.as_deref();
     [
         (
-            !is_default(executor) && executor["type"] != "CUSTOM",
+            !executor.is_default() && executor.type_ != "CUSTOM",
             "'ExecutorInfo.type' must be set to DEFAULT or CUSTOM",
         ),
         (
-            check::id_value(&executor["framework_id"]).is_some_and(|id| id != framework),
+            named.is_some_and(|id| id != framework),
             "'ExecutorInfo.framework_id' names another framework",
         ),
         (
-            container["type"] == "DOCKER",
+            container.is_some_and(|it| it.type_ == "DOCKER"),
             "The executor of a group needs a container of type MESOS, not DOCKER",
         ),
         (
-            is_default(executor) && executor.get("command").is_some(),
+            executor.is_default() && executor.command.is_some(),
             "'ExecutorInfo.command' must not be set for a DEFAULT executor",
         ),
         (
-            is_default(executor) && container.pointer("/mesos/image").is_some(),
+            executor.is_default() && container.is_some_and(|it| it.mesos.image.is_some()),
             "A DEFAULT executor has no image: set one on each task",
         ),
         (
-            container["linux_info"]["share_cgroups"] == true,
+            container.is_some_and(|it| it.linux_info.share_cgroups == Some(true)),
             "'share_cgroups' must not be true for an executor",
         ),
     ]
 }
 
-fn task_rules(framework: &str, executor: &Value, task: &Value) -> [GroupRule; 5] {
-    let complete = |info| with_defaults(framework, info);
-    let is_other = |own| !is_same_executor(&complete(own), &complete(executor));
-    let has_network = !list(&task["container"]["network_infos"]).is_empty();
-    let has_limits = task["limits"]
-        .as_object()
-        .is_some_and(|all| !all.is_empty());
+fn task_rules(executor: &ExecutorInfo, task: &TaskInfo) -> [GroupRule; 5] {
+    let is_other = |own| !is_same_executor(own, executor);
+    let (container, health_check) = (task.container.as_ref(), task.health_check.as_ref());
+    let has_network = container.is_some_and(|it| !it.network_infos.is_empty());
     [
         (
-            task.get("executor").is_some_and(is_other),
+            task.executor.as_deref().is_some_and(is_other),
             "its ExecutorInfo is different from that of its group",
         ),
         (
-            is_default(executor) && task.get("command").is_none(),
+            executor.is_default() && task.command.is_none(),
             "'TaskInfo.command' must be set for the DEFAULT executor",
         ),
         (
-            task["container"]["type"] == "DOCKER",
+            container.is_some_and(|it| it.type_ == "DOCKER"),
             "a task of a group needs a container of type MESOS, not DOCKER",
         ),
         (
-            has_network && matches!(task["health_check"]["type"].as_str(), Some("HTTP" | "TCP")),
+            has_network && health_check.is_some_and(|it| matches!(&*it.type_, "HTTP" | "TCP")),
             "HTTP and TCP health checks need the executor's network: leave out 'network_infos'",
         ),
         (
-            has_limits && shares_cgroups(task),
+            !task.limits.is_empty() && shares_cgroups(task),
             "a task of a group may have limits only if 'share_cgroups' is false",
         ),
     ]
 }
 
-fn shares_cgroups(task: &Value) -> bool {
-    task["container"]["linux_info"]["share_cgroups"] != false
+fn shares_cgroups(task: &TaskInfo) -> bool {
+    let container = task.container.as_ref();
+    container.is_none_or(|it| it.linux_info.share_cgroups != Some(false))
 }
