@@ -20,11 +20,11 @@ use serde_json::{Value, json};
 
 use crate::call::{Annotations, EngineReply, TransactionCall};
 use crate::engine::ApiEngine;
+use crate::kinds::namespace::PROTECTED;
+use crate::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 use crate::rbac::GROUP;
 use crate::read::ReadRevision;
-use crate::special::namespace::PROTECTED;
 use crate::staged_txn::StagedTxn;
-use crate::strategy::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 
 /// Creates missing objects and updates our definitions in one transaction. A new leader calls this;
 /// repeating it changes nothing.

@@ -51,9 +51,9 @@ mod ids;
 
 mod service_ranges;
 
-mod special;
+mod kinds;
 
-mod strategy;
+mod plugins;
 
 mod bootstrap;
 

@@ -9,11 +9,9 @@ use objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use serde_json::{Map, Value, json};
 
 use crate::call::ListPage;
-use crate::render::human_duration;
-use crate::special::{csr, rbac};
-use crate::strategy::AgeFormatter;
-use crate::strategy::storage::class;
-use crate::{render, strategy};
+use crate::kinds::storage::class;
+use crate::kinds::{self, AgeFormatter, csr, rbac};
+use crate::render::{self, human_duration};
 
 /// How much of each object a row contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,7 +109,7 @@ fn row(
             *cell = age(time, now).into();
         }
     }
-    if strategy::is::<StorageClass>(resource) && class::is_default(&object) {
+    if kinds::is::<StorageClass>(resource) && class::is_default(&object) {
         cells[0] = format!("{} (default)", metadata::text(&object, "name")).into();
     }
     let shown = match include {
@@ -133,7 +131,7 @@ pub(crate) fn cells(
     since: AgeFormatter<'_>,
 ) -> Vec<Value> {
     let name = object.pointer("/metadata/name").cloned();
-    let computed = strategy::find(resource).map(|own| own.cells(object, since));
+    let computed = kinds::find(resource).map(|own| own.cells(object, since));
     let mut computed = computed.into_iter().flatten();
     let others = resource.columns.iter();
     let others = others.map(|column| cell(column, object, &mut computed));

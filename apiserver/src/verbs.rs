@@ -3,7 +3,7 @@
 
 pub mod validation;
 
-pub(crate) mod hooks;
+pub(crate) mod admit;
 
 pub(crate) mod readmit;
 
@@ -39,8 +39,6 @@ pub(crate) mod transaction;
 
 pub(crate) mod versions;
 
-pub(crate) mod escalation;
-
 pub(crate) mod redact;
 
 use std::sync::Arc;
@@ -51,7 +49,7 @@ use objects::registry::{ResourceDescriptor, SpecialKind};
 use objects::status::StatusError;
 use serde_json::Value;
 
-use crate::special::{author, workload};
+use crate::plugins::{author, escalation, workload};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -128,7 +126,7 @@ fn authorize_and_plan(
     Ok(result)
 }
 
-fn dispatch(
+pub(crate) fn dispatch(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,

@@ -20,8 +20,8 @@ use serde_json::Value;
 use crate::admission::webhook_calls::AdmissionContext;
 use crate::authorize::{self, Authorizer};
 use crate::ids::IdSequence;
+use crate::kinds;
 use crate::staged_txn::StagedTxn;
-use crate::strategy;
 
 /// Finalizer that makes the garbage collector strip owner references first.
 pub(crate) const ORPHAN: &str = "orphan";
@@ -97,13 +97,13 @@ impl ObjectWrite {
     /// True for a write of a Pod or one of its subresources.
     #[must_use]
     pub(crate) fn is_pod(&self) -> bool {
-        strategy::is::<Pod>(&self.resource)
+        kinds::is::<Pod>(&self.resource)
     }
 
     /// True for a write of a Service or of its status.
     #[must_use]
     pub(crate) fn is_service(&self) -> bool {
-        strategy::is::<Service>(&self.resource)
+        kinds::is::<Service>(&self.resource)
     }
 
     /// The same write, for the resource as it is served now.

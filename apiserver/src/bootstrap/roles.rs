@@ -8,10 +8,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::authorize::DISCOVERY_PATHS;
-use crate::rbac::GROUP;
-use crate::special::task::host_permissions::{
+use crate::plugins::host_permissions::{
     AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED, USERS,
 };
+use crate::rbac::GROUP;
 
 /// The role and the group of Mesos clients that present no credentials.
 const MESOS: &str = "stoa:mesos-frameworks";

@@ -8,8 +8,8 @@ use objects::{keys, metadata};
 use serde_json::json;
 
 use crate::ids::IdSequence;
+use crate::kinds::storage::class::{DEFAULT_ANNOTATION, WAIT_FOR_CONSUMER};
 use crate::staged_txn::StagedTxn;
-use crate::strategy::storage::class::{DEFAULT_ANNOTATION, WAIT_FOR_CONSUMER};
 
 /// Plans the class together with the record that it was created, unless that record exists.
 pub(super) fn ensure_default_class(staged: &mut StagedTxn, now: Timestamp, seed: u128) {

@@ -13,7 +13,7 @@ use super::ApiEngine;
 use super::write::WriteRequest;
 use crate::ambient;
 use crate::staged_txn::StagedTxn;
-use crate::verbs::hooks;
+use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// A connection to a Pod or a Service.
@@ -59,7 +59,7 @@ impl ApiEngine {
             ..WriteRequest::internal(ambient::now(), ambient::seed())
         };
         let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-            hooks::connect(staged, &write, context).map(|()| Vec::new())
+            admit::connect(staged, &write, context).map(|()| Vec::new())
         };
         self.write(&request, &plan).await.map(|_committed| ())
     }

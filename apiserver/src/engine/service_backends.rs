@@ -12,8 +12,8 @@ use serde_json::Value;
 use store::StoreView;
 use tokio::io::DuplexStream;
 
-use crate::strategy::network::endpoints::SERVICE_NAME_LABEL;
-use crate::strategy::network::service::ServiceSpecExt;
+use crate::kinds::network::endpoints::SERVICE_NAME_LABEL;
+use crate::kinds::network::service::ServiceSpecExt;
 
 /// Opens connections to tasks through their agents.
 pub(crate) trait PortForwarder: Debug + Send + Sync {

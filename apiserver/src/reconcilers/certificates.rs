@@ -12,8 +12,8 @@ use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
 use crate::ambient;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
+use crate::kinds::csr;
 use crate::pki::CaSet;
-use crate::special::csr;
 
 #[derive(Clone, Debug)]
 pub(super) struct CsrSigner(pub(super) CaSet);

@@ -10,7 +10,7 @@ use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::engine::ApiEngine;
-use crate::special::naming;
+use crate::plugins::naming;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 

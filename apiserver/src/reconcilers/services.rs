@@ -13,7 +13,8 @@ use super::{ObservedChange, ReconcileFuture, StoreReconciler};
 use crate::ambient;
 use crate::bootstrap::network::write_if_changed;
 use crate::engine::ApiEngine;
-use crate::special::service::{allocation, claims};
+use crate::kinds::network::claims;
+use crate::plugins::service::allocation;
 use crate::staged_txn::StagedTxn;
 
 /// The key of the pass over all records. It sorts before those of the Services, `NAMESPACE/NAME`.

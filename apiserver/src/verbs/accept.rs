@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use self::mesos_origin::MesosOrigin;
 use super::paired::claim_binding::bind_claims;
 use super::{PlannedResult, create, versions};
-use crate::special::task::parent;
+use crate::plugins::parent;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 

@@ -7,9 +7,10 @@ use objects::user::AGENTS;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, fields, hooks, validation, versions};
-use crate::special;
+use super::{PlannedResult, fields, validation, versions};
+use crate::plugins;
 use crate::staged_txn::StagedTxn;
+use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// How many generated names are tried.
@@ -50,21 +51,23 @@ pub(crate) fn prepare(
     if resource.subresources.status {
         object.as_object_mut().and_then(|map| map.remove("status"));
     }
-    special::on_create(resource, &mut object, context.user)?;
+    crate::plugins::on_create(resource, &mut object, context.user)?;
     fields::on_create(write, &mut object, context);
     if context.user.is_in(AGENTS)
         && (resource.origin == ResourceOrigin::Definition || resource.special == SpecialKind::Event)
     {
         context.check_owner(staged, resource, &object)?;
     }
-    warnings.extend(hooks::mutate(staged, write, context, &mut object, None)?);
+    warnings.extend(admit::mutate(staged, write, context, &mut object, None)?);
     validation::check(resource, &object, None)?;
-    special::secret::login::admit(staged, write, context, &mut object, None)?;
-    special::pool::check(staged, resource, &object, None)?;
-    special::service::admit(staged, write, context, &mut object, None)?;
-    warnings.extend(hooks::validate(staged, write, context, &object, None)?);
+    crate::plugins::login::admit(staged, write, context, &mut object, None)?;
+    crate::plugins::pool::check(staged, resource, &object, None)?;
+    crate::plugins::service::admit(staged, write, context, &mut object, None)?;
+    warnings.extend(admit::validate(staged, write, context, &object, None)?);
     if resource.special == SpecialKind::Secret {
-        warnings.extend(special::token::deletion_warning(staged, &object));
+        warnings.extend(crate::kinds::secret::token::deletion_warning(
+            staged, &object,
+        ));
     }
     Ok((object, warnings))
 }
@@ -169,7 +172,7 @@ pub(crate) fn store(
         check_namespace(staged, write, namespace)?;
     }
     check_definition(staged, write)?;
-    special::queue_time::assign(staged, write, context, &mut object);
+    crate::kinds::task::queue_time::assign(staged, write, context, &mut object);
     let base = metadata::text(&object, "generateName").to_owned();
     // A name given in the request is the one that was authorised and admitted, so it is never
     // replaced.

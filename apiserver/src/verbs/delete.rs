@@ -11,10 +11,12 @@ use objects::status::{self, GroupResource, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::{PlannedResult, ResultBody, hooks, paired, versions};
-use crate::special::{definition, namespace, pod, workload};
+use super::{PlannedResult, ResultBody, paired, versions};
+use crate::kinds::pod::pair;
+use crate::kinds::{self, definition, namespace};
+use crate::plugins::workload;
 use crate::staged_txn::StagedTxn;
-use crate::strategy;
+use crate::verbs::admit;
 use crate::write::{FOREGROUND, ORPHAN, ObjectWrite, Options, WriteContext};
 
 /// Deletes the named object.
@@ -30,8 +32,8 @@ pub(crate) fn run(
     let old = versions::existing(staged, write, context)?;
     check_preconditions(write, options, &old)?;
     check_allowed(write, context)?;
-    crate::special::service::check_deletion(staged, write)?;
-    let warnings = hooks::delete(staged, write, context, &old)?;
+    crate::plugins::service::check_deletion(staged, write)?;
+    let warnings = admit::delete(staged, write, context, &old)?;
     if let Some(primary) = paired::primary_of(write, &old, context)? {
         // The write's own object follows when the plan is completed.
         let options = Options {
@@ -136,7 +138,7 @@ fn mark_or_remove(
         mark_deleting(&mut object, write, context);
     }
     if write.is_pod() {
-        pod::set_grace(
+        pair::set_grace(
             staged,
             &mut object,
             old,
@@ -145,7 +147,7 @@ fn mark_or_remove(
         );
     }
     let held = !finalizers.is_empty()
-        || pod::remaining_grace_s(&object) > 0
+        || pair::remaining_grace_s(&object) > 0
         || (write.resource.special == SpecialKind::Namespace && !namespace::is_released(&object));
     if held {
         if object != *old {
@@ -177,7 +179,7 @@ fn mark_or_remove(
 /// Kubernetes keeps this default of its early releases for two kinds.
 fn orphans_by_default(write: &ObjectWrite, context: &WriteContext<'_>) -> bool {
     let resource = &write.resource;
-    let is_old = strategy::is::<Job>(resource) || strategy::is::<ReplicationController>(resource);
+    let is_old = kinds::is::<Job>(resource) || kinds::is::<ReplicationController>(resource);
     is_old && !context.user.is_system()
 }
 
@@ -216,7 +218,7 @@ fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext
 /// Removes an object.
 pub(crate) fn remove(staged: &mut StagedTxn, key: &Bytes) {
     workload::remove_author(staged, key);
-    crate::special::service::on_removal(staged, key);
+    crate::plugins::service::on_removal(staged, key);
     staged.remove(key);
     if let Some(parts) = keys::parse(key).filter(|p| (p.group, p.plural) == (GROUP, "agents")) {
         // The next agent with this name is a different host.

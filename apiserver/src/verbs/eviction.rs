@@ -16,9 +16,10 @@ use objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, delete, versions};
-use crate::special::pod::read_task;
+use crate::kinds;
+use crate::kinds::pod::pair::read_task;
+use crate::kinds::pod::status;
 use crate::staged_txn::StagedTxn;
-use crate::strategy::{self, pod::status};
 use crate::write::{ObjectWrite, Options, WriteContext};
 
 /// Returns the options of the deletion that an Eviction requests.
@@ -53,14 +54,14 @@ pub(super) fn evict(
         }
     }
     if !metadata::is_deleting(&stored) {
-        let mut pod: Pod = strategy::decode(&stored)?;
+        let mut pod: Pod = kinds::decode(&stored)?;
         status::mark_disrupted(
             &mut pod,
             "EvictionByEvictionAPI",
             "Eviction API: evicting",
             context.now,
         );
-        strategy::encode_into(&mut stored, &pod);
+        kinds::encode_into(&mut stored, &pod);
         staged.put(&write.key(), stored);
     }
     let deletion = ObjectWrite::deletion(&write.resource, write.namespace.as_deref(), &write.name);

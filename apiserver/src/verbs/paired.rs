@@ -29,9 +29,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, delete};
-use crate::special::pod::is_pod_task;
+use crate::kinds;
+use crate::kinds::pod::pair::is_pod_task;
 use crate::staged_txn::StagedTxn;
-use crate::strategy;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// The last state of each object that the completion of a plan removes.
@@ -91,7 +91,7 @@ pub(super) fn primary_of(
     object: &Value,
     context: &WriteContext<'_>,
 ) -> Result<Option<ObjectWrite>, StatusError> {
-    let (group, plural) = if strategy::is::<Node>(&write.resource) {
+    let (group, plural) = if kinds::is::<Node>(&write.resource) {
         (GROUP, "agents")
     } else if write.is_task() && is_pod_task(object) {
         let attributes = RequestAttributes {

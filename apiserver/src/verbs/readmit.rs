@@ -8,7 +8,7 @@ use objects::status::StatusError;
 use serde_json::Value;
 
 use super::validation::decode;
-use crate::special;
+use crate::plugins;
 use crate::verbs::{patch, update};
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -49,7 +49,7 @@ pub(crate) fn patched(
             if resource.subresources.status {
                 object.as_object_mut().and_then(|map| map.remove("status"));
             }
-            special::on_create(resource, &mut object, context.user)?;
+            crate::plugins::on_create(resource, &mut object, context.user)?;
         }
     }
     if let Some(managed) = present["metadata"].get("managedFields") {

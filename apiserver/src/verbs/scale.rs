@@ -9,8 +9,8 @@ use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, apply as apply_verb, patch, update, versions};
+use crate::kinds;
 use crate::staged_txn::StagedTxn;
-use crate::strategy;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// The Scale of an object.
@@ -29,8 +29,8 @@ pub(crate) fn read(resource: &ResourceDescriptor, object: &Value) -> Result<Valu
     })?;
     let mut status = json!({"replicas": at(&paths.status).and_then(Value::as_i64).unwrap_or(0)});
     if let Some(selector) = paths.selector.as_deref().and_then(at) {
-        status["selector"] = match strategy::find(resource) {
-            Some(_) => strategy::workloads::format_stored_selector(selector).into(),
+        status["selector"] = match kinds::find(resource) {
+            Some(_) => kinds::workloads::format_stored_selector(selector).into(),
             None => selector.clone(),
         };
     }

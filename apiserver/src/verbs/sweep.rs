@@ -15,7 +15,7 @@ use objects::{keys, metadata, object};
 use serde_json::Value;
 
 use super::{PlannedResult, delete};
-use crate::special::definition::{self, CLEANUP_FINALIZER, DefinitionDeletionStep};
+use crate::kinds::definition::{self, CLEANUP_FINALIZER, DefinitionDeletionStep};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, Options, WriteContext};
 

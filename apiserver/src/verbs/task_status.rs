@@ -11,8 +11,9 @@ use objects::params::FieldValidation;
 use objects::registry::SpecialKind;
 use serde_json::{Map, Value};
 
-use super::{PlannedResult, fields, hooks, patch, update, validation};
+use super::{PlannedResult, fields, patch, update, validation};
 use crate::staged_txn::StagedTxn;
+use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// Plans the patch, or returns `None` if it needs the general path.
@@ -24,7 +25,7 @@ pub(super) fn try_patch(
 ) -> Option<PlannedResult> {
     let resource = &*write.resource;
     let is_task_status = resource.special == SpecialKind::Task && write.subresource == "status";
-    if !is_task_status || !write.input.duplicates.is_empty() || hooks::has_dynamic(write, context) {
+    if !is_task_status || !write.input.duplicates.is_empty() || admit::has_dynamic(write, context) {
         return None;
     }
     let key = write.key();

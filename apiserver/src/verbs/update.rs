@@ -10,10 +10,11 @@ use objects::registry::SpecialKind;
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
-use super::{PlannedResult, ResultBody, create, delete, fields, hooks, validation, versions};
+use super::{PlannedResult, ResultBody, create, delete, fields, validation, versions};
 use crate::staged_txn::StagedTxn;
+use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
-use crate::{special, strategy};
+use crate::{kinds, plugins};
 
 /// Replaces the object, or its status.
 ///
@@ -69,21 +70,27 @@ pub(crate) fn replace(
         // The update may change which object an event is about.
         context.check_owner(staged, resource, &new)?;
     }
-    warnings.extend(hooks::mutate(staged, write, context, &mut new, Some(old))?);
+    warnings.extend(admit::mutate(staged, write, context, &mut new, Some(old))?);
     if write.subresource.is_empty() {
         // Admission may have filled in what the request left out.
         if resource.generation && !starts_generation(write, old, &new, context) {
             new["metadata"]["generation"] = old["metadata"]["generation"].clone();
         }
-        special::task::apply_spec_change(staged, resource, &mut new, old, context.user)?;
+        crate::plugins::spec_change::apply_spec_change(
+            staged,
+            resource,
+            &mut new,
+            old,
+            context.user,
+        )?;
     }
     validation::check(resource, &new, Some(old))?;
     if write.subresource.is_empty() {
-        special::secret::login::admit(staged, write, context, &mut new, Some(old))?;
-        special::pool::check(staged, resource, &new, Some(old))?;
-        special::service::admit(staged, write, context, &mut new, Some(old))?;
+        crate::plugins::login::admit(staged, write, context, &mut new, Some(old))?;
+        crate::plugins::pool::check(staged, resource, &new, Some(old))?;
+        crate::plugins::service::admit(staged, write, context, &mut new, Some(old))?;
     }
-    warnings.extend(hooks::validate(staged, write, context, &new, Some(old))?);
+    warnings.extend(admit::validate(staged, write, context, &new, Some(old))?);
     warnings.extend(deletion_warning(write, old, &new, context));
     store(staged, write, new, warnings, context)
 }
@@ -141,12 +148,12 @@ pub(crate) fn merge(
         }
         "finalize" => *new = with_finalizers(old, new),
         "approval" => {
-            let approved = special::csr::on_approval(write, old, new, context)?;
+            let approved = crate::kinds::csr::on_approval(write, old, new, context)?;
             *new = with_labels_and_annotations(write, approved, new, context);
         }
         _ => return merge_main_resource(write, old, new, context),
     }
-    if let Some(strategy) = strategy::find(&write.resource) {
+    if let Some(strategy) = kinds::find(&write.resource) {
         strategy.on_update(new, old, &write.subresource)?;
         if write.resource.generation && new["spec"] != old["spec"] {
             metadata::increment_generation(new);
@@ -162,17 +169,17 @@ pub(super) fn complete_status(
     new: &mut Value,
     context: &WriteContext<'_>,
 ) -> Result<(), StatusError> {
-    special::queue_time::restore(write, new, old);
+    crate::kinds::task::queue_time::restore(write, new, old);
     if write.resource.special == SpecialKind::Task {
-        special::task::on_status(&write.resource, new, old, context.user)?;
-        special::task::queue_updates(new, old, context.now);
-        special::task::progress::on_state_change(new, old);
+        crate::kinds::task::on_status(&write.resource, new, old, context.user)?;
+        crate::kinds::task::queue_updates(new, old, context.now);
+        crate::kinds::task::progress::on_state_change(new, old);
     }
     if write.resource.special == SpecialKind::Csr {
-        special::csr::on_status(write, old, new, context)?;
+        crate::kinds::csr::on_status(write, old, new, context)?;
     }
     if write.is_service() {
-        strategy::network::service::fill_condition_times(new);
+        kinds::network::service::fill_condition_times(new);
     }
     Ok(())
 }
@@ -189,11 +196,11 @@ fn merge_main_resource(
     if resource.subresources.status {
         set_status(new, old.get("status"));
     }
-    special::on_update(resource, new, old, context.user)?;
-    special::task::security::keep_namespace_user(resource, new, old);
+    crate::plugins::on_update(resource, new, old, context.user)?;
+    crate::plugins::security::keep_namespace_user(resource, new, old);
     if metadata::is_deleting(old) {
         if resource.special == SpecialKind::Definition && !context.user.is_system() {
-            special::definition::keep_cleanup(old, new);
+            crate::kinds::definition::keep_cleanup(old, new);
         }
         check_finalizers(write, old, new)?;
     }
@@ -211,7 +218,7 @@ fn starts_generation(
     context: &WriteContext<'_>,
 ) -> bool {
     validation::differs_beyond_status(&write.resource, old, new)
-        || strategy::is::<Deployment>(&write.resource)
+        || kinds::is::<Deployment>(&write.resource)
             && !context.user.is_system()
             && old["metadata"]["annotations"] != new["metadata"]["annotations"]
 }
@@ -278,7 +285,7 @@ fn with_labels_and_annotations(
     context: &WriteContext<'_>,
 ) -> Value {
     let has_revision =
-        strategy::is::<Deployment>(&write.resource) && body["metadata"]["annotations"].is_object();
+        kinds::is::<Deployment>(&write.resource) && body["metadata"]["annotations"].is_object();
     if !write.resource.status_writes_metadata() || context.user.is_system() && !has_revision {
         return object;
     }
@@ -290,7 +297,7 @@ fn with_labels_and_annotations(
         };
     }
     if write.resource.special == SpecialKind::Namespace {
-        special::namespace::set_name_label(&mut object);
+        crate::kinds::namespace::set_name_label(&mut object);
     }
     object
 }
@@ -341,8 +348,9 @@ fn store(
 
 fn is_released(write: &ObjectWrite, object: &Value) -> bool {
     if write.resource.special == SpecialKind::Namespace {
-        special::namespace::is_released(object)
+        crate::kinds::namespace::is_released(object)
     } else {
-        metadata::finalizers(object).is_empty() && special::pod::remaining_grace_s(object) == 0
+        metadata::finalizers(object).is_empty()
+            && crate::kinds::pod::pair::remaining_grace_s(object) == 0
     }
 }

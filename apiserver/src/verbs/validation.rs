@@ -4,14 +4,13 @@
 
 use manifests::{schema, validate};
 use objects::body::ParsedBody;
-use objects::byte_fields;
-use objects::metadata;
 use objects::params::FieldValidation;
 use objects::registry::{ResourceDescriptor, ResourceOrigin};
 use objects::status::{StatusCause, StatusError};
+use objects::{byte_fields, metadata};
 use serde_json::{Map, Value};
 
-use crate::special;
+use crate::plugins;
 
 /// Decodes a whole object: checks its type and metadata, prunes unknown fields and applies
 /// defaults. Returns the object and warnings.
@@ -146,7 +145,7 @@ pub fn check(
         });
         causes.extend(found.into_iter().filter(|cause| !known.contains(cause)));
     }
-    causes.extend(special::check(resource, object, old));
+    causes.extend(crate::plugins::check(resource, object, old));
     if causes.is_empty() {
         return Ok(());
     }

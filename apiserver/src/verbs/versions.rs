@@ -75,7 +75,7 @@ pub(crate) fn put(
         }
     }
     if write.is_service() {
-        crate::special::service::claims::record(staged, key, &object, context.now);
+        crate::kinds::network::claims::record(staged, key, &object, context.now);
     }
     staged.put(key, object);
     Ok(())

@@ -11,7 +11,8 @@ use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{self, connect::HttpConnector};
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use manifests::kinds::{GROUP, VERSION};
 use objects::body::RawBody as CallBody;
@@ -33,7 +34,7 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::tunnels::TunnelRegistry;
 use crate::edge::transport::{response, websocket};
-use crate::special::pod::is_pod_task;
+use crate::kinds::pod::pair::is_pod_task;
 
 /// Maximum size of an agent's error text that is passed on.
 const ERROR_BYTES_MAX: usize = 4096;

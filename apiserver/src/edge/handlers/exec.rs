@@ -26,7 +26,7 @@ use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 use crate::engine::connect::ConnectRequest;
-use crate::special::pod::is_pod_task;
+use crate::kinds::pod::pair::is_pod_task;
 
 /// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both

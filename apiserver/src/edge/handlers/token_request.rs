@@ -23,7 +23,7 @@ use crate::authorize::agent_name;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::{negotiate, response};
 use crate::ids::IdSequence;
-use crate::special::pod::task_key;
+use crate::kinds::pod::pair::task_key;
 use crate::vault::Vault;
 
 /// Handles a TokenRequest.

@@ -21,7 +21,7 @@ use crate::read::{self, ReadRevision};
 use crate::scope::ReadScope;
 use crate::view::index::ViewIndex;
 use crate::view::{self, ViewPage, ViewRequest};
-use crate::{ambient, strategy};
+use crate::{ambient, kinds};
 
 /// How often a page is computed without a change, for the ages inside cells such as `2 (5m ago)`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -108,7 +108,7 @@ impl LiveSource for ViewSource {
         );
         let (wanted, scope) = (Arc::clone(&self.wanted), self.scope.clone());
         let is_aged =
-            self.refreshed.elapsed() >= REFRESH_INTERVAL && strategy::find(&resource).is_some();
+            self.refreshed.elapsed() >= REFRESH_INTERVAL && kinds::find(&resource).is_some();
         if is_aged {
             self.refreshed = Instant::now();
         }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::rig::{EngineFixture, now};
 use super::storage::{CLAIMS, claim_spec, ephemeral, sample};
 use crate::bootstrap::ensure_system_objects;
-use crate::strategy::storage::class::DEFAULT_ANNOTATION;
+use crate::kinds::storage::class::DEFAULT_ANNOTATION;
 
 fn claim(name: &str, size: &str, class: Option<&str>) -> Value {
     let mut spec = claim_spec(size);

@@ -13,7 +13,7 @@ use objects::metadata;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::special::task::progress;
+use crate::kinds::task::progress;
 
 /// Finalizer that keeps a bound task until its agent has stopped it.
 pub(crate) const AGENT_FINALIZER: &str = "stoa.dev/agent";

@@ -7,8 +7,8 @@ use objects::keys;
 use objects::status::StatusError;
 
 use super::{RemovedObjects, new_metadata, pod_block, put, remove};
+use crate::kinds::{self, node};
 use crate::staged_txn::StagedTxn;
-use crate::strategy::{self, node};
 use crate::write::WriteContext;
 
 /// Applies a written Node to its Agent, then derives the Node from the Agent.
@@ -27,7 +27,7 @@ pub(crate) fn sync(
     );
     let stored = staged
         .read(&node_key)
-        .map(|node| strategy::decode::<Node>(&node))
+        .map(|node| kinds::decode::<Node>(&node))
         .transpose()?;
     let mut agent = match staged.read(&agent_key) {
         Some(agent) => {

@@ -16,12 +16,12 @@ use objects::status::{GroupResource, StatusError};
 use serde_json::Value;
 
 use super::{RemovedObjects, new_metadata, put, remove};
-use crate::special::pod::{admission, is_pod_task, read_task, task_key, updated_task_spec};
-use crate::special::{pool_access, workload};
+use crate::kinds;
+use crate::kinds::pod::pair::{is_pod_task, read_task, task_key, updated_task_spec};
+use crate::kinds::pod::status;
+use crate::kinds::pod::task::{self, PodAnnotations};
+use crate::plugins::{pod, pool_access, workload};
 use crate::staged_txn::StagedTxn;
-use crate::strategy;
-use crate::strategy::pod::status;
-use crate::strategy::pod::task::{self, PodAnnotations};
 use crate::verbs::{PlannedResult, eviction, validation, versions};
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -45,7 +45,7 @@ pub(super) fn sync(
         }
         return Ok(());
     };
-    let mut pod: Pod = strategy::decode(&stored)?;
+    let mut pod: Pod = kinds::decode(&stored)?;
     let is_task_written = staged.is_written(&task_key);
     let mut task = match read_task(staged, &stored) {
         Some(task) => task,
@@ -175,7 +175,7 @@ fn new_task(
     }
     // A transaction may create the Pods of many authors.
     workload::act_for_owner(staged, context, namespace, &pod.metadata)?;
-    let mut spec = admission::new_task_spec(staged, context, pod);
+    let mut spec = pod::new_task_spec(staged, context, pod);
     let pool = PodAnnotations::of(pod)
         .pool
         .or_else(|| pool_access::default_pool(staged, namespace));
@@ -263,7 +263,7 @@ pub(crate) fn bind(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let binding: Binding = strategy::decode(&write.input.value)?;
+    let binding: Binding = kinds::decode(&write.input.value)?;
     let is_node = binding
         .target
         .kind
@@ -275,7 +275,7 @@ pub(crate) fn bind(
         .filter(|name| is_node && names::dns_subdomain(name).is_none());
     let target = target.ok_or_else(|| StatusError::bad_request("target must name a Node"))?;
     let stored = versions::existing(staged, write, context)?;
-    let mut pod: Pod = strategy::decode(&with_binding_metadata(write, &stored)?)?;
+    let mut pod: Pod = kinds::decode(&with_binding_metadata(write, &stored)?)?;
     let expected = binding
         .metadata
         .resource_version
@@ -317,7 +317,7 @@ fn with_binding_metadata(write: &ObjectWrite, stored: &Value) -> Result<Value, S
             pod["metadata"][field][name] = value.clone();
         }
     }
-    if let Some(strategy) = strategy::find(&write.resource).filter(|_| pod != *stored) {
+    if let Some(strategy) = kinds::find(&write.resource).filter(|_| pod != *stored) {
         strategy.on_update(&mut pod, stored, "")?;
         validation::check(&write.resource, &pod, Some(stored))?;
     }

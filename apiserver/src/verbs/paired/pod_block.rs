@@ -13,9 +13,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{new_metadata, put, read};
+use crate::kinds::node::host_ip;
 use crate::service_ranges::ServiceRanges;
 use crate::staged_txn::StagedTxn;
-use crate::strategy::node::host_ip;
 use crate::write::WriteContext;
 
 const BLOCKS: &str = "podblocks";

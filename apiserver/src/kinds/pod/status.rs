@@ -1,0 +1,387 @@
+//! Derives the status of a Pod from its Task.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{
+    Container, ContainerState, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
+    HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
+use manifests::lifecycle::TaskState;
+use manifests::ports;
+
+use super::{containers, is_sidecar, resources};
+use crate::kinds::node;
+
+/// The reasons for which a Task ends that apply to the Pod as a whole.
+const POD_REASONS: [&str; 2] = ["DeadlineExceeded", "Evicted"];
+
+/// A condition's reason and message if it is false, and `None` if it is true.
+type UnmetCondition = Option<(&'static str, Option<String>)>;
+
+/// Returns the status of a Pod whose Task has this spec and status. `agent` reads the status of the
+/// Task's agent. Conditions that others have written are kept.
+#[must_use]
+pub(crate) fn derive(
+    pod: &Pod,
+    (task, run): (&TaskSpec, &TaskStatus),
+    agent: &dyn Fn() -> Option<AgentStatus>,
+    now: Timestamp,
+) -> PodStatus {
+    let (spec, mut status) = (
+        pod.spec.clone().unwrap_or_default(),
+        pod.status.clone().unwrap_or_default(),
+    );
+    status
+        .qos_class
+        .get_or_insert_with(|| resources::qos_class(&spec).to_owned());
+    status.phase.get_or_insert_with(|| "Pending".to_owned());
+    let conditions = ConditionWriter {
+        generation: pod.metadata.generation,
+        now,
+    };
+    if task.agent.is_none() {
+        if let Some(unmet) = unscheduled(&spec, task, run) {
+            conditions.set(&mut status, "PodScheduled", Some(unmet));
+        }
+        return status;
+    }
+    status.observed_generation = pod.metadata.generation;
+    status
+        .start_time
+        .get_or_insert(Time(run.bound_at.as_ref().map_or(now, |at| at.0)));
+    let host_ip = status.host_ip.take().or_else(|| node::host_ip(&agent()?));
+    let own_ip = if ports::uses_host_network(task) {
+        host_ip.clone()
+    } else {
+        run.address.clone()
+    };
+    status.pod_ip = own_ip.or(status.pod_ip);
+    status.pod_ips = status.pod_ip.clone().map(|ip| vec![PodIP { ip }]);
+    status.host_ips = host_ip.clone().map(|ip| vec![HostIP { ip }]);
+    status.host_ip = host_ip;
+    set_containers(&mut status, &spec, run);
+    set_phase(&mut status, &spec, run);
+    conditions.set_all(&mut status, &spec, run);
+    let resize = resize_condition(&spec, (task, run), agent);
+    let is_current = |type_: &str| resize.is_some_and(|(own, ..)| own == type_);
+    let all = status.conditions.get_or_insert_default();
+    all.retain(|one| !one.type_.starts_with("PodResize") || is_current(&one.type_));
+    if let Some((type_, reason, message)) = resize {
+        conditions.announce(&mut status, type_, reason, message);
+    }
+    status
+}
+
+/// Returns the type, reason and message of the condition of a resize that has not finished.
+fn resize_condition(
+    spec: &PodSpec,
+    (task, run): (&TaskSpec, &TaskStatus),
+    agent: &dyn Fn() -> Option<AgentStatus>,
+) -> Option<(&'static str, &'static str, &'static str)> {
+    let process = run.process.as_ref().filter(|_| run.state.is_active())?;
+    let (charged, wanted) = (
+        process.resources.exact().ok()?,
+        task.resources.exact().ok()?,
+    );
+    if charged.without_ports() != wanted {
+        let total = agent().and_then(|own| own.allocatable.exact().ok());
+        return Some(match total.is_some_and(|total| !total.contains(&wanted)) {
+            true => (
+                "PodResizePending",
+                "Infeasible",
+                "the new requests exceed the node's capacity",
+            ),
+            false => (
+                "PodResizePending",
+                "Deferred",
+                "the node or the pool has no capacity for the new requests yet",
+            ),
+        });
+    }
+    let is_outdated = |container: &Container| {
+        let mut all = run
+            .containers
+            .iter()
+            .filter(|own| own.name == container.name);
+        let is_running = |own: &&ContainerStatus| {
+            own.state
+                .as_ref()
+                .is_some_and(|state| state.running.is_some())
+        };
+        all.find(is_running)
+            .is_some_and(|own| own.resources.is_some() && own.resources != container.resources)
+    };
+    containers(spec).any(is_outdated).then_some((
+        "PodResizeInProgress",
+        "",
+        "the agent has not applied the new resources yet",
+    ))
+}
+
+/// Adds the condition that reports to controllers that the system ends the Pod.
+pub(crate) fn mark_disrupted(pod: &mut Pod, reason: &str, message: &str, now: Timestamp) {
+    let conditions = ConditionWriter {
+        generation: pod.metadata.generation,
+        now,
+    };
+    conditions.announce(
+        pod.status.get_or_insert_default(),
+        "DisruptionTarget",
+        reason,
+        message,
+    );
+}
+
+/// Returns true if the phase is Succeeded or Failed.
+#[must_use]
+pub(crate) fn has_ended(status: &PodStatus) -> bool {
+    matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
+}
+
+/// Returns true if the status has this condition, and it is true.
+pub(crate) fn is_true(status: &PodStatus, type_: &str) -> bool {
+    status
+        .conditions
+        .iter()
+        .flatten()
+        .any(|one| one.type_ == type_ && one.status == "True")
+}
+
+pub(super) fn terminated(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    container.state.as_ref()?.terminated.as_ref()
+}
+
+pub(super) fn has_succeeded(container: &ContainerStatus) -> bool {
+    terminated(container).is_some_and(|end| end.exit_code == 0)
+}
+
+/// Returns true if the container is running or has run.
+fn has_started(container: &ContainerStatus) -> bool {
+    let mut states = container.state.iter().chain(&container.last_state);
+    states.any(|state| state.running.is_some() || state.terminated.is_some())
+}
+
+fn unscheduled(spec: &PodSpec, task: &TaskSpec, run: &TaskStatus) -> UnmetCondition {
+    if spec.scheduling_gates.is_some() {
+        return Some((
+            "SchedulingGated",
+            Some("Scheduling is blocked due to non-empty scheduling gates".to_owned()),
+        ));
+    }
+    let is_gated = task.pod.as_ref().is_some_and(|pod| pod.gated);
+    let waiting = run.waiting.as_ref().filter(|_| !is_gated)?;
+    Some(("Unschedulable", Some(waiting.summary.clone())))
+}
+
+fn set_containers(status: &mut PodStatus, spec: &PodSpec, run: &TaskStatus) {
+    let reason = if spec.init_containers.is_some() {
+        "PodInitializing"
+    } else {
+        "ContainerCreating"
+    };
+    let find = |name: &String, image: &Option<String>| {
+        let reported = run.containers.iter().find(|one| one.name == *name).cloned();
+        let mut container = reported.unwrap_or_else(|| ContainerStatus {
+            name: name.clone(),
+            image: image.clone().unwrap_or_default(),
+            started: Some(false),
+            state: Some(ContainerState {
+                waiting: Some(ContainerStateWaiting {
+                    reason: Some(reason.to_owned()),
+                    message: None,
+                }),
+                ..ContainerState::default()
+            }),
+            ..ContainerStatus::default()
+        });
+        container.last_state.get_or_insert_default();
+        if run.state.is_terminal()
+            && container
+                .state
+                .as_ref()
+                .is_some_and(|state| state.running.is_some())
+        {
+            mark_unknown(&mut container);
+        }
+        container
+    };
+    status.container_statuses = Some(
+        spec.containers
+            .iter()
+            .map(|one| find(&one.name, &one.image))
+            .collect(),
+    );
+    status.init_container_statuses = spec
+        .init_containers
+        .as_ref()
+        .map(|all| all.iter().map(|one| find(&one.name, &one.image)).collect());
+    status.ephemeral_container_statuses = spec
+        .ephemeral_containers
+        .as_ref()
+        .map(|all| all.iter().map(|one| find(&one.name, &one.image)).collect());
+}
+
+/// Ends a container whose agent is gone.
+fn mark_unknown(container: &mut ContainerStatus) {
+    let end = ContainerStateTerminated {
+        exit_code: 137,
+        reason: Some("ContainerStatusUnknown".to_owned()),
+        ..ContainerStateTerminated::default()
+    };
+    container.state = Some(ContainerState {
+        terminated: Some(end),
+        ..ContainerState::default()
+    });
+    (container.ready, container.started) = (false, Some(false));
+}
+
+fn set_phase(status: &mut PodStatus, spec: &PodSpec, run: &TaskStatus) {
+    if has_ended(status) {
+        return;
+    }
+    let main = status.container_statuses.as_deref().unwrap_or_default();
+    let reason = run.reason.as_deref().unwrap_or_default();
+    let phase = if !run.state.is_terminal() {
+        let has_begun = uninitialized(status, spec).is_empty() && main.iter().all(has_started);
+        if has_begun { "Running" } else { "Pending" }
+    } else if main.iter().all(has_succeeded) && !POD_REASONS.contains(&reason) {
+        "Succeeded"
+    } else {
+        // The failure of a container is reported in that container's state.
+        let mut all = status.init_container_statuses.iter().flatten().chain(main);
+        let has_failed = all.any(|one| terminated(one).is_some() && !has_succeeded(one));
+        if POD_REASONS.contains(&reason) || !has_failed || run.state == TaskState::GoneByOperator {
+            (status.reason, status.message) = (run.reason.clone(), run.message.clone());
+        }
+        "Failed"
+    };
+    status.phase = Some(phase.to_owned());
+}
+
+/// Returns the names of the init containers that the main containers wait for.
+fn uninitialized(status: &PodStatus, spec: &PodSpec) -> Vec<String> {
+    if status.container_statuses.iter().flatten().any(has_started) {
+        return Vec::new();
+    }
+    let all = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .zip(status.init_container_statuses.iter().flatten());
+    let waiting = all.filter(|(container, own)| match is_sidecar(container) {
+        true => own.started != Some(true),
+        false => !has_succeeded(own),
+    });
+    waiting
+        .map(|(container, _)| container.name.clone())
+        .collect()
+}
+
+fn unready(status: &PodStatus, spec: &PodSpec, run: &TaskStatus) -> UnmetCondition {
+    let init = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .zip(status.init_container_statuses.iter().flatten());
+    let sidecars = init
+        .filter(|(container, _)| is_sidecar(container))
+        .map(|(_, own)| own);
+    let all = sidecars.chain(status.container_statuses.iter().flatten());
+    let names: Vec<&str> = all.filter(|one| !one.ready).map(|one| &*one.name).collect();
+    match status.phase.as_deref() {
+        Some("Succeeded") => Some(("PodCompleted", None)),
+        Some("Failed") => Some(("PodFailed", None)),
+        _ if run.state == TaskState::Unreachable => Some(("NodeNotReady", run.message.clone())),
+        _ if names.is_empty() => None,
+        _ => Some((
+            "ContainersNotReady",
+            Some(format!(
+                "containers with unready status: [{}]",
+                names.join(" ")
+            )),
+        )),
+    }
+}
+
+/// Sets conditions. A condition keeps its transition time while its status stays.
+struct ConditionWriter {
+    generation: Option<i64>,
+    now: Timestamp,
+}
+
+impl ConditionWriter {
+    fn set_all(&self, status: &mut PodStatus, spec: &PodSpec, run: &TaskStatus) {
+        let has_network =
+            status.pod_ip.is_some() && run.state != TaskState::Staging && !run.state.is_terminal();
+        self.set(
+            status,
+            "PodReadyToStartContainers",
+            (!has_network).then_some(("", None)),
+        );
+        let names = uninitialized(status, spec);
+        let message = format!("containers with incomplete status: [{}]", names.join(" "));
+        self.set(
+            status,
+            "Initialized",
+            (!names.is_empty()).then_some(("ContainersNotInitialized", Some(message))),
+        );
+        let containers = unready(status, spec, run);
+        let closed = spec
+            .readiness_gates
+            .iter()
+            .flatten()
+            .find(|gate| !is_true(status, &gate.condition_type));
+        let gates = closed.map(|gate| {
+            (
+                "ReadinessGatesNotReady",
+                Some(format!(
+                    "the condition {:?} is not True",
+                    gate.condition_type
+                )),
+            )
+        });
+        self.set(status, "Ready", containers.clone().or(gates));
+        self.set(status, "ContainersReady", containers);
+        self.set(status, "PodScheduled", None);
+    }
+
+    fn set(&self, status: &mut PodStatus, type_: &str, unmet: UnmetCondition) {
+        let is_true = unmet.is_none();
+        let (reason, message) = unmet.unwrap_or_default();
+        self.put(status, type_, is_true, (reason, message));
+    }
+
+    /// Sets a condition that is true and has a reason.
+    fn announce(&self, status: &mut PodStatus, type_: &str, reason: &str, message: &str) {
+        self.put(status, type_, true, (reason, Some(message.to_owned())));
+    }
+
+    fn put(
+        &self,
+        status: &mut PodStatus,
+        type_: &str,
+        is_true: bool,
+        (reason, message): (&str, Option<String>),
+    ) {
+        let mut new = PodCondition {
+            type_: type_.to_owned(),
+            status: if is_true { "True" } else { "False" }.to_owned(),
+            reason: Some(reason.to_owned()).filter(|reason| !reason.is_empty()),
+            message,
+            observed_generation: self.generation,
+            last_transition_time: Some(Time(self.now)),
+            last_probe_time: None,
+        };
+        let all = status.conditions.get_or_insert_default();
+        match all.iter_mut().find(|old| old.type_ == type_) {
+            Some(old) => {
+                if old.status == new.status {
+                    new.last_transition_time = old.last_transition_time.take();
+                }
+                *old = new;
+            }
+            None => all.push(new),
+        }
+    }
+}

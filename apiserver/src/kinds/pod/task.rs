@@ -1,0 +1,399 @@
+//! Translates a Pod into the spec of its Task.
+
+use k8s_openapi::api::core::v1::{
+    Container, Pod, PodSpec, SELinuxOptions, Toleration, TopologySpreadConstraint,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use manifests::duration::Span;
+use manifests::kinds::{
+    ClaimReference, Constraint, ConstraintOperator, DebugContainer, HOST_TOPOLOGY_KEYS, KillPolicy,
+    Network, PodGang, PodSettings, RestartPolicy, Security, TaskSpec, Unreachable, Uri, Volume,
+};
+use manifests::{names, sizes, validate};
+use serde_json::json;
+
+use super::volumes::ephemeral_claim_name;
+use super::{DEFAULT_SCHEDULER, as_container, containers, convert, runs_processes};
+use crate::kinds::causes::FieldCauses;
+use crate::kinds::node::UNSCHEDULABLE_TAINT;
+
+/// The domain of the names of Pods that have a subdomain.
+const CLUSTER_DOMAIN: &str = "cluster.local";
+
+/// The kernel's maximum length of a hostname.
+const HOSTNAME_MAX: usize = 63;
+
+/// The kinds of owners whose Pods are spread by default.
+const REPLICATING_KINDS: [&str; 3] = ["ReplicaSet", "ReplicationController", "StatefulSet"];
+
+/// The labels in which the Pods of one StatefulSet differ.
+const PER_POD_LABELS: [&str; 3] = [
+    "apps.kubernetes.io/pod-index",
+    "controller-revision-hash",
+    "statefulset.kubernetes.io/pod-name",
+];
+
+/// The annotations that give a Pod what only a Task has.
+#[derive(Debug, Default)]
+pub(crate) struct PodAnnotations {
+    /// The pool that is charged.
+    pub pool: Option<String>,
+    bid: Option<f64>,
+    expected_duration: Option<Span>,
+    uris: Vec<Uri>,
+    gang: Option<PodGang>,
+    /// The names of the ports whose host port the allocator chooses.
+    pub(super) host_ports: Vec<String>,
+}
+
+impl PodAnnotations {
+    const POOL: &str = "stoa.dev/pool";
+    const BID: &str = "stoa.dev/bid";
+    const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
+    const URIS: &str = "stoa.dev/uris";
+    pub(super) const HOST_PORTS: &str = "stoa.dev/host-ports";
+
+    /// The annotations that take effect when the Pod is created.
+    pub(super) const IMMUTABLE: [&str; 5] = [
+        Self::POOL,
+        Self::URIS,
+        Self::HOST_PORTS,
+        PodGang::NAME_ANNOTATION,
+        PodGang::SIZE_ANNOTATION,
+    ];
+
+    /// Reads the annotations of a valid Pod.
+    #[must_use]
+    pub(crate) fn of(pod: &Pod) -> Self {
+        Self::parse(&pod.metadata, &mut FieldCauses::default())
+    }
+
+    pub(super) fn path(key: &str) -> String {
+        format!("metadata.annotations[{key}]")
+    }
+
+    pub(super) fn parse(metadata: &ObjectMeta, causes: &mut FieldCauses) -> Self {
+        let mut found = Self::default();
+        for (key, text) in metadata.annotations.iter().flatten() {
+            if let Err(problem) = found.set(key, text) {
+                causes.invalid(Self::path(key), text, &problem);
+            }
+        }
+        let missing = match &found.gang {
+            Some(gang) if gang.name.is_empty() => Some(PodGang::NAME_ANNOTATION),
+            Some(gang) if gang.size == 0 => Some(PodGang::SIZE_ANNOTATION),
+            Some(_) | None => None,
+        };
+        if let Some(key) = missing {
+            causes.required(Self::path(key), "a gang needs a name and a size");
+        }
+        found
+    }
+
+    fn set(&mut self, key: &str, text: &str) -> Result<(), String> {
+        match key {
+            Self::POOL => {
+                let is_valid = text.len() <= 200
+                    && text
+                        .split('.')
+                        .all(|level| names::dns_label(level).is_none());
+                self.pool = Some(
+                    is_valid
+                        .then(|| text.to_owned())
+                        .ok_or("must be the name of a pool, e.g. eng.batch")?,
+                );
+            }
+            Self::BID => {
+                let bid = text
+                    .parse()
+                    .ok()
+                    .filter(|bid: &f64| bid.is_finite() && *bid >= 0.0);
+                self.bid = Some(bid.ok_or("must be a number that is at least 0")?);
+            }
+            Self::EXPECTED_DURATION => {
+                self.expected_duration =
+                    Some(text.parse::<Span>().map_err(|error| error.to_string())?)
+            }
+            PodGang::NAME_ANNOTATION => {
+                text.clone_into(&mut self.gang.get_or_insert_default().name)
+            }
+            PodGang::SIZE_ANNOTATION => {
+                let size = text
+                    .parse()
+                    .ok()
+                    .filter(|size| (1..=PodGang::SIZE_MAX).contains(size));
+                self.gang.get_or_insert_default().size =
+                    size.ok_or("must be a number from 1 to 256")?;
+            }
+            Self::URIS => self.uris = parse_uris(text)?,
+            Self::HOST_PORTS => {
+                self.host_ports = text.split(',').map(|name| name.trim().to_owned()).collect()
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Parses URLs that are separated by white space, or a Task's `uris` as JSON.
+fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
+    let uris = match text.trim_start().starts_with('[') {
+        true => serde_json::from_str(text).map_err(|error| error.to_string())?,
+        false => text
+            .split_whitespace()
+            .map(|value| json!({"value": value}))
+            .collect(),
+    };
+    let task = json!({"spec": {"framework": "pods", "command": ["true"], "uris": uris}});
+    match validate::validate("Task", &task).first() {
+        Some(error) => Err(format!(
+            "{}: {}",
+            error.path.trim_start_matches("spec."),
+            error.message
+        )),
+        None => serde_json::from_value(uris).map_err(|error| error.to_string()),
+    }
+}
+
+/// Returns the spec of the Pod's Task. It lacks what the Pod does not determine: the framework, the
+/// runtime handler, the binding, and the confinement by admission.
+#[must_use]
+pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
+    let (spec, annotations) = (
+        pod.spec.clone().unwrap_or_default(),
+        PodAnnotations::of(pod),
+    );
+    let container = |container: &Container| task_container(container.clone(), &spec, &annotations);
+    let grace_s = pod
+        .metadata
+        .deletion_grace_period_seconds
+        .or(spec.termination_grace_period_seconds);
+    let (settings, network) = (settings(pod, &spec), network(pod, &spec));
+    let mut task = TaskSpec {
+        init_containers: spec
+            .init_containers
+            .iter()
+            .flatten()
+            .map(container)
+            .collect(),
+        containers: spec.containers.iter().map(container).collect(),
+        volumes: task_volumes(pod, &spec),
+        image_pull_secrets: spec.image_pull_secrets.clone().unwrap_or_default(),
+        security_context: Some(convert::<Box<Security>>(&spec.security_context))
+            .filter(|context| **context != Security::default()),
+        host_users: spec.host_users,
+        network: Some(network),
+        priority: spec.priority.unwrap_or(0),
+        constraints: constraints(&spec),
+        affinity: spec.affinity.clone().map(Box::new),
+        topology_spread_constraints: (spec.topology_spread_constraints.clone())
+            .unwrap_or_else(|| default_spread(&pod.metadata, &spec)),
+        tolerations: tolerations(&spec),
+        unreachable: Some(Unreachable {
+            replace_after: None,
+            wait: true,
+        }),
+        kill_policy: Some(KillPolicy {
+            grace_period: grace_s.map(seconds),
+        }),
+        killed: pod.metadata.deletion_timestamp.is_some(),
+        pod: Some(Box::new(settings)),
+        bid: annotations.bid,
+        expected_duration: annotations.expected_duration,
+        uris: annotations.uris,
+        ..TaskSpec::default()
+    };
+    (task.resources, task.limits) =
+        sizes::of_pod(&task, spec.resources.as_ref(), spec.overhead.as_ref());
+    task
+}
+
+/// As in Kubernetes, the replicas of a workload prefer different nodes. Another Pod without requests
+/// prefers the node with the fewest tasks of its namespace, because it adds to no node's load.
+fn default_spread(metadata: &ObjectMeta, spec: &PodSpec) -> Vec<TopologySpreadConstraint> {
+    let mut owners = metadata.owner_references.iter().flatten();
+    let is_replica = owners.any(|owner| REPLICATING_KINDS.contains(&owner.kind.as_str()));
+    let mut labels = metadata.labels.clone().filter(|_| is_replica);
+    if let Some(labels) = &mut labels {
+        labels.retain(|key, _| !PER_POD_LABELS.contains(&key.as_str()));
+    }
+    let is_free = spec.node_name.is_none() && spec.affinity.is_none();
+    let is_weightless = is_free && super::resources::qos_class(spec) == "BestEffort";
+    let spread = TopologySpreadConstraint {
+        max_skew: 1,
+        topology_key: "kubernetes.io/hostname".to_owned(),
+        when_unsatisfiable: "ScheduleAnyway".to_owned(),
+        label_selector: Some(LabelSelector {
+            match_labels: labels,
+            match_expressions: None,
+        }),
+        ..TopologySpreadConstraint::default()
+    };
+    Vec::from_iter((is_replica || is_weightless).then_some(spread))
+}
+
+fn seconds(count: i64) -> Span {
+    Span::from_secs(count.clamp(0, i32::MAX.into()).unsigned_abs())
+}
+
+fn task_container(
+    mut container: Container,
+    spec: &PodSpec,
+    annotations: &PodAnnotations,
+) -> Container {
+    if runs_processes(spec) {
+        container.image = None;
+    }
+    for port in container.ports.iter_mut().flatten() {
+        if port
+            .name
+            .as_ref()
+            .is_some_and(|name| annotations.host_ports.contains(name))
+        {
+            port.host_port = Some(0);
+        }
+    }
+    container
+}
+
+/// Returns what keeps the scheduler from placing the Pod yet, if anything does.
+#[must_use]
+pub(crate) fn gate(spec: &PodSpec) -> Option<String> {
+    if let Some(gates) = &spec.scheduling_gates {
+        let names: Vec<&str> = gates.iter().map(|gate| &*gate.name).collect();
+        return Some(format!("it has the scheduling gates {}", names.join(", ")));
+    }
+    let scheduler = spec.scheduler_name.as_deref()?;
+    (spec.node_name.is_none() && scheduler != DEFAULT_SCHEDULER)
+        .then(|| format!("it waits for the scheduler {scheduler} to bind it"))
+}
+
+fn task_volumes(pod: &Pod, spec: &PodSpec) -> Vec<Volume> {
+    let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
+    let volumes = spec.volumes.iter().flatten().map(|volume| {
+        let mut converted: Volume = convert(volume);
+        if let Some(claim_name) = ephemeral_claim_name(pod_name, volume) {
+            converted.persistent_volume_claim = Some(ClaimReference {
+                claim_name,
+                read_only: false,
+                ephemeral: true,
+            });
+        }
+        converted
+    });
+    volumes.collect()
+}
+
+fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
+    let security = spec.security_context.clone().unwrap_or_default();
+    let ephemeral = spec
+        .ephemeral_containers
+        .iter()
+        .flatten()
+        .map(|one| DebugContainer {
+            container: task_container(as_container(one), spec, &PodAnnotations::default()),
+            target: one.target_container_name.clone(),
+        });
+    let of_containers =
+        containers(spec).filter_map(|one| one.security_context.as_ref()?.se_linux_options.as_ref());
+    let mut labels = of_containers.chain(&security.se_linux_options);
+    PodSettings {
+        uid: pod.metadata.uid.clone().unwrap_or_default(),
+        restart_policy: convert::<RestartPolicy>(&spec.restart_policy),
+        service_account_name: spec.service_account_name.clone().unwrap_or_default(),
+        gated: gate(spec).is_some(),
+        never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
+        runtime_handler: None,
+        selinux_labels: labels.any(|own| *own != SELinuxOptions::default()),
+        active_deadline: spec.active_deadline_seconds.map(seconds),
+        ephemeral_containers: ephemeral.collect(),
+        host_pid: spec.host_pid == Some(true),
+        host_ipc: spec.host_ipc == Some(true),
+        share_process_namespace: spec.share_process_namespace == Some(true),
+        fqdn: fqdn(pod, spec),
+        host_aliases: spec.host_aliases.clone().unwrap_or_default(),
+        dns_policy: spec.dns_policy.clone().unwrap_or_default(),
+        dns_config: spec.dns_config.clone(),
+        no_service_links: spec.enable_service_links == Some(false),
+        sysctls: security.sysctls.unwrap_or_default(),
+        strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
+        gang: PodAnnotations::of(pod).gang,
+    }
+}
+
+fn hostname(pod: &Pod, spec: &PodSpec) -> String {
+    let name = spec.hostname.as_ref().or(pod.metadata.name.as_ref());
+    let cut: String = name
+        .into_iter()
+        .flat_map(|name| name.chars())
+        .take(HOSTNAME_MAX)
+        .collect();
+    cut.trim_end_matches(['-', '.']).to_owned()
+}
+
+fn fqdn(pod: &Pod, spec: &PodSpec) -> Option<String> {
+    let (subdomain, namespace) = (spec.subdomain.as_ref()?, pod.metadata.namespace.as_ref()?);
+    Some(format!(
+        "{}.{subdomain}.{namespace}.svc.{CLUSTER_DOMAIN}",
+        hostname(pod, spec)
+    ))
+}
+
+fn network(pod: &Pod, spec: &PodSpec) -> Network {
+    if spec.host_network == Some(true) || runs_processes(spec) {
+        return Network {
+            mode: "Host".to_owned(),
+            hostname: None,
+            dns_policy: None,
+        };
+    }
+    let long = fqdn(pod, spec).filter(|_| spec.set_hostname_as_fqdn == Some(true));
+    let hostname = spec
+        .hostname_override
+        .clone()
+        .or(long)
+        .unwrap_or_else(|| hostname(pod, spec));
+    Network {
+        mode: "Bridge".to_owned(),
+        hostname: Some(hostname),
+        dns_policy: None,
+    }
+}
+
+fn constraints(spec: &PodSpec) -> Vec<Constraint> {
+    let [agent, _] = HOST_TOPOLOGY_KEYS;
+    let selected =
+        spec.node_selector.iter().flatten().map(|(key, value)| {
+            match HOST_TOPOLOGY_KEYS.contains(&key.as_str()) {
+                true => (agent, value),
+                false => (key.as_str(), value),
+            }
+        });
+    let all = selected.chain(spec.node_name.as_ref().map(|name| (agent, name)));
+    let constraint = |(attribute, value): (&str, &String)| Constraint {
+        attribute: attribute.to_owned(),
+        operator: ConstraintOperator::In,
+        values: vec![value.clone()],
+    };
+    all.map(constraint).collect()
+}
+
+/// A Pod that names its node is not subject to the node's `NoSchedule` taints. The allocator lets a
+/// task onto a cordoned agent only if a toleration names that taint.
+fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
+    let tolerate = |key: Option<&str>| Toleration {
+        key: key.map(str::to_owned),
+        operator: Some("Exists".to_owned()),
+        effect: Some("NoSchedule".to_owned()),
+        ..Toleration::default()
+    };
+    let mut all = spec.tolerations.clone().unwrap_or_default();
+    all.extend(spec.node_name.as_ref().map(|_| tolerate(None)));
+    let is_for_all = |one: &Toleration| {
+        one.key.is_none() && matches!(one.effect.as_deref(), None | Some("NoSchedule"))
+    };
+    if all.iter().any(is_for_all) {
+        all.push(tolerate(Some(UNSCHEDULABLE_TAINT)));
+    }
+    all
+}

@@ -1,0 +1,187 @@
+//! What may change in a Pod after its creation, through the object and through each subresource.
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, Toleration};
+
+use super::task::PodAnnotations;
+use super::{containers, containers_mut, default_tolerations, is_sidecar, resources};
+use crate::kinds::causes::FieldCauses;
+
+const IMMUTABLE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
+    `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to \
+    existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was \
+    previously negative)";
+
+pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut FieldCauses) {
+    let (Some(spec), Some(before)) = (&mut pod.spec, &old.spec) else {
+        return;
+    };
+    match subresource {
+        "status" => {
+            let qos_class = old
+                .status
+                .as_ref()
+                .and_then(|status| status.qos_class.clone());
+            pod.status.get_or_insert_default().qos_class = qos_class;
+        }
+        "resize" => resize(spec, before, causes),
+        "ephemeralcontainers" => add_ephemeral_containers(spec, before, causes),
+        _ => {
+            default_tolerations(spec);
+            check_spec(spec, before, causes);
+        }
+    }
+    if subresource != "status" {
+        pod.status.clone_from(&old.status);
+    }
+    let annotation = |pod: &Pod, key| pod.metadata.annotations.as_ref()?.get(key).cloned();
+    for key in PodAnnotations::IMMUTABLE {
+        if annotation(pod, key) != annotation(old, key) {
+            causes.forbidden(
+                PodAnnotations::path(key),
+                "may not be changed; create another Pod",
+            );
+        }
+    }
+}
+
+fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
+    if spec.containers.len() != before.containers.len() {
+        return causes.forbidden(
+            "spec.containers",
+            "pod updates may not add or remove containers",
+        );
+    }
+    let (deadline, earlier) = (spec.active_deadline_seconds, before.active_deadline_seconds);
+    if earlier.is_some_and(|earlier| deadline.is_none_or(|deadline| deadline > earlier)) {
+        causes.invalid(
+            "spec.activeDeadlineSeconds",
+            deadline,
+            "must be less than or equal to previous value",
+        );
+    }
+    let without_time = |one: &Toleration| Toleration {
+        toleration_seconds: None,
+        ..one.clone()
+    };
+    let tolerations: Vec<_> = spec
+        .tolerations
+        .iter()
+        .flatten()
+        .map(without_time)
+        .collect();
+    if !before
+        .tolerations
+        .iter()
+        .flatten()
+        .all(|one| tolerations.contains(&without_time(one)))
+    {
+        causes.forbidden(
+            "spec.tolerations",
+            "existing toleration can not be modified except its tolerationSeconds",
+        );
+    }
+    let gates = before.scheduling_gates.as_deref().unwrap_or_default();
+    if !spec
+        .scheduling_gates
+        .iter()
+        .flatten()
+        .all(|gate| gates.contains(gate))
+    {
+        causes.forbidden("spec.schedulingGates", "only deletion is allowed");
+    }
+    let mut allowed = PodSpec {
+        active_deadline_seconds: deadline,
+        tolerations: spec.tolerations.clone(),
+        scheduling_gates: spec.scheduling_gates.clone(),
+        ..before.clone()
+    };
+    for (container, new) in containers_mut(&mut allowed).zip(containers(spec)) {
+        container.image.clone_from(&new.image);
+    }
+    // A controller that gates a Pod may narrow its choice of nodes before it removes the gate.
+    let keeps =
+        |(key, value)| spec.node_selector.as_ref().and_then(|all| all.get(key)) == Some(value);
+    if !gates.is_empty() && before.node_selector.iter().flatten().all(keeps) {
+        allowed.node_selector.clone_from(&spec.node_selector);
+    }
+    if allowed != *spec {
+        causes.forbidden("spec", IMMUTABLE);
+    }
+}
+
+/// Takes only the containers' resources and resize policies from the request.
+fn resize(spec: &mut PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
+    let wanted = std::mem::replace(spec, before.clone());
+    if !containers(&wanted)
+        .map(|one| &one.name)
+        .eq(containers(before).map(|one| &one.name))
+    {
+        return causes.forbidden(
+            "spec.containers",
+            "containers may not be added, removed, renamed or reordered on resize",
+        );
+    }
+    causes.unsupported(
+        "spec.resources",
+        wanted.resources != before.resources,
+        "resize the containers",
+    );
+    let init_count = before.init_containers.as_ref().map_or(0, Vec::len);
+    for (n, (container, new)) in containers_mut(spec).zip(containers(&wanted)).enumerate() {
+        let is_fixed = n < init_count && !is_sidecar(container);
+        if let Some(problem) = resize_problem(container, new, is_fixed) {
+            causes.forbidden("spec", &format!("container {}: {problem}", container.name));
+        }
+        container.resources.clone_from(&new.resources);
+        container.resize_policy.clone_from(&new.resize_policy);
+    }
+    let class = resources::qos_class(spec);
+    if class != resources::qos_class(before) {
+        causes.invalid(
+            "spec",
+            class,
+            "Pod QOS Class may not change as a result of resizing",
+        );
+    }
+}
+
+fn resize_problem(old: &Container, new: &Container, is_fixed: bool) -> Option<&'static str> {
+    let lists = |container: &Container| {
+        let ResourceRequirements {
+            requests, limits, ..
+        } = container.resources.clone().unwrap_or_default();
+        [requests.unwrap_or_default(), limits.unwrap_or_default()]
+    };
+    lists(old)
+        .into_iter()
+        .zip(lists(new))
+        .find_map(|(old, new)| {
+            let mut changed = new
+                .iter()
+                .filter(|(name, amount)| old.get(*name) != Some(amount));
+            if is_fixed && old != new {
+                Some("resources of init containers that are not sidecars are immutable")
+            } else if !old.keys().all(|name| new.contains_key(name)) {
+                Some("resource requests and limits cannot be removed")
+            } else {
+                changed
+                    .any(|(name, _)| name != "cpu" && name != "memory")
+                    .then_some("only cpu and memory resources are mutable")
+            }
+        })
+}
+
+/// Takes only the ephemeral containers from the request.
+fn add_ephemeral_containers(spec: &mut PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
+    let wanted = std::mem::replace(spec, before.clone()).ephemeral_containers;
+    for existing in before.ephemeral_containers.iter().flatten() {
+        if !wanted.iter().flatten().any(|one| one == existing) {
+            let text = format!(
+                "existing ephemeral containers {:?} may not be changed or removed",
+                existing.name
+            );
+            causes.forbidden("spec.ephemeralContainers", &text);
+        }
+    }
+    spec.ephemeral_containers = wanted;
+}

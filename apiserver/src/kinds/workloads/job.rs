@@ -1,0 +1,339 @@
+//! Job. The rules for its failure and success policies are in `job_policies.rs`.
+
+use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::kinds::PodGang;
+use manifests::names;
+use serde_json::Value;
+
+use super::{
+    Labels, STATUS, default_labels, job_policies, ratio_cell, selects, validate_counts,
+    validate_selector, with_wide_cells,
+};
+use crate::kinds::pod::{containers, containers_mut, default_to, template};
+use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
+use crate::render::human_duration;
+
+const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
+
+const GANG: &str = PodGang::JOB_ANNOTATION;
+
+/// Limits on an Indexed Job, which keep the lists of indexes in its status small.
+const INDEXES_MAX: i64 = 100_000;
+
+/// The tighter limit for a Job that tracks the failures of more than [`INDEXES_MAX`] indexes.
+const INDEXES_OF_LARGE_JOB_MAX: i64 = 10_000;
+
+impl KindStrategy for Job {
+    const VERBATIM: &[&str] = STATUS;
+
+    fn set_defaults(&mut self) {
+        let spec = self.spec.get_or_insert_default();
+        if spec.parallelism.is_none() {
+            spec.parallelism = Some(1);
+            spec.completions.get_or_insert(1);
+        }
+        let limit = spec.backoff_limit_per_index.map_or(6, |_| i32::MAX);
+        spec.backoff_limit.get_or_insert(limit);
+        default_to(&mut spec.completion_mode, "NonIndexed");
+        spec.suspend.get_or_insert(false);
+        spec.manual_selector.get_or_insert(false);
+        let replacement = job_policies::replacement_policies(spec)[0];
+        default_to(&mut spec.pod_replacement_policy, replacement);
+        set_template_defaults(spec);
+        self.status.get_or_insert_default();
+    }
+
+    fn prepare_create(&mut self, causes: &mut FieldCauses) {
+        let Some(spec) = &mut self.spec else { return };
+        if spec.manual_selector != Some(true) {
+            generate_selector(causes, &self.metadata, spec);
+        }
+        default_labels(&mut self.metadata, &spec.template);
+    }
+
+    fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
+        let (Some(spec), Some(before), Some(status)) = (&self.spec, &old.spec, &old.status) else {
+            return;
+        };
+        default_labels(&mut self.metadata, &spec.template);
+        let path = format!("metadata.annotations[{GANG}]");
+        causes.immutable(path, &gang(&self.metadata), &gang(&old.metadata));
+        causes.below("spec", |causes| check_changes(causes, spec, before, status));
+        for type_ in ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"] {
+            if is_true(status, type_) && !self.status.iter().any(|new| is_true(new, type_)) {
+                let text = format!("cannot disable the terminal {type_}=True condition");
+                causes.forbidden("status.conditions", &text);
+            }
+        }
+    }
+
+    fn validate(&self, causes: &mut FieldCauses) {
+        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+            return;
+        };
+        validate_spec(causes, &self.metadata, spec);
+        match &spec.selector {
+            Some(selector) => validate_selector(causes, selector, &spec.template),
+            None => causes.required("spec.selector", ""),
+        }
+        if let (Some(name), Some(count @ 1..)) = (&self.metadata.name, spec.completions) {
+            let hostname = format!("{name}-{}", count - 1);
+            if is_indexed(spec) && names::dns_label(&hostname).is_some() {
+                let text =
+                    format!("would give a Pod the hostname {hostname}, which is no DNS label");
+                causes.invalid("metadata.name", name, &text);
+            }
+        }
+        let counts = [
+            ("active", status.active),
+            ("succeeded", status.succeeded),
+            ("failed", status.failed),
+            ("ready", status.ready),
+            ("terminating", status.terminating),
+        ];
+        validate_counts(causes, "status", &counts);
+    }
+
+    fn cells(&self, age: AgeFormatter<'_>) -> Vec<Value> {
+        let (Some(spec), Some(status)) = (&self.spec, &self.status) else {
+            return Vec::new();
+        };
+        let first = |types: &[&'static str]| types.iter().copied().find(|one| is_true(status, one));
+        let state = first(&["Complete", "Failed"])
+            .or(self
+                .metadata
+                .deletion_timestamp
+                .as_ref()
+                .map(|_| "Terminating"))
+            .or(first(&["Suspended", "FailureTarget", "SuccessCriteriaMet"]));
+        let completions = match (spec.completions, spec.parallelism) {
+            (None, Some(count @ 2..)) => {
+                format!("{}/1 of {count}", status.succeeded.unwrap_or(0)).into()
+            }
+            (count, _) => ratio_cell(status.succeeded, count.or(Some(1))),
+        };
+        let duration = match (&status.start_time, &status.completion_time) {
+            (None, _) => String::new(),
+            (Some(start), None) => age(start.0),
+            (Some(start), Some(end)) => human_duration(end.0.as_second() - start.0.as_second()),
+        };
+        let cells = [
+            state.unwrap_or("Running").into(),
+            completions,
+            duration.into(),
+        ];
+        with_wide_cells(cells, Some(&spec.template), spec.selector.as_ref())
+    }
+}
+
+/// Applies the defaults that the Job template of a CronJob gets too.
+pub(super) fn set_template_defaults(spec: &mut JobSpec) {
+    template::set_defaults(&mut spec.template);
+    let rules = spec
+        .pod_failure_policy
+        .iter_mut()
+        .flat_map(|own| &mut own.rules);
+    for pattern in rules.flat_map(|rule| rule.on_pod_conditions.iter_mut().flatten()) {
+        default_to(&mut pattern.status, "True");
+    }
+}
+
+/// Checks what a Job has in common with the Job template of a CronJob.
+pub(super) fn validate_spec(causes: &mut FieldCauses, metadata: &ObjectMeta, spec: &JobSpec) {
+    let counts = [
+        ("parallelism", spec.parallelism),
+        ("completions", spec.completions),
+        ("backoffLimit", spec.backoff_limit),
+        ("ttlSecondsAfterFinished", spec.ttl_seconds_after_finished),
+        ("backoffLimitPerIndex", spec.backoff_limit_per_index),
+        ("maxFailedIndexes", spec.max_failed_indexes),
+    ];
+    validate_counts(causes, "spec", &counts);
+    causes.within(
+        "spec.activeDeadlineSeconds",
+        spec.active_deadline_seconds,
+        0..=i64::MAX,
+    );
+    causes.name("spec.managedBy", spec.managed_by.as_deref(), |name| {
+        let domain = name.split_once('/').filter(|(_, path)| !path.is_empty());
+        let is_valid =
+            name.len() <= 63 && domain.is_some_and(|(own, _)| names::dns_subdomain(own).is_none());
+        (!is_valid).then(|| {
+            "must be a domain-prefixed path of at most 63 bytes, e.g. acme.io/foo".to_owned()
+        })
+    });
+    let mode = spec.completion_mode.as_deref();
+    causes.one_of("spec.completionMode", mode, &["NonIndexed", "Indexed"]);
+    let gang_path = format!("metadata.annotations[{GANG}]");
+    causes.one_of(&gang_path, gang(metadata), &["true", "false"]);
+    if is_indexed(spec) {
+        validate_indexes(causes, spec);
+    }
+    for (path, is_set) in [
+        (
+            "spec.backoffLimitPerIndex",
+            spec.backoff_limit_per_index.is_some(),
+        ),
+        ("spec.maxFailedIndexes", spec.max_failed_indexes.is_some()),
+        ("spec.successPolicy", spec.success_policy.is_some()),
+        (&gang_path, gang(metadata) == Some("true")),
+    ] {
+        if is_set && !is_indexed(spec) {
+            causes.forbidden(path, "requires indexed completion mode");
+        }
+    }
+    if gang(metadata) == Some("true") {
+        causes.within(
+            "spec.parallelism",
+            spec.parallelism,
+            0..=PodGang::SIZE_MAX.into(),
+        );
+    }
+    job_policies::validate(causes, spec);
+    template::validate(causes, "spec.template", &spec.template);
+    const RESTART: &str = "spec.template.spec.restartPolicy";
+    match spec
+        .template
+        .spec
+        .as_ref()
+        .and_then(|own| own.restart_policy.as_deref())
+    {
+        Some("Always") => causes.required(RESTART, r#"valid values: "OnFailure", "Never""#),
+        Some(policy @ "OnFailure") if spec.pod_failure_policy.is_some() => {
+            let text = r#"only "Never" is supported when podFailurePolicy is specified"#;
+            causes.invalid(RESTART, policy, text);
+        }
+        Some(_) | None => {}
+    }
+}
+
+fn validate_indexes(causes: &mut FieldCauses, spec: &JobSpec) {
+    let Some(completions) = spec.completions.map(i64::from) else {
+        return causes.required("spec.completions", "when completion mode is Indexed");
+    };
+    let is_large = completions > INDEXES_MAX && spec.backoff_limit_per_index.is_some();
+    let limit = if is_large {
+        INDEXES_OF_LARGE_JOB_MAX
+    } else {
+        INDEXES_MAX
+    };
+    causes.within("spec.parallelism", spec.parallelism, 0..=limit);
+    causes.within(
+        "spec.maxFailedIndexes",
+        spec.max_failed_indexes,
+        0..=limit.min(completions),
+    );
+    if is_large && spec.max_failed_indexes.is_none() {
+        let text = format!("must be specified when completions is above {INDEXES_MAX}");
+        causes.required("spec.maxFailedIndexes", &text);
+    }
+    if spec.max_failed_indexes.is_some() && spec.backoff_limit_per_index.is_none() {
+        causes.required(
+            "spec.backoffLimitPerIndex",
+            "when maxFailedIndexes is specified",
+        );
+    }
+}
+
+/// Selects the Job's Pods by its uid, so that no two Jobs select the same ones.
+fn generate_selector(causes: &mut FieldCauses, metadata: &ObjectMeta, spec: &mut JobSpec) {
+    let [name, uid] = [&metadata.name, &metadata.uid].map(|text| text.clone().unwrap_or_default());
+    let generated = [
+        ("job-name", &name),
+        ("batch.kubernetes.io/job-name", &name),
+        ("controller-uid", &uid),
+        (CONTROLLER_UID, &uid),
+    ];
+    let generated: Labels = generated
+        .map(|(key, value)| (key.to_owned(), value.clone()))
+        .into();
+    let labels = spec
+        .template
+        .metadata
+        .get_or_insert_default()
+        .labels
+        .get_or_insert_default();
+    for (key, value) in &generated {
+        let own = labels.entry(key.clone()).or_insert_with(|| value.clone());
+        if own != value {
+            let path = format!("spec.template.metadata.labels[{key}]");
+            causes.invalid(path, own, &format!("must be '{value}'"));
+        }
+    }
+    let selector = spec.selector.get_or_insert_default();
+    let equalities = selector.match_labels.get_or_insert_default();
+    equalities.entry(CONTROLLER_UID.to_owned()).or_insert(uid);
+    if !selects(selector, Some(&generated)) {
+        causes.invalid("spec.selector", selector, "`selector` not auto-generated");
+    }
+}
+
+fn check_changes(causes: &mut FieldCauses, spec: &JobSpec, old: &JobSpec, status: &JobStatus) {
+    if !is_indexed(spec) {
+        causes.immutable("completions", &spec.completions, &old.completions);
+    } else if spec.completions != old.completions && spec.completions != spec.parallelism {
+        let text = "can only be modified in tandem with spec.parallelism";
+        causes.invalid("completions", spec.completions, text);
+    }
+    causes.immutable("selector", &spec.selector, &old.selector);
+    causes.immutable(
+        "completionMode",
+        &spec.completion_mode,
+        &old.completion_mode,
+    );
+    causes.immutable(
+        "podFailurePolicy",
+        &spec.pod_failure_policy,
+        &old.pod_failure_policy,
+    );
+    causes.immutable(
+        "backoffLimitPerIndex",
+        &spec.backoff_limit_per_index,
+        &old.backoff_limit_per_index,
+    );
+    causes.immutable("managedBy", &spec.managed_by, &old.managed_by);
+    causes.immutable("successPolicy", &spec.success_policy, &old.success_policy);
+    let is_idle = old.suspend == Some(true)
+        && (status.start_time.is_none() || is_true(status, "Suspended"))
+        && status.active.unwrap_or(0) == 0;
+    if !is_idle || with_placement_of(&old.template, &spec.template) != spec.template {
+        causes.immutable("template", &spec.template, &old.template);
+    }
+}
+
+/// Returns `old` with the fields of `new` that a queue may change while the Job is suspended.
+fn with_placement_of(old: &PodTemplateSpec, new: &PodTemplateSpec) -> PodTemplateSpec {
+    let mut allowed = old.clone();
+    allowed.metadata.clone_from(&new.metadata);
+    if let (Some(spec), Some(new)) = (&mut allowed.spec, &new.spec) {
+        spec.node_selector.clone_from(&new.node_selector);
+        spec.tolerations.clone_from(&new.tolerations);
+        spec.scheduling_gates.clone_from(&new.scheduling_gates);
+        let [before, after] = [&spec.affinity, &new.affinity].map(|all| {
+            let all = all.clone().unwrap_or_default();
+            (all.pod_affinity, all.pod_anti_affinity)
+        });
+        if before == after {
+            spec.affinity.clone_from(&new.affinity);
+        }
+        for (container, new) in containers_mut(spec).zip(containers(new)) {
+            container.resources.clone_from(&new.resources);
+        }
+    }
+    allowed
+}
+
+fn gang(metadata: &ObjectMeta) -> Option<&str> {
+    metadata.annotations.as_ref()?.get(GANG).map(String::as_str)
+}
+
+fn is_indexed(spec: &JobSpec) -> bool {
+    spec.completion_mode.as_deref() == Some("Indexed")
+}
+
+fn is_true(status: &JobStatus, type_: &str) -> bool {
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|one| one.type_ == type_ && one.status == "True")
+}

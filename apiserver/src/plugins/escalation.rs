@@ -1,0 +1,204 @@
+//! Prevents privilege escalation: a user may not grant permissions that they do not have. Checked
+//! on every write of a role or binding. Rules follow `pkg/registry/rbac/*/policybased` of
+//! Kubernetes.
+
+use std::sync::Arc;
+
+use objects::status::{GroupResource, StatusError};
+use objects::user::RequestAttributes;
+use objects::{keys, metadata};
+use serde_json::Value;
+
+use crate::authorize::is_superuser;
+use crate::rbac::cover::{self, CoverageError};
+use crate::rbac::parse::aggregation_selectors;
+use crate::rbac::rule::quoted;
+use crate::rbac::{GROUP, PolicyRule};
+use crate::staged_txn::StagedTxn;
+use crate::verbs::{PlannedResult, ResultBody, dispatch};
+use crate::write::{ObjectWrite, WriteContext};
+
+/// Maximum number of missing permissions listed in an error.
+const LINES_MAX: usize = 100;
+
+/// Plans a write of a role or binding.
+///
+/// # Errors
+/// Any error of the write itself; 403, listing the missing permissions.
+pub(crate) fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let named = (!write.name.is_empty()).then(|| write.key());
+    let old = named.and_then(|key| staged.read(&key));
+    let result = dispatch(staged, write, context)?;
+    if let ResultBody::Stored(key) = &result.body
+        && let Some(new) = staged.read(key)
+    {
+        check(staged, write, old.as_deref(), &new, context)?;
+    }
+    Ok(result)
+}
+
+/// Checks a planned object against the one before the write.
+///
+/// # Errors
+/// 403 with the missing permissions, 404 if the role of a binding does not exist.
+fn check(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    old: Option<&Value>,
+    new: &Value,
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
+    if is_superuser(context.user) || old.is_some_and(|old| same_permissions(old, new)) {
+        return Ok(());
+    }
+    match write.resource.kind.as_str() {
+        "Role" | "ClusterRole" => check_role(write, old, new, context),
+        _ => check_binding(staged, write, new, context),
+    }
+}
+
+/// True if only metadata other than labels differs. Labels matter because aggregated roles select
+/// by them.
+fn same_permissions(old: &Value, new: &Value) -> bool {
+    let same = |field: &str| old.get(field) == new.get(field);
+    let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
+    ["rules", "aggregationRule", "roleRef", "subjects"]
+        .into_iter()
+        .all(same)
+        && labels(old) == labels(new)
+}
+
+fn check_role(
+    write: &ObjectWrite,
+    old: Option<&Value>,
+    new: &Value,
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
+    if may(
+        write,
+        context,
+        "escalate",
+        &write.resource.plural,
+        &write.name,
+    ) {
+        return Ok(());
+    }
+    let refuse = |text: &str| forbidden_error(write, new, text);
+    check_covered(write, &PolicyRule::from_role(new), context).map_err(|text| refuse(&text))?;
+    let is_aggregated = |role: &Value| !aggregation_selectors(role).is_empty();
+    if is_aggregated(new) || old.is_some_and(is_aggregated) {
+        const TEXT: &str = "must have cluster-admin privileges to use the aggregationRule";
+        let everything = [PolicyRule::all_resources(), PolicyRule::all_paths()];
+        check_covered(write, &everything, context).map_err(|_missing| refuse(TEXT))?;
+    }
+    Ok(())
+}
+
+fn check_binding(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    new: &Value,
+    context: &WriteContext<'_>,
+) -> Result<(), StatusError> {
+    let name = new["roleRef"]["name"].as_str().unwrap_or_default();
+    let plural = match new["roleRef"]["kind"].as_str() {
+        Some("Role") => "roles",
+        Some(_) | None => "clusterroles",
+    };
+    if may(write, context, "bind", plural, name) {
+        return Ok(());
+    }
+    let rules = rules_of(staged, write, plural, name, context)?;
+    check_covered(write, &rules, context).map_err(|text| forbidden_error(write, new, &text))
+}
+
+/// Returns the rules that a role grants. They are read through the staged transaction, because it
+/// may have just written the role, and because the read guards the commit.
+fn rules_of(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    plural: &str,
+    name: &str,
+    context: &WriteContext<'_>,
+) -> Result<Vec<PolicyRule>, StatusError> {
+    let namespace = write.namespace.as_deref().filter(|_| plural == "roles");
+    let key = keys::object(GROUP, plural, namespace, name);
+    let role: Option<Arc<Value>> = staged.read(&key);
+    let role =
+        role.ok_or_else(|| StatusError::not_found(&GroupResource::new(GROUP, plural), name))?;
+    let aggregated = || context.authorizer.cluster_role(name);
+    match (!aggregation_selectors(&role).is_empty())
+        .then(aggregated)
+        .flatten()
+    {
+        Some(rules) => Ok(rules.to_vec()),
+        None => Ok(PolicyRule::from_role(&role)),
+    }
+}
+
+fn may(
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    verb: &str,
+    plural: &str,
+    name: &str,
+) -> bool {
+    let attrs = RequestAttributes {
+        verb: verb.to_owned(),
+        group: GROUP.to_owned(),
+        version: "*".to_owned(),
+        resource: plural.to_owned(),
+        namespace: write.namespace.clone().unwrap_or_default(),
+        name: name.to_owned(),
+        ..RequestAttributes::default()
+    };
+    context
+        .authorizer
+        .allow_reason(context.user, &attrs)
+        .is_some()
+}
+
+fn check_covered(
+    write: &ObjectWrite,
+    wanted: &[PolicyRule],
+    context: &WriteContext<'_>,
+) -> Result<(), String> {
+    let namespace = write.namespace.as_deref().unwrap_or_default();
+    let held = context.authorizer.rules(context.user, namespace);
+    let held: Vec<&PolicyRule> = held.iter().flat_map(|rules| rules.iter()).collect();
+    cover::check(&held, wanted).map_err(|gap| describe(&gap, context))
+}
+
+fn describe(gap: &CoverageError, context: &WriteContext<'_>) -> String {
+    let user = context.user;
+    let lines = match gap {
+        CoverageError::TooMany => "more than can be listed".to_owned(),
+        CoverageError::Missing(missing) => {
+            let mut lines: Vec<String> = missing.iter().map(PolicyRule::to_string).collect();
+            lines.sort();
+            let more = lines.len().saturating_sub(LINES_MAX);
+            lines.truncate(LINES_MAX);
+            if more > 0 {
+                lines.push(format!("and {more} more"));
+            }
+            lines.join("\n")
+        }
+    };
+    format!(
+        "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{lines}",
+        user.name,
+        quoted(&user.groups)
+    )
+}
+
+fn forbidden_error(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
+    StatusError::forbidden(
+        &write.resource.group_resource(),
+        metadata::text(object, "name"),
+        text,
+    )
+}

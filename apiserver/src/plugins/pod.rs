@@ -1,0 +1,327 @@
+//! Kubernetes' built-in admission of Pods: LimitRange, ServiceAccount, Priority, default
+//! tolerations, RuntimeClass and Pod Security.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::Resource;
+use k8s_openapi::api::core::v1::{
+    LimitRangeItem, Pod, PodSpec, ServiceAccount, Volume, VolumeMount,
+};
+use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::api::scheduling::v1::PriorityClass;
+use manifests::kinds::TaskSpec;
+use manifests::sizes;
+use objects::status::StatusError;
+use objects::{keys, metadata};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::admission::limits;
+use crate::kinds;
+use crate::kinds::pod::pair::{read_task, updated_task_spec};
+use crate::kinds::pod::{self, PREEMPTION_POLICIES, resources, task};
+use crate::plugins::security;
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
+
+const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
+
+const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// The Task that a quota is charged for, and the one that it replaces.
+pub(crate) type ChargedTasks = (Value, Option<Value>);
+
+/// Completes a new Pod. Running it again changes only what a webhook has added since.
+///
+/// # Errors
+/// 403 if the Pod names an object that does not exist, or contradicts one.
+pub(crate) fn mutate(
+    staged: &StagedTxn,
+    write: &ObjectWrite,
+    object: &mut Value,
+) -> Result<(), StatusError> {
+    let mut pod: Pod = kinds::decode(object)?;
+    let (namespace, uid) = (
+        metadata::text(object, "namespace"),
+        metadata::text(object, "uid"),
+    );
+    let spec = pod.spec.get_or_insert_default();
+    limit_defaults(staged, namespace, spec);
+    pod::default_tolerations(spec);
+    service_account(staged, (namespace, uid), spec)
+        .and_then(|()| priority(staged, spec))
+        .and_then(|()| runtime_class(staged, spec))
+        .map_err(|text| forbidden(write, object, &text))?;
+    kinds::encode_into(object, &pod);
+    Ok(())
+}
+
+/// Checks a Pod whose containers are new or have changed against the writer's permissions, the
+/// namespace's security levels and its limit ranges. Returns what quotas count.
+///
+/// # Errors
+/// 403.
+pub(crate) fn validate(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    object: &Value,
+    old: Option<&Value>,
+    warnings: &mut Vec<String>,
+) -> Result<Option<ChargedTasks>, StatusError> {
+    let lists = ["containers", "initContainers", "ephemeralContainers"];
+    if old.is_some_and(|old| {
+        lists
+            .iter()
+            .all(|list| old["spec"][list] == object["spec"][list])
+    }) {
+        return Ok(None);
+    }
+    let (pod, namespace) = (
+        kinds::decode::<Pod>(object)?,
+        metadata::text(object, "namespace"),
+    );
+    let before = old.and_then(|old| read_task(staged, old));
+    let spec = match &before {
+        Some(before) => updated_task_spec(&pod, &before.spec),
+        None => new_task_spec(staged, context, &pod),
+    };
+    let is_resize = write.subresource == "resize";
+    if !is_resize {
+        let specs = || vec![("spec".to_owned(), spec.clone())];
+        warnings.extend(security::check_specs(
+            staged,
+            write,
+            context,
+            metadata::text(object, "name"),
+            specs,
+        )?);
+    }
+    if old.is_some() && !is_resize {
+        return Ok(None);
+    }
+    let problems = limit_violations(staged, namespace, &spec);
+    if !problems.is_empty() {
+        return Err(forbidden(write, object, &limits::aggregate(&problems)));
+    }
+    let status = before.as_ref().map(|before| &before.status);
+    Ok(Some((
+        json!({"spec": spec, "status": status}),
+        before.as_ref().map(|before| json!(before)),
+    )))
+}
+
+/// Returns the spec of a new Pod's Task, without its framework.
+pub(crate) fn new_task_spec(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    pod: &Pod,
+) -> TaskSpec {
+    let mut spec = task::task_spec(pod);
+    let class = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.runtime_class_name.as_deref());
+    let class = class.and_then(|name| find::<RuntimeClass>(staged, None, name));
+    if let Some(settings) = &mut spec.pod {
+        settings.runtime_handler = class.map(|class| class.handler);
+    }
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    security::confine_pod(staged, namespace, context, &mut spec);
+    spec
+}
+
+fn forbidden(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
+    StatusError::forbidden(
+        &write.resource.group_resource(),
+        metadata::text(object, "name"),
+        text,
+    )
+}
+
+fn find<T: Resource + DeserializeOwned>(
+    staged: &StagedTxn,
+    namespace: Option<&str>,
+    name: &str,
+) -> Option<T> {
+    staged.peek(&keys::object(
+        T::GROUP,
+        T::URL_PATH_SEGMENT,
+        namespace,
+        name,
+    ))
+}
+
+fn limit_defaults(staged: &StagedTxn, namespace: &str, spec: &mut PodSpec) {
+    let items = limits::items_of(staged.view(), namespace, limits::CONTAINER);
+    for item in items
+        .iter()
+        .filter_map(|item| LimitRangeItem::deserialize(item).ok())
+    {
+        for own in pod::containers_mut(spec).filter_map(|container| container.resources.as_mut()) {
+            resources::add_missing(&mut own.limits, item.default.as_ref());
+            resources::add_missing(&mut own.requests, item.default_request.as_ref());
+        }
+    }
+}
+
+fn limit_violations(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Vec<String> {
+    let amounts = |list: Value| limits::amounts(Some(&list));
+    let mut problems = Vec::new();
+    let items = limits::items_of(staged.view(), namespace, limits::CONTAINER);
+    let containers = spec.init_containers.iter().chain(&spec.containers);
+    for own in containers
+        .filter(|_| !items.is_empty())
+        .filter_map(|container| container.resources.as_ref())
+    {
+        problems.extend(limits::violations_of(
+            &items,
+            &amounts(json!(own.requests)),
+            &amounts(json!(own.limits)),
+        ));
+    }
+    let mut total = amounts(json!(sizes::limits(spec)));
+    total.extend(amounts(json!(spec.limits)));
+    let items = limits::items_of(staged.view(), namespace, Pod::KIND);
+    problems.extend(limits::violations_of(
+        &items,
+        &amounts(json!(spec.resources)),
+        &total,
+    ));
+    problems
+}
+
+fn service_account(
+    staged: &StagedTxn,
+    (namespace, uid): (&str, &str),
+    spec: &mut PodSpec,
+) -> Result<(), String> {
+    pod::default_to(&mut spec.service_account_name, "default");
+    spec.service_account.clone_from(&spec.service_account_name);
+    let name = spec.service_account_name.as_deref().unwrap_or_default();
+    // The leader creates `default` shortly after its namespace, and the agent waits for it.
+    let account = find::<ServiceAccount>(staged, Some(namespace), name)
+        .or_else(|| (name == "default").then(ServiceAccount::default));
+    let account = account.ok_or_else(|| {
+        format!(
+            "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
+        )
+    })?;
+    if spec.image_pull_secrets.is_none() {
+        spec.image_pull_secrets = account.image_pull_secrets.filter(|all| !all.is_empty());
+    }
+    // A host process has no file system of its own to mount the token in, unless the Pod requests it.
+    let by_default =
+        account.automount_service_account_token != Some(false) && !pod::runs_processes(spec);
+    if spec.automount_service_account_token.unwrap_or(by_default) {
+        mount_token(spec, uid);
+    }
+    Ok(())
+}
+
+fn mount_token(spec: &mut PodSpec, uid: &str) {
+    let existing = spec
+        .volumes
+        .iter()
+        .flatten()
+        .find(|volume| volume.name.starts_with(TOKEN_VOLUME_PREFIX));
+    let existing = existing.map(|volume| volume.name.clone());
+    let name = existing
+        .clone()
+        .unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{uid:.5}"));
+    let mut is_used = false;
+    for container in pod::containers_mut(spec) {
+        let mounts = container.volume_mounts.get_or_insert_default();
+        if mounts.iter().all(|mount| mount.mount_path != TOKEN_PATH) {
+            is_used = true;
+            mounts.push(VolumeMount {
+                name: name.clone(),
+                mount_path: TOKEN_PATH.to_owned(),
+                read_only: Some(true),
+                ..VolumeMount::default()
+            });
+        }
+    }
+    if is_used && existing.is_none() {
+        let namespace = json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
+        let sources = json!([
+            {"serviceAccountToken": {"expirationSeconds": 3607, "path": "token"}},
+            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+            {"downwardAPI": {"items": [namespace]}},
+        ]);
+        let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": sources}});
+        spec.volumes
+            .get_or_insert_default()
+            .extend(Volume::deserialize(volume));
+    }
+}
+
+fn priority(staged: &StagedTxn, spec: &mut PodSpec) -> Result<(), String> {
+    let class = match &spec.priority_class_name {
+        Some(name) => Some(
+            find::<PriorityClass>(staged, None, name)
+                .ok_or_else(|| format!("no PriorityClass with name {name} was found"))?,
+        ),
+        None => {
+            let all = staged.keys(&keys::resource_prefix(
+                PriorityClass::GROUP,
+                PriorityClass::URL_PATH_SEGMENT,
+            ));
+            let all = all
+                .iter()
+                .filter_map(|key| staged.peek::<PriorityClass>(key));
+            all.filter(|class| class.global_default == Some(true))
+                .min_by_key(|class| class.value)
+        }
+    };
+    let class = class.unwrap_or_default();
+    let value = class.value.unwrap_or(0);
+    let policy = class
+        .preemption_policy
+        .unwrap_or_else(|| PREEMPTION_POLICIES[0].to_owned());
+    spec.priority_class_name = class.metadata.name;
+    if *spec.priority.get_or_insert(value) != value {
+        return Err(format!(
+            "spec.priority must be left out or be {value}; choose a priority with priorityClassName"
+        ));
+    }
+    if *spec.preemption_policy.get_or_insert_with(|| policy.clone()) != policy {
+        return Err(format!(
+            "spec.preemptionPolicy must be left out or be {policy}; set it in a PriorityClass"
+        ));
+    }
+    Ok(())
+}
+
+fn runtime_class(staged: &StagedTxn, spec: &mut PodSpec) -> Result<(), String> {
+    let class = match &spec.runtime_class_name {
+        Some(name) => find::<RuntimeClass>(staged, None, name)
+            .ok_or_else(|| format!("pod rejected: RuntimeClass {name:?} not found"))?,
+        None => RuntimeClass::default(),
+    };
+    let overhead = class.overhead.and_then(|overhead| overhead.pod_fixed);
+    if spec.overhead.is_some() && spec.overhead != overhead {
+        return Err(
+            "pod rejected: spec.overhead must be left out or equal that of the RuntimeClass"
+                .to_owned(),
+        );
+    }
+    spec.overhead = overhead;
+    let scheduling = class.scheduling.unwrap_or_default();
+    for (key, value) in scheduling.node_selector.unwrap_or_default() {
+        let selector: &mut BTreeMap<_, _> = spec.node_selector.get_or_insert_default();
+        if *selector.entry(key.clone()).or_insert_with(|| value.clone()) != value {
+            return Err(format!(
+                "conflict: the RuntimeClass selects nodes with {key}={value}, and spec.nodeSelector others"
+            ));
+        }
+    }
+    let own = spec.tolerations.get_or_insert_default();
+    for toleration in scheduling.tolerations.into_iter().flatten() {
+        if !own.contains(&toleration) {
+            own.push(toleration);
+        }
+    }
+    Ok(())
+}

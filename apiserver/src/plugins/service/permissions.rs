@@ -1,0 +1,164 @@
+//! Who may direct traffic where. Like host access, each permission is the verb `use` on a virtual
+//! resource of `stoa.dev`.
+
+use k8s_openapi::api::core::v1::{Pod, Service};
+use objects::status::{StatusCause, StatusError};
+use objects::{keys, metadata};
+use serde_json::Value;
+
+use crate::kinds::network::endpoints::ListedAddress;
+use crate::kinds::network::{claims, host_local_problem};
+use crate::kinds::pod::runs_processes;
+use crate::plugins::host_permissions::{denial, join_findings, may_use};
+use crate::service_ranges::SYSTEM_SERVICES;
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
+
+/// To receive the traffic for an address of one's choice (CVE-2020-8554).
+const EXTERNAL_IPS: &str = "externalips";
+
+/// To send a Service's traffic to anything but a Pod of its namespace (CVE-2021-25740).
+const ENDPOINT_ADDRESSES: &str = "endpointaddresses";
+
+pub(super) fn check_service(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    service: &Service,
+    old: Option<&Service>,
+) -> Result<(), StatusError> {
+    let spec = service.spec.clone().unwrap_or_default();
+    let before = old.and_then(|old| old.spec.clone()).unwrap_or_default();
+    if context.user.is_system() || spec == before {
+        return Ok(());
+    }
+    let namespace = write.namespace.as_deref().unwrap_or_default();
+    let name = service.metadata.name.as_deref().unwrap_or_default();
+    if SYSTEM_SERVICES
+        .iter()
+        .any(|(own, _)| *own == (namespace, name))
+    {
+        let resource = write.resource.group_resource();
+        let key = keys::for_object(&write.resource, Some(namespace), name);
+        return Err(match old.is_none() && staged.exists(&key) {
+            true => StatusError::already_exists(&resource, name),
+            false => StatusError::forbidden(&resource, name, "the servers maintain its spec"),
+        });
+    }
+    let range = claims::ranges(staged).map(|ranges| ranges.cidr);
+    for (n, text) in spec.external_ips.iter().flatten().enumerate() {
+        let address = text.parse().map(std::net::Ipv4Addr::to_bits);
+        if let Some(range) =
+            range.filter(|range| address.is_ok_and(|own| range.usable().contains(&own)))
+        {
+            let problem = format!("may not be in the range of cluster IPs, {range}");
+            let cause = StatusCause::invalid(
+                format!("spec.externalIPs[{n}]"),
+                &text.as_str().into(),
+                &problem,
+            );
+            return Err(StatusError::invalid("", "Service", name, vec![cause]));
+        }
+    }
+    // Another port takes over other traffic, and so does an address that starts to count.
+    let is_wider = spec.ports != before.ports || spec.type_ != before.type_;
+    let mut external = spec.external_ips.iter().flatten();
+    let is_new = |address: &String| {
+        !before
+            .external_ips
+            .iter()
+            .flatten()
+            .any(|old| old == address)
+    };
+    let takes_external = external.any(|address| is_wider || is_new(address));
+    let takes_balancer = spec.load_balancer_class.is_some()
+        && spec.load_balancer_ip.is_some()
+        && (is_wider || spec.load_balancer_ip != before.load_balancer_ip);
+    let fields = [
+        ("spec.externalIPs", takes_external),
+        ("spec.loadBalancerIP", takes_balancer),
+    ];
+    let fields = fields
+        .into_iter()
+        .filter_map(|(field, is_taken)| is_taken.then_some(field));
+    require(write, context, name, EXTERNAL_IPS, fields)
+}
+
+/// Checks the addresses that a user writes to Endpoints or to an EndpointSlice.
+pub(super) fn check_endpoints(
+    staged: &StagedTxn,
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    object: &Value,
+    addresses: &[ListedAddress<'_>],
+) -> Result<(), StatusError> {
+    let (resource, name) = (&write.resource, metadata::text(object, "name"));
+    let causes = addresses.iter().filter_map(|one| {
+        let problem = host_local_problem(one.address.parse().ok()?)?;
+        Some(StatusCause::invalid(
+            &one.path,
+            &one.address.into(),
+            problem,
+        ))
+    });
+    let causes: Vec<StatusCause> = causes.collect();
+    if !causes.is_empty() {
+        return Err(StatusError::invalid(
+            &resource.group,
+            &resource.kind,
+            name,
+            causes,
+        ));
+    }
+    let namespace = write.namespace.as_deref();
+    let foreign = addresses
+        .iter()
+        .filter(|one| !is_own_pod(staged, namespace, one));
+    require(
+        write,
+        context,
+        name,
+        ENDPOINT_ADDRESSES,
+        foreign.map(|one| one.path.as_str()),
+    )
+}
+
+/// True if the address names a running Pod of the namespace, and only that Pod has it.
+fn is_own_pod(staged: &StagedTxn, namespace: Option<&str>, listed: &ListedAddress<'_>) -> bool {
+    let target = listed
+        .target
+        .filter(|target| target.kind.as_deref() == Some("Pod"));
+    let key =
+        target.and_then(|target| Some(keys::object("", "pods", namespace, target.name.as_ref()?)));
+    let pod = key.and_then(|key| staged.peek::<Pod>(&key));
+    pod.and_then(|pod| pod.spec.zip(pod.status))
+        .is_some_and(|(spec, status)| {
+            let shares_host = spec.host_network == Some(true) || runs_processes(&spec);
+            !shares_host
+                && status.phase.as_deref() == Some("Running")
+                && status.pod_ip.as_deref() == Some(listed.address)
+                && status.pod_ip != status.host_ip
+        })
+}
+
+/// Fails if there are fields that need a permission which the requester lacks.
+fn require<'a>(
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    name: &str,
+    permission: &str,
+    fields: impl Iterator<Item = &'a str>,
+) -> Result<(), StatusError> {
+    let namespace = write.namespace.as_deref().unwrap_or_default();
+    match join_findings(fields.map(|field| format!("{field} needs {permission}"))) {
+        Some(missing) if !may_use(namespace, context, permission) => {
+            let text = denial(&missing, namespace, context);
+            Err(StatusError::forbidden(
+                &write.resource.group_resource(),
+                name,
+                &text,
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
