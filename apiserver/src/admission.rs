@@ -1,5 +1,5 @@
 //! Admission control: LimitRange, ResourceQuota, CEL policies and webhooks. All of them depend only
-//! on stored objects. `verbs/hooks.rs` runs them in the same order as Kubernetes.
+//! on stored objects. `verbs/admit.rs` runs them in the same order as Kubernetes.
 
 pub mod expression;
 

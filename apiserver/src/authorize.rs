@@ -364,7 +364,7 @@ fn agent_may(agent: &str, request: &RequestAttributes) -> bool {
             matches!(verb, "get" | "list" | "watch")
         }
         (GROUP, "agents", "line") => request.name == agent && verb == "get",
-        // `special/agent.rs` limits the patch to the removal of the finalizer.
+        // `plugins/agent.rs` limits the patch to the removal of the finalizer.
         (GROUP, "volumes", "") if verb == "patch" => true,
         (GROUP, "tasks" | "volumes", "") => match verb {
             // Only the object shows which agent the task is bound to. The engine checks it with

@@ -14,7 +14,7 @@ use objects::params::Params;
 use objects::registry::builtin::CRD_PLURAL;
 use objects::status::StatusError;
 use objects::user::User;
-use objects::{keys, object};
+use objects::{keys, metadata, object};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
@@ -41,10 +41,7 @@ pub(crate) async fn ensure_system_objects(
         .map(|name| operation("v1", "namespaces", name, &namespace(name)));
     let definitions = manifests::kinds::definition_texts().map(|text| {
         let body: Value = serde_json::from_str(text).expect("a definition is JSON");
-        let name = body["metadata"]["name"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned();
+        let name = metadata::text(&body, "name").to_owned();
         operation("apiextensions.k8s.io/v1", CRD_PLURAL, &name, &body)
     });
     // A stale view could undo additions to a role.

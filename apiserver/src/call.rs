@@ -11,7 +11,8 @@ use objects::params::Params;
 use objects::registry::ResourceDescriptor;
 use objects::user::User;
 use serde_json::Value;
-use store::KvItem;
+
+use crate::read::ListPage;
 
 /// The verb of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,17 +145,4 @@ pub(crate) enum EngineReply {
         /// For `Warning: 299 - "..."` headers.
         warnings: Vec<String>,
     },
-}
-
-/// A page of objects.
-#[derive(Clone, Debug, Default)]
-pub struct ListPage {
-    /// In key order.
-    pub items: Vec<KvItem>,
-    /// The list's resourceVersion.
-    pub revision: u64,
-    /// Token for the next page.
-    pub continue_: Option<String>,
-    /// The number of remaining objects. Unknown when a selector is used.
-    pub remaining: Option<u64>,
 }

@@ -377,9 +377,11 @@ fn is_dry_run(write: &ObjectWrite) -> bool {
             verbs::eviction::options(write).is_ok_and(|options| options.is_dry_run())
         }
         WriteAction::Delete(options) => options.is_dry_run(),
-        WriteAction::Create | WriteAction::Update | WriteAction::Patch(_) | WriteAction::Apply => {
-            false
-        }
+        WriteAction::Create
+        | WriteAction::Update
+        | WriteAction::RewriteMember
+        | WriteAction::Patch(_)
+        | WriteAction::Apply => false,
     }
 }
 

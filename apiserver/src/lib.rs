@@ -45,6 +45,19 @@ mod scope;
 
 mod staged_txn;
 
+pub mod draft;
+
+mod csr_pem;
+
+mod duration;
+
+mod event_fields;
+
+mod task_fields;
+
+#[cfg(test)]
+mod testing;
+
 pub mod admission;
 
 mod ids;

@@ -16,7 +16,6 @@ mod rotation;
 pub(crate) mod tls;
 mod verifier;
 
-pub(crate) use self::client::{CsrSubject, check_certificates};
 pub use ca::{CertAndKey, CertSubject, ClusterCa};
 pub(crate) use ca_set::CaSet;
 pub(crate) use credential_files::{CredentialFiles, token_lifetime_s};

@@ -1,4 +1,5 @@
-//! Kind-specific defaulting and validation (Kubernetes' registry strategies), one file per kind.
+//! The built-in admission plugins: rules that depend on other objects or on the user's permissions.
+//! `verbs/admit.rs` lists them in order, each with the writes that it applies to.
 
 pub(crate) mod agent;
 
@@ -6,170 +7,83 @@ pub(crate) mod author;
 
 pub(crate) mod dangling;
 
-pub(crate) mod naming;
-
-pub(crate) mod pod;
-
-pub(crate) mod pool;
-
-pub(crate) mod pool_access;
-
-pub(crate) mod service;
-
-pub(crate) mod storage;
-
-pub(crate) mod workload;
-
 pub(crate) mod escalation;
 
 pub(crate) mod feasibility;
 
 pub(crate) mod host_permissions;
 
+pub(crate) mod limit_range;
+
 pub(crate) mod login;
+
+pub(crate) mod naming;
 
 pub(crate) mod parent;
 
+pub(crate) mod pod;
+
+pub(crate) mod policy_status;
+
+pub(crate) mod pool;
+
+pub(crate) mod pool_access;
+
+pub(crate) mod resource_quota;
+
 pub(crate) mod security;
+
+pub(crate) mod service;
 
 pub(crate) mod spec_change;
 
-use objects::registry::{ResourceDescriptor, SpecialKind};
-use objects::status::{StatusCause, StatusError};
-use objects::user::User;
-use serde_json::{Value, json};
+pub(crate) mod storage;
 
-use crate::kinds::{
-    self, account, admission, config, csr, definition, event, lease, namespace, rbac, task,
-};
+pub(crate) mod workload;
 
-/// Applies kind-specific defaults to an object before it is created.
-///
-/// # Errors
-/// The kind's rules reject the object.
-pub(crate) fn on_create(
-    resource: &ResourceDescriptor,
-    object: &mut Value,
-    user: &User,
-) -> Result<(), StatusError> {
-    match resource.special {
-        SpecialKind::Namespace => namespace::on_create(object),
-        SpecialKind::ServiceAccount => account::complete(object),
-        SpecialKind::ConfigMap | SpecialKind::Secret => config::complete(object)?,
-        SpecialKind::Task => task::on_create(resource, object, user)?,
-        // Without a phase, field selectors on it could not find the offer.
-        SpecialKind::Offer => object["status"] = json!({"phase": "Open"}),
-        SpecialKind::Definition => definition::complete(object, user)?,
-        SpecialKind::Rbac => rbac::complete(object),
-        SpecialKind::Admission => admission::complete(resource, object),
-        SpecialKind::Event => event::complete(object)?,
-        SpecialKind::Lease => lease::complete(object)?,
-        SpecialKind::Csr => csr::on_create(resource, object, user)?,
-        SpecialKind::Typed => {
-            kinds::find(resource).map_or(Ok(()), |own| own.on_create(object))?;
-            storage::protect(resource, object);
-        }
-        // The finalizer keeps the object until the agent has deleted the data.
-        SpecialKind::None
-            if resource.group == manifests::kinds::GROUP && resource.kind == "Volume" =>
-        {
-            let mut finalizers = objects::metadata::finalizers(object);
-            finalizers.retain(|own| own != manifests::kinds::VOLUME_FINALIZER);
-            finalizers.push(manifests::kinds::VOLUME_FINALIZER.to_owned());
-            objects::metadata::set_finalizers(object, &finalizers);
-        }
-        SpecialKind::None | SpecialKind::Review => {}
-    }
-    Ok(())
+use objects::status::StatusError;
+use objects::user::AGENTS;
+use serde_json::Value;
+
+use crate::draft::DraftObject;
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
+
+/// A creation or an update that passes through admission.
+#[derive(Debug)]
+pub(crate) struct AdmissionAttributes<'a> {
+    pub staged: &'a mut StagedTxn,
+    pub write: &'a ObjectWrite,
+    pub context: &'a WriteContext<'a>,
+    pub object: DraftObject,
+    /// `None` for a creation.
+    pub old: Option<&'a Value>,
+    /// For the client.
+    pub warnings: Vec<String>,
 }
 
-/// Applies kind-specific defaults to an object before it replaces another.
-///
-/// # Errors
-/// The kind's rules reject the update.
-pub(crate) fn on_update(
-    resource: &ResourceDescriptor,
-    object: &mut Value,
-    old: &Value,
-    user: &User,
-) -> Result<(), StatusError> {
-    match resource.special {
-        SpecialKind::Namespace => namespace::on_update(object, old, user),
-        SpecialKind::ServiceAccount => account::complete(object),
-        SpecialKind::ConfigMap | SpecialKind::Secret => config::complete(object)?,
-        SpecialKind::Task => task::on_update(resource, object, old, user)?,
-        SpecialKind::Definition => definition::complete(object, user)?,
-        SpecialKind::Rbac => rbac::complete(object),
-        SpecialKind::Admission => admission::complete(resource, object),
-        SpecialKind::Event => event::complete(object)?,
-        SpecialKind::Lease => lease::complete(object)?,
-        SpecialKind::Csr => csr::on_update(object, old),
-        SpecialKind::Typed => {
-            kinds::find(resource).map_or(Ok(()), |own| own.on_update(object, old, ""))?;
-            storage::protect(resource, object);
-        }
-        SpecialKind::None | SpecialKind::Offer | SpecialKind::Review => {}
+impl<'a> AdmissionAttributes<'a> {
+    fn namespace(&self) -> &'a str {
+        self.write.namespace.as_deref().unwrap_or_default()
     }
-    Ok(())
-}
 
-/// Validates an object by its kind's own rules.
-#[must_use]
-pub(crate) fn check(
-    resource: &ResourceDescriptor,
-    object: &Value,
-    old: Option<&Value>,
-) -> Vec<StatusCause> {
-    match resource.special {
-        SpecialKind::ConfigMap | SpecialKind::Secret => config::check(object, old),
-        SpecialKind::Definition => definition::check(object, old),
-        SpecialKind::Rbac => rbac::check(resource, object, old),
-        SpecialKind::Admission => admission::check(resource, object),
-        SpecialKind::Event => event::check(resource, object, old),
-        SpecialKind::Namespace => [
-            namespace::check(object),
-            task::pod_security::check_labels(object, old),
-        ]
-        .concat(),
-        SpecialKind::Lease => lease::check(object),
-        SpecialKind::Csr => csr::check(object, old),
-        SpecialKind::Typed => check_typed(resource, object, old),
-        SpecialKind::None => check_mesos_unchanged(resource, object, old),
-        SpecialKind::ServiceAccount
-        | SpecialKind::Task
-        | SpecialKind::Offer
-        | SpecialKind::Review => Vec::new(),
+    fn forbidden(&self, text: &str) -> StatusError {
+        self.write.resource.forbidden(&self.object, text)
     }
-}
 
-/// An update may keep the errors of the stored object, which an earlier release may have accepted.
-fn check_typed(
-    resource: &ResourceDescriptor,
-    object: &Value,
-    old: Option<&Value>,
-) -> Vec<StatusCause> {
-    let check = |object| kinds::find(resource).map_or(Vec::new(), |own| own.check(object));
-    let mut causes = check(object);
-    if let Some(old) = old.filter(|_| !causes.is_empty()) {
-        let known = check(old);
-        causes.retain(|cause| !known.contains(cause));
+    fn changes_spec(&self) -> bool {
+        self.old
+            .is_none_or(|old| old["spec"] != self.object["spec"])
     }
-    causes
-}
 
-/// Rejects a change to `spec.mesos` of a Reservation or Volume. A CEL rule cannot do this, because
-/// it does not see fields that have no schema.
-fn check_mesos_unchanged(
-    resource: &ResourceDescriptor,
-    object: &Value,
-    old: Option<&Value>,
-) -> Vec<StatusCause> {
-    let applies = resource.group == manifests::kinds::GROUP
-        && matches!(resource.kind.as_str(), "Reservation" | "Volume");
-    if !applies || old.is_none_or(|old| old["spec"]["mesos"] == object["spec"]["mesos"]) {
-        return Vec::new();
+    /// Returns true if quotas, limits and host permissions apply: to the writes of users, and to those
+    /// that controllers make for them.
+    fn is_enforced(&self) -> bool {
+        let (write, context) = (self.write, self.context);
+        let is_for_user = self.old.is_none() && (write.is_task() || context.on_behalf_of.is_some())
+            || write.action == WriteAction::RewriteMember;
+        write.subresource.is_empty()
+            && !context.user.is_in(AGENTS)
+            && (!context.user.is_system() || is_for_user)
     }
-    let kind = resource.kind.to_lowercase();
-    let text = format!("may not be changed; create another {kind} instead");
-    vec![StatusCause::forbidden("spec.mesos", &text)]
 }

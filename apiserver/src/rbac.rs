@@ -1,6 +1,6 @@
 //! RBAC: the rules of roles and bindings, who has them, and whether some rules cover others. All of
 //! it depends only on stored objects. `authorize.rs` consults it after the hard-wired rules,
-//! `special/rbac.rs` validates the objects, and `verbs/escalation.rs` checks who may write them.
+//! `kinds/rbac.rs` validates the objects, and `plugins/escalation.rs` checks who may write them.
 //!
 //! Rules follow `plugin/pkg/auth/authorizer/rbac` and `pkg/registry/rbac` of Kubernetes.
 

@@ -13,8 +13,20 @@ use objects::{keys, object};
 use serde::{Deserialize, Serialize};
 use store::{KvItem, StoreView};
 
-use crate::call::ListPage;
 use crate::vault::Vault;
+
+/// A page of objects.
+#[derive(Clone, Debug, Default)]
+pub struct ListPage {
+    /// In key order.
+    pub items: Vec<KvItem>,
+    /// The list's resourceVersion.
+    pub revision: u64,
+    /// Token for the next page.
+    pub continue_: Option<String>,
+    /// The number of remaining objects. Unknown when a selector is used.
+    pub remaining: Option<u64>,
+}
 
 /// The consistency that a read requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

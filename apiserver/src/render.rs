@@ -10,7 +10,7 @@ use objects::registry::ResourceDescriptor;
 use serde_json::{Map, Value, json};
 use store::KvItem;
 
-use crate::call::ListPage;
+use crate::read::ListPage;
 
 /// Encodes one object as JSON, with a trailing newline like Go's encoder.
 #[must_use]
@@ -196,32 +196,6 @@ pub(crate) fn list_metadata(list: &ListPage) -> Map<String, Value> {
         metadata.insert("remainingItemCount".into(), remaining.into());
     }
     metadata
-}
-
-/// `duration.HumanDuration` of k8s.io/apimachinery.
-#[must_use]
-pub(crate) fn human_duration(seconds: i64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
-    let two = |big: i64, unit: &str, small: i64, part: &str| {
-        if small == 0 {
-            format!("{big}{unit}")
-        } else {
-            format!("{big}{unit}{small}{part}")
-        }
-    };
-    match seconds {
-        ..=-2 => "<invalid>".to_owned(),
-        -1..=0 => "0s".to_owned(),
-        1..120 => format!("{seconds}s"),
-        _ if minutes < 10 => two(minutes, "m", seconds % 60, "s"),
-        _ if minutes < 180 => format!("{minutes}m"),
-        _ if hours < 8 => two(hours, "h", minutes % 60, "m"),
-        _ if hours < 48 => format!("{hours}h"),
-        _ if hours < 192 => two(days, "d", hours % 24, "h"),
-        _ if days < 365 * 2 => format!("{days}d"),
-        _ if days < 365 * 8 => two(days / 365, "y", days % 365, "d"),
-        _ => format!("{}y", days / 365),
-    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use store::{KvItem, StoreView, Txn, TxnGuard, TxnOp};
 
+use crate::draft::DecodedForms;
 use crate::vault::Vault;
 use crate::vault::seal::DataKey;
 
@@ -36,6 +37,8 @@ struct TouchedKey {
     written: bool,
     /// A state that is stored before `after`, as a revision of its own.
     interim: Option<StagedValue>,
+    /// What admission has computed from `after`.
+    decoded: DecodedForms,
 }
 
 #[derive(Debug)]
@@ -200,6 +203,11 @@ impl StagedTxn {
         self.write(key, StagedValue::Put(Arc::new(object)));
     }
 
+    /// Returns the decoded forms of a staged object, which every write of its key resets.
+    pub(crate) fn decoded_mut(&mut self, key: &Bytes) -> &mut DecodedForms {
+        &mut self.touch(key).decoded
+    }
+
     /// Gives the object's staged state a revision of its own, so that watchers see it even though
     /// the plan goes on to remove the object.
     pub(crate) fn keep_revision(&mut self, key: &Bytes) {
@@ -261,12 +269,14 @@ impl StagedTxn {
                 after: StagedValue::Unread,
                 written: false,
                 interim: None,
+                decoded: DecodedForms::default(),
             })
     }
 
     fn write(&mut self, key: &Bytes, after: StagedValue) {
         let touched = self.touch(key);
         touched.after = after;
+        touched.decoded = DecodedForms::default();
         if !std::mem::replace(&mut touched.written, true) {
             self.written.push(key.clone());
         }

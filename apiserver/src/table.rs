@@ -3,15 +3,17 @@
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::StorageClass;
 use manifests::jsonpath::JsonPathExpr;
-use objects::metadata;
 use objects::object::ResponseObject;
 use objects::registry::{Column, ColumnSource, ResourceDescriptor};
+use objects::{metadata, partial};
 use serde_json::{Map, Value, json};
 
-use crate::call::ListPage;
+use crate::admission::quota::QuotaFields;
+use crate::duration::human_duration;
 use crate::kinds::storage::class;
-use crate::kinds::{self, AgeFormatter, csr, rbac};
-use crate::render::{self, human_duration};
+use crate::kinds::{self, AgeFormatter};
+use crate::read::ListPage;
+use crate::render;
 
 /// How much of each object a row contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -109,7 +111,7 @@ fn row(
             *cell = age(time, now).into();
         }
     }
-    if kinds::is::<StorageClass>(resource) && class::is_default(&object) {
+    if resource.is::<StorageClass>() && class::is_default(&object) {
         cells[0] = format!("{} (default)", metadata::text(&object, "name")).into();
     }
     let shown = match include {
@@ -131,8 +133,7 @@ pub(crate) fn cells(
     since: AgeFormatter<'_>,
 ) -> Vec<Value> {
     let name = object.pointer("/metadata/name").cloned();
-    let computed = kinds::find(resource).map(|own| own.cells(object, since));
-    let mut computed = computed.into_iter().flatten();
+    let mut computed = (kinds::strategy(resource.id()).cells)(object, since).into_iter();
     let others = resource.columns.iter();
     let others = others.map(|column| cell(column, object, &mut computed));
     std::iter::once(name.unwrap_or_default())
@@ -152,9 +153,6 @@ fn cell(column: &Column, object: &Value, computed: &mut impl Iterator<Item = Val
         ColumnSource::Count(path) => count(path, object).into(),
         ColumnSource::Reference(path) => path.first(object).map(reference).into(),
         ColumnSource::Duration(path) => duration(path, object).into(),
-        ColumnSource::CsrCondition => csr::condition_column(object).into(),
-        ColumnSource::Role => rbac::role_column(object).into(),
-        ColumnSource::Subjects(kind) => rbac::subjects_column(object, kind).into(),
         ColumnSource::Usage { limits } => usage(object, *limits).into(),
     }
 }
@@ -174,14 +172,12 @@ fn duration(path: &JsonPathExpr, object: &Value) -> String {
 
 /// `cpus: 1/4, count/tasks.stoa.dev: 2/10`.
 fn usage(quota: &Value, limits: bool) -> String {
-    let hard = quota.pointer("/status/hard").and_then(Value::as_object);
-    let entries = hard.into_iter().flatten();
+    let QuotaFields { status, .. } = partial::read(quota);
+    let entries = status.hard.iter();
     let chosen = entries.filter(|(name, _)| name.starts_with("limits.") == limits);
     let text = |value: &Value| value.as_str().map_or(value.to_string(), str::to_owned);
     let lines = chosen.map(|(name, hard)| {
-        let used = quota
-            .pointer("/status/used")
-            .and_then(|used| used.get(name));
+        let used = status.used.get(name);
         let used = used.map_or_else(|| "0".to_owned(), text);
         format!("{name}: {used}/{}", text(hard))
     });

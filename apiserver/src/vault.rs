@@ -14,7 +14,6 @@ pub(crate) mod seal;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use ::ring::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
 use store::{KeyChange, KvItem, ReplicatedStore, StoreView};
 
@@ -157,20 +156,19 @@ impl Vault {
     /// Returns the ring with a new primary key, or the cluster's first ring if there is none.
     ///
     /// # Errors
-    /// 500 if the random source fails, or the current ring cannot be unwrapped.
-    pub(crate) fn next_ring(&self, present: Option<&KvItem>) -> Result<KeyRing, StatusError> {
-        let mut secret = [0; SECRET_BYTES];
-        let no_randomness = |_unspecified| StatusError::internal("no randomness for a data key");
-        SystemRandom::new()
-            .fill(&mut secret)
-            .map_err(no_randomness)?;
+    /// 500 if the current ring cannot be unwrapped.
+    pub(crate) fn next_ring(
+        &self,
+        present: Option<&KvItem>,
+        secret: &[u8; SECRET_BYTES],
+    ) -> Result<KeyRing, StatusError> {
         let ring = present.map(|item| KeyRing::parse(&item.value));
         let ring = match ring {
             None => KeyRing::default(),
             Some(Some(ring)) => ring,
             Some(None) => return Err(StatusError::internal("the ring of data keys is damaged")),
         };
-        ring.with_new_primary(&secret, &self.roots)
+        ring.with_new_primary(secret, &self.roots)
             .map_err(|root| StatusError::internal(MissingRoot(root)))
     }
 

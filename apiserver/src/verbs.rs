@@ -15,6 +15,8 @@ pub mod patch;
 
 mod task_status;
 
+mod member;
+
 pub(crate) mod apply;
 
 pub(crate) mod fields;
@@ -45,11 +47,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use objects::body::BodyMediaType;
-use objects::registry::{ResourceDescriptor, SpecialKind};
+use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
 use serde_json::Value;
 
-use crate::plugins::{author, escalation, workload};
+use crate::plugins::{author, workload};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -116,17 +118,14 @@ fn authorize_and_plan(
     };
     context.on_behalf_of = author::member_author(staged, write, context.user);
     workload::act_for_author(staged, write, context)?;
-    let result = match write.resource.special == SpecialKind::Rbac {
-        true => escalation::run(staged, write, context)?,
-        false => dispatch(staged, write, context)?,
-    };
+    let result = dispatch(staged, write, context)?;
     if result.code == 201 && write.action != WriteAction::Create {
         context.may_create(&write.resource, write.namespace.as_deref(), &write.name)?;
     }
     Ok(result)
 }
 
-pub(crate) fn dispatch(
+fn dispatch(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
@@ -160,6 +159,7 @@ pub(crate) fn dispatch(
             "" | "status" | "approval" | "resize" | "ephemeralcontainers",
         ) => patch::run(staged, write, *media, context),
         (WriteAction::Apply, "" | "status") => patch::apply(staged, write, context),
+        (WriteAction::RewriteMember, _) => member::rewrite(staged, write, context),
         (WriteAction::Delete(options), "") => delete::run(staged, write, options, context),
         (WriteAction::Create, _) => Err(write.not_allowed("create")),
         (WriteAction::Update, _) => Err(write.not_allowed("update")),

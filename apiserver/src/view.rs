@@ -10,13 +10,13 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use objects::object;
 use objects::params::Params;
-use objects::registry::{ResourceDescriptor, SpecialKind};
+use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
 use objects::status::StatusError;
 use serde_json::{Value, json};
 use store::{KvItem, Revision};
 
-use crate::{render, table};
+use crate::{duration, kinds, table};
 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 500;
@@ -182,7 +182,7 @@ impl ViewPage {
 /// The row of an object.
 pub(crate) fn row(resource: &ResourceDescriptor, item: &KvItem, now: Timestamp) -> Value {
     let mut object = object::decode(item);
-    let age = |then: Timestamp| render::human_duration(now.as_second() - then.as_second());
+    let age = |then: Timestamp| duration::human_duration(now.as_second() - then.as_second());
     let mut cells = table::cells(resource, &object, &age);
     for cell in &mut cells {
         if let Value::String(text) = cell
@@ -194,7 +194,7 @@ pub(crate) fn row(resource: &ResourceDescriptor, item: &KvItem, now: Timestamp) 
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.remove("managedFields");
         // `kubectl apply` copies a Secret's data into an annotation.
-        if resource.special == SpecialKind::Secret {
+        if kinds::strategy(resource.id()).is_confidential {
             metadata.remove("annotations");
         }
         if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {

@@ -5,23 +5,24 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Event, Pod};
 use manifests::kinds::GROUP;
 use objects::body::{BodyMediaType, ParsedBody, deserialize};
 use objects::managed::field_manager::FieldManager;
 use objects::params::{FieldValidation, Params, unknown_propagation};
-use objects::registry::{ResourceDescriptor, ResourceRegistry, SpecialKind};
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::status::StatusError;
 use objects::user::{AGENTS, RequestAttributes, User};
-use objects::{keys, metadata};
+use objects::{keys, metadata, partial};
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::admission::webhook_calls::AdmissionContext;
 use crate::authorize::{self, Authorizer};
+use crate::event_fields::EventFields;
 use crate::ids::IdSequence;
-use crate::kinds;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::TaskFields;
 
 /// Finalizer that makes the garbage collector strip owner references first.
 pub(crate) const ORPHAN: &str = "orphan";
@@ -40,6 +41,9 @@ pub enum WriteAction {
     Patch(BodyMediaType),
     /// Create, or merge into what exists.
     Apply,
+    /// The controllers replace the spec of a Task with the entry of its TaskGroup. A user has changed
+    /// the group, so the task is defaulted and admitted like a new one.
+    RewriteMember,
     /// DELETE.
     Delete(Options),
 }
@@ -91,19 +95,13 @@ impl ObjectWrite {
     /// True for a write of a Task itself, not of a subresource.
     #[must_use]
     pub fn is_task(&self) -> bool {
-        self.resource.special == SpecialKind::Task && self.subresource.is_empty()
+        self.resource.id() == (GROUP, "tasks") && self.subresource.is_empty()
     }
 
     /// True for a write of a Pod or one of its subresources.
     #[must_use]
     pub(crate) fn is_pod(&self) -> bool {
-        kinds::is::<Pod>(&self.resource)
-    }
-
-    /// True for a write of a Service or of its status.
-    #[must_use]
-    pub(crate) fn is_service(&self) -> bool {
-        kinds::is::<Service>(&self.resource)
+        self.resource.is::<Pod>()
     }
 
     /// The same write, for the resource as it is served now.
@@ -164,7 +162,36 @@ pub struct WriteContext<'a> {
     pub admission: AdmissionContext<'a>,
 }
 
-impl WriteContext<'_> {
+impl<'a> WriteContext<'a> {
+    /// Returns the context of a request without a field manager, policies or webhooks.
+    #[must_use]
+    pub fn new(
+        user: &'a User,
+        authorizer: Authorizer,
+        registry: &'a ResourceRegistry,
+        now: Timestamp,
+        seed: u128,
+    ) -> Self {
+        Self {
+            user,
+            on_behalf_of: None,
+            withheld: BTreeSet::new(),
+            authorizer,
+            now,
+            ids: IdSequence::new(seed),
+            queued_count: 0,
+            agent_attributes: OnceLock::new(),
+            registry,
+            is_redefined: false,
+            field_manager: FieldManager::untracked(),
+            admission: AdmissionContext {
+                snapshot: None,
+                webhook_calls: None,
+                dry_run: false,
+            },
+        }
+    }
+
     /// The user whose permissions count in admission, and whom policies and webhooks see.
     #[must_use]
     pub fn requester(&self) -> &User {
@@ -204,7 +231,7 @@ impl WriteContext<'_> {
         resource: &ResourceDescriptor,
         object: &Value,
     ) -> Result<(), StatusError> {
-        let owns = |staged| match resource.special == SpecialKind::Event {
+        let owns = |staged| match resource.is::<Event>() {
             true => self.owns_event(staged, object),
             false => self.authorizer.owns(self.user, object),
         };
@@ -250,36 +277,37 @@ impl WriteContext<'_> {
         if self.authorizer.is_open() {
             return true;
         }
-        let text = |path: &str| event.pointer(path).and_then(Value::as_str).unwrap_or("");
+        let fields: EventFields<'_> = partial::read(event);
         let Some(agent) = authorize::agent_name(self.user) else {
             return false;
         };
-        let reports = [text("/reportingInstance"), text("/source/host")].contains(&agent);
-        let about = |field: &str| text(&format!("/involvedObject/{field}"));
-        let ours = about("apiVersion").split('/').next() == Some(GROUP);
-        let is_beside = metadata::text(event, "namespace") == about("namespace");
+        let reports = [fields.reporting_instance, fields.source.host].contains(&agent);
+        let about = &fields.involved_object;
+        let ours = about.api_version.split('/').next() == Some(GROUP);
+        let is_beside = metadata::text(event, "namespace") == about.namespace;
         let exists = |group: &str, plural: &str| {
-            let key = keys::object(group, plural, Some(about("namespace")), about("name"));
+            let key = keys::object(group, plural, Some(about.namespace), about.name);
             let object = staged.peek::<Value>(&key);
-            object.is_some_and(|object| metadata::text(&object, "uid") == about("uid"))
+            object.is_some_and(|object| metadata::text(&object, "uid") == about.uid)
         };
-        match about("kind") {
+        match about.kind {
             "Service" => reports && is_beside && exists("", "services"),
             "Ingress" => reports && is_beside && exists("networking.k8s.io", "ingresses"),
-            "Agent" => reports && ours && about("name") == agent,
+            "Agent" => reports && ours && about.name == agent,
             "Task" if reports && ours => {
-                let key = keys::object(GROUP, "tasks", Some(about("namespace")), about("name"));
+                let key = keys::object(GROUP, "tasks", Some(about.namespace), about.name);
                 let task = staged.read(&key);
                 task.is_some_and(|task| {
-                    let same = ["", metadata::text(&task, "uid")].contains(&about("uid"));
+                    let same = ["", metadata::text(&task, "uid")].contains(&about.uid);
                     same && self.authorizer.owns(self.user, &task)
                 })
             }
-            "Pod" if reports && about("apiVersion") == "v1" => {
-                let key = keys::object(GROUP, "tasks", Some(about("namespace")), about("name"));
+            "Pod" if reports && about.api_version == "v1" => {
+                let key = keys::object(GROUP, "tasks", Some(about.namespace), about.name);
                 let task = staged.peek::<Value>(&key);
                 task.is_some_and(|task| {
-                    let same = task["spec"]["pod"]["uid"] == about("uid");
+                    let pod = TaskFields::of(&task).spec.pod;
+                    let same = pod.is_some_and(|pod| pod.uid == about.uid);
                     is_beside && same && self.authorizer.owns(self.user, &task)
                 })
             }

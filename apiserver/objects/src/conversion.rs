@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::object::go_type;
 use crate::registry::ResourceDescriptor;
 use crate::status::StatusError;
+use crate::{metadata, partial, partial_structs};
 
 /// The webhook timeout in seconds, as in Kubernetes.
 pub const TIMEOUT_S: u64 = 30;
@@ -103,38 +104,47 @@ pub fn parse_response(
         .collect()
 }
 
+partial_structs! {
+    struct ConversionReviewFields<'a> {
+        api_version: &'a str,
+        kind: &'a str,
+        response: Option<ConversionResponseFields<'a>>,
+    }
+
+    struct ConversionResponseFields<'a> {
+        uid: &'a str,
+        result: ConversionResultFields,
+        converted_objects: Vec<Value>,
+    }
+
+    struct ConversionResultFields {
+        status: String,
+        message: String,
+    }
+}
+
 fn converted_objects(bytes: &[u8], uid: &str) -> Result<Vec<Value>, String> {
-    let mut review: Value = serde_json::from_slice(bytes)
+    let review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
-    let word = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
-    let found = (word(&review, "apiVersion"), word(&review, "kind"));
+    let review: ConversionReviewFields<'_> = partial::read(&review);
+    let found = (review.api_version, review.kind);
     if found.0 != "apiextensions.k8s.io/v1" || found.1 != "ConversionReview" {
         return Err(format!(
             "expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got {}, Kind={}",
             found.0, found.1
         ));
     }
-    let response = review["response"].take();
-    if !response.is_object() {
-        return Err("no response provided".to_owned());
-    }
-    let echoed = word(&response, "uid");
+    let response = review.response.ok_or("no response provided")?;
+    let echoed = response.uid;
     if echoed != uid {
         return Err(format!("expected response.uid={uid:?}, got {echoed:?}"));
     }
-    let status = word(&response["result"], "status");
+    let ConversionResultFields { status, message } = response.result;
     if status != "Success" {
-        let message = word(&response["result"], "message");
         let plain = format!("response.result.status was '{status}', not 'Success'");
         return Err(if message.is_empty() { plain } else { message });
     }
-    let mut response = response;
-    Ok(match response["convertedObjects"].take() {
-        Value::Array(objects) => objects,
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
-            Vec::new()
-        }
-    })
+    Ok(response.converted_objects)
 }
 
 fn validate_converted(
@@ -169,11 +179,7 @@ fn validate_converted(
 /// Checks that name, namespace and uid are unchanged.
 fn ensure_same_identity(before: &Value, after: &Value) -> Result<(), String> {
     for (field, what) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
-        let text = |object: &Value| {
-            let found = object.pointer(&format!("/metadata/{field}"));
-            found.and_then(Value::as_str).unwrap_or_default().to_owned()
-        };
-        let (was, is) = (text(before), text(after));
+        let (was, is) = (metadata::text(before, field), metadata::text(after, field));
         if was != is {
             return Err(format!("must have the same {what}: {was} != {is}"));
         }

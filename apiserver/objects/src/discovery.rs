@@ -1,6 +1,7 @@
 //! API discovery documents in the aggregated form (one response for all groups) and the legacy form
 //! (one per group version). `edge` serves them and adds ETags.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
 use serde_json::{Map, Value, json};
 
 use crate::registry::{ResourceDescriptor, ResourceRegistry};
@@ -76,7 +77,7 @@ pub fn resources(registry: &ResourceRegistry, group: &str, version: &str) -> Opt
     let served: Vec<&ResourceDescriptor> =
         registry.iter().map(AsRef::as_ref).filter(fits).collect();
     let api_version = served.first()?.api_version();
-    let resources: Vec<Value> = served.into_iter().flat_map(legacy_resources).collect();
+    let resources: Vec<_> = served.into_iter().flat_map(legacy_resources).collect();
     Some(json!({
         "kind": "APIResourceList", "apiVersion": "v1",
         "groupVersion": api_version, "resources": resources,
@@ -279,27 +280,26 @@ fn legacy_group(group: &DiscoveryGroup<'_>) -> Value {
     })
 }
 
-fn legacy_resources(resource: &ResourceDescriptor) -> Vec<Value> {
-    let mut main = json!({
-        "name": resource.plural, "singularName": resource.singular,
-        "namespaced": resource.namespaced, "kind": resource.kind, "verbs": resource.verbs,
-    });
-    if !resource.short_names.is_empty() {
-        main["shortNames"] = json!(resource.short_names);
-    }
-    if !resource.categories.is_empty() {
-        main["categories"] = json!(resource.categories);
-    }
-    let others = subresources(resource).into_iter().map(|sub| {
-        let mut value = json!({
-            "name": format!("{}/{}", resource.plural, sub.name), "singularName": "",
-            "namespaced": resource.namespaced, "kind": sub.kind, "verbs": sub.verbs,
-        });
-        if sub.group != resource.group {
-            value["group"] = sub.group.into();
-            value["version"] = sub.version.into();
-        }
-        value
+fn legacy_resources(resource: &ResourceDescriptor) -> Vec<APIResource> {
+    let non_empty = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
+    let main = APIResource {
+        name: resource.plural.clone(),
+        singular_name: resource.singular.clone(),
+        namespaced: resource.namespaced,
+        kind: resource.kind.clone(),
+        verbs: resource.verbs.clone(),
+        short_names: non_empty(&resource.short_names),
+        categories: non_empty(&resource.categories),
+        ..APIResource::default()
+    };
+    let others = subresources(resource).into_iter().map(|sub| APIResource {
+        name: format!("{}/{}", resource.plural, sub.name),
+        namespaced: resource.namespaced,
+        kind: sub.kind.to_owned(),
+        verbs: sub.verbs.iter().map(|verb| (*verb).to_owned()).collect(),
+        group: (sub.group != resource.group).then(|| sub.group.to_owned()),
+        version: (sub.group != resource.group).then(|| sub.version.to_owned()),
+        ..APIResource::default()
     });
     std::iter::once(main).chain(others).collect()
 }

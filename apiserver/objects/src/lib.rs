@@ -25,6 +25,8 @@ pub mod served;
 
 pub mod metadata;
 
+pub mod partial;
+
 pub mod keys;
 
 pub mod status;

@@ -73,6 +73,15 @@ pub fn set_finalizers(object: &mut Value, finalizers: &[String]) {
     }
 }
 
+/// Adds a finalizer, unless the object has it.
+pub fn ensure_finalizer(object: &mut Value, finalizer: &str) {
+    let mut all = finalizers(object);
+    if !all.iter().any(|own| own == finalizer) {
+        all.push(finalizer.to_owned());
+        set_finalizers(object, &all);
+    }
+}
+
 /// Returns an object's metadata, first setting it to an empty map if it is not a map.
 pub fn map_mut(object: &mut Value) -> &mut Map<String, Value> {
     if !object["metadata"].is_object() {

@@ -6,6 +6,7 @@
 //! skipped, as in Go. Depth and the number of fields are bounded.
 
 mod message;
+pub mod omitempty;
 pub(crate) mod tables;
 
 use proto_codec::cursor::{ProtoFieldReader, ProtoWireValue};

@@ -16,15 +16,16 @@ pub(crate) mod lazy_schema;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use k8s_openapi::Resource;
 use manifests::jsonpath::JsonPathExpr;
-use manifests::names;
 use serde_json::Value;
 
 use crate::managed::lists::MergeRules;
 use crate::managed::scope::WriteScope;
 use crate::managed::types::{MergeType, compile};
+use crate::metadata;
 use crate::rules::ValidationRules;
-use crate::status::{GroupResource, StatusError};
+use crate::status::{GroupResource, StatusCause, StatusError};
 
 /// Describes one resource in one API version.
 #[derive(Clone, Debug, Default)]
@@ -73,8 +74,6 @@ pub struct ResourceDescriptor {
     pub returns_deleted: bool,
     /// True if the server maintains `metadata.generation`.
     pub generation: bool,
-    /// Selects the kind-specific defaulting and validation code.
-    pub special: SpecialKind,
     /// Set if this resource presents another resource's objects with different field names.
     pub view: Option<view::ResourceView>,
     /// The revision of the stored CRD that this descriptor was built from, if any.
@@ -135,14 +134,8 @@ pub enum ColumnSource {
     Reference(JsonPathExpr),
     /// A number of seconds, shown as a duration, or `<none>` if absent.
     Duration(JsonPathExpr),
-    /// The condition of a CertificateSigningRequest.
-    CsrCondition,
     /// The next of the cells that the kind's strategy computes.
     Strategy,
-    /// The role of a binding.
-    Role,
-    /// The subjects of a binding that have this kind.
-    Subjects(&'static str),
     /// The entries of a ResourceQuota, each as `name: used/hard`.
     Usage {
         /// If true, shows only the `limits.*` entries, otherwise only the other entries.
@@ -166,43 +159,20 @@ pub enum ResourceOrigin {
     Definition,
 }
 
-/// Identifies the kinds that have their own defaulting and validation code.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SpecialKind {
-    /// No kind-specific code.
-    #[default]
-    None,
-    /// A kind with a typed strategy in the server's table.
-    Typed,
-    /// core/v1 Namespace.
-    Namespace,
-    /// core/v1 ServiceAccount.
-    ServiceAccount,
-    /// core/v1 ConfigMap.
-    ConfigMap,
-    /// core/v1 Secret.
-    Secret,
-    /// Event, in either version.
-    Event,
-    /// coordination.k8s.io/v1 Lease.
-    Lease,
-    /// apiextensions.k8s.io/v1 CustomResourceDefinition.
-    Definition,
-    /// Webhooks, policies, quotas and limit ranges.
-    Admission,
-    /// stoa.dev/v1 Task.
-    Task,
-    /// stoa.dev/v1 Offer.
-    Offer,
-    /// Roles and bindings.
-    Rbac,
-    /// certificates.k8s.io/v1 CertificateSigningRequest.
-    Csr,
-    /// A review, which the server evaluates immediately and never stores.
-    Review,
-}
-
 impl ResourceDescriptor {
+    /// Returns the group and the plural under which the objects are stored.
+    #[must_use]
+    pub fn id(&self) -> (&str, &str) {
+        let stored = self.stored();
+        (&stored.group, &stored.plural)
+    }
+
+    /// Returns true if this is the resource of `T`, or a view of it.
+    #[must_use]
+    pub fn is<T: Resource>(&self) -> bool {
+        self.id() == (T::GROUP, T::URL_PATH_SEGMENT)
+    }
+
     /// Returns the structural schema (JSONSchemaProps as JSON) of the whole object.
     #[must_use]
     pub fn schema(&self) -> Option<&Value> {
@@ -241,6 +211,28 @@ impl ResourceDescriptor {
     #[must_use]
     pub fn not_allowed(&self, verb: &str) -> StatusError {
         StatusError::method_not_allowed(&self.group_resource(), verb)
+    }
+
+    /// Returns 403 for one of the resource's objects.
+    #[must_use]
+    pub fn forbidden(&self, object: &Value, text: &str) -> StatusError {
+        StatusError::forbidden(&self.group_resource(), metadata::text(object, "name"), text)
+    }
+
+    /// Rejects one of the resource's objects if it has invalid fields.
+    ///
+    /// # Errors
+    /// 422, unless `causes` is empty.
+    pub fn reject_invalid(
+        &self,
+        object: &Value,
+        causes: Vec<StatusCause>,
+    ) -> Result<(), StatusError> {
+        if causes.is_empty() {
+            return Ok(());
+        }
+        let name = metadata::text(object, "name");
+        Err(StatusError::invalid(&self.group, &self.kind, name, causes))
     }
 
     /// Returns true if the subresource exists.
@@ -288,29 +280,6 @@ impl ResourceDescriptor {
     #[must_use]
     pub fn status_writes_metadata(&self) -> bool {
         self.origin == ResourceOrigin::BuiltIn && self.kind != "ValidatingAdmissionPolicy"
-    }
-
-    /// Returns why `name` is invalid for this kind, or `None` if it is valid.
-    #[must_use]
-    pub fn name_problem(&self, name: &str) -> Option<String> {
-        match self.special {
-            SpecialKind::Namespace => names::dns_label(name),
-            SpecialKind::Typed if self.kind == "Service" => names::dns_label(name),
-            SpecialKind::Typed if self.kind == "IPAddress" => names::path_segment(name),
-            SpecialKind::Rbac | SpecialKind::Csr => names::path_segment(name),
-            SpecialKind::None
-            | SpecialKind::Typed
-            | SpecialKind::Lease
-            | SpecialKind::Admission
-            | SpecialKind::ServiceAccount
-            | SpecialKind::ConfigMap
-            | SpecialKind::Secret
-            | SpecialKind::Event
-            | SpecialKind::Definition
-            | SpecialKind::Task
-            | SpecialKind::Offer
-            | SpecialKind::Review => names::dns_subdomain(name),
-        }
     }
 
     /// Returns the accepted media types of patches.

@@ -29,6 +29,17 @@ struct StatusErrorFields {
     causes: Vec<StatusCause>,
     retry_after_seconds: u32,
     continue_token: Option<String>,
+    internal: Option<InternalReason>,
+}
+
+/// What the server itself needs to know about an error. Clients never see it, and webhooks cannot
+/// set it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum InternalReason {
+    WebhookPending,
+    CrdChanged,
+    /// With the description of the unknown and duplicate fields.
+    StrictDecoding(String),
 }
 
 impl StatusError {
@@ -46,6 +57,35 @@ impl StatusError {
         self.0.kind.clone_from(&gr.resource);
         name.clone_into(&mut self.0.name);
         self
+    }
+
+    fn with_internal(mut self, reason: InternalReason) -> Self {
+        self.0.internal = Some(reason);
+        self
+    }
+
+    /// 400 for the unknown and duplicate fields of an object that is decoded strictly.
+    #[must_use]
+    pub fn strict_decoding(kind: &str, version: &str, problems: &[String]) -> Self {
+        let text = format!("strict decoding error: {}", problems.join(", "));
+        Self::undecodable(kind, version, &text).with_internal(InternalReason::StrictDecoding(text))
+    }
+
+    /// Describes the fields of an error from [`Self::strict_decoding`].
+    #[must_use]
+    pub fn strict_decoding_problems(&self) -> Option<&str> {
+        match self.0.internal.as_ref()? {
+            InternalReason::StrictDecoding(text) => Some(text),
+            InternalReason::WebhookPending | InternalReason::CrdChanged => None,
+        }
+    }
+
+    /// 400 for an object that does not have the form of its kind.
+    #[must_use]
+    pub fn undecodable(kind: &str, version: &str, problem: &str) -> Self {
+        Self::bad_request(format!(
+            "{kind} in version {version:?} cannot be handled as a {kind}: {problem}"
+        ))
     }
 
     /// Adds causes, for example the failed operation of a transaction.

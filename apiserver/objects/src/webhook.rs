@@ -8,8 +8,8 @@ use rustls_pki_types::pem::PemObject;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::byte_fields;
 use crate::status::StatusCause;
+use crate::{byte_fields, partial, partial_structs};
 
 const URL_FORMAT_HINT: &str = "; desired format: https://host[/path]";
 
@@ -28,6 +28,15 @@ pub struct WebhookClientConfig {
     pub ca_bundle: Vec<u8>,
 }
 
+partial_structs! {
+    /// A `clientConfig` before it is validated.
+    struct ClientConfigFields<'a> {
+        url: Option<&'a str>,
+        service: Value,
+        ca_bundle: Value,
+    }
+}
+
 /// A port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebhookService {
@@ -43,10 +52,11 @@ impl WebhookClientConfig {
     /// Parses a valid `clientConfig`.
     #[must_use]
     pub fn parse(config: &Value) -> Self {
-        let ca_bundle = byte_fields::decode(&config["caBundle"]).unwrap_or_default();
-        let Ok(reference) = ServiceReference::deserialize(&config["service"]) else {
+        let config: ClientConfigFields<'_> = partial::read(config);
+        let ca_bundle = byte_fields::decode(&config.ca_bundle).unwrap_or_default();
+        let Ok(reference) = ServiceReference::deserialize(&config.service) else {
             return Self {
-                url: config["url"].as_str().unwrap_or_default().to_owned(),
+                url: config.url.unwrap_or_default().to_owned(),
                 service: None,
                 ca_bundle,
             };
@@ -64,14 +74,6 @@ impl WebhookClientConfig {
             ca_bundle,
         }
     }
-
-    /// Returns the webhook in a CRD's spec, or `None` if its conversion strategy is not `Webhook`.
-    #[must_use]
-    pub fn from_spec(spec: &Value) -> Option<Self> {
-        let conversion = spec.get("conversion")?;
-        let client = conversion.pointer("/webhook/clientConfig")?;
-        (conversion["strategy"] == "Webhook").then(|| Self::parse(client))
-    }
 }
 
 /// Fills in the port of the Service that a `clientConfig` names.
@@ -84,9 +86,9 @@ pub fn default_port(config: Option<&mut Value>) {
 
 /// Validates a `clientConfig`.
 pub fn check_client_config(config: &Value, path: &str, causes: &mut Vec<StatusCause>) {
-    let url = config.get("url").and_then(Value::as_str);
-    let service = config.get("service").filter(|service| !service.is_null());
-    match (url, service) {
+    let config: ClientConfigFields<'_> = partial::read(config);
+    let service = Some(&config.service).filter(|service| !service.is_null());
+    match (config.url, service) {
         (Some(url), None) => check_url(url, &format!("{path}.url"), causes),
         (None, Some(service)) => check_service(service, &format!("{path}.service"), causes),
         (Some(_), Some(_)) | (None, None) => {
@@ -96,8 +98,7 @@ pub fn check_client_config(config: &Value, path: &str, causes: &mut Vec<StatusCa
             ));
         }
     }
-    let bundle = config.get("caBundle");
-    if let Some(problem) = bundle.and_then(bundle_problem) {
+    if let Some(problem) = bundle_problem(&config.ca_bundle) {
         causes.push(StatusCause::new(format!("{path}.caBundle"), problem));
     }
 }

@@ -5,10 +5,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use manifests::resources::{MEM, Milli, amount_text, canonical};
+use manifests::resources::{MEM, Milli, ResourceList, amount_text, canonical};
 use manifests::storage::STORAGE;
 use objects::registry::builtin::admission::LIMIT_RANGES;
-use objects::{keys, object};
+use objects::{keys, object, partial, partial_structs};
 use serde_json::{Map, Value, json};
 use store::StoreView;
 
@@ -18,34 +18,49 @@ pub(crate) const TASK: &str = "Task";
 /// The item type that applies to each container of a Pod.
 pub(crate) const CONTAINER: &str = "Container";
 
+/// Quantities by resource name, as strings or numbers.
+pub(crate) type Amounts = Map<String, Value>;
+
+partial_structs! {
+    /// An item of a LimitRange.
+    pub(crate) struct LimitItem {
+        r#type: String,
+        min: Amounts,
+        max: Amounts,
+        default: Amounts,
+        default_request: Amounts,
+        max_limit_request_ratio: Amounts,
+    }
+
+    struct LimitRangeFields {
+        spec: LimitRangeSpecFields,
+    }
+
+    struct LimitRangeSpecFields {
+        limits: Vec<LimitItem>,
+    }
+
+    /// The part of a task's spec that limits and quotas count.
+    pub(crate) struct TaskAmounts {
+        resources: Amounts,
+        limits: Amounts,
+    }
+}
+
 /// Returns the items of one type in a namespace's LimitRanges, ordered by object name.
 #[must_use]
-pub(crate) fn items_of(view: &StoreView, namespace: &str, type_: &str) -> Vec<Value> {
+pub(crate) fn items_of(view: &StoreView, namespace: &str, type_: &str) -> Vec<LimitItem> {
     let prefix = keys::object("", LIMIT_RANGES, Some(namespace), "");
     let ranges = view.prefix(&prefix).map(|item| object::decode(&item));
-    let mut found = Vec::new();
-    for mut range in ranges {
-        let all = range
-            .pointer_mut("/spec/limits")
-            .and_then(Value::as_array_mut);
-        found.extend(
-            all.into_iter()
-                .flatten()
-                .filter(|item| item["type"] == type_)
-                .map(Value::take),
-        );
-    }
-    found
+    let items = ranges.flat_map(|range| partial::read::<LimitRangeFields>(&range).spec.limits);
+    items.filter(|item| item.r#type == type_).collect()
 }
 
 /// Fills in the requests and limits that a task leaves out. The first range with a value wins.
-pub(crate) fn apply_defaults(items: &[Value], task: &mut Value) {
+pub(crate) fn apply_defaults(items: &[LimitItem], task: &mut Value) {
     for item in items {
-        for (list, field) in [("default", "limits"), ("defaultRequest", "resources")] {
-            if let Some(defaults) = item.get(list).and_then(Value::as_object) {
-                apply_field_defaults(defaults, field, task);
-            }
-        }
+        apply_field_defaults(&item.default, "limits", task);
+        apply_field_defaults(&item.default_request, "resources", task);
     }
 }
 
@@ -70,9 +85,9 @@ fn apply_field_defaults(defaults: &Map<String, Value>, field: &str, task: &mut V
 
 /// Returns one message for each limit that the task's resources violate.
 #[must_use]
-pub(crate) fn violations(items: &[Value], task: &Value) -> Vec<String> {
-    let requests = amounts(task.pointer("/spec/resources"));
-    let mut limits = amounts(task.pointer("/spec/limits"));
+pub(crate) fn violations(items: &[LimitItem], task: &Value) -> Vec<String> {
+    let own: TaskAmounts = partial::read(&task["spec"]);
+    let (requests, mut limits) = (amounts(&own.resources), amounts(&own.limits));
     // Without an explicit limit, the agent limits memory to the request.
     if let Some(memory) = requests.get(MEM) {
         limits.entry(MEM.to_owned()).or_insert(*memory);
@@ -83,22 +98,22 @@ pub(crate) fn violations(items: &[Value], task: &Value) -> Vec<String> {
 /// Returns one message for each limit that these requests and limits violate.
 #[must_use]
 pub(crate) fn violations_of(
-    items: &[Value],
+    items: &[LimitItem],
     requests: &BTreeMap<String, Milli>,
     limits: &BTreeMap<String, Milli>,
 ) -> Vec<String> {
     let mut problems = Vec::new();
     for item in items {
-        let type_ = item["type"].as_str().unwrap_or(TASK);
-        for (name, least) in amounts(item.get("min")) {
+        let type_ = &*item.r#type;
+        for (name, least) in amounts(&item.min) {
             let request = (requests.get(&name), limits.get(&name));
             problems.extend(min_violation((type_, &name), least, request.0, request.1));
         }
-        for (name, most) in amounts(item.get("max")) {
+        for (name, most) in amounts(&item.max) {
             let request = (requests.get(&name), limits.get(&name));
             problems.extend(max_violation((type_, &name), most, request.0, request.1));
         }
-        for (name, ratio) in amounts(item.get("maxLimitRequestRatio")) {
+        for (name, ratio) in amounts(&item.max_limit_request_ratio) {
             let request = (requests.get(&name), limits.get(&name));
             problems.extend(ratio_violation((type_, &name), ratio, request.0, request.1));
         }
@@ -108,14 +123,14 @@ pub(crate) fn violations_of(
 
 /// Returns one message for each limit that a claim of this size violates.
 #[must_use]
-pub(crate) fn claim_violations(items: &[Value], size: Milli) -> Vec<String> {
-    let bounds = [
-        ("min", "minimum", Ordering::Less),
-        ("max", "maximum", Ordering::Greater),
-    ];
+pub(crate) fn claim_violations(items: &[LimitItem], size: Milli) -> Vec<String> {
     let problems = items.iter().flat_map(|item| {
-        bounds.into_iter().filter_map(move |(field, word, outside)| {
-            let bound = amounts(item.get(field)).remove(STORAGE)?;
+        let bounds = [
+            (&item.min, "minimum", Ordering::Less),
+            (&item.max, "maximum", Ordering::Greater),
+        ];
+        bounds.into_iter().filter_map(move |(list, word, outside)| {
+            let bound = amounts(list).remove(STORAGE)?;
             (size.cmp(&bound) == outside).then(|| {
                 let (bound, size) = (bound.bytes_text(), size.bytes_text());
                 format!(
@@ -129,15 +144,19 @@ pub(crate) fn claim_violations(items: &[Value], size: Milli) -> Vec<String> {
 
 /// Parses a resource list, keyed by canonical name. Skips invalid quantities, which validation
 /// reports.
-pub(crate) fn amounts(list: Option<&Value>) -> BTreeMap<String, Milli> {
-    let entries = list.and_then(Value::as_object).into_iter().flatten();
-    let parsed = entries.filter_map(|(name, amount)| {
+pub(crate) fn amounts(list: &Amounts) -> BTreeMap<String, Milli> {
+    let parsed = list.iter().filter_map(|(name, amount)| {
         let text = amount
             .as_str()
             .map_or_else(|| amount.to_string(), str::to_owned);
         Some((canonical(name).to_owned(), text.parse().ok()?))
     });
     parsed.collect()
+}
+
+/// Like [`amounts`], for a typed list.
+pub(crate) fn amounts_of(list: &ResourceList) -> BTreeMap<String, Milli> {
+    json!(list).as_object().map(amounts).unwrap_or_default()
 }
 
 fn min_violation(
@@ -221,8 +240,7 @@ mod tests {
     fn defaults_fill_unspecified_resources() {
         let items = [
             json!({"type": TASK, "default": {"mem": "64Mi"}, "defaultRequest": {"cpus": "0.1", "memory": "32Mi"}}),
-            json!({"type": TASK, "defaultRequest": {"cpus": "9"}}),
-        ];
+            json!({"type": TASK, "defaultRequest": {"cpus": "9"}}), ].map(|item| partial::read(&item));
         let mut bare = json!({"spec": {"framework": "f"}});
         apply_defaults(&items, &mut bare);
         assert_eq!(
@@ -237,7 +255,8 @@ mod tests {
 
     #[test]
     fn bounds() {
-        let item = |field: &str, value: Value| vec![json!({"type": TASK, field: value})];
+        let item =
+            |field: &str, value: Value| vec![partial::read(&json!({"type": TASK, field: value}))];
         for (items, resources, limits, expected) in [
             (
                 item("min", json!({"cpus": "100m"})),

@@ -2,6 +2,8 @@
 //! and variables are those of a validating policy.
 
 use cel::OBJECT_COST_MAX;
+use json_patch::PatchOperation;
+use manifests::codec;
 use objects::managed::{merge, validate};
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::status::StatusError;
@@ -158,11 +160,13 @@ impl<'a> PolicyMutator<'a> {
 
 /// A `test` at the start of a patch is its precondition: if it fails, the patch changes nothing.
 fn has_failing_test(object: &Value, patch: &Value) -> bool {
-    let operations = patch.as_array().into_iter().flatten();
-    operations
-        .take_while(|one| one["op"] == "test")
-        .any(|test| {
-            let found = test["path"].as_str().and_then(|path| object.pointer(path));
-            *found.unwrap_or(&Value::Null) != test["value"]
-        })
+    for operation in patch.as_array().into_iter().flatten() {
+        let Ok(PatchOperation::Test(test)) = codec::from_value(operation) else {
+            break;
+        };
+        if *object.pointer(test.path.as_str()).unwrap_or_default() != test.value {
+            return true;
+        }
+    }
+    false
 }

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use objects::metadata;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::status::StatusError;
+use objects::{metadata, partial, partial_structs};
 use serde_json::Value as Json;
 
 use super::audit_annotations::{self, AuditAnnotations};
@@ -72,6 +72,21 @@ pub(crate) struct PolicyBinding {
     /// `paramRef`, or null.
     pub(super) param_ref: Json,
     actions: Vec<String>,
+}
+
+partial_structs! {
+    /// The binding of a validating or mutating policy.
+    pub(crate) struct PolicyBindingFields<'a> {
+        #[serde(borrow)]
+        spec: PolicyBindingSpecFields<'a>,
+    }
+
+    pub(crate) struct PolicyBindingSpecFields<'a> {
+        policy_name: &'a str,
+        match_resources: Json,
+        param_ref: Json,
+        validation_actions: Vec<String>,
+    }
 }
 
 fn compile(value: &Json, field: &str, known: Declarations<'_>, wanted: ExpectedType) -> Compiled {
@@ -212,13 +227,12 @@ impl PolicyMutation {
 
 impl PolicyBinding {
     fn from_json(object: &Json) -> Self {
-        let spec = &object["spec"];
-        let actions = list(spec, "validationActions").filter_map(Json::as_str);
+        let PolicyBindingFields { spec } = partial::read(object);
         Self {
             name: metadata::text(object, "name").to_owned(),
-            matcher: AdmissionMatcher::from_json(&spec["matchResources"]),
-            param_ref: spec["paramRef"].clone(),
-            actions: actions.map(str::to_owned).collect(),
+            matcher: AdmissionMatcher::from_json(&spec.match_resources),
+            param_ref: spec.param_ref,
+            actions: spec.validation_actions,
         }
     }
 }

@@ -8,26 +8,47 @@ pub(crate) mod measure;
 
 pub(crate) mod scopes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use k8s_openapi::api::core::v1::ScopeSelector;
 use manifests::kinds::GROUP;
 use manifests::resources::Milli;
+use measure::ClaimQuotaUsage;
+use objects::registry::builtin::admission::QUOTAS;
+use objects::{keys, metadata, object, partial, partial_structs};
+use scopes::QuotaScopes;
 use serde_json::{Map, Value, json};
 use store::{KvItem, StoreView};
 
-use measure::ClaimQuotaUsage;
-pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
-use objects::registry::builtin::admission::QUOTAS;
-use objects::{keys, metadata, object};
-use scopes::QuotaScopes;
-
+use super::limits::Amounts;
 use crate::staged_txn::StagedTxn;
+
+pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
 
 const SERVICES: &str = "services";
 
 /// The plural of PersistentVolumeClaim.
 pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
+
+partial_structs! {
+    /// A ResourceQuota, whose amounts may be numbers.
+    pub(crate) struct QuotaFields {
+        spec: QuotaSpecFields,
+        status: QuotaStatusFields,
+    }
+
+    pub(crate) struct QuotaSpecFields {
+        hard: Amounts,
+        scopes: Vec<String>,
+        scope_selector: ScopeSelector,
+    }
+
+    pub(crate) struct QuotaStatusFields {
+        hard: Amounts,
+        used: Amounts,
+    }
+}
 
 /// A write: the resource, and the object before and after.
 #[derive(Clone, Copy, Debug)]
@@ -111,10 +132,11 @@ fn charges_for(
     before: Option<&TaskQuotaUsage>,
 ) -> Result<QuotaCharges, String> {
     let (mut wanted, mut unspecified) = (QuotaCharges::new(), Vec::new());
-    if usage.is_some_and(|usage| !QuotaScopes::of(quota).cover(usage)) {
+    let QuotaFields { spec, .. } = partial::read(quota);
+    if usage.is_some_and(|usage| !QuotaScopes::of(&spec).cover(usage)) {
         return Ok(wanted);
     }
-    for (name, _) in hard(quota) {
+    for name in spec.hard.keys() {
         let Some(measure) = QuotaMeasure::parse(name) else {
             continue;
         };
@@ -150,11 +172,6 @@ fn charges_for(
     Ok(wanted)
 }
 
-fn hard(quota: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    let hard = quota.pointer("/spec/hard").and_then(Value::as_object);
-    hard.into_iter().flatten()
-}
-
 /// An entry whose limit the change exceeds.
 struct ExceededLimit<'a> {
     name: &'a str,
@@ -167,14 +184,14 @@ struct ExceededLimit<'a> {
 /// Returns the quota with the charges added to `status.used`.
 fn apply_charges(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
     let (mut charged, mut over) = (quota.clone(), Vec::new());
+    let QuotaFields { spec, status } = partial::read(quota);
     for (name, (measure, added)) in wanted {
-        let amount = |part: &str| {
-            let value = quota.pointer(part).and_then(|amounts| amounts.get(name));
-            value
+        let amount = |list: &Amounts| {
+            list.get(name)
                 .and_then(|value| measure.parse_amount(value).ok())
                 .unwrap_or_default()
         };
-        let (used, limit) = (amount("/status/used"), amount("/spec/hard"));
+        let (used, limit) = (amount(&status.used), amount(&spec.hard));
         match used.checked_add(*added).filter(|sum| *sum <= limit) {
             Some(sum) => set_status_amount(&mut charged, "used", name, measure.format(sum)),
             None => over.push(ExceededLimit {
@@ -230,9 +247,10 @@ pub(crate) fn status(
     namespace: &str,
     cache: &mut QuotaUsageCache,
 ) -> Value {
-    let names: BTreeSet<&String> = hard(quota).map(|(name, _)| name).collect();
-    let measures: Vec<(&String, QuotaMeasure)> = names
-        .into_iter()
+    let QuotaFields { spec, .. } = partial::read(quota);
+    let measures: Vec<(&String, QuotaMeasure)> = spec
+        .hard
+        .keys()
         .filter_map(|name| Some((name, QuotaMeasure::parse(name)?)))
         .collect();
     if measures.iter().any(|(_, measure)| measure.is_of_tasks()) {
@@ -246,7 +264,7 @@ pub(crate) fn status(
         let read = |item: &KvItem| ClaimQuotaUsage::from_claim(&object::decode(item));
         refresh(&mut cache.claims, view, &prefix, read);
     }
-    let (scopes, mut used) = (QuotaScopes::of(quota), Map::new());
+    let (scopes, mut used) = (QuotaScopes::of(&spec), Map::new());
     for (name, measure) in measures {
         let amount = match &measure {
             QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
@@ -273,7 +291,7 @@ pub(crate) fn status(
         };
         used.insert(name.clone(), measure.format(amount).into());
     }
-    json!({"hard": quota.pointer("/spec/hard").cloned().unwrap_or_else(|| json!({})), "used": used})
+    json!({"hard": spec.hard, "used": used})
 }
 
 fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli {
@@ -310,15 +328,10 @@ fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
     if usage.is_pod
         && let Some(pod) = view.get(&keys::object("", "pods", Some(namespace), name))
     {
-        usage.priority_class = priority_class(&object::decode(&pod)).map(str::to_owned);
+        let class = &object::decode(&pod)["spec"]["priorityClassName"];
+        usage.priority_class = class.as_str().map(str::to_owned);
     }
     usage
-}
-
-/// Returns the `priorityClassName` of a Pod.
-#[must_use]
-pub(crate) fn priority_class(pod: &Value) -> Option<&str> {
-    pod["spec"]["priorityClassName"].as_str()
 }
 
 /// Recounts the quotas of a namespace. Every charged creation modifies its quota, so if the quota

@@ -2,9 +2,10 @@
 //!
 //! Rules and texts: Kubernetes' `pkg/admission/plugin/webhook/request/admissionreview.go`.
 
-use objects::byte_fields;
+use k8s_openapi::api::authentication::v1::UserInfo;
 use objects::registry::ResourceDescriptor;
 use objects::user::User;
+use objects::{byte_fields, partial, partial_structs};
 use serde_json::{Value, json};
 
 use super::matching::{AdmissionRequest, with_type_meta};
@@ -22,6 +23,23 @@ pub struct AdmissionResponse {
     pub warnings: Vec<String>,
 }
 
+partial_structs! {
+    struct ReviewFields<'a> {
+        api_version: &'a str,
+        kind: &'a str,
+        response: Option<ResponseFields<'a>>,
+    }
+
+    struct ResponseFields<'a> {
+        uid: &'a str,
+        allowed: Value,
+        status: Value,
+        patch: Value,
+        patch_type: &'a str,
+        warnings: Vec<String>,
+    }
+}
+
 /// Maximum number of warnings passed from one response to the client.
 const WARNINGS_MAX: usize = 16;
 
@@ -37,17 +55,17 @@ pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor
         "UPDATE" => "UpdateOptions",
         _ => "DeleteOptions",
     };
+    let options = (attrs.operation != "CONNECT")
+        .then(|| json!({"kind": options, "apiVersion": "meta.k8s.io/v1"}));
     let mut request = json!({
         "kind": kind(matched), "resource": resource(matched),
         "requestKind": kind(attrs.resource), "requestResource": resource(attrs.resource),
         "name": attrs.name, "operation": attrs.operation, "userInfo": user_info(attrs.user),
         "object": with_type_meta(attrs.object, matched), "oldObject": with_type_meta(attrs.old, matched),
         "dryRun": attrs.dry_run,
-        "options": {"kind": options, "apiVersion": "meta.k8s.io/v1"},
+        "options": options,
     });
-    if attrs.operation == "CONNECT" {
-        request["options"] = Value::Null;
-    }
+
     if !attrs.subresource.is_empty() {
         request["subResource"] = attrs.subresource.into();
         request["requestSubResource"] = attrs.subresource.into();
@@ -61,14 +79,13 @@ pub(crate) fn request(attrs: &AdmissionRequest<'_>, matched: &ResourceDescriptor
 /// The user as `authentication.k8s.io/v1` UserInfo.
 #[must_use]
 pub(crate) fn user_info(user: &User) -> Value {
-    let mut info = json!({"username": user.name, "groups": user.groups});
-    if !user.uid.is_empty() {
-        info["uid"] = user.uid.as_str().into();
-    }
-    if !user.extra.is_empty() {
-        info["extra"] = json!(user.extra);
-    }
-    info
+    let user = user.clone();
+    json!(UserInfo {
+        username: Some(user.name),
+        groups: Some(user.groups),
+        uid: Some(user.uid).filter(|uid| !uid.is_empty()),
+        extra: Some(user.extra).filter(|all| !all.is_empty()),
+    })
 }
 
 /// The AdmissionReview for a request.
@@ -90,42 +107,38 @@ pub(crate) fn parse_response(
 ) -> Result<AdmissionResponse, String> {
     let review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
-    let word = |value: &Value, field: &str| value[field].as_str().unwrap_or_default().to_owned();
-    let found = (word(&review, "apiVersion"), word(&review, "kind"));
+    let review: ReviewFields<'_> = partial::read(&review);
+    let found = (review.api_version, review.kind);
     if found.0 != "admission.k8s.io/v1" || found.1 != "AdmissionReview" {
         return Err(format!(
             "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {}, Kind={}",
             found.0, found.1
         ));
     }
-    let response = &review["response"];
-    if !response.is_object() {
-        return Err("webhook response was absent".to_owned());
-    }
-    let echoed = word(response, "uid");
+    let response = review.response.ok_or("webhook response was absent")?;
+    let echoed = response.uid;
     if echoed != uid {
         return Err(format!("expected response.uid={uid:?}, got {echoed:?}"));
     }
     // A missing `allowed` means false, as in Go.
-    let allowed = match response["allowed"].is_null() {
+    let allowed = match response.allowed.is_null() {
         true => Some(false),
-        false => response["allowed"].as_bool(),
+        false => response.allowed.as_bool(),
     };
-    let warnings = response["warnings"].as_array();
-    let warnings = warnings.into_iter().flatten().filter_map(Value::as_str);
+
     Ok(AdmissionResponse {
         allowed: allowed.ok_or("webhook response.allowed is not a boolean")?,
-        status: response.get("status").cloned().unwrap_or_default(),
-        patch: patch(response, mutating)?,
-        warnings: warnings.take(WARNINGS_MAX).map(str::to_owned).collect(),
+        patch: patch(&response, mutating)?,
+        status: response.status,
+        warnings: response.warnings.into_iter().take(WARNINGS_MAX).collect(),
     })
 }
 
-fn patch(response: &Value, mutating: bool) -> Result<Option<Value>, String> {
+fn patch(response: &ResponseFields<'_>, mutating: bool) -> Result<Option<Value>, String> {
     let undecodable =
         |error: String| format!("received undecodable patch in webhook response: {error}");
-    let patch = byte_fields::decode(&response["patch"]).map_err(undecodable)?;
-    let type_ = response["patchType"].as_str().unwrap_or_default();
+    let patch = byte_fields::decode(&response.patch).map_err(undecodable)?;
+    let type_ = response.patch_type;
     if !mutating {
         return match (patch.is_empty(), type_.is_empty()) {
             (false, _) => Err("validating webhook may not return response.patch".to_owned()),

@@ -13,31 +13,32 @@ fn string_list_schema() -> Json {
     json!({"type": "array", "items": string_schema()})
 }
 
-fn object_schema(names: &[&str]) -> Json {
-    let all = names
-        .iter()
-        .map(|name| ((*name).to_owned(), string_schema()));
-    json!({"type": "object", "properties": all.collect::<serde_json::Map<_, _>>()})
+/// Returns the schema of an object with these string fields, and some others.
+fn object_schema(strings: &[&str], others: &[(&str, Json)]) -> Json {
+    let strings = strings.iter().map(|name| (*name, string_schema()));
+    let all: Json = strings.chain(others.iter().cloned()).collect();
+    json!({"type": "object", "properties": all})
 }
 
 /// The schema of `request`.
 pub(crate) fn request_schema() -> &'static Json {
     static SCHEMA: OnceLock<Json> = OnceLock::new();
     SCHEMA.get_or_init(|| {
-        let kind = object_schema(&["group", "version", "kind"]);
-        let resource = object_schema(&["group", "version", "resource"]);
-        let mut user = object_schema(&["username", "uid"]);
-        user["properties"]["groups"] = string_list_schema();
-        user["properties"]["extra"] =
-            json!({"type": "object", "additionalProperties": string_list_schema()});
-        let mut request = object_schema(&[
+        let kind = object_schema(&["group", "version", "kind"], &[]);
+        let resource = object_schema(&["group", "version", "resource"], &[]);
+        let extra = json!({"type": "object", "additionalProperties": string_list_schema()});
+        let user = object_schema(
+            &["username", "uid"],
+            &[("groups", string_list_schema()), ("extra", extra)],
+        );
+        let strings = [
             "subResource",
             "requestSubResource",
             "name",
             "namespace",
             "operation",
-        ]);
-        for (name, schema) in [
+        ];
+        let others = [
             ("kind", kind.clone()),
             ("requestKind", kind),
             ("resource", resource.clone()),
@@ -46,10 +47,8 @@ pub(crate) fn request_schema() -> &'static Json {
             ("dryRun", json!({"type": "boolean"})),
             // In a schema, this marks a value of dynamic type.
             ("options", json!({"x-kubernetes-int-or-string": true})),
-        ] {
-            request["properties"][name] = schema;
-        }
-        request
+        ];
+        object_schema(&strings, &others)
     })
 }
 
@@ -60,8 +59,14 @@ pub(crate) fn namespace_schema() -> &'static Json {
         let time = || json!({"type": "string", "format": "date-time"});
         let labels = || json!({"type": "object", "additionalProperties": string_schema()});
         let number = || json!({"type": "integer"});
-        let mut metadata = object_schema(&["name", "generateName", "namespace", "uid", "resourceVersion"]);
-        for (name, schema) in [
+        let strings = [
+            "name",
+            "generateName",
+            "namespace",
+            "uid",
+            "resourceVersion",
+        ];
+        let others = [
             ("labels", labels()),
             ("annotations", labels()),
             ("creationTimestamp", time()),
@@ -69,14 +74,18 @@ pub(crate) fn namespace_schema() -> &'static Json {
             ("deletionGracePeriodSeconds", number()),
             ("generation", number()),
             ("finalizers", string_list_schema()),
-        ] {
-            metadata["properties"][name] = schema;
-        }
-        let mut condition = object_schema(&["status", "type", "message", "reason"]);
-        condition["properties"]["lastTransitionTime"] = time();
-        let mut status = object_schema(&["phase"]);
-        status["properties"]["conditions"] = json!({"type": "array", "items": condition});
-        let spec = json!({"type": "object", "properties": {"finalizers": string_list_schema()}});
-        json!({"type": "object", "properties": {"metadata": metadata, "spec": spec, "status": status}})
+        ];
+        let metadata = object_schema(&strings, &others);
+        let condition = object_schema(
+            &["status", "type", "message", "reason"],
+            &[("lastTransitionTime", time())],
+        );
+        let conditions = json!({"type": "array", "items": condition});
+        let status = object_schema(&["phase"], &[("conditions", conditions)]);
+        let spec = object_schema(&[], &[("finalizers", string_list_schema())]);
+        object_schema(
+            &[],
+            &[("metadata", metadata), ("spec", spec), ("status", status)],
+        )
     })
 }

@@ -1,12 +1,9 @@
 //! The claims of a service account's token, as in pkg/serviceaccount/claims.go.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use objects::keys;
 use objects::user::User;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// Prefix of every service account's user name.
 pub(crate) const PREFIX: &str = "system:serviceaccount:";
@@ -122,17 +119,6 @@ impl TokenClaims {
             extra: bound.chain([credential]).collect(),
         }
     }
-}
-
-/// Puts a token into its Secret.
-pub(crate) fn store_token(secret: &mut Value, token: &str) {
-    secret["data"]["token"] = STANDARD.encode(token).into();
-}
-
-/// True if the Secret holds this token.
-#[must_use]
-pub(crate) fn contains_token(secret: &Value, token: &str) -> bool {
-    secret["data"]["token"] == STANDARD.encode(token).as_str()
 }
 
 /// The user name of a service account.

@@ -8,8 +8,9 @@ use objects::metadata;
 use serde_json::{Value, json};
 
 use super::VerifiedToken;
-use super::claims::{TokenClaims, TokenObjects, contains_token, user_name};
+use super::claims::{TokenClaims, TokenObjects, user_name};
 use super::jws::{self, Signer};
+use crate::kinds::secret::token::contains_token;
 
 /// The default issuer, as in Kubernetes.
 pub const DEFAULT_URL: &str = "https://kubernetes.default.svc.cluster.local";

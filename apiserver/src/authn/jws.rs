@@ -5,14 +5,15 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use manifests::codec;
 use ring::rand::SystemRandom;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, ED25519, EcdsaKeyPair,
     Ed25519KeyPair, KeyPair, UnparsedPublicKey, VerificationAlgorithm,
 };
 use ring::{digest, hmac};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::TOKEN_BYTES_MAX;
@@ -24,6 +25,26 @@ const PURPOSE: &[u8] = b"stoa service account tokens";
 pub struct Signer {
     key: JwsKey,
     id: String,
+}
+
+/// A public key, as in RFC 7517.
+#[derive(Serialize)]
+struct JsonWebKey<'a> {
+    r#use: &'a str,
+    kid: &'a str,
+    alg: &'a str,
+    kty: &'a str,
+    crv: &'a str,
+    x: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    y: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct JwsHeader {
+    alg: String,
+    kid: String,
+    crit: Option<IgnoredAny>,
 }
 
 enum JwsKey {
@@ -96,22 +117,23 @@ impl Signer {
     #[must_use]
     pub fn key_set(&self) -> Value {
         let public = self.key.public();
-        let mut key = json!({"use": "sig", "kid": self.id, "alg": self.algorithm()});
-        match self.key {
+        let (kty, crv, x, y) = match self.key {
             // An uncompressed point: 0x04, then both coordinates.
             JwsKey::Es256(_) => {
                 let (x, y) = public[1..].split_at((public.len() - 1) / 2);
-                key["kty"] = "EC".into();
-                key["crv"] = "P-256".into();
-                key["x"] = BASE64.encode(x).into();
-                key["y"] = BASE64.encode(y).into();
+                ("EC", "P-256", x, Some(y))
             }
-            JwsKey::EdDsa(_) => {
-                key["kty"] = "OKP".into();
-                key["crv"] = "Ed25519".into();
-                key["x"] = BASE64.encode(public).into();
-            }
-        }
+            JwsKey::EdDsa(_) => ("OKP", "Ed25519", public, None),
+        };
+        let key = JsonWebKey {
+            r#use: "sig",
+            kid: &self.id,
+            alg: self.algorithm(),
+            kty,
+            crv,
+            x: BASE64.encode(x),
+            y: y.map(|y| BASE64.encode(y)),
+        };
         json!({ "keys": [key] })
     }
 }
@@ -134,8 +156,8 @@ fn verify<T: DeserializeOwned>(
     }
     let (signed, signature) = token.rsplit_once('.')?;
     let (header, claims) = signed.split_once('.')?;
-    let header: Value = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
-    let ours = header["alg"] == algorithm && header["kid"] == id && header.get("crit").is_none();
+    let header: JwsHeader = codec::from_slice(&BASE64.decode(header).ok()?).ok()?;
+    let ours = header.alg == algorithm && header.kid == id && header.crit.is_none();
     let signature = BASE64.decode(signature).ok().filter(|_| ours)?;
     public.verify(signed.as_bytes(), &signature).ok()?;
     serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()

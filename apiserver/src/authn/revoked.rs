@@ -11,7 +11,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use manifests::kinds::GROUP;
 use objects::derived::{Derive, KeyRevision};
-use objects::{keys, object};
+use objects::{keys, metadata, object};
 use serde_json::Value;
 use store::KvItem;
 
@@ -66,7 +66,7 @@ impl RevocationList {
             self.tokens.insert(token.to_owned());
         }
         if let Some(user) = text("user") {
-            let created = object["metadata"]["creationTimestamp"].as_str();
+            let created = Some(metadata::text(object, "creationTimestamp"));
             // An unparsable time revokes all of the user's credentials.
             let until_s = parse_unix_seconds(text("issuedBefore").or(created)).unwrap_or(u64::MAX);
             let last = self.users.entry(user.to_owned()).or_default();

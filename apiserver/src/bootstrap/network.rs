@@ -15,10 +15,10 @@ use objects::status::StatusError;
 use objects::{keys, metadata};
 use serde_json::{Value, json};
 
+use crate::draft;
 use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
 use crate::ids::IdSequence;
-use crate::kinds;
 use crate::kinds::network::claims;
 use crate::kinds::network::endpoints::SERVICE_NAME_LABEL;
 use crate::kinds::network::ingress::{BUILT_IN_CLASS, BUILT_IN_CONTROLLER, DEFAULT_ANNOTATION};
@@ -101,7 +101,7 @@ impl<'a> NetworkObjects<'a> {
     /// Returns the servers that are upgraded, if the Service `kubernetes` is still headless.
     fn upgraded_servers(&mut self) -> Option<BTreeSet<String>> {
         let stored = self.staged.read(&api_service_key())?;
-        let service: Service = kinds::decode(&stored).ok()?;
+        let service: Service = draft::decode(&stored).ok()?;
         service.spec?.cluster_ip.filter(|it| it == HEADLESS)?;
         let annotations = service.metadata.annotations.unwrap_or_default();
         let names = annotations.get(UPGRADED_ANNOTATION).into_iter();
@@ -203,7 +203,7 @@ impl<'a> NetworkObjects<'a> {
         let spec =
             json!({"clusterIP": ranges.cidr.system_address((namespace, name)), "ports": ports});
         let mut service: Service =
-            kinds::decode(&json!({"metadata": {"labels": labels}, "spec": spec}))?;
+            draft::decode(&json!({"metadata": {"labels": labels}, "spec": spec}))?;
         normalize(&mut service);
         let (key, service) = self.merged::<Service>(Some(namespace), name, json!(service));
         claims::record(self.staged, &key, &service, self.now);

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use objects::keys;
 use objects::status::StatusError;
+use ring::rand::{SecureRandom, SystemRandom};
 use store::{KvItem, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::ApiEngine;
 use super::write::WriteRequest;
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
+use crate::vault::seal::SECRET_BYTES;
 use crate::write::WriteContext;
 
 /// Objects rewritten in one transaction.
@@ -78,7 +80,12 @@ impl ApiEngine {
         attempt: u32,
     ) -> Result<bool, StatusError> {
         let key = keys::data_keys();
-        let ring = self.vault.next_ring(present)?;
+        let mut secret = [0; SECRET_BYTES];
+        let no_randomness = |_unspecified| StatusError::internal("no randomness for a data key");
+        SystemRandom::new()
+            .fill(&mut secret)
+            .map_err(no_randomness)?;
+        let ring = self.vault.next_ring(present, &secret)?;
         let guard = match present.map(|item| item.mod_revision) {
             Some(revision) => TxnGuard::Revision {
                 key: key.clone(),

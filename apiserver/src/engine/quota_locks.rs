@@ -62,7 +62,7 @@ fn may_grow(write: &ObjectWrite) -> bool {
     match write.action {
         WriteAction::Delete(_) => false,
         WriteAction::Create | WriteAction::Apply => true,
-        WriteAction::Update | WriteAction::Patch(_) => {
+        WriteAction::Update | WriteAction::RewriteMember | WriteAction::Patch(_) => {
             write.subresource == "resize"
                 || write.subresource.is_empty()
                     && (write.resource.create_on_update

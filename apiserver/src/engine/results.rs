@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use manifests::kinds::API_VERSION;
-use objects::metadata;
 use objects::object::{ResponseObject, VERSION_BYTES_MAX};
-use objects::order;
 use objects::registry::ResourceDescriptor;
+use objects::{metadata, order};
 use serde_json::{Value, json};
 use store::{StoreView, TxnOp};
 
-use crate::call::{EngineReply, ListPage};
+use crate::call::EngineReply;
+use crate::read::ListPage;
 use crate::render;
 use crate::staged_txn::{PreparedCommit, StagedTxn};
 use crate::vault::Vault;

@@ -5,7 +5,6 @@
 //! Single writes, transactions, deletecollection, dry runs and the cluster's own writes all use it.
 //! Any replica plans; the leader orders the commits.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
@@ -156,15 +155,6 @@ impl ApiEngine {
     ) -> (StagedTxn, Result<Vec<PlannedResult>, StatusError>) {
         let request = job.request;
         let mut context = WriteContext {
-            user: request.user,
-            on_behalf_of: None,
-            withheld: BTreeSet::new(),
-            authorizer,
-            now: request.now,
-            ids: IdSequence::new(request.seed),
-            queued_count: 0,
-            agent_attributes: OnceLock::new(),
-            registry: &registry,
             is_redefined: job.replans.contains(&ReplanReason::Redefined),
             field_manager: request.field_manager,
             admission: AdmissionContext {
@@ -172,6 +162,13 @@ impl ApiEngine {
                 webhook_calls: Some(&job.webhook_calls),
                 dry_run: request.dry_run,
             },
+            ..WriteContext::new(
+                request.user,
+                authorizer,
+                &registry,
+                request.now,
+                request.seed,
+            )
         };
         let mut staged = StagedTxn::new(view).with_vault(vault);
         job.webhook_calls.start_run();

@@ -1,23 +1,32 @@
 //! ServiceAccount: the server stores only the names of its Secrets.
 
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{ObjectReference, ServiceAccount};
+
+use crate::kinds::{Strategy, id_of};
+
+pub(super) const SERVICE_ACCOUNT: Strategy = Strategy {
+    prepare: |_, object| object.edit(complete),
+    ..Strategy::new(id_of::<ServiceAccount>())
+};
 
 /// Drops everything but the name from each reference to a Secret, as Kubernetes does.
-pub(crate) fn complete(object: &mut Value) {
-    let secrets = object.get_mut("secrets").and_then(Value::as_array_mut);
-    for secret in secrets.into_iter().flatten() {
-        *secret = json!({"name": secret["name"]});
+fn complete(account: &mut ServiceAccount) {
+    for secret in account.secrets.iter_mut().flatten() {
+        *secret = ObjectReference {
+            name: secret.name.take(),
+            ..ObjectReference::default()
+        };
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use serde_json::json;
 
     #[test]
     fn references_are_names() {
-        let mut account = json!({"secrets": [{"name": "a", "kind": "Secret", "uid": "u"}]});
-        complete(&mut account);
-        assert_eq!(account, json!({"secrets": [{"name": "a"}]}));
+        let account = json!({"secrets": [{"name": "a", "kind": "Secret", "uid": "u"}]});
+        let account = crate::testing::prepared("ServiceAccount", account, None).unwrap();
+        assert_eq!(account["secrets"], json!([{"name": "a"}]));
     }
 }

@@ -13,44 +13,92 @@ pub(crate) mod ranges;
 
 pub(crate) mod webhooks;
 
-use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::admission::{
-    BINDINGS, LIMIT_RANGES, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES, QUOTAS,
-    VALIDATING,
+    BINDINGS, GROUP, LIMIT_RANGES, MUTATING, MUTATING_BINDINGS, MUTATING_POLICIES, POLICIES,
+    QUOTAS, VALIDATING,
 };
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
-/// Fills in defaults, so that readers see the effective values.
-pub(crate) fn complete(resource: &ResourceDescriptor, object: &mut Value) {
-    match resource.plural.as_str() {
-        MUTATING | VALIDATING => webhooks::complete(object, resource.plural == MUTATING),
-        POLICIES | MUTATING_POLICIES => policies::complete(object),
-        BINDINGS | MUTATING_BINDINGS => policies::complete_binding(object),
-        QUOTAS => quotas::complete(object),
-        LIMIT_RANGES => ranges::complete(object),
-        _ => {}
-    }
-}
+use crate::kinds::Strategy;
 
-/// Returns all validation errors of an object.
-#[must_use]
-pub(crate) fn check(resource: &ResourceDescriptor, object: &Value) -> Vec<StatusCause> {
-    match resource.plural.as_str() {
-        MUTATING | VALIDATING => webhooks::check(object, resource.plural == MUTATING),
-        POLICIES => policies::check(object, policies::check_verdicts),
-        MUTATING_POLICIES => policies::check(object, mutations::check),
-        BINDINGS => [
+pub(super) const MUTATING_WEBHOOKS: Strategy = Strategy {
+    prepare: |_, object| {
+        webhooks::complete(object.json_mut(), true);
+        Ok(())
+    },
+    validate: |_, object, _| webhooks::check(object, true),
+    ..Strategy::new((GROUP, MUTATING))
+};
+
+pub(super) const VALIDATING_WEBHOOKS: Strategy = Strategy {
+    prepare: |_, object| {
+        webhooks::complete(object.json_mut(), false);
+        Ok(())
+    },
+    validate: |_, object, _| webhooks::check(object, false),
+    ..Strategy::new((GROUP, VALIDATING))
+};
+
+pub(super) const MUTATING_POLICY: Strategy = Strategy {
+    prepare: |_, object| {
+        policies::complete(object.json_mut());
+        Ok(())
+    },
+    validate: |_, object, _| policies::check(object, mutations::check),
+    ..Strategy::new((GROUP, MUTATING_POLICIES))
+};
+
+pub(super) const VALIDATING_POLICY: Strategy = Strategy {
+    prepare: |_, object| {
+        policies::complete(object.json_mut());
+        Ok(())
+    },
+    validate: |_, object, _| policies::check(object, policies::check_verdicts),
+    ..Strategy::new((GROUP, POLICIES))
+};
+
+pub(super) const MUTATING_BINDING: Strategy = Strategy {
+    prepare: |_, object| {
+        policies::complete_binding(object.json_mut());
+        Ok(())
+    },
+    validate: |_, object, _| policies::check_binding(object),
+    ..Strategy::new((GROUP, MUTATING_BINDINGS))
+};
+
+pub(super) const VALIDATING_BINDING: Strategy = Strategy {
+    prepare: |_, object| {
+        policies::complete_binding(object.json_mut());
+        Ok(())
+    },
+    validate: |_, object, _| {
+        [
             policies::check_binding(object),
             policies::check_actions(object),
         ]
-        .concat(),
-        MUTATING_BINDINGS => policies::check_binding(object),
-        QUOTAS => quotas::check(object),
-        LIMIT_RANGES => ranges::check(object),
-        _ => Vec::new(),
-    }
-}
+        .concat()
+    },
+    ..Strategy::new((GROUP, BINDINGS))
+};
+
+pub(super) const RESOURCE_QUOTA: Strategy = Strategy {
+    prepare: |_, object| {
+        quotas::complete(object.json_mut());
+        Ok(())
+    },
+    validate: |_, object, _| quotas::check(object),
+    ..Strategy::new(("", QUOTAS))
+};
+
+pub(super) const LIMIT_RANGE: Strategy = Strategy {
+    prepare: |_, object| {
+        ranges::complete(object.json_mut());
+        Ok(())
+    },
+    validate: |_, object, _| ranges::check(object),
+    ..Strategy::new(("", LIMIT_RANGES))
+};
 
 /// Sets a field that is absent.
 fn set_default(map: &mut Map<String, Value>, field: &str, value: Value) {

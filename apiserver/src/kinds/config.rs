@@ -1,12 +1,34 @@
 //! ConfigMap and Secret: keys, encodings, `stringData`, `immutable`.
 
-use base64::Engine as _;
-use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
+use base64::{Engine as _, alphabet};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use manifests::names;
 use manifests::validate::base64 as rules;
+use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
+
+use crate::draft::DraftObject;
+use crate::kinds::{Strategy, id_of};
+
+/// It works on the JSON, because decoding would copy all data.
+pub(super) const CONFIG_MAP: Strategy = Strategy {
+    prepare: |_, object| reencode(object.json_mut(), "binaryData", "ConfigMap"),
+    validate: check,
+    ..Strategy::new(id_of::<ConfigMap>())
+};
+
+/// It works on the JSON, because a decoder's errors may contain values.
+pub(super) const SECRET: Strategy = Strategy {
+    prepare: |_, object| {
+        fold_string_data(object.json_mut())?;
+        reencode(object.json_mut(), "data", "Secret")
+    },
+    validate: check,
+    is_confidential: true,
+    ..Strategy::new(id_of::<Secret>())
+};
 
 /// Size of all data together, as in Kubernetes.
 const DATA_BYTES_MAX: usize = 1 << 20;
@@ -16,18 +38,6 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
-
-/// Normalizes a ConfigMap or Secret, as Kubernetes does on every write.
-///
-/// # Errors
-/// 400, listing every key whose value cannot be decoded. The message never contains a value.
-pub(crate) fn complete(object: &mut Value) -> Result<(), StatusError> {
-    if object["kind"] == "Secret" {
-        fold_string_data(object)?;
-        return reencode(object, "data", "Secret");
-    }
-    reencode(object, "binaryData", "ConfigMap")
-}
 
 /// Rewrites all base64 in canonical form, as Go does by decoding and re-encoding it.
 fn reencode(object: &mut Value, field: &str, kind: &str) -> Result<(), StatusError> {
@@ -52,11 +62,7 @@ fn reencode(object: &mut Value, field: &str, kind: &str) -> Result<(), StatusErr
     if wrong.is_empty() {
         return Ok(());
     }
-    let intro = format!("{kind} in version \"v1\" cannot be handled as a {kind}");
-    Err(StatusError::bad_request(format!(
-        "{intro}: {}",
-        wrong.join(", ")
-    )))
+    Err(StatusError::undecodable(kind, "v1", &wrong.join(", ")))
 }
 
 /// Moves `stringData` into `data` and fills in the type.
@@ -92,10 +98,13 @@ fn fold_string_data(object: &mut Value) -> Result<(), StatusError> {
 }
 
 /// Checks keys, encodings and immutability.
-#[must_use]
-pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+fn check(
+    resource: &ResourceDescriptor,
+    object: &DraftObject,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    let secret = object["kind"] == "Secret";
+    let secret = resource.is::<Secret>();
     let mut bytes = 0;
     for (field, encoded) in [("data", secret), ("binaryData", true)] {
         for (key, value) in object
@@ -172,6 +181,20 @@ fn check_immutable(object: &Value, old: &Value) -> Vec<StatusCause> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing;
+
+    fn kind(object: &Value) -> &str {
+        object["kind"].as_str().unwrap_or("ConfigMap")
+    }
+
+    fn complete(object: &mut Value) -> Result<(), StatusError> {
+        *object = testing::prepared(kind(object), object.clone(), None)?;
+        Ok(())
+    }
+
+    fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+        testing::causes(kind(object), object, old)
+    }
 
     #[test]
     fn string_data_is_encoded() {

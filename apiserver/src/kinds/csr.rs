@@ -4,25 +4,40 @@
 
 mod conditions;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use objects::metadata;
-use objects::registry::ResourceDescriptor;
-pub(crate) use objects::registry::builtin::certificates::{GROUP, PLURAL};
+use std::collections::BTreeSet;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::certificates::v1::{
+    CertificateSigningRequest, CertificateSigningRequestSpec, CertificateSigningRequestStatus,
+};
+use manifests::schema::FieldErrorReason;
+use manifests::{codec, names};
 use objects::status::{StatusCause, StatusError};
-use objects::user::{MASTERS, RequestAttributes, User};
+use objects::user::{MASTERS, RequestAttributes};
 use serde_json::{Value, json};
 
-use self::conditions::{FINAL, has_condition};
-use crate::authn::user_info;
-use crate::pki::{self, CsrSubject};
-use crate::write::{ObjectWrite, WriteContext};
+use self::conditions::{Condition, FINAL, has_condition};
+use super::causes::indexed;
+use crate::csr_pem::{self, CsrSubject};
+use crate::draft::{self, DraftObject};
+use crate::kinds::{AgeFormatter, FieldCauses, ObjectChange, Strategy, typed};
+
+pub(crate) use objects::registry::builtin::certificates::{GROUP, PLURAL};
+
+pub(super) const SIGNING_REQUEST: Strategy = Strategy {
+    name_rule: names::path_segment,
+    prepare,
+    prepare_subresource: prepare_status,
+    validate: |_, object, old| typed::validate(object, old, validate),
+    cells,
+    ..Strategy::new((GROUP, PLURAL))
+};
 
 /// The signer that uses the cluster's CA.
 pub(crate) const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
 /// Shortest lifetime that may be requested.
-const LIFETIME_S_MIN: i64 = 600;
+const LIFETIME_S_MIN: i32 = 600;
 
 /// Default and longest lifetime of a certificate.
 const LIFETIME_S_MAX: u64 = 365 * 24 * 60 * 60;
@@ -57,31 +72,25 @@ const USAGES: [&str; 23] = [
 /// The usages that the CA grants to clients.
 const CLIENT_USAGES: [&str; 3] = ["client auth", "digital signature", "key encipherment"];
 
-/// Records the user who creates the request. Rejects subjects with unlimited permissions.
-///
-/// # Errors
-/// 403.
-pub(crate) fn on_create(
-    resource: &ResourceDescriptor,
-    object: &mut Value,
-    user: &User,
-) -> Result<(), StatusError> {
-    let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
-        return Ok(());
-    };
-    for field in ["username", "uid", "groups", "extra"] {
-        spec.remove(field);
+/// Records the user who creates the request, and rejects subjects with unlimited permissions. The
+/// spec never changes afterwards.
+fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
+    if let Some(old) = change.old {
+        let old: CertificateSigningRequest = draft::decode(old)?;
+        return object.edit(|new: &mut CertificateSigningRequest| new.spec = old.spec);
     }
-    spec.extend(user_info(user));
-    object["status"] = json!({});
-    if object["spec"]["signerName"] != CLIENT_SIGNER {
-        return Ok(());
-    }
-    match request_pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
-        Ok(named) => check_subject(resource, object, &named),
-        // `check` reports what is wrong with it.
-        Err(_wrong) => Ok(()),
-    }
+    let reserved = object.edit(|new: &mut CertificateSigningRequest| {
+        let (spec, user) = (&mut new.spec, change.user.clone());
+        spec.username = Some(user.name);
+        spec.uid = Some(user.uid).filter(|uid| !uid.is_empty());
+        spec.groups = Some(user.groups).filter(|all| !all.is_empty());
+        spec.extra = Some(user.extra).filter(|all| !all.is_empty());
+        new.status = Some(CertificateSigningRequestStatus::default());
+        reserved_subject(&parse_request(spec).ok()?.1).filter(|_| spec.signer_name == CLIENT_SIGNER)
+    })?;
+    let Some(what) = reserved else { return Ok(()) };
+    let text = format!("use of {CLIENT_SIGNER} signer with {what} is not allowed");
+    Err(change.resource.forbidden(object, &text))
 }
 
 /// Returns the reserved group or user that a request names, if any. Administrators and the
@@ -99,99 +108,43 @@ fn reserved_subject(named: &CsrSubject) -> Option<String> {
     }
 }
 
-fn check_subject(
-    resource: &ResourceDescriptor,
-    object: &Value,
-    named: &CsrSubject,
-) -> Result<(), StatusError> {
-    let Some(what) = reserved_subject(named) else {
-        return Ok(());
-    };
-    let text = format!("use of {CLIENT_SIGNER} signer with {what} is not allowed");
-    Err(StatusError::forbidden(
-        &resource.group_resource(),
-        metadata::text(object, "name"),
-        &text,
-    ))
-}
-
-/// Restores the spec, which never changes.
-pub(crate) fn on_update(object: &mut Value, old: &Value) {
-    object["spec"] = old["spec"].clone();
-}
-
-/// Handles `/approval`, which changes only conditions and is the only way to approve or deny a
-/// request.
-///
-/// # Errors
-/// 403, 422.
-pub(crate) fn on_approval(
-    write: &ObjectWrite,
-    old: &Value,
-    new: &Value,
-    context: &WriteContext<'_>,
-) -> Result<Value, StatusError> {
-    check_permission(write, old, "approve", context)?;
-    let mut object = old.clone();
-    if !object["status"].is_object() {
-        object["status"] = json!({});
-    }
-    let all: Vec<Value> = conditions::iter(new).cloned().collect();
-    if all.is_empty() {
-        object["status"]
-            .as_object_mut()
-            .and_then(|status| status.remove("conditions"));
-    } else {
-        object["status"]["conditions"] = all.into();
-    }
-    conditions::stamp(old, &mut object, context.now);
-    reject_if_invalid(write, conditions::check_changes(old, &object, true))?;
-    Ok(object)
-}
-
-/// Handles `/status`, which changes the certificate and all conditions except Approved and Denied.
-///
-/// # Errors
-/// 403, 422.
-pub(crate) fn on_status(
-    write: &ObjectWrite,
-    old: &Value,
-    new: &mut Value,
-    context: &WriteContext<'_>,
-) -> Result<(), StatusError> {
-    conditions::keep_decisions(old, new);
-    conditions::stamp(old, new, context.now);
-    if certificate(old) == certificate(new) && conditions::iter(old).eq(conditions::iter(new)) {
+/// `/approval` changes only conditions, and is the only way to approve or deny a request. `/status`
+/// changes the certificate and the other conditions.
+fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
+    let old = change.old.map(draft::decode).transpose()?;
+    let CertificateSigningRequest { spec, status, .. } = old.unwrap_or_default();
+    let (old, decides) = (status.unwrap_or_default(), change.subresource == "approval");
+    let new = object.edit(|request: &mut CertificateSigningRequest| {
+        let new = request.status.get_or_insert_default();
+        new.conditions.take_if(|all| all.is_empty());
+        match decides {
+            true => new.certificate.clone_from(&old.certificate),
+            false => conditions::keep_decisions(&old, new),
+        }
+        conditions::stamp(&old, new, change.now);
+        new.clone()
+    })?;
+    let is_same =
+        certificate(&old) == certificate(&new) && conditions::iter(&old).eq(conditions::iter(&new));
+    if is_same && !decides {
         return Ok(());
     }
-    check_permission(write, old, "sign", context)?;
-    let mut causes = conditions::check_changes(old, new, false);
-    causes.extend(check_certificate(old, new));
-    reject_if_invalid(write, causes)
+    let verb = if decides { "approve" } else { "sign" };
+    check_permission(change, &spec.signer_name, verb)
+        .map_err(|text| change.resource.forbidden(object, &text))?;
+    let mut causes = conditions::check_changes(&old, &new, decides);
+    causes.extend(check_certificate(certificate(&old), certificate(&new)));
+    change.resource.reject_invalid(object, causes)
 }
 
-fn reject_if_invalid(write: &ObjectWrite, causes: Vec<StatusCause>) -> Result<(), StatusError> {
-    if causes.is_empty() {
-        return Ok(());
-    }
-    let resource = &write.resource;
-    Err(StatusError::invalid(
-        &resource.group,
-        &resource.kind,
-        &write.name,
-        causes,
-    ))
-}
-
-/// The certificate in Base64; empty if there is none.
-fn certificate(object: &Value) -> &str {
-    object["status"]["certificate"].as_str().unwrap_or_default()
+/// The certificate in PEM; empty if there is none.
+fn certificate(status: &CertificateSigningRequestStatus) -> &[u8] {
+    status.certificate.as_ref().map_or(&[], |pem| &pem.0)
 }
 
 /// Checks that the certificate is valid PEM and does not replace an existing one.
-fn check_certificate(old: &Value, new: &Value) -> Option<StatusCause> {
+fn check_certificate(before: &[u8], after: &[u8]) -> Option<StatusCause> {
     const FIELD: &str = "status.certificate";
-    let (before, after) = (certificate(old), certificate(new));
     if before == after {
         return None;
     }
@@ -199,10 +152,7 @@ fn check_certificate(old: &Value, new: &Value) -> Option<StatusCause> {
         const TEXT: &str = "updates may not modify existing certificate content";
         return Some(StatusCause::forbidden(FIELD, TEXT));
     }
-    let pem = STANDARD
-        .decode(after)
-        .map_err(|_text| "must be base64 encoded".to_owned());
-    let wrong = pem.and_then(|pem| pki::check_certificates(&pem)).err()?;
+    let wrong = csr_pem::check_certificates(after).err()?;
     Some(StatusCause::invalid(
         FIELD,
         &"<certificate data>".into(),
@@ -210,13 +160,7 @@ fn check_certificate(old: &Value, new: &Value) -> Option<StatusCause> {
     ))
 }
 
-fn check_permission(
-    write: &ObjectWrite,
-    old: &Value,
-    verb: &str,
-    context: &WriteContext<'_>,
-) -> Result<(), StatusError> {
-    let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
+fn check_permission(change: &ObjectChange<'_>, signer: &str, verb: &str) -> Result<(), String> {
     let domain = signer.split('/').next().unwrap_or_default();
     let may = |name: String| {
         let attrs = RequestAttributes {
@@ -227,122 +171,88 @@ fn check_permission(
             name,
             ..RequestAttributes::default()
         };
-        context.authorizer.authorize(context.user, &attrs).is_ok()
+        change.authorizer.authorize(change.user, &attrs).is_ok()
     };
     if may(signer.to_owned()) || may(format!("{domain}/*")) {
         return Ok(());
     }
-    let text = format!("user not permitted to {verb} requests with signerName {signer:?}");
-    Err(StatusError::forbidden(
-        &write.resource.group_resource(),
-        &write.name,
-        &text,
+    Err(format!(
+        "user not permitted to {verb} requests with signerName {signer:?}"
     ))
 }
 
-fn request_pem(object: &Value) -> Result<String, String> {
-    let text = object["spec"]["request"].as_str().unwrap_or_default();
-    let bytes = STANDARD
-        .decode(text)
-        .map_err(|_text| "must be base64 encoded".to_owned())?;
-    String::from_utf8(bytes)
-        .map_err(|_bytes| "PEM block type must be CERTIFICATE REQUEST".to_owned())
+/// Returns the request in PEM, and its subject.
+fn parse_request(spec: &CertificateSigningRequestSpec) -> Result<(&str, CsrSubject), String> {
+    let pem = std::str::from_utf8(&spec.request.0).unwrap_or_default();
+    Ok((pem, CsrSubject::parse(pem)?))
 }
 
-/// Returns all validation errors of a request.
-#[must_use]
-pub(crate) fn check(object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
-    let mut causes = conditions::check(object);
-    // The other fields never change.
-    if let Some(old) = old {
-        let known = conditions::check(old);
-        causes.retain(|cause| !known.contains(cause));
-        return causes;
+fn validate(request: &CertificateSigningRequest, causes: &mut FieldCauses) {
+    let spec = &request.spec;
+    if let Some(status) = &request.status {
+        conditions::validate(causes, status);
     }
-    let spec = &object["spec"];
-    if let Err(text) = request_pem(object).and_then(|pem| CsrSubject::parse(&pem)) {
-        causes.push(StatusCause::new(
+    if let Err(text) = parse_request(spec) {
+        causes.other(
             "spec.request",
+            FieldErrorReason::Invalid,
             format!("Invalid value: {text}"),
-        ));
+        );
     }
-    causes.extend(check_usages(&spec["usages"]));
-    let signer = spec["signerName"].as_str().unwrap_or_default();
-    if signer.is_empty() {
-        causes.push(StatusCause::required("spec.signerName", ""));
-    } else if !is_signer(signer) {
+    let mut usages = BTreeSet::new();
+    for (path, usage) in indexed("spec.usages", spec.usages.as_ref()) {
+        let is_repeated = !usages.insert(usage);
+        if !USAGES.contains(&&**usage) {
+            causes.other(
+                path,
+                FieldErrorReason::NotSupported,
+                format!("Unsupported value: {usage:?}"),
+            );
+        } else if is_repeated {
+            causes.duplicate(path, usage);
+        }
+    }
+    if usages.is_empty() {
+        causes.required("spec.usages", "");
+    }
+    causes.required_name("spec.signerName", &spec.signer_name, |name| {
         const TEXT: &str =
             "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        causes.push(StatusCause::invalid(
-            "spec.signerName",
-            &signer.into(),
-            TEXT,
-        ));
-    }
-    if let Some(lifetime_s) = spec["expirationSeconds"]
-        .as_i64()
-        .filter(|s| *s < LIFETIME_S_MIN)
+        (!is_signer(name)).then(|| TEXT.to_owned())
+    });
+    if spec
+        .expiration_seconds
+        .is_some_and(|own| own < LIFETIME_S_MIN)
     {
         const TEXT: &str = "may not specify a duration less than 600 seconds (10 minutes)";
-        causes.push(StatusCause::invalid(
-            "spec.expirationSeconds",
-            &lifetime_s.into(),
-            TEXT,
-        ));
+        causes.invalid("spec.expirationSeconds", spec.expiration_seconds, TEXT);
     }
-    causes
 }
 
 fn is_signer(name: &str) -> bool {
     name.split_once('/').is_some_and(|(domain, path)| {
         let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.');
-        manifests::names::dns_subdomain(domain).is_none()
+        names::dns_subdomain(domain).is_none()
             && !path.is_empty()
             && name.len() <= 571
             && path.bytes().all(word)
     })
 }
 
-fn check_usages(usages: &Value) -> Vec<StatusCause> {
-    let all = usages.as_array().map_or(&[][..], Vec::as_slice);
-    if all.is_empty() {
-        return vec![StatusCause::required("spec.usages", "")];
-    }
-    let mut causes = Vec::new();
-    for (n, usage) in all.iter().enumerate() {
-        let field = format!("spec.usages[{n}]");
-        if !USAGES.iter().any(|known| usage == known) {
-            causes.push(StatusCause::new(
-                field,
-                format!("Unsupported value: {usage}"),
-            ));
-        } else if all[..n].contains(usage) {
-            causes.push(StatusCause::new(field, format!("Duplicate value: {usage}")));
-        }
-    }
-    causes
-}
-
 /// Returns the request in PEM and the certificate's lifetime in seconds, or why it cannot be
 /// signed. Returns `None` if it is not approved, already finished, or for another signer.
 #[must_use]
-pub(crate) fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
-    let spec = &object["spec"];
-    let done = !certificate(object).is_empty();
-    let ours = spec["signerName"] == CLIENT_SIGNER && !metadata::is_deleting(object);
-    if done
-        || !ours
-        || !has_condition(object, "Approved")
-        || has_condition(object, "Denied")
-        || has_condition(object, "Failed")
-    {
+pub(crate) fn to_sign(
+    request: &CertificateSigningRequest,
+) -> Option<Result<(String, u64), String>> {
+    let (spec, status) = (&request.spec, request.status.as_ref()?);
+    let ours = spec.signer_name == CLIENT_SIGNER && request.metadata.deletion_timestamp.is_none();
+    let has = |kind| has_condition(status, kind);
+    let is_done = !certificate(status).is_empty() || has("Denied") || has("Failed");
+    if is_done || !ours || !has("Approved") {
         return None;
     }
-    let usages: Vec<&str> = spec["usages"]
-        .as_array()?
-        .iter()
-        .filter_map(Value::as_str)
-        .collect();
+    let usages: Vec<&str> = spec.usages.as_ref()?.iter().map(String::as_str).collect();
     if let Some(other) = usages.iter().find(|usage| !CLIENT_USAGES.contains(usage)) {
         return Some(Err(format!(
             "invalid usage for client certificate: {other}"
@@ -353,46 +263,49 @@ pub(crate) fn to_sign(object: &Value) -> Option<Result<(String, u64), String>> {
             "missing required usage for client certificate: client auth".to_owned(),
         ));
     }
-    let requested_s = spec["expirationSeconds"].as_u64().unwrap_or(LIFETIME_S_MAX);
-    let lifetime_s = requested_s.min(LIFETIME_S_MAX);
-    let named = |pem: String| match CsrSubject::parse(&pem).map(|named| reserved_subject(&named)) {
-        Ok(None) => Ok((pem, lifetime_s)),
-        Ok(Some(what)) => Err(format!("certificates are not issued for the {what}")),
-        Err(wrong) => Err(wrong),
-    };
-    Some(request_pem(object).and_then(named))
+    let requested_s = spec.expiration_seconds.and_then(|own| own.try_into().ok());
+    let lifetime_s = requested_s.unwrap_or(LIFETIME_S_MAX).min(LIFETIME_S_MAX);
+    Some(
+        parse_request(spec).and_then(|(pem, named)| match reserved_subject(&named) {
+            None => Ok((pem.to_owned(), lifetime_s)),
+            Some(what) => Err(format!("certificates are not issued for the {what}")),
+        }),
+    )
 }
 
 /// The request with its certificate or failure.
 #[must_use]
-pub(crate) fn with_signing_result(object: &Value, outcome: Result<String, String>) -> Value {
-    let mut object = object.clone();
+pub(crate) fn with_signing_result(
+    mut request: CertificateSigningRequest,
+    outcome: Result<String, String>,
+) -> Value {
+    let status = request.status.get_or_insert_default();
     match outcome {
-        Ok(certificate) => object["status"]["certificate"] = STANDARD.encode(certificate).into(),
-        Err(message) => {
-            let failed = json!({
-                "type": "Failed", "status": "True", "reason": "SignerValidationFailure", "message": message,
-            });
-            if let Some(all) = object["status"]["conditions"].as_array_mut() {
-                all.push(failed);
-            }
-        }
+        Ok(certificate) => status.certificate = Some(ByteString(certificate.into())),
+        Err(message) => status.conditions.get_or_insert_default().push(Condition {
+            type_: "Failed".to_owned(),
+            status: "True".to_owned(),
+            reason: Some("SignerValidationFailure".to_owned()),
+            message: Some(message),
+            ..Condition::default()
+        }),
     }
-    object
+    json!(request)
 }
 
 /// The state for kubectl's column.
-#[must_use]
-pub(crate) fn condition_column(object: &Value) -> String {
+fn cells(object: &Value, _age: AgeFormatter<'_>) -> Vec<Value> {
+    let request: CertificateSigningRequest = codec::from_value(object).unwrap_or_default();
+    let status = &request.status.unwrap_or_default();
     let mut words: Vec<&str> = FINAL
         .into_iter()
-        .filter(|kind| has_condition(object, kind))
+        .filter(|kind| has_condition(status, kind))
         .collect();
     if words.is_empty() {
         words.push("Pending");
     }
-    if !certificate(object).is_empty() {
+    if !certificate(status).is_empty() {
         words.push("Issued");
     }
-    words.join(",")
+    vec![words.join(",").into()]
 }

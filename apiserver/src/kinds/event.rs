@@ -2,13 +2,28 @@
 //! (kubernetes/kubernetes `pkg/apis/core/validation/events.go`). Checks see the stored form, so
 //! fields have core/v1's names, also in error messages, as in Kubernetes.
 
+use k8s_openapi::api::core::v1::Event;
 use manifests::names;
-use objects::metadata;
 use objects::registry::ResourceDescriptor;
-use objects::status::{StatusCause, StatusError};
+use objects::status::StatusCause;
+use objects::{metadata, partial};
 use serde_json::Value;
 
 use super::time;
+use crate::event_fields::{EventFields, EventSourceFields};
+use crate::kinds::{Strategy, id_of};
+
+pub(super) const EVENT: Strategy = Strategy {
+    prepare: |_, object| {
+        time::normalize_micro_times(
+            object.json_mut(),
+            &["/eventTime", "/series/lastObservedTime"],
+        )
+    },
+    validate: |resource, object, old| check(resource, object, old),
+    is_operational: true,
+    ..Strategy::new(id_of::<Event>())
+};
 
 /// Maximum length of action, reason and reporting instance.
 const FIELD_LEN_MAX: usize = 128;
@@ -16,44 +31,23 @@ const FIELD_LEN_MAX: usize = 128;
 /// Maximum length of the message.
 const MESSAGE_MAX: usize = 1024;
 
-/// Normalises the times.
-///
-/// # Errors
-/// 400 for an invalid time.
-pub(crate) fn complete(object: &mut Value) -> Result<(), StatusError> {
-    time::normalize_micro_times(object, &["/eventTime", "/series/lastObservedTime"])
-}
-
-/// Checks an event.
-#[must_use]
-pub(crate) fn check(
-    resource: &ResourceDescriptor,
-    object: &Value,
-    old: Option<&Value>,
-) -> Vec<StatusCause> {
+fn check(resource: &ResourceDescriptor, object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
     let newer = resource.view.is_some();
-    let mut causes = check_common(object, newer);
+    let event = &partial::read(object);
+    let mut causes = check_common(event, metadata::text(object, "namespace"), newer);
     match old {
         _ if !newer => {}
-        None => causes.extend(check_create(object)),
-        Some(old) => causes.extend(check_update(object, old)),
+        None => causes.extend(check_create(event)),
+        Some(old) => causes.extend(check_update(event, object, old)),
     }
     causes
 }
 
-fn text<'a>(object: &'a Value, path: &str) -> &'a str {
-    object
-        .pointer(path)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-}
-
 /// Rules for both versions. An event without eventTime is a legacy event.
-fn check_common(object: &Value, newer: bool) -> Vec<StatusCause> {
+fn check_common(event: &EventFields<'_>, own: &str, newer: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    let own = metadata::text(object, "namespace");
-    let involved = text(object, "/involvedObject/namespace");
-    let modern = !text(object, "/eventTime").is_empty();
+    let involved = event.involved_object.namespace;
+    let modern = !event.event_time.is_empty();
     let of_cluster = own == "default" || modern && own == "kube-system";
     let agrees = if involved.is_empty() {
         of_cluster
@@ -69,31 +63,35 @@ fn check_common(object: &Value, newer: bool) -> Vec<StatusCause> {
         ));
     }
     if modern {
-        causes.extend(check_required_fields(object, newer));
+        causes.extend(check_required_fields(event, newer));
     }
     causes
 }
 
-fn check_required_fields(object: &Value, newer: bool) -> Vec<StatusCause> {
+fn check_required_fields(event: &EventFields<'_>, newer: bool) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let controller = if newer {
         "reportingController"
     } else {
         "reportingComponent"
     };
-    let reporter = text(object, "/reportingComponent");
+    let reporter = event.reporting_component;
     if reporter.is_empty() {
         causes.push(StatusCause::required(controller, ""));
     } else if let Some(problem) = names::label_key(reporter) {
         causes.push(StatusCause::invalid(controller, &reporter.into(), &problem));
     }
-    for (field, required, max) in [
-        ("reportingInstance", true, FIELD_LEN_MAX),
-        ("action", true, FIELD_LEN_MAX),
-        ("reason", true, FIELD_LEN_MAX),
-        ("message", false, MESSAGE_MAX),
+    for (field, word, required, max) in [
+        (
+            "reportingInstance",
+            event.reporting_instance,
+            true,
+            FIELD_LEN_MAX,
+        ),
+        ("action", event.action, true, FIELD_LEN_MAX),
+        ("reason", event.reason, true, FIELD_LEN_MAX),
+        ("message", event.message, false, MESSAGE_MAX),
     ] {
-        let word = object[field].as_str().unwrap_or_default();
         if required && word.is_empty() {
             causes.push(StatusCause::required(field, ""));
         } else if word.len() > max {
@@ -105,28 +103,21 @@ fn check_required_fields(object: &Value, newer: bool) -> Vec<StatusCause> {
 }
 
 /// Rules for a new event of events.k8s.io/v1.
-fn check_create(object: &Value) -> Vec<StatusCause> {
-    let mut causes = check_series(object);
-    if text(object, "/eventTime").is_empty() {
+fn check_create(event: &EventFields<'_>) -> Vec<StatusCause> {
+    let mut causes = check_series(event);
+    if event.event_time.is_empty() {
         causes.push(StatusCause::required("eventTime", ""));
     }
-    let type_ = text(object, "/type");
+    let type_ = event.r#type;
     if !matches!(type_, "Normal" | "Warning") {
         let text = format!("has invalid value: {type_}");
         causes.push(StatusCause::invalid("type", &"".into(), &text));
     }
-    let source = ["/source/component", "/source/host"];
     for (field, is_set) in [
-        (
-            "firstTimestamp",
-            !text(object, "/firstTimestamp").is_empty(),
-        ),
-        ("lastTimestamp", !text(object, "/lastTimestamp").is_empty()),
-        ("count", object["count"].as_i64().unwrap_or(0) != 0),
-        (
-            "source",
-            source.iter().any(|path| !text(object, path).is_empty()),
-        ),
+        ("firstTimestamp", !event.first_timestamp.is_empty()),
+        ("lastTimestamp", !event.last_timestamp.is_empty()),
+        ("count", event.count != 0),
+        ("source", event.source != EventSourceFields::default()),
     ] {
         if is_set {
             causes.push(StatusCause::invalid(field, &"".into(), "needs to be unset"));
@@ -135,23 +126,23 @@ fn check_create(object: &Value) -> Vec<StatusCause> {
     causes
 }
 
-fn check_series(object: &Value) -> Vec<StatusCause> {
+fn check_series(event: &EventFields<'_>) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    let Some(series) = object.get("series").filter(|series| series.is_object()) else {
+    let Some(series) = &event.series else {
         return causes;
     };
-    if series["count"].as_i64().unwrap_or(0) < 2 {
+    if series.count < 2 {
         const TEXT: &str = "should be at least 2";
         causes.push(StatusCause::invalid("series.count", &"".into(), TEXT));
     }
-    if text(series, "/lastObservedTime").is_empty() {
+    if series.last_observed_time.is_empty() {
         causes.push(StatusCause::required("series.lastObservedTime", ""));
     }
     causes
 }
 
 /// Only the series of an events.k8s.io/v1 event may change.
-fn check_update(object: &Value, old: &Value) -> Vec<StatusCause> {
+fn check_update(event: &EventFields<'_>, object: &Value, old: &Value) -> Vec<StatusCause> {
     const FIXED: [&str; 13] = [
         "involvedObject",
         "reason",
@@ -168,8 +159,8 @@ fn check_update(object: &Value, old: &Value) -> Vec<StatusCause> {
         "reportingInstance",
     ];
     let mut causes = Vec::new();
-    if object.get("series") != old.get("series") {
-        causes.extend(check_series(object));
+    if event.series != partial::read::<EventFields<'_>>(old).series {
+        causes.extend(check_series(event));
     }
     let changed = FIXED
         .iter()

@@ -1,22 +1,24 @@
 //! Lease: the holder of a leader election lock and its expiry (kubernetes/kubernetes
 //! `pkg/apis/coordination/validation`).
 
-use objects::status::{StatusCause, StatusError};
+use k8s_openapi::api::coordination::v1::Lease;
+use objects::status::StatusCause;
 use serde_json::Value;
 
 use super::time;
+use crate::kinds::{Strategy, id_of};
 
-/// Normalises the times.
-///
-/// # Errors
-/// 400 for an invalid time.
-pub(crate) fn complete(object: &mut Value) -> Result<(), StatusError> {
-    time::normalize_micro_times(object, &["/spec/acquireTime", "/spec/renewTime"])
-}
+pub(super) const LEASE: Strategy = Strategy {
+    prepare: |_, object| {
+        time::normalize_micro_times(object.json_mut(), &["/spec/acquireTime", "/spec/renewTime"])
+    },
+    validate: |_, object, _| check(object),
+    is_operational: true,
+    ..Strategy::new(id_of::<Lease>())
+};
 
 /// Validates the duration and the transition count.
-#[must_use]
-pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
+fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     for (field, min, text) in [
         ("leaseDurationSeconds", 1, "must be greater than 0"),

@@ -1,11 +1,30 @@
 //! Namespace: its phase and its `spec.finalizers`, which a controller removes when the namespace is
 //! empty.
 
-use manifests::names;
-use objects::metadata;
-use objects::status::StatusCause;
-use objects::user::{MASTERS, User};
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Namespace, NamespaceStatus};
+use manifests::{codec, names};
+use objects::status::StatusError;
+use objects::user::MASTERS;
+
+use super::causes::indexed;
+use super::task::pod_security;
+use crate::draft::DraftObject;
+use crate::kinds::{FieldCauses, ObjectChange, Strategy, id_of, typed};
+
+pub(super) const NAMESPACE: Strategy = Strategy {
+    name_rule: names::dns_label,
+    prepare,
+    prepare_subresource: prepare,
+    validate: |_, object, old| typed::validate(object, old, validate),
+    deletion_problem: |_, write, _| {
+        PROTECTED
+            .contains(&&*write.name)
+            .then_some("this namespace may not be deleted")
+    },
+    on_delete: |_, object| object["status"]["phase"] = "Terminating".into(),
+    is_held: |object| !object["spec"]["finalizers"][0].is_null(),
+    ..Strategy::new(id_of::<Namespace>())
+};
 
 /// Namespaces that may not be deleted.
 pub(crate) const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
@@ -16,79 +35,70 @@ const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// The finalizer that a controller removes when the namespace is empty.
 const KUBERNETES_FINALIZER: &str = "kubernetes";
 
-/// Sets the label to the name.
-pub(crate) fn set_name_label(object: &mut Value) {
-    let name = metadata::text(object, "name").to_owned();
-    let metadata = metadata::map_mut(object);
-    metadata.entry("labels").or_insert_with(|| json!({}))[NAME_LABEL] = name.into();
+fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
+    // Only the controller that empties namespaces may change the finalizers in an update.
+    let finalizes = change.user.is_system() || change.user.is_in(MASTERS);
+    let old = change.old.map(|old| codec::from_value(&old["spec"]).ok());
+    object.edit(|namespace: &mut Namespace| {
+        let name = namespace.metadata.name.clone().unwrap_or_default();
+        let labels = namespace.metadata.labels.get_or_insert_default();
+        labels.insert(NAME_LABEL.to_owned(), name);
+        match (old, change.subresource) {
+            (None, _) => activate(namespace),
+            (Some(spec), "") if !finalizes || namespace.spec.is_none() => namespace.spec = spec,
+            (Some(_), "finalize") => _ = finalizers_mut(namespace),
+            (Some(_), _) => {}
+        }
+    })
 }
 
-fn spec_finalizers(object: &Value) -> Vec<Value> {
-    let found = object.pointer("/spec/finalizers").and_then(Value::as_array);
-    found.cloned().unwrap_or_default()
+fn finalizers_mut(namespace: &mut Namespace) -> &mut Vec<String> {
+    let spec = namespace.spec.get_or_insert_default();
+    spec.finalizers.get_or_insert_default()
 }
 
 /// Sets the phase and the finalizer of a new namespace.
-pub(crate) fn on_create(object: &mut Value) {
-    set_name_label(object);
-    let mut finalizers = spec_finalizers(object);
-    if !finalizers
-        .iter()
-        .any(|finalizer| finalizer == KUBERNETES_FINALIZER)
-    {
-        finalizers.push(KUBERNETES_FINALIZER.into());
+fn activate(namespace: &mut Namespace) {
+    let finalizers = finalizers_mut(namespace);
+    if !finalizers.iter().any(|own| own == KUBERNETES_FINALIZER) {
+        finalizers.push(KUBERNETES_FINALIZER.to_owned());
     }
-    object["spec"] = json!({ "finalizers": finalizers });
-    object["status"] = json!({"phase": "Active"});
+    namespace.status = Some(NamespaceStatus {
+        phase: Some("Active".to_owned()),
+        conditions: None,
+    });
 }
 
-/// Restores finalizers and phase in an update. Only the controller that empties namespaces may
-/// change them.
-pub(crate) fn on_update(object: &mut Value, old: &Value, user: &User) {
-    let finalizes = user.is_system() || user.is_in(MASTERS);
-    let keeps_spec = !finalizes || !object["spec"].is_object();
-    if keeps_spec {
-        object["spec"] = old["spec"].clone();
+fn validate(namespace: &Namespace, causes: &mut FieldCauses) {
+    let finalizers = namespace
+        .spec
+        .as_ref()
+        .and_then(|own| own.finalizers.as_ref());
+    for (path, finalizer) in indexed("spec.finalizers", finalizers) {
+        causes.name(path, Some(finalizer), finalizer_name);
     }
-    object["status"] = old["status"].clone();
-    set_name_label(object);
-}
-
-/// Checks finalizers and phase.
-#[must_use]
-pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
-    let mut causes = Vec::new();
-    for (n, finalizer) in spec_finalizers(object).iter().enumerate() {
-        let text = finalizer.as_str().unwrap_or_default();
-        let path = format!("spec.finalizers[{n}]");
-        if let Some(problem) = names::label_key(text) {
-            causes.push(StatusCause::invalid(path, finalizer, &problem));
-        } else if !text.contains('/') && text != KUBERNETES_FINALIZER {
-            const TEXT: &str =
-                "name is neither a standard finalizer name nor is it fully qualified";
-            causes.push(StatusCause::invalid(path, finalizer, TEXT));
+    let phase = namespace
+        .status
+        .as_ref()
+        .and_then(|own| own.phase.as_deref());
+    let is_deleting = namespace.metadata.deletion_timestamp.is_some();
+    if phase.is_some_and(|phase| is_deleting == (phase == "Active")) {
+        let text = match is_deleting {
+            true => "may only be 'Terminating' if `deletionTimestamp` is not empty",
+            false => "may only be 'Active' if `deletionTimestamp` is empty",
+        };
+        causes.invalid("status.Phase", phase, text);
+    }
+    for (key, value) in namespace.metadata.labels.iter().flatten() {
+        if pod_security::is_invalid_label(key, value) {
+            let text = "must be one of privileged, baseline, restricted";
+            causes.invalid(format!("metadata.labels[{key}]"), value, text);
         }
     }
-    let phase = &object["status"]["phase"];
-    if phase.is_string() && metadata::is_deleting(object) == (phase == "Active") {
-        let text = if phase == "Active" {
-            "may only be 'Terminating' if `deletionTimestamp` is not empty"
-        } else {
-            "may only be 'Active' if `deletionTimestamp` is empty"
-        };
-        causes.push(StatusCause::invalid("status.Phase", phase, text));
-    }
-    causes
 }
 
-/// Sets the phase to Terminating.
-pub(crate) fn on_delete(object: &mut Value) {
-    object["status"]["phase"] = "Terminating".into();
-}
-
-/// True when no finalizer keeps a deleted namespace.
-#[must_use]
-pub(crate) fn is_released(object: &Value) -> bool {
-    let own = object.pointer("/spec/finalizers").and_then(Value::as_array);
-    own.is_none_or(Vec::is_empty) && metadata::finalizers(object).is_empty()
+fn finalizer_name(name: &str) -> Option<String> {
+    const TEXT: &str = "name is neither a standard finalizer name nor is it fully qualified";
+    let is_unknown = !name.contains('/') && name != KUBERNETES_FINALIZER;
+    names::label_key(name).or_else(|| is_unknown.then(|| TEXT.to_owned()))
 }

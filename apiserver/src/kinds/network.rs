@@ -17,12 +17,37 @@ mod tests;
 
 pub(crate) mod claims;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::IPAddress;
 use manifests::names;
 
 use super::FieldCauses;
+use crate::kinds::{Strategy, typed};
+
+pub(super) const SERVICE: Strategy = Strategy {
+    name_rule: names::dns_label,
+    prepare_subresource: |change, object| {
+        service::fill_condition_times(object.json_mut());
+        typed::prepare::<Service>(change, object)
+    },
+    on_store: claims::record,
+    on_remove: |staged, key| claims::release(staged, key, &BTreeSet::new()),
+    ..Strategy::typed::<Service>()
+};
+
+pub(super) const IP_ADDRESS: Strategy = Strategy {
+    name_rule: names::path_segment,
+    // Without the object, a second Service could get the address.
+    deletion_problem: |staged, write, _| {
+        claims::is_in_use(staged, &write.key())?
+            .then_some("a Service has this address; delete the Service instead")
+    },
+    ..Strategy::typed::<IPAddress>()
+};
 
 const PORTS: RangeInclusive<i64> = 1..=65_535;
 

@@ -34,6 +34,13 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{AgeFormatter, FieldCauses, KindStrategy};
+use crate::kinds::Strategy;
+
+pub(super) const POD: Strategy = Strategy {
+    on_delete: pair::set_grace,
+    is_held: |pod| pair::remaining_grace_s(pod) > 0,
+    ..Strategy::typed::<Pod>()
+};
 
 /// The name and the handler of the RuntimeClass whose containers are host processes.
 pub(crate) const PROCESS_RUNTIME: &str = "process";

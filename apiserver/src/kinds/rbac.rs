@@ -1,231 +1,182 @@
 //! Checks roles and bindings by the rules of Kubernetes' `pkg/apis/rbac`.
 
+use k8s_openapi::api::rbac::v1::{
+    ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject,
+};
 use manifests::names;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusCause;
+use objects::{partial, partial_structs};
 use serde_json::Value;
 
+use super::causes::indexed;
+use crate::draft::DraftObject;
+use crate::kinds::{AgeFormatter, FieldCauses, Strategy, id_of};
 use crate::rbac::GROUP;
 
-/// Fills in missing API groups.
-pub(crate) fn complete(object: &mut Value) {
-    let absent = |value: &Value| value.as_str().unwrap_or_default().is_empty();
-    if let Some(reference) = object.get_mut("roleRef").and_then(Value::as_object_mut)
-        && reference.get("apiGroup").is_none_or(absent)
-    {
-        reference.insert("apiGroup".into(), GROUP.into());
+pub(super) const ROLE: Strategy = Strategy {
+    name_rule: names::path_segment,
+    prepare: |_, object| object.typed::<Role>().map(drop),
+    validate: check_role,
+    ..Strategy::new(id_of::<Role>())
+};
+
+pub(super) const CLUSTER_ROLE: Strategy = Strategy {
+    resource: id_of::<ClusterRole>(),
+    prepare: |_, object| object.typed::<ClusterRole>().map(drop),
+    ..ROLE
+};
+
+pub(super) const ROLE_BINDING: Strategy = Strategy {
+    name_rule: names::path_segment,
+    prepare: |_, object| {
+        object.edit(|own: &mut RoleBinding| default_groups(&mut own.role_ref, &mut own.subjects))
+    },
+    validate: check_binding,
+    cells: binding_cells,
+    ..Strategy::new(id_of::<RoleBinding>())
+};
+
+pub(super) const CLUSTER_ROLE_BINDING: Strategy = Strategy {
+    resource: id_of::<ClusterRoleBinding>(),
+    prepare: |_, object| {
+        object.edit(|own: &mut ClusterRoleBinding| {
+            default_groups(&mut own.role_ref, &mut own.subjects)
+        })
+    },
+    ..ROLE_BINDING
+};
+
+partial_structs! {
+    /// What a Role and a ClusterRole have in common.
+    struct RoleFields {
+        rules: Vec<PolicyRule>,
     }
-    let subjects = object.get_mut("subjects").and_then(Value::as_array_mut);
-    let maps = subjects
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_object_mut);
-    for subject in maps {
-        let kind = subject.get("kind").and_then(Value::as_str);
-        if matches!(kind, Some("User" | "Group")) && subject.get("apiGroup").is_none_or(absent) {
-            subject.insert("apiGroup".into(), GROUP.into());
+
+    /// What a RoleBinding and a ClusterRoleBinding have in common.
+    pub(crate) struct BindingFields {
+        role_ref: RoleRef,
+        subjects: Vec<Subject>,
+    }
+}
+
+fn default_groups(role: &mut RoleRef, subjects: &mut Option<Vec<Subject>>) {
+    let subjects = subjects.iter_mut().flatten();
+    let subjects = subjects.filter(|one| matches!(&*one.kind, "User" | "Group"));
+    let groups = subjects.map(|one| &mut one.api_group);
+    for group in groups.chain([&mut role.api_group]) {
+        if group.as_ref().is_none_or(String::is_empty) {
+            *group = Some(GROUP.to_owned());
         }
     }
 }
 
-/// Returns the validation errors that the schema does not catch.
-#[must_use]
-pub(crate) fn check(
+fn check_role(
     resource: &ResourceDescriptor,
-    object: &Value,
-    old: Option<&Value>,
+    object: &DraftObject,
+    _old: Option<&Value>,
 ) -> Vec<StatusCause> {
-    match resource.kind.as_str() {
-        "Role" | "ClusterRole" => check_rules(object, resource.namespaced),
-        _ => check_binding(resource, object, old),
+    let RoleFields { rules } = partial::read(object);
+    let mut causes = FieldCauses::default();
+    for (path, rule) in indexed("rules", Some(&rules)) {
+        causes.below(&path, |causes| {
+            check_rule(causes, rule, resource.namespaced)
+        });
     }
+    StatusCause::all(causes)
 }
 
-fn check_rules(object: &Value, namespaced: bool) -> Vec<StatusCause> {
-    let rules = object.get("rules").and_then(Value::as_array);
-    let rules = rules.into_iter().flatten().enumerate();
-    rules
-        .flat_map(|(n, one)| check_rule(one, namespaced, &format!("rules[{n}]")))
-        .collect()
-}
-
-fn check_rule(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
-    let count = |field: &str| {
-        rule.get(field)
-            .and_then(Value::as_array)
-            .map_or(0, Vec::len)
-    };
-    let mut causes = Vec::new();
-    let mut require = |field: &str, text: &str| {
-        causes.push(StatusCause::required(format!("{at}.{field}"), text));
-    };
-    if count("verbs") == 0 {
-        require("verbs", "verbs must contain at least one value");
+fn check_rule(causes: &mut FieldCauses, rule: &PolicyRule, namespaced: bool) {
+    let count = |list: &Option<Vec<String>>| list.as_ref().map_or(0, Vec::len);
+    let [groups, resources, names] =
+        [&rule.api_groups, &rule.resources, &rule.resource_names].map(count);
+    if rule.verbs.is_empty() {
+        causes.required("verbs", "verbs must contain at least one value");
     }
-    if count("nonResourceURLs") > 0 {
-        causes.extend(check_paths(rule, namespaced, at));
-        return causes;
+    if count(&rule.non_resource_urls) > 0 {
+        let mut invalid = |text| causes.invalid("nonResourceURLs", &rule.non_resource_urls, text);
+        if namespaced {
+            invalid("namespaced rules cannot apply to non-resource URLs");
+        }
+        if groups + resources + names > 0 {
+            invalid("rules cannot apply to both regular resources and non-resource URLs");
+        }
+        return;
     }
-    if count("apiGroups") == 0 {
-        require(
+    if groups == 0 {
+        causes.required(
             "apiGroups",
             "resource rules must supply at least one api group",
         );
     }
-    if count("resources") == 0 {
-        require(
+    if resources == 0 {
+        causes.required(
             "resources",
             "resource rules must supply at least one resource",
         );
     }
-    if count("resourceNames") > 0 && count("resources") > 1 {
-        require(
+    if names > 0 && resources > 1 {
+        causes.required(
             "resourceNames",
             "resource names cannot apply to multiple resources",
         );
     }
-    causes
-}
-
-fn check_paths(rule: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
-    const NAMESPACED: &str = "namespaced rules cannot apply to non-resource URLs";
-    const MIXED: &str = "rules cannot apply to both regular resources and non-resource URLs";
-    let filled = |field: &str| {
-        let list = rule.get(field).and_then(Value::as_array);
-        list.is_some_and(|list| !list.is_empty())
-    };
-    let mixed = ["apiGroups", "resources", "resourceNames"]
-        .iter()
-        .any(|field| filled(field));
-    let wrong = |text| {
-        StatusCause::invalid(
-            format!("{at}.nonResourceURLs"),
-            &rule["nonResourceURLs"],
-            text,
-        )
-    };
-    let namespaced = namespaced.then(|| wrong(NAMESPACED));
-    namespaced
-        .into_iter()
-        .chain(mixed.then(|| wrong(MIXED)))
-        .collect()
 }
 
 fn check_binding(
     resource: &ResourceDescriptor,
-    object: &Value,
+    object: &DraftObject,
     old: Option<&Value>,
 ) -> Vec<StatusCause> {
-    let mut causes = check_role_ref(&object["roleRef"], resource.namespaced);
-    let subjects = object.get("subjects").and_then(Value::as_array);
-    for (n, one) in subjects.into_iter().flatten().enumerate() {
-        causes.extend(check_subject(
-            one,
-            resource.namespaced,
-            &format!("subjects[{n}]"),
-        ));
-    }
-    if old.is_some_and(|old| old["roleRef"] != object["roleRef"]) {
-        let text = "cannot change roleRef";
-        causes.push(StatusCause::invalid("roleRef", &object["roleRef"], text));
-    }
-    causes
-}
-
-fn check_role_ref(reference: &Value, namespaced: bool) -> Vec<StatusCause> {
-    let (group, kind, name) = (
-        text(reference, "apiGroup"),
-        text(reference, "kind"),
-        text(reference, "name"),
-    );
-    let mut causes = Vec::new();
-    if group != GROUP {
-        causes.push(unsupported("roleRef.apiGroup", group, &[GROUP]));
-    }
-    let kinds = if namespaced {
-        &["ClusterRole", "Role"][..]
-    } else {
-        &["ClusterRole"]
+    let BindingFields { role_ref, subjects } = partial::read(object);
+    let mut causes = FieldCauses::default();
+    let kinds: &[&str] = match resource.namespaced {
+        true => &["ClusterRole", "Role"],
+        false => &["ClusterRole"],
     };
-    if !kinds.contains(&kind) {
-        causes.push(unsupported("roleRef.kind", kind, kinds));
+    causes.one_of("roleRef.apiGroup", role_ref.api_group.as_deref(), &[GROUP]);
+    causes.one_of("roleRef.kind", Some(&role_ref.kind), kinds);
+    causes.required_name("roleRef.name", &role_ref.name, names::path_segment);
+    for (path, one) in indexed("subjects", Some(&subjects)) {
+        causes.below(&path, |causes| {
+            check_subject(causes, one, resource.namespaced)
+        });
     }
-    match name {
-        "" => causes.push(StatusCause::required("roleRef.name", "")),
-        _ => causes.extend(
-            names::path_segment(name)
-                .map(|problem| StatusCause::invalid("roleRef.name", &name.into(), &problem)),
-        ),
+    if old.is_some_and(|old| partial::read::<BindingFields>(old).role_ref != role_ref) {
+        causes.invalid("roleRef", &role_ref, "cannot change roleRef");
     }
-    causes
+    StatusCause::all(causes)
 }
 
-fn check_subject(subject: &Value, namespaced: bool, at: &str) -> Vec<StatusCause> {
-    const KINDS: [&str; 3] = ["Group", "ServiceAccount", "User"];
-    let (group, kind, name) = (
-        text(subject, "apiGroup"),
-        text(subject, "kind"),
-        text(subject, "name"),
-    );
-    let mut causes = Vec::new();
-    if name.is_empty() {
-        causes.push(StatusCause::required(format!("{at}.name"), ""));
-    }
-    match kind {
-        "ServiceAccount" => {
-            let problem = names::dns_subdomain(name).filter(|_| !name.is_empty());
-            causes.extend(
-                problem.map(|text| StatusCause::invalid(format!("{at}.name"), &name.into(), &text)),
-            );
-            if !group.is_empty() {
-                causes.push(unsupported(&format!("{at}.apiGroup"), group, &[""]));
-            }
-            if !namespaced && text(subject, "namespace").is_empty() {
-                causes.push(StatusCause::required(format!("{at}.namespace"), ""));
-            }
+fn check_subject(causes: &mut FieldCauses, subject: &Subject, namespaced: bool) {
+    let group = subject.api_group.as_deref();
+    if subject.kind == "ServiceAccount" {
+        causes.required_name("name", &subject.name, names::dns_subdomain);
+        causes.one_of("apiGroup", group, &[""]);
+        if !namespaced && subject.namespace.as_ref().is_none_or(String::is_empty) {
+            causes.required("namespace", "");
         }
-        "User" | "Group" if group != GROUP => {
-            causes.push(unsupported(&format!("{at}.apiGroup"), group, &[GROUP]));
-        }
-        "User" | "Group" => {}
-        _ => causes.push(unsupported(&format!("{at}.kind"), kind, &KINDS)),
+        return;
     }
-    causes
+    causes.required_name("name", &subject.name, |_| None);
+    match &*subject.kind {
+        "User" | "Group" => causes.one_of("apiGroup", group, &[GROUP]),
+        other => causes.one_of("kind", Some(other), &["Group", "ServiceAccount", "User"]),
+    }
 }
 
-fn unsupported(field: &str, value: &str, supported: &[&str]) -> StatusCause {
-    let supported: Vec<String> = supported.iter().map(|one| format!("{one:?}")).collect();
-    let supported = supported.join(", ");
-    StatusCause::new(
-        field,
-        format!("Unsupported value: {value:?}: supported values: {supported}"),
-    )
-}
-
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value.get(field).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// The role of a binding, for kubectl's column.
-#[must_use]
-pub(crate) fn role_column(object: &Value) -> String {
-    let reference = &object["roleRef"];
-    format!("{}/{}", text(reference, "kind"), text(reference, "name"))
-}
-
-/// The subjects of one kind, for kubectl's column.
-#[must_use]
-pub(crate) fn subjects_column(object: &Value, kind: &str) -> String {
-    let subjects = object.get("subjects").and_then(Value::as_array);
-    let fitting = subjects
-        .into_iter()
-        .flatten()
-        .filter(|one| text(one, "kind") == kind);
-    let names = fitting.map(|one| match kind {
-        "ServiceAccount" => format!("{}/{}", text(one, "namespace"), text(one, "name")),
-        _ => text(one, "name").to_owned(),
-    });
-    names.collect::<Vec<_>>().join(", ")
+fn binding_cells(object: &Value, _age: AgeFormatter<'_>) -> Vec<Value> {
+    let BindingFields { role_ref, subjects } = partial::read(object);
+    let mut cells = vec![format!("{}/{}", role_ref.kind, role_ref.name).into()];
+    for kind in ["User", "Group", "ServiceAccount"] {
+        let fitting = subjects.iter().filter(|one| one.kind == kind);
+        let names = fitting.map(|one| match kind {
+            "ServiceAccount" => format!("{}/{}", one.namespace.as_deref().unwrap_or(""), one.name),
+            _ => one.name.clone(),
+        });
+        cells.push(names.collect::<Vec<_>>().join(", ").into());
+    }
+    cells
 }
 
 #[cfg(test)]
@@ -233,14 +184,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use objects::registry::builtin;
+    use crate::testing;
 
     fn lines(kind: &str, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let all = builtin::descriptors();
-        let resource = all.iter().find(|one| one.kind == kind).unwrap();
-        let mut object = object.clone();
-        complete(&mut object);
-        let causes = check(resource, &object, old);
+        let object = testing::prepared(kind, object.clone(), old).unwrap();
+        let causes = testing::causes(kind, &object, old);
         causes
             .into_iter()
             .map(|cause| format!("{}: {}", cause.field, cause.message))
@@ -332,13 +280,14 @@ mod tests {
         ] {
             assert_eq!(lines(kind, &object, None), expected, "{kind} {object}");
         }
-        let mut old = of("Role", &user);
-        complete(&mut old);
+        let old = testing::prepared("RoleBinding", of("Role", &user), None).unwrap();
         let new = of("ClusterRole", &user);
         let found = lines("RoleBinding", &new, Some(&old));
         assert_eq!(found.len(), 1);
         assert!(found[0].ends_with(": cannot change roleRef"), "{found:?}");
-        assert_eq!(role_column(&old), "Role/r");
-        assert_eq!(subjects_column(&old, "User"), "u");
+        assert_eq!(
+            binding_cells(&old, &|_| String::new()),
+            ["Role/r", "u", "", ""]
+        );
     }
 }

@@ -6,49 +6,85 @@ pub(crate) mod token;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use objects::status::StatusCause;
+use objects::{partial, partial_structs};
 use serde_json::Value;
+
+partial_structs! {
+    /// The fields of a Secret that the server reads. The data is in Base64.
+    pub(crate) struct SecretFields<'a> {
+        r#type: &'a str,
+        metadata: SecretMetadata<'a>,
+        data: SecretData<'a>,
+    }
+
+    pub(crate) struct SecretMetadata<'a> {
+        namespace: &'a str,
+        annotations: AccountAnnotations<'a>,
+    }
+
+    pub(crate) struct AccountAnnotations<'a> {
+        #[serde(rename = "kubernetes.io/service-account.name")]
+        account: &'a str,
+        #[serde(rename = "kubernetes.io/service-account.uid")]
+        account_uid: &'a str,
+        #[serde(rename = "stoa.dev/login-issued-at")]
+        issued_at: &'a str,
+    }
+
+    pub(crate) struct SecretData<'a> {
+        username: Option<&'a str>,
+        password: Option<&'a str>,
+        token: &'a str,
+        namespace: &'a str,
+        #[serde(rename = "ssh-privatekey")]
+        ssh_key: &'a str,
+        #[serde(rename = "tls.crt")]
+        tls_certificate: Option<&'a str>,
+        #[serde(rename = "tls.key")]
+        tls_key: Option<&'a str>,
+        #[serde(rename = ".dockercfg")]
+        legacy_docker_config: Option<&'a str>,
+        #[serde(rename = ".dockerconfigjson")]
+        docker_config: Option<&'a str>,
+    }
+}
+
+impl<'a> SecretFields<'a> {
+    pub(crate) fn of(secret: &'a Value) -> Self {
+        partial::read(secret)
+    }
+}
 
 /// Checks a Secret by its type.
 #[must_use]
 pub(crate) fn check(object: &Value) -> Vec<StatusCause> {
-    let has = |key: &str| object["data"].get(key).is_some();
-    let missing = |keys: &[&str]| {
-        let absent = keys.iter().filter(|key| !has(key));
-        absent
-            .map(|key| StatusCause::required(format!("data[{key}]"), ""))
-            .collect()
-    };
-    match object["type"].as_str().unwrap_or_default() {
-        token::TYPE => check_account_annotation(object),
-        "kubernetes.io/dockercfg" => check_json(object, ".dockercfg"),
-        "kubernetes.io/dockerconfigjson" => check_json(object, ".dockerconfigjson"),
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
-            missing(&["username", "password"])
+    let secret = SecretFields::of(object);
+    let data = secret.data;
+    let required = |key| StatusCause::required(format!("data[{key}]"), "");
+    match secret.r#type {
+        token::TYPE if secret.metadata.annotations.account.is_empty() => {
+            let path = format!("metadata.annotations[{}]", token::NAME_ANNOTATION);
+            vec![StatusCause::required(path, "")]
         }
-        "kubernetes.io/ssh-auth" if object["data"]["ssh-privatekey"] == "" => {
-            vec![StatusCause::required("data[ssh-privatekey]", "")]
+        "kubernetes.io/dockercfg" => check_json(data.legacy_docker_config, ".dockercfg"),
+        "kubernetes.io/dockerconfigjson" => check_json(data.docker_config, ".dockerconfigjson"),
+        "kubernetes.io/basic-auth" if data.username.or(data.password).is_none() => {
+            vec![required("username"), required("password")]
         }
-        "kubernetes.io/ssh-auth" => missing(&["ssh-privatekey"]),
-        "kubernetes.io/tls" => missing(&["tls.crt", "tls.key"]),
+        "kubernetes.io/ssh-auth" if data.ssh_key.is_empty() => vec![required("ssh-privatekey")],
+        "kubernetes.io/tls" => {
+            let pair = [("tls.crt", data.tls_certificate), ("tls.key", data.tls_key)];
+            let absent = pair.into_iter().filter(|(_, value)| value.is_none());
+            absent.map(|(key, _)| required(key)).collect()
+        }
         _ => Vec::new(),
     }
 }
 
-fn check_account_annotation(object: &Value) -> Vec<StatusCause> {
-    let named = object["metadata"]["annotations"][token::NAME_ANNOTATION].as_str();
-    if named.is_some_and(|name| !name.is_empty()) {
-        return Vec::new();
-    }
-    vec![StatusCause::required(
-        format!("metadata.annotations[{}]", token::NAME_ANNOTATION),
-        "",
-    )]
-}
-
 /// Checks that the key exists and holds JSON. Messages never contain the data.
-fn check_json(object: &Value, key: &str) -> Vec<StatusCause> {
+fn check_json(encoded: Option<&str>, key: &str) -> Vec<StatusCause> {
     let path = format!("data[{key}]");
-    let Some(encoded) = object["data"].get(key).and_then(Value::as_str) else {
+    let Some(encoded) = encoded else {
         return vec![StatusCause::required(path, "")];
     };
     let text = STANDARD.decode(encoded).unwrap_or_default();

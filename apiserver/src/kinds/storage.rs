@@ -8,14 +8,34 @@ pub(crate) mod class;
 
 mod csi;
 
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::names;
 use manifests::resources::{Milli, QuantityError};
-use manifests::storage::READ_WRITE_ONCE_POD;
+use manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER, READ_WRITE_ONCE_POD};
+use objects::metadata;
 use serde_json::Value;
 
 use super::FieldCauses;
+use crate::draft::DraftObject;
+use crate::kinds::{Strategy, typed};
+
+pub(super) const CLAIM: Strategy = Strategy {
+    prepare: |change, object| {
+        protect(object, CLAIM_FINALIZER);
+        typed::prepare::<PersistentVolumeClaim>(change, object)
+    },
+    ..Strategy::typed::<PersistentVolumeClaim>()
+};
+
+pub(super) const PERSISTENT_VOLUME: Strategy = Strategy {
+    prepare: |change, object| {
+        protect(object, PERSISTENT_VOLUME_FINALIZER);
+        typed::prepare::<PersistentVolume>(change, object)
+    },
+    ..Strategy::typed::<PersistentVolume>()
+};
 
 /// The access modes with their abbreviations, in the order of kubectl's column.
 const ACCESS_MODES: [(&str, &str); 4] = [
@@ -46,6 +66,14 @@ pub(super) fn validate_driver_name(causes: &mut FieldCauses, path: &str, name: &
     causes.required_name(path, name, |name| {
         names::dns_subdomain(&name.to_lowercase())
     });
+}
+
+/// Adds a protection finalizer, unless the object is being deleted. Updates need this too, because a
+/// replacement from a manifest does not list the finalizer.
+fn protect(object: &mut DraftObject, finalizer: &str) {
+    if !metadata::is_deleting(object) {
+        metadata::ensure_finalizer(object.json_mut(), finalizer);
+    }
 }
 
 fn validate_access_modes(causes: &mut FieldCauses, modes: Option<&[String]>) {

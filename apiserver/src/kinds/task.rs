@@ -1,24 +1,50 @@
-//! Task: who may bind it, which state transitions an agent may report, and what a spec change means
-//! for the current run.
+//! Task and TaskGroup: who may bind a task, and which state transitions an agent may report. The
+//! rules work on the JSON, because tasks are written too often to be decoded and encoded each time.
 
 pub(crate) mod pod_security;
 pub(crate) mod progress;
 mod size;
+
+pub(crate) mod specs;
 mod status_updates;
 
 pub(crate) mod process;
 
 pub(crate) mod queue_time;
 
-pub(crate) use status_updates::queue_updates;
-
+use manifests::kinds::GROUP;
 use manifests::lifecycle::{TaskEvent, TaskState, next_state};
-use objects::metadata;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use objects::user::{MASTERS, User};
-use serde::Deserialize;
 use serde_json::{Value, json};
+
+use crate::draft::DraftObject;
+use crate::kinds::{ObjectChange, Strategy};
+use crate::task_fields::TaskFields;
+
+pub(super) const TASK: Strategy = Strategy {
+    prepare,
+    prepare_subresource: prepare_status,
+    on_create: queue_time::assign,
+    ..Strategy::new((GROUP, "tasks"))
+};
+
+pub(super) const TASK_GROUP: Strategy = Strategy {
+    prepare: |change, object| {
+        specs::keep_namespace_user(change, object.json_mut());
+        Ok(())
+    },
+    prepare_subresource: |change, object| {
+        queue_time::restore(object.json_mut(), change.old.unwrap_or_default());
+        Ok(())
+    },
+    on_create: |staged, context, object| {
+        progress::start_group(object.json_mut());
+        queue_time::assign(staged, context, object);
+    },
+    ..Strategy::new((GROUP, "taskgroups"))
+};
 
 /// Fields of the spec that only the verb `accept` and the controllers write.
 const BINDING_FIELDS: [&str; 3] = ["agent", "reservation", "pool"];
@@ -26,33 +52,16 @@ const BINDING_FIELDS: [&str; 3] = ["agent", "reservation", "pool"];
 /// Fields that a new task may set, but that only the controllers may change afterwards.
 const SET_AT_CREATION: [&str; 2] = ["group", "mesos"];
 
-/// Makes a new task Pending. A client's status is dropped.
-///
-/// # Errors
-/// 422 if a client binds the task itself.
-pub(crate) fn on_create(
-    resource: &ResourceDescriptor,
-    object: &mut Value,
-    user: &User,
-) -> Result<(), StatusError> {
-    object["status"] = json!({"state": TaskState::Pending, "attempt": 0});
-    progress::on_state_change(object, &Value::Null);
-    size::complete(object, &Value::Null);
-    guard_binding(resource, object, &Value::Null, user)
-}
-
-/// Keeps the binding if the body leaves it out.
-///
-/// # Errors
-/// 422 if a client changes it.
-pub(crate) fn on_update(
-    resource: &ResourceDescriptor,
-    object: &mut Value,
-    old: &Value,
-    user: &User,
-) -> Result<(), StatusError> {
+/// Makes a new task Pending. Keeps the binding if an update leaves it out.
+fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
+    let (object, old) = (object.json_mut(), change.old.unwrap_or_default());
+    if change.old.is_none() {
+        object["status"] = json!({"state": TaskState::Pending, "attempt": 0});
+        progress::on_state_change(object, old);
+    }
     size::complete(object, old);
-    guard_binding(resource, object, old, user)
+    specs::keep_namespace_user(change, object);
+    guard_binding(change.resource, object, old, change.user)
 }
 
 fn guard_binding(
@@ -61,9 +70,10 @@ fn guard_binding(
     old: &Value,
     user: &User,
 ) -> Result<(), StatusError> {
-    if user.is_system() {
+    let spec = object.get_mut("spec").filter(|spec| spec.is_object());
+    let Some(spec) = spec.filter(|_| !user.is_system()) else {
         return Ok(());
-    }
+    };
     let mut causes = Vec::new();
     let written = if old.is_null() {
         &[][..]
@@ -71,13 +81,9 @@ fn guard_binding(
         &SET_AT_CREATION[..]
     };
     for field in BINDING_FIELDS.iter().chain(written).copied() {
-        let before = old
-            .get("spec")
-            .and_then(|spec| spec.get(field))
-            .unwrap_or(&Value::Null);
-        let now = object["spec"].get(field).unwrap_or(&Value::Null);
-        if now.is_null() && !before.is_null() && object["spec"].is_object() {
-            object["spec"][field] = before.clone();
+        let (before, now) = (&old["spec"][field], &spec[field]);
+        if now.is_null() && !before.is_null() {
+            spec[field] = before.clone();
         } else if now != before {
             let text = match field {
                 "group" => "may not be changed: a task belongs to the group that created it",
@@ -90,54 +96,39 @@ fn guard_binding(
             causes.push(StatusCause::forbidden(format!("spec.{field}"), text));
         }
     }
-    if causes.is_empty() {
-        return Ok(());
-    }
-    let name = metadata::text(object, "name");
-    Err(StatusError::invalid(
-        &resource.group,
-        &resource.kind,
-        name,
-        causes,
-    ))
+    resource.reject_invalid(object, causes)
 }
 
-/// Checks a new status. Controllers and administrators may write any.
-///
-/// # Errors
-/// 422 for a state that the task's lifecycle does not allow.
-pub(crate) fn on_status(
-    resource: &ResourceDescriptor,
-    object: &Value,
-    old: &Value,
-    user: &User,
-) -> Result<(), StatusError> {
-    if user.is_system() || user.is_in(MASTERS) {
-        return Ok(());
+/// Controllers and administrators may write any status.
+fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
+    let (object, old) = (object.json_mut(), change.old.unwrap_or_default());
+    queue_time::restore(object, old);
+    if !change.user.is_system() && !change.user.is_in(MASTERS) {
+        change
+            .resource
+            .reject_invalid(object, check_report(object, old))?;
     }
-    let (before, after) = (state(old), state(object));
+    status_updates::queue_updates(object, old, change.now);
+    progress::on_state_change(object, old);
+    Ok(())
+}
+
+fn check_report(object: &Value, old: &Value) -> Vec<StatusCause> {
+    let [old, new] = [old, object].map(|task| TaskFields::of(task).status);
+    let (before, after) = (old.state, new.state);
     // The agent mounts what this field names.
-    let [old_claims, claims] = [old, object].map(|task| &task["status"]["process"]["claims"]);
-    let cause = if !claims.is_null() && claims != old_claims {
-        StatusCause::forbidden("status.process.claims", "the server sets it")
-    } else if !is_reachable(before, after) {
-        let message =
-            format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
-        StatusCause::new("status.state", message)
-    } else {
-        return Ok(());
-    };
-    let causes = vec![cause];
-    Err(StatusError::invalid(
-        &resource.group,
-        &resource.kind,
-        metadata::text(object, "name"),
-        causes,
-    ))
-}
-
-fn state(object: &Value) -> TaskState {
-    TaskState::deserialize(&object["status"]["state"]).unwrap_or_default()
+    if !new.process.claims.is_null() && new.process.claims != old.process.claims {
+        return vec![StatusCause::forbidden(
+            "status.process.claims",
+            "the server sets it",
+        )];
+    }
+    if is_reachable(before, after) {
+        return Vec::new();
+    }
+    let message =
+        format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
+    vec![StatusCause::new("status.state", message)]
 }
 
 /// Events that an agent may report.
@@ -216,28 +207,28 @@ mod tests {
         let person = User::new("ann", "people");
         let old = json!({"spec": {"agent": "a1"}});
         let mut absent = json!({"spec": {}});
-        on_update(&resource, &mut absent, &old, &person).unwrap();
+        guard_binding(&resource, &mut absent, &old, &person).unwrap();
         assert_eq!(absent["spec"]["agent"], "a1");
         let mut moved = json!({"spec": {"agent": "a2"}});
         assert_eq!(
-            on_update(&resource, &mut moved.clone(), &old, &person)
+            guard_binding(&resource, &mut moved.clone(), &old, &person)
                 .unwrap_err()
                 .code(),
             422
         );
-        on_update(&resource, &mut moved, &old, &User::controllers()).unwrap();
+        guard_binding(&resource, &mut moved, &old, &User::controllers()).unwrap();
     }
 
     #[test]
     fn a_new_task_may_name_its_group_and_keeps_it() {
         let (resource, person) = (ResourceDescriptor::default(), User::new("ann", "people"));
         let member = json!({"spec": {"group": "g"}});
-        on_create(&resource, &mut member.clone(), &person).unwrap();
+        guard_binding(&resource, &mut member.clone(), &Value::Null, &person).unwrap();
         let mut absent = json!({"spec": {}});
-        on_update(&resource, &mut absent, &member, &person).unwrap();
+        guard_binding(&resource, &mut absent, &member, &person).unwrap();
         assert_eq!(absent["spec"]["group"], "g");
         let mut moved = json!({"spec": {"group": "h"}});
-        let failure = on_update(&resource, &mut moved, &member, &person).unwrap_err();
+        let failure = guard_binding(&resource, &mut moved, &member, &person).unwrap_err();
         assert!(
             failure.message().contains("spec.group: Forbidden"),
             "{failure}"

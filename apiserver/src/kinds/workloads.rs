@@ -20,7 +20,9 @@ mod autoscaler;
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::selector::{format_selector, matches_labels, selector_of};
@@ -30,6 +32,22 @@ use serde_json::Value;
 
 use super::pod::template;
 use super::{FieldCauses, STATUS};
+use crate::kinds::Strategy;
+
+pub(super) const DEPLOYMENT: Strategy = Strategy {
+    controller_uses_annotations: true,
+    ..Strategy::typed::<Deployment>()
+};
+
+pub(super) const JOB: Strategy = Strategy {
+    orphans_by_default: true,
+    ..Strategy::typed::<Job>()
+};
+
+pub(super) const REPLICATION_CONTROLLER: Strategy = Strategy {
+    orphans_by_default: true,
+    ..Strategy::typed::<ReplicationController>()
+};
 
 type Labels = BTreeMap<String, String>;
 

@@ -1,13 +1,15 @@
 //! Agent: restricts what an agent may write to its own object and its Volumes. Only administrators
 //! set cordon, taints, drain and maintenance.
 
-use manifests::kinds::{GROUP, VOLUME_FINALIZER};
+use k8s_openapi::api::core::v1::Event;
+use manifests::kinds::VOLUME_FINALIZER;
 use objects::metadata;
+use objects::registry::ResourceOrigin;
 use objects::status::StatusError;
-use objects::user::{AGENTS, User};
+use objects::user::AGENTS;
 use serde_json::{Map, Value};
 
-use crate::write::ObjectWrite;
+use crate::plugins::AdmissionAttributes;
 
 /// Fields of the spec that come from the agent's command line.
 const AGENT_SPEC_FIELDS: [&str; 2] = ["attributes", "reserved"];
@@ -26,25 +28,28 @@ const PROTECTED_VOLUME_FIELDS: [&str; 6] = [
     "/status/waiting",
 ];
 
+/// Checks that the object that an agent creates belongs to it. An update of an Event is checked too,
+/// because it may change which object the Event is about.
+pub(crate) fn check_owner(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let resource = &request.write.resource;
+    let is_new = request.old.is_none() && resource.origin == ResourceOrigin::Definition;
+    match is_new || resource.is::<Event>() {
+        true => request
+            .context
+            .check_owner(request.staged, resource, &request.object),
+        false => Ok(()),
+    }
+}
+
 /// Checks that an agent writes only the fields that it reports.
 ///
 /// # Errors
 /// 403, listing the other fields.
-pub(crate) fn check(
-    write: &ObjectWrite,
-    user: &User,
-    new: &Value,
-    old: Option<&Value>,
-) -> Result<(), StatusError> {
-    let resource = &write.resource;
-    if user.is_in(AGENTS) && resource.group == GROUP && resource.kind == "Volume" {
-        return check_volume(write, new, old.unwrap_or(&Value::Null));
-    }
-    let is_own_object = user.is_in(AGENTS) && resource.group == GROUP && resource.kind == "Agent";
-    if !is_own_object || !write.subresource.is_empty() {
+pub(crate) fn check_agent(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.context.user.is_in(AGENTS) {
         return Ok(());
     }
-    let old = old.unwrap_or(&Value::Null);
+    let (old, new) = (request.old.unwrap_or_default(), &*request.object);
     let specs = [old, new].map(|object| object["spec"].as_object());
     let spec = specs.into_iter().flatten().flat_map(Map::keys);
     let spec = spec
@@ -65,34 +70,27 @@ pub(crate) fn check(
         "an agent may set only spec.attributes and spec.reserved of its own object, not {}",
         changed.join(", ")
     );
-    let name = metadata::text(new, "name");
-    Err(StatusError::forbidden(
-        &resource.group_resource(),
-        name,
-        &text,
-    ))
+    Err(request.forbidden(&text))
 }
 
 /// Checks that an agent only reports on a Volume, or removes its finalizer from a deleted one.
-fn check_volume(write: &ObjectWrite, new: &Value, old: &Value) -> Result<(), StatusError> {
+pub(crate) fn check_volume(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.context.user.is_in(AGENTS) {
+        return Ok(());
+    }
+    let (old, new) = (request.old.unwrap_or_default(), &*request.object);
     let is_kept =
         |path: &str| new.pointer(path).and_then(non_empty) == old.pointer(path).and_then(non_empty);
-    let finalizers = |object: &Value| {
-        let all = object["metadata"]["finalizers"].as_array();
-        all.cloned().unwrap_or_default()
-    };
-    let mut released = finalizers(old);
-    if !old["metadata"]["deletionTimestamp"].is_null() {
+    let mut released = metadata::finalizers(old);
+    if metadata::is_deleting(old) {
         released.retain(|finalizer| finalizer != VOLUME_FINALIZER);
     }
     if PROTECTED_VOLUME_FIELDS.into_iter().all(is_kept)
-        && [finalizers(old), released].contains(&finalizers(new))
+        && [metadata::finalizers(old), released].contains(&metadata::finalizers(new))
     {
         return Ok(());
     }
-    Err(StatusError::forbidden(
-        &write.resource.group_resource(),
-        metadata::text(new, "name"),
+    Err(request.forbidden(
         "an agent may only report the state of a Volume, and remove its finalizer from a deleted one",
     ))
 }

@@ -3,22 +3,15 @@
 
 use manifests::kinds::{Author, GROUP};
 use objects::keys;
+use objects::status::StatusError;
 use objects::user::User;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::TaskFields;
 use crate::write::{ObjectWrite, WriteAction};
-
-#[derive(Deserialize)]
-struct GroupMemberJson {
-    spec: GroupMemberSpecJson,
-}
-
-#[derive(Deserialize)]
-struct GroupMemberSpecJson {
-    group: String,
-}
 
 #[derive(Deserialize)]
 struct AuthoredGroupJson {
@@ -31,28 +24,24 @@ struct AuthoredGroupStatusJson {
 }
 
 /// Sets `status.author` of a TaskGroup to the user if the spec changes, and otherwise keeps it.
-pub(crate) fn record(write: &ObjectWrite, user: &User, object: &mut Value, old: Option<&Value>) {
-    if write.resource.group != GROUP || write.resource.kind != "TaskGroup" {
-        return;
-    }
-    let before = old.and_then(|old| old["status"].get("author"));
-    if old.is_none_or(|old| old["spec"] != object["spec"]) && !user.is_system() {
-        object["status"]["author"] = json!(Author {
+pub(crate) fn record(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let user = request.context.user;
+    let author = match request.changes_spec() && !user.is_system() {
+        true => Some(json!(Author {
             username: user.name.clone(),
-            groups: user.groups.clone(),
-        });
-    } else if let Some(before) = before {
-        object["status"]["author"] = before.clone();
+            groups: user.groups.clone()
+        })),
+        false => request
+            .old
+            .and_then(|old| old["status"].get("author").cloned()),
+    };
+    let object = request.object.json_mut();
+    if let Some(author) = author {
+        object["status"]["author"] = author;
     } else if let Some(Value::Object(status)) = object.get_mut("status") {
         status.remove("author");
     }
-}
-
-/// Returns true when the controllers rewrite a task's spec from its group's current template. A
-/// user has changed the group, so the task is defaulted and admitted like a new one.
-#[must_use]
-pub(crate) fn is_rewritten_member(write: &ObjectWrite, user: &User) -> bool {
-    write.is_task() && user.is_system() && write.input.value.pointer("/spec/command").is_some()
+    Ok(())
 }
 
 /// Returns the author of the group whose member the controllers are creating or rewriting. Returns
@@ -60,15 +49,22 @@ pub(crate) fn is_rewritten_member(write: &ObjectWrite, user: &User) -> bool {
 /// earlier.
 #[must_use]
 pub(crate) fn member_author(staged: &StagedTxn, write: &ObjectWrite, user: &User) -> Option<User> {
+    let stored: Value;
     let member = if write.action == WriteAction::Create && write.is_task() && user.is_system() {
-        GroupMemberJson::deserialize(&write.input.value).ok()?
-    } else if is_rewritten_member(write, user) {
-        staged.peek(&write.key())?
+        &write.input.value
+    } else if write.action == WriteAction::RewriteMember {
+        stored = staged.peek(&write.key())?;
+        &stored
     } else {
         return None;
     };
     let namespace = write.namespace.as_deref();
-    let key = keys::object(GROUP, "taskgroups", namespace, &member.spec.group);
+    let key = keys::object(
+        GROUP,
+        "taskgroups",
+        namespace,
+        TaskFields::of(member).spec.group?,
+    );
     let author = staged.peek::<AuthoredGroupJson>(&key)?.status.author;
     Some(User {
         name: author.username,

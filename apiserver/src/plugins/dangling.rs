@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::kinds::GROUP;
 use manifests::validate::attribute_topology_keys;
 use objects::keys;
+use objects::status::StatusError;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
@@ -30,8 +32,24 @@ struct AgentAttributesSpecJson {
     attributes: BTreeMap<String, IgnoredAny>,
 }
 
+/// Warns about values in a new or changed spec that are valid but probably unintended.
+pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (resource, object) = (&request.write.resource, &*request.object);
+    if resource.group != GROUP || !request.changes_spec() {
+        return Ok(());
+    }
+    request
+        .warnings
+        .extend(manifests::validate::warnings(&resource.kind, object));
+    if !request.context.user.is_system() {
+        let dangling = warnings(request.staged, request.context, &resource.kind, object);
+        request.warnings.extend(dangling);
+    }
+    Ok(())
+}
+
 /// Returns the warnings for a `stoa.dev` object, each prefixed with its field path.
-pub(crate) fn warnings(
+fn warnings(
     staged: &StagedTxn,
     context: &WriteContext<'_>,
     kind: &str,

@@ -6,58 +6,39 @@ use std::sync::Arc;
 
 use objects::status::{GroupResource, StatusError};
 use objects::user::RequestAttributes;
-use objects::{keys, metadata};
+use objects::{keys, partial};
 use serde_json::Value;
 
 use crate::authorize::is_superuser;
+use crate::kinds::rbac::BindingFields;
+use crate::plugins::AdmissionAttributes;
 use crate::rbac::cover::{self, CoverageError};
 use crate::rbac::parse::aggregation_selectors;
 use crate::rbac::rule::quoted;
 use crate::rbac::{GROUP, PolicyRule};
 use crate::staged_txn::StagedTxn;
-use crate::verbs::{PlannedResult, ResultBody, dispatch};
 use crate::write::{ObjectWrite, WriteContext};
 
 /// Maximum number of missing permissions listed in an error.
 const LINES_MAX: usize = 100;
 
-/// Plans a write of a role or binding.
-///
-/// # Errors
-/// Any error of the write itself; 403, listing the missing permissions.
-pub(crate) fn run(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &mut WriteContext<'_>,
-) -> Result<PlannedResult, StatusError> {
-    let named = (!write.name.is_empty()).then(|| write.key());
-    let old = named.and_then(|key| staged.read(&key));
-    let result = dispatch(staged, write, context)?;
-    if let ResultBody::Stored(key) = &result.body
-        && let Some(new) = staged.read(key)
-    {
-        check(staged, write, old.as_deref(), &new, context)?;
-    }
-    Ok(result)
-}
-
-/// Checks a planned object against the one before the write.
+/// Checks a role or binding against the one before the write.
 ///
 /// # Errors
 /// 403 with the missing permissions, 404 if the role of a binding does not exist.
-fn check(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    old: Option<&Value>,
-    new: &Value,
-    context: &WriteContext<'_>,
-) -> Result<(), StatusError> {
+pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (write, context, new, old) = (
+        request.write,
+        request.context,
+        &*request.object,
+        request.old,
+    );
     if is_superuser(context.user) || old.is_some_and(|old| same_permissions(old, new)) {
         return Ok(());
     }
     match write.resource.kind.as_str() {
         "Role" | "ClusterRole" => check_role(write, old, new, context),
-        _ => check_binding(staged, write, new, context),
+        _ => check_binding(request.staged, write, new, context),
     }
 }
 
@@ -87,7 +68,7 @@ fn check_role(
     ) {
         return Ok(());
     }
-    let refuse = |text: &str| forbidden_error(write, new, text);
+    let refuse = |text: &str| write.resource.forbidden(new, text);
     check_covered(write, &PolicyRule::from_role(new), context).map_err(|text| refuse(&text))?;
     let is_aggregated = |role: &Value| !aggregation_selectors(role).is_empty();
     if is_aggregated(new) || old.is_some_and(is_aggregated) {
@@ -104,16 +85,17 @@ fn check_binding(
     new: &Value,
     context: &WriteContext<'_>,
 ) -> Result<(), StatusError> {
-    let name = new["roleRef"]["name"].as_str().unwrap_or_default();
-    let plural = match new["roleRef"]["kind"].as_str() {
-        Some("Role") => "roles",
-        Some(_) | None => "clusterroles",
+    let BindingFields { role_ref, .. } = partial::read(new);
+    let name = &role_ref.name;
+    let plural = match &*role_ref.kind {
+        "Role" => "roles",
+        _ => "clusterroles",
     };
     if may(write, context, "bind", plural, name) {
         return Ok(());
     }
     let rules = rules_of(staged, write, plural, name, context)?;
-    check_covered(write, &rules, context).map_err(|text| forbidden_error(write, new, &text))
+    check_covered(write, &rules, context).map_err(|text| write.resource.forbidden(new, &text))
 }
 
 /// Returns the rules that a role grants. They are read through the staged transaction, because it
@@ -192,13 +174,5 @@ fn describe(gap: &CoverageError, context: &WriteContext<'_>) -> String {
         "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{lines}",
         user.name,
         quoted(&user.groups)
-    )
-}
-
-fn forbidden_error(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
-    StatusError::forbidden(
-        &write.resource.group_resource(),
-        metadata::text(object, "name"),
-        text,
     )
 }

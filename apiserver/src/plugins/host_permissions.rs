@@ -38,7 +38,7 @@ const LISTED_MAX: usize = 20;
 pub(super) fn missing_permissions(
     namespace: &str,
     context: &WriteContext<'_>,
-    specs: &[(String, TaskSpec)],
+    specs: &[(&str, &TaskSpec)],
 ) -> Option<String> {
     let missing = specs.iter().flat_map(|(path, spec)| {
         let needs = required_permissions(spec).into_iter();

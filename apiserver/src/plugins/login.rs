@@ -4,13 +4,14 @@
 //! records when a login was issued and for which account, so that a Revocation or the deletion of
 //! the account invalidates it.
 
-use objects::registry::SpecialKind;
 use objects::status::StatusError;
 use objects::user::RequestAttributes;
 use objects::{keys, metadata};
 use serde_json::Value;
 
-use crate::kinds::secret::token::{self, NAME_ANNOTATION, UID_ANNOTATION};
+use crate::kinds::secret::SecretFields;
+use crate::kinds::secret::token::{self, UID_ANNOTATION};
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -26,39 +27,37 @@ const ACCOUNTS: &str = "serviceaccounts";
 ///
 /// # Errors
 /// 403 if the user may not act as the account.
-pub(crate) fn admit(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    secret: &mut Value,
-    old: Option<&Value>,
-) -> Result<(), StatusError> {
-    let is_login = secret["type"] == TYPE;
-    if write.resource.special != SpecialKind::Secret || !is_login && secret["type"] != token::TYPE {
+pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let secret = SecretFields::of(&request.object);
+    let account = secret.metadata.annotations.account;
+    if !matches!(secret.r#type, TYPE | token::TYPE) || account.is_empty() {
         return Ok(());
     }
-    let Some(account) = annotation(secret, NAME_ANNOTATION).map(str::to_owned) else {
-        return Ok(());
-    };
-    let unchanged = old.filter(|old| credential(old) == credential(secret));
+    let old = request.old.map(SecretFields::of);
+    let unchanged = old.filter(|old| credential(old) == credential(&secret));
     if unchanged.is_none() {
-        authorize(write, context, secret, &account)?;
+        authorize(request.write, request.context, &request.object, account)?;
     }
-    if !is_login {
+    if secret.r#type != TYPE {
         return Ok(());
     }
-    let (issued_at, uid) = match unchanged {
-        Some(old) => {
-            let kept = |name| annotation(old, name).map(str::to_owned);
-            (kept(ISSUED_AT), kept(UID_ANNOTATION))
-        }
+    let kept = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let (issued_at, uid) = match unchanged.map(|old| old.metadata.annotations) {
+        Some(old) => (kept(old.issued_at), kept(old.account_uid)),
         None => (
-            Some(context.now.to_string()),
-            account_uid(staged, secret, &account),
+            Some(request.context.now.to_string()),
+            account_uid(request.staged, &secret),
         ),
     };
-    annotate(secret, ISSUED_AT, issued_at);
-    annotate(secret, UID_ANNOTATION, uid);
+    annotate(request.object.json_mut(), ISSUED_AT, issued_at);
+    annotate(request.object.json_mut(), UID_ANNOTATION, uid);
+    Ok(())
+}
+
+/// Warns if a new token Secret will be deleted.
+pub(crate) fn warn_of_deletion(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let warning = token::deletion_warning(request.staged, &request.object);
+    request.warnings.extend(warning);
     Ok(())
 }
 
@@ -66,29 +65,31 @@ pub(crate) fn admit(
 /// up to cc235a3.
 #[must_use]
 pub(crate) fn unbound_account(secret: &Value) -> Option<&str> {
-    annotation(secret, NAME_ANNOTATION)
-        .filter(|_| secret["type"] == TYPE && annotation(secret, UID_ANNOTATION).is_none())
+    let secret = SecretFields::of(secret);
+    let own = secret.metadata.annotations;
+    (secret.r#type == TYPE && own.account_uid.is_empty() && !own.account.is_empty())
+        .then_some(own.account)
 }
 
 /// The login with the uid of its account. None if it has one already, or the account does not exist.
 pub(crate) fn with_account_uid(staged: &mut StagedTxn, secret: &Value) -> Option<Value> {
-    let uid = account_uid(staged, secret, unbound_account(secret)?)?;
+    unbound_account(secret)?;
+    let uid = account_uid(staged, &SecretFields::of(secret))?;
     let mut bound = secret.clone();
     annotate(&mut bound, UID_ANNOTATION, Some(uid));
     Some(bound)
 }
 
 /// The fields that determine who can act as which account.
-fn credential(secret: &Value) -> [&Value; 4] {
-    let (annotations, data) = (&secret["metadata"]["annotations"], &secret["data"]);
-    let (holder, proof) = if secret["type"] == TYPE {
-        (&data["username"], &data["password"])
-    } else {
-        (&annotations[UID_ANNOTATION], &data["token"])
+fn credential<'a>(secret: &SecretFields<'a>) -> [Option<&'a str>; 4] {
+    let (annotations, data) = (&secret.metadata.annotations, &secret.data);
+    let (holder, proof) = match secret.r#type {
+        TYPE => (data.username, data.password),
+        _ => (Some(annotations.account_uid), Some(data.token)),
     };
     [
-        &secret["type"],
-        &annotations[NAME_ANNOTATION],
+        Some(secret.r#type),
+        Some(annotations.account),
         holder,
         proof,
     ]
@@ -124,23 +125,16 @@ fn authorize(
          {namespace:?}; a role grants it by the verb impersonate on serviceaccounts, or create on serviceaccounts/token",
         context.user.name,
     );
-    let name = metadata::text(secret, "name");
-    Err(StatusError::forbidden(
-        &write.resource.group_resource(),
-        name,
-        &text,
-    ))
+    Err(write.resource.forbidden(secret, &text))
 }
 
-fn account_uid(staged: &mut StagedTxn, secret: &Value, account: &str) -> Option<String> {
-    let namespace = metadata::text(secret, "namespace");
+fn account_uid(staged: &mut StagedTxn, secret: &SecretFields<'_>) -> Option<String> {
+    let (namespace, account) = (
+        secret.metadata.namespace,
+        secret.metadata.annotations.account,
+    );
     let account = staged.read(&keys::object("", ACCOUNTS, Some(namespace), account))?;
     Some(metadata::text(&account, "uid").to_owned())
-}
-
-fn annotation<'a>(secret: &'a Value, name: &str) -> Option<&'a str> {
-    let value = secret["metadata"]["annotations"][name].as_str();
-    value.filter(|value| !value.is_empty())
 }
 
 fn annotate(secret: &mut Value, name: &str, value: Option<String>) {

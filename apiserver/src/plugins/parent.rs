@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS};
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::TaskFields;
 use crate::write::WriteContext;
 
 /// Checks a task that is created or bound.
@@ -21,14 +22,14 @@ pub(crate) fn check(
     context: &WriteContext<'_>,
     task: &Value,
 ) -> Result<(), StatusError> {
-    let Some(name) = task["spec"]["mesos"]["parent"].as_str() else {
+    let Some(name) = TaskFields::of(task).spec.mesos.parent else {
         return Ok(());
     };
     if host_permissions::may_use(namespace, context, AGENT_USERS) {
         return Ok(());
     }
     let parent = staged.read(&keys::object(GROUP, "tasks", Some(namespace), name));
-    if parent.is_some_and(|parent| parent["spec"]["namespaceUser"] == true) {
+    if parent.is_some_and(|parent| TaskFields::of(&parent).spec.namespace_user) {
         return Ok(());
     }
     let text = format!(

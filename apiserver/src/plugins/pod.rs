@@ -4,111 +4,89 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::Resource;
-use k8s_openapi::api::core::v1::{
-    LimitRangeItem, Pod, PodSpec, ServiceAccount, Volume, VolumeMount,
-};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, ServiceAccount, Volume, VolumeMount};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use manifests::kinds::TaskSpec;
-use manifests::sizes;
+use manifests::{codec, sizes};
+use objects::keys;
 use objects::status::StatusError;
-use objects::{keys, metadata};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::admission::limits;
-use crate::kinds;
 use crate::kinds::pod::pair::{read_task, updated_task_spec};
 use crate::kinds::pod::{self, PREEMPTION_POLICIES, resources, task};
-use crate::plugins::security;
+use crate::plugins::{AdmissionAttributes, security};
 use crate::staged_txn::StagedTxn;
-use crate::write::{ObjectWrite, WriteContext};
+use crate::task_fields::is_pod_task;
+use crate::write::WriteContext;
 
 const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
 
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The Task that a quota is charged for, and the one that it replaces.
-pub(crate) type ChargedTasks = (Value, Option<Value>);
-
 /// Completes a new Pod. Running it again changes only what a webhook has added since.
 ///
 /// # Errors
 /// 403 if the Pod names an object that does not exist, or contradicts one.
-pub(crate) fn mutate(
-    staged: &StagedTxn,
-    write: &ObjectWrite,
-    object: &mut Value,
-) -> Result<(), StatusError> {
-    let mut pod: Pod = kinds::decode(object)?;
-    let (namespace, uid) = (
-        metadata::text(object, "namespace"),
-        metadata::text(object, "uid"),
-    );
-    let spec = pod.spec.get_or_insert_default();
-    limit_defaults(staged, namespace, spec);
-    pod::default_tolerations(spec);
-    service_account(staged, (namespace, uid), spec)
-        .and_then(|()| priority(staged, spec))
-        .and_then(|()| runtime_class(staged, spec))
-        .map_err(|text| forbidden(write, object, &text))?;
-    kinds::encode_into(object, &pod);
-    Ok(())
+pub(crate) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (staged, namespace) = (&*request.staged, request.namespace());
+    let result = request.object.edit(|pod: &mut Pod| {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let spec = pod.spec.get_or_insert_default();
+        limit_defaults(staged, namespace, spec);
+        pod::default_tolerations(spec);
+        service_account(staged, (namespace, uid), spec)?;
+        priority(staged, spec)?;
+        runtime_class(staged, spec)
+    })?;
+    result.map_err(|text| request.forbidden(&text))
 }
 
 /// Checks a Pod whose containers are new or have changed against the writer's permissions, the
-/// namespace's security levels and its limit ranges. Returns what quotas count.
+/// namespace's security levels and its limit ranges. Keeps the spec of its Task, for quotas and for the
+/// Task itself.
 ///
 /// # Errors
 /// 403.
-pub(crate) fn validate(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    object: &Value,
-    old: Option<&Value>,
-    warnings: &mut Vec<String>,
-) -> Result<Option<ChargedTasks>, StatusError> {
-    let lists = ["containers", "initContainers", "ephemeralContainers"];
-    if old.is_some_and(|old| {
-        lists
-            .iter()
-            .all(|list| old["spec"][list] == object["spec"][list])
-    }) {
-        return Ok(None);
+pub(crate) fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (old, object) = (request.old, &request.object);
+    let is_kept = |list| old.is_some_and(|old| old["spec"][list] == object["spec"][list]);
+    if ["containers", "initContainers", "ephemeralContainers"]
+        .into_iter()
+        .all(is_kept)
+    {
+        return Ok(());
     }
-    let (pod, namespace) = (
-        kinds::decode::<Pod>(object)?,
-        metadata::text(object, "namespace"),
-    );
-    let before = old.and_then(|old| read_task(staged, old));
-    let spec = match &before {
-        Some(before) => updated_task_spec(&pod, &before.spec),
-        None => new_task_spec(staged, context, &pod),
+    let spec = match old.and_then(|old| read_task(request.staged, old)) {
+        Some(before) => updated_task_spec(object.typed()?, &before.spec),
+        None => new_task_spec(request.staged, request.context, object.typed()?),
     };
-    let is_resize = write.subresource == "resize";
-    if !is_resize {
-        let specs = || vec![("spec".to_owned(), spec.clone())];
-        warnings.extend(security::check_specs(
-            staged,
-            write,
-            context,
-            metadata::text(object, "name"),
-            specs,
-        )?);
+    let is_resize = request.write.subresource == "resize";
+    if !is_resize && !security::is_unrestricted(request) {
+        security::check_specs(request, &[("spec", &spec)])?;
     }
     if old.is_some() && !is_resize {
-        return Ok(None);
+        return Ok(());
     }
-    let problems = limit_violations(staged, namespace, &spec);
+    let problems = limit_violations(request.staged, request.namespace(), &spec);
     if !problems.is_empty() {
-        return Err(forbidden(write, object, &limits::aggregate(&problems)));
+        return Err(request.forbidden(&limits::aggregate(&problems)));
     }
-    let status = before.as_ref().map(|before| &before.status);
-    Ok(Some((
-        json!({"spec": spec, "status": status}),
-        before.as_ref().map(|before| json!(before)),
+    request.object.decoded.task_spec = Some(Box::new(spec));
+    Ok(())
+}
+
+/// Checks that users change a Pod, and not its Task.
+pub(crate) fn protect_task(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let is_changed = |old| is_pod_task(old) && *old != *request.object;
+    if request.context.user.is_system() || !request.old.is_some_and(is_changed) {
+        return Ok(());
+    }
+    let name = &request.write.name;
+    Err(request.forbidden(&format!(
+        "it runs a Pod; change or delete pod/{name} instead"
     )))
 }
 
@@ -132,14 +110,6 @@ pub(crate) fn new_task_spec(
     spec
 }
 
-fn forbidden(write: &ObjectWrite, object: &Value, text: &str) -> StatusError {
-    StatusError::forbidden(
-        &write.resource.group_resource(),
-        metadata::text(object, "name"),
-        text,
-    )
-}
-
 fn find<T: Resource + DeserializeOwned>(
     staged: &StagedTxn,
     namespace: Option<&str>,
@@ -155,19 +125,20 @@ fn find<T: Resource + DeserializeOwned>(
 
 fn limit_defaults(staged: &StagedTxn, namespace: &str, spec: &mut PodSpec) {
     let items = limits::items_of(staged.view(), namespace, limits::CONTAINER);
-    for item in items
-        .iter()
-        .filter_map(|item| LimitRangeItem::deserialize(item).ok())
-    {
+    for item in items {
+        let [limits, requests] = [item.default, item.default_request].map(|list| {
+            let given = Some(list).filter(|list| !list.is_empty())?;
+            codec::from_value(&given.into()).ok()
+        });
         for own in pod::containers_mut(spec).filter_map(|container| container.resources.as_mut()) {
-            resources::add_missing(&mut own.limits, item.default.as_ref());
-            resources::add_missing(&mut own.requests, item.default_request.as_ref());
+            resources::add_missing(&mut own.limits, limits.as_ref());
+            resources::add_missing(&mut own.requests, requests.as_ref());
         }
     }
 }
 
 fn limit_violations(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Vec<String> {
-    let amounts = |list: Value| limits::amounts(Some(&list));
+    let amounts = |list: Value| list.as_object().map(limits::amounts).unwrap_or_default();
     let mut problems = Vec::new();
     let items = limits::items_of(staged.view(), namespace, limits::CONTAINER);
     let containers = spec.init_containers.iter().chain(&spec.containers);
@@ -181,12 +152,12 @@ fn limit_violations(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Vec
             &amounts(json!(own.limits)),
         ));
     }
-    let mut total = amounts(json!(sizes::limits(spec)));
-    total.extend(amounts(json!(spec.limits)));
+    let mut total = limits::amounts_of(&sizes::limits(spec));
+    total.extend(limits::amounts_of(&spec.limits));
     let items = limits::items_of(staged.view(), namespace, Pod::KIND);
     problems.extend(limits::violations_of(
         &items,
-        &amounts(json!(spec.resources)),
+        &limits::amounts_of(&spec.resources),
         &total,
     ));
     problems
@@ -253,7 +224,7 @@ fn mount_token(spec: &mut PodSpec, uid: &str) {
         let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": sources}});
         spec.volumes
             .get_or_insert_default()
-            .extend(Volume::deserialize(volume));
+            .extend(codec::from_value::<Volume>(&volume));
     }
 }
 

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::{GROUP, Quota};
 use manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
-use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 
 /// How many pools a message names; the rest are counted.
@@ -55,15 +55,8 @@ type PoolQuotas = BTreeMap<String, Quota>;
 ///
 /// # Errors
 /// 422, listing every guarantee that cannot be met.
-pub(crate) fn check(
-    staged: &StagedTxn,
-    resource: &ResourceDescriptor,
-    object: &Value,
-    old: Option<&Value>,
-) -> Result<(), StatusError> {
-    if resource.group != GROUP || resource.kind != "ResourcePool" {
-        return Ok(());
-    }
+pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (staged, object, old) = (&*request.staged, &*request.object, request.old);
     let quota_of = |object: &Value| {
         PoolQuotaJson::deserialize(object)
             .ok()
@@ -92,13 +85,13 @@ pub(crate) fn check(
             !known.iter().any(|old| violation.is_no_worse(old))
         }
     });
-    if violations.is_empty() {
-        return Ok(());
-    }
+
     let quota = new.unwrap_or_default();
     let causes = violations.iter().map(|b| b.cause(name, &quota, &totals));
-    let (group, kind) = (&resource.group, &resource.kind);
-    Err(StatusError::invalid(group, kind, name, causes.collect()))
+    request
+        .write
+        .resource
+        .reject_invalid(object, causes.collect())
 }
 
 fn stored_quotas(staged: &StagedTxn) -> PoolQuotas {

@@ -7,7 +7,6 @@
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{GROUP, ReservationSpec, VERSION};
 use manifests::names;
-use objects::registry::SpecialKind;
 use objects::status::{StatusCause, StatusError};
 use objects::user::RequestAttributes;
 use objects::{keys, metadata};
@@ -16,8 +15,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::authorize::is_superuser;
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
-use crate::write::{ObjectWrite, WriteContext};
+use crate::write::WriteContext;
 
 /// The pools that a Framework or a Reservation names.
 #[derive(Debug, Default, Deserialize)]
@@ -34,44 +34,39 @@ struct NamedNamespaces {
     namespaces: Vec<String>,
 }
 
-/// Checks a Namespace, ResourcePool, Framework, Reservation or Volume that is created, or replaces `old`.
-///
-/// # Errors
-/// 403 for a pool that the namespace may not use, or a missing permission. 422 for invalid names.
-pub(crate) fn check(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    object: &Value,
-    old: Option<&Value>,
+/// Checks the annotation that confines a Namespace to some pools.
+pub(crate) fn check_namespace(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (object, old) = (&request.object, request.old);
+    check_confinement(request.context, object, old).map_err(|text| request.forbidden(&text))?;
+    let causes = annotation_causes(object, old);
+    request.write.resource.reject_invalid(object, causes)
+}
+
+/// Checks the namespaces that a ResourcePool names.
+pub(crate) fn check_pool_namespaces(
+    request: &mut AdmissionAttributes<'_>,
 ) -> Result<(), StatusError> {
-    let resource = &write.resource;
-    let name = metadata::text(object, "name");
-    let namespace = write.namespace.as_deref().unwrap_or_default();
-    let (causes, allowed) = match (resource.group == GROUP).then_some(&*resource.kind) {
-        None if resource.special == SpecialKind::Namespace => (
-            annotation_causes(object, old),
-            check_confinement(context, object, old),
-        ),
-        Some("ResourcePool") => (namespaces_causes(object, old), Ok(())),
-        Some("Framework" | "Volume") => (Vec::new(), check_pools(staged, namespace, object, old)),
-        Some("Reservation") => (
-            Vec::new(),
-            check_pools(staged, namespace, object, old)
-                .and_then(|()| check_reservation(staged, context, namespace, object, old)),
-        ),
-        Some(_) | None => return Ok(()),
-    };
-    allowed.map_err(|text| StatusError::forbidden(&resource.group_resource(), name, &text))?;
-    if causes.is_empty() {
-        return Ok(());
-    }
-    Err(StatusError::invalid(
-        &resource.group,
-        &resource.kind,
-        name,
-        causes,
-    ))
+    let causes = namespaces_causes(&request.object, request.old);
+    request
+        .write
+        .resource
+        .reject_invalid(&request.object, causes)
+}
+
+/// Checks that the namespace may use the pools of a Framework, Reservation or Volume.
+pub(crate) fn check_use(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let namespace = request.namespace();
+    check_pools(request.staged, namespace, &request.object, request.old)
+        .map_err(|text| request.forbidden(&text))
+}
+
+/// Checks the permissions for what a Reservation takes from others.
+pub(crate) fn check_reservation_sources(
+    request: &mut AdmissionAttributes<'_>,
+) -> Result<(), StatusError> {
+    let (context, namespace, old) = (request.context, request.namespace(), request.old);
+    check_reservation(request.staged, context, namespace, &request.object, old)
+        .map_err(|text| request.forbidden(&text))
 }
 
 fn spec<T: DeserializeOwned>(object: &Value) -> Option<T> {

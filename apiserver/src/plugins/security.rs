@@ -4,15 +4,14 @@
 //!
 //! Both skip unchanged processes, so that other users may stop a task or change its priority.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::SeccompProfile;
-use manifests::kinds::{GROUP, TaskSpec};
-use manifests::lifecycle;
+use manifests::kinds::TaskSpec;
+use manifests::{codec, lifecycle};
+use objects::keys;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
-use objects::{keys, metadata};
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, PRIVILEGED};
@@ -20,37 +19,22 @@ use super::parent;
 use crate::authorize::is_superuser;
 use crate::kinds::task::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
 use crate::kinds::task::process::{self, namespace_user_conflict};
+use crate::kinds::task::specs::{self, NAMESPACE_USER};
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
-use crate::write::{ObjectWrite, WriteContext};
-
-const NAMESPACE_USER: &str = "namespaceUser";
+use crate::write::WriteContext;
 
 const MAY_RAISE_RLIMITS: &str = "mayRaiseRlimits";
-
-/// Keeps `namespaceUser: true` if an update leaves it out. Otherwise an administrator who applies a tenant's manifest
-/// again would run its command as root.
-pub(crate) fn keep_namespace_user(resource: &ResourceDescriptor, object: &mut Value, old: &Value) {
-    let confined = specs(resource, object, Some(old)).into_iter();
-    let confined =
-        confined.filter(|spec| spec.before.is_some_and(|old| old[NAMESPACE_USER] == true));
-    let pointers: Vec<String> = confined.map(|spec| spec.pointer).collect();
-    for pointer in pointers {
-        if let Some(Value::Object(spec)) = object.pointer_mut(&pointer) {
-            spec.entry(NAMESPACE_USER).or_insert(true.into());
-        }
-    }
-}
 
 /// Runs commands without an image as the namespace's user, unless the writer and the namespace allow the agent's.
 /// Gives images a network of their own where the namespace forbids the host's. Decides whether a
 /// Mesos task may raise hard rlimits.
-pub(crate) fn confine(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    object: &mut Value,
-    old: Option<&Value>,
-) {
+pub(crate) fn confine(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.is_enforced() {
+        return Ok(());
+    }
+    let (write, context, old) = (request.write, request.context, request.old);
+    let (staged, object) = (&mut *request.staged, request.object.json_mut());
     let namespace = write.namespace.as_deref().unwrap_or_default();
     let is_enforced = levels(staged, namespace).enforce > PodSecurityLevel::Privileged;
     // `spec.mesos` cannot change later. Only the agent knows whether an rlimit exceeds its own.
@@ -64,7 +48,7 @@ pub(crate) fn confine(
         }
     }
     if !is_enforced && host_permissions::may_use(namespace, context, AGENT_USERS) {
-        return;
+        return Ok(());
     }
     for (pointer, _, spec) in changed_specs(&write.resource, object, old) {
         let Some(fields) = object.pointer_mut(&pointer) else {
@@ -81,6 +65,7 @@ pub(crate) fn confine(
             fields["network"]["mode"] = "Bridge".into();
         }
     }
+    Ok(())
 }
 
 /// Confines the Task of a new Pod like any other. Kubernetes' default of no seccomp filter needs the
@@ -124,98 +109,87 @@ fn is_withheld(namespace: &str, context: &WriteContext<'_>, permission: &str) ->
         || !host_permissions::may_use(namespace, context, permission)
 }
 
-/// Checks the template of a workload, given with its path. Returns warnings. As in Kubernetes, the
+/// Checks the template of a workload, given with its path. As in Kubernetes, the
 /// enforced level rejects only the Pods, because a webhook may still complete them.
 ///
 /// # Errors
 /// 403, listing the missing permissions.
-pub(crate) fn check_template(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    name: &str,
-    spec: (String, TaskSpec),
-) -> Result<Vec<String>, StatusError> {
-    let (namespace, specs) = (write.namespace.as_deref().unwrap_or_default(), [spec]);
-    if let Some(text) = host_permissions::missing_permissions(namespace, context, &specs) {
-        return Err(StatusError::forbidden(
-            &write.resource.group_resource(),
-            name,
-            &text,
-        ));
+pub(super) fn check_template(
+    request: &mut AdmissionAttributes<'_>,
+    spec: (&str, &TaskSpec),
+) -> Result<(), StatusError> {
+    let (namespace, specs) = (request.namespace(), &[spec]);
+    if let Some(text) = host_permissions::missing_permissions(namespace, request.context, specs) {
+        return Err(request.forbidden(&text));
     }
-    let levels = levels(staged, namespace);
-    let found = violations(levels.enforce, &specs).or_else(|| violations(levels.warn, &specs));
-    Ok(found
-        .map(|text| format!("would violate {text}"))
-        .into_iter()
-        .collect())
+    let levels = levels(request.staged, namespace);
+    let found = violations(levels.enforce, specs).or_else(|| violations(levels.warn, specs));
+    request
+        .warnings
+        .extend(found.map(|text| format!("would violate {text}")));
+    Ok(())
 }
 
-/// Checks the processes that a write creates or changes. Returns warnings.
+/// Checks the processes that a write creates or changes.
 ///
 /// # Errors
 /// 403, listing the missing permissions or the violations of the enforced level.
-pub(crate) fn check(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    object: &Value,
-    old: Option<&Value>,
-) -> Result<Vec<String>, StatusError> {
-    if old.is_none() && write.resource.group == GROUP && write.resource.kind == "Task" {
-        let namespace = write.namespace.as_deref().unwrap_or_default();
-        parent::check(staged, namespace, context, object)?;
+pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.is_enforced() {
+        return Ok(());
     }
-    let specs = || {
-        let changed = changed_specs(&write.resource, object, old).into_iter();
-        changed.map(|(_, path, spec)| (path, spec)).collect()
-    };
-    check_specs(
-        staged,
-        write,
-        context,
-        metadata::text(object, "name"),
-        specs,
-    )
+    let (write, context, object, old) = (
+        request.write,
+        request.context,
+        &*request.object,
+        request.old,
+    );
+    if old.is_none() && write.is_task() {
+        parent::check(request.staged, request.namespace(), context, object)?;
+    }
+    if is_unrestricted(request) {
+        return Ok(());
+    }
+    let changed = changed_specs(&write.resource, &request.object, old);
+    let specs: Vec<_> = changed
+        .iter()
+        .map(|(_, path, spec)| (&**path, spec))
+        .collect();
+    check_specs(request, &specs)
+}
+
+/// Returns true if no spec could fail [`check_specs`].
+pub(super) fn is_unrestricted(request: &mut AdmissionAttributes<'_>) -> bool {
+    levels(request.staged, request.namespace()) == PodSecurityLevels::default()
+        && is_superuser(request.context.requester())
 }
 
 /// Like [`check`], for these specs, each with its path.
 ///
 /// # Errors
 /// As for [`check`].
-pub(crate) fn check_specs(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    name: &str,
-    specs: impl FnOnce() -> Vec<(String, TaskSpec)>,
-) -> Result<Vec<String>, StatusError> {
-    let (resource, namespace) = (
-        &write.resource,
-        write.namespace.as_deref().unwrap_or_default(),
-    );
-    let levels = levels(staged, namespace);
-    if levels == PodSecurityLevels::default() && is_superuser(context.requester()) {
-        return Ok(Vec::new());
+pub(super) fn check_specs(
+    request: &mut AdmissionAttributes<'_>,
+    specs: &[(&str, &TaskSpec)],
+) -> Result<(), StatusError> {
+    let (context, namespace) = (request.context, request.namespace());
+    let levels = levels(request.staged, namespace);
+    if let Some(text) = host_permissions::missing_permissions(namespace, context, specs) {
+        return Err(request.forbidden(&text));
     }
-    let specs = specs();
-    let forbidden = |text: &str| StatusError::forbidden(&resource.group_resource(), name, text);
-    if let Some(text) = host_permissions::missing_permissions(namespace, context, &specs) {
-        return Err(forbidden(&text));
-    }
-    if let Some(text) = violations(levels.audit, &specs)
+    if let Some(text) = violations(levels.audit, specs)
         && let Some(webhook_calls) = context.admission.webhook_calls
     {
         let text = format!("would violate {text}");
         webhook_calls
             .with_annotations(|notes| notes.add(pod_security::PREFIX, "audit-violations", &text));
     }
-    if let Some(text) = violations(levels.enforce, &specs) {
-        return Err(forbidden(&format!("violates {text}")));
+    if let Some(text) = violations(levels.enforce, specs) {
+        return Err(request.forbidden(&format!("violates {text}")));
     }
-    let warning = violations(levels.warn, &specs).map(|text| format!("would violate {text}"));
-    Ok(warning.into_iter().collect())
+    let warning = violations(levels.warn, specs).map(|text| format!("would violate {text}"));
+    request.warnings.extend(warning);
+    Ok(())
 }
 
 fn levels(staged: &mut StagedTxn, name: &str) -> PodSecurityLevels {
@@ -226,53 +200,13 @@ fn levels(staged: &mut StagedTxn, name: &str) -> PodSecurityLevels {
 }
 
 /// The level and what violates it, in Kubernetes' form.
-fn violations(level: PodSecurityLevel, specs: &[(String, TaskSpec)]) -> Option<String> {
+fn violations(level: PodSecurityLevel, specs: &[(&str, &TaskSpec)]) -> Option<String> {
     let found = specs.iter().flat_map(|(path, spec)| {
         let found = level.violations(spec).into_iter();
         found.map(move |violation| format!("{path}.{violation}"))
     });
     let found = host_permissions::join_findings(found)?;
     Some(format!("PodSecurity \"{level}:latest\": {found}"))
-}
-
-/// The spec of a task in an object.
-struct EmbeddedTaskSpec<'a> {
-    /// Its JSON pointer.
-    pointer: String,
-    /// Its path, as messages name it.
-    path: String,
-    before: Option<&'a Value>,
-}
-
-fn specs<'a>(
-    resource: &ResourceDescriptor,
-    object: &Value,
-    old: Option<&'a Value>,
-) -> Vec<EmbeddedTaskSpec<'a>> {
-    match (resource.group.as_str(), resource.kind.as_str()) {
-        (GROUP, "Task") => vec![EmbeddedTaskSpec {
-            pointer: "/spec".to_owned(),
-            path: "spec".to_owned(),
-            before: old.map(|old| &old["spec"]),
-        }],
-        (GROUP, "TaskGroup") => {
-            let known = old.into_iter().flat_map(members);
-            let known: BTreeMap<_, _> = known.map(|one| (one["name"].as_str(), one)).collect();
-            let specs = members(object)
-                .enumerate()
-                .map(|(n, member)| EmbeddedTaskSpec {
-                    pointer: format!("/spec/tasks/{n}/spec"),
-                    path: format!("spec.tasks[{n}].spec"),
-                    before: known.get(&member["name"].as_str()).map(|&one| &one["spec"]),
-                });
-            specs.collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
-fn members(group: &Value) -> impl Iterator<Item = &Value> {
-    group["spec"]["tasks"].as_array().into_iter().flatten()
 }
 
 /// Returns the pointer, path and content of each spec whose process is new or has changed in more
@@ -282,20 +216,22 @@ fn changed_specs(
     object: &Value,
     old: Option<&Value>,
 ) -> Vec<(String, String, TaskSpec)> {
-    let changed = specs(resource, object, old).into_iter().filter_map(|spec| {
-        let now = object.pointer(&spec.pointer)?;
-        let mut shaping =
-            lifecycle::restarting_fields().filter(|name| !matches!(*name, "resources" | "limits"));
-        if spec
-            .before
-            .is_some_and(|old| shaping.all(|name| old.get(name) == now.get(name)))
-        {
-            return None;
-        }
-        let mut content = TaskSpec::deserialize(now).ok()?;
-        // The controllers do not pass this field of a group's entry on to its task.
-        content.executor = content.executor.filter(|_| resource.kind == "Task");
-        Some((spec.pointer, spec.path, content))
-    });
+    let changed = specs::all(resource, object, old)
+        .into_iter()
+        .filter_map(|spec| {
+            let now = spec.now;
+            let mut shaping = lifecycle::restarting_fields()
+                .filter(|name| !matches!(*name, "resources" | "limits"));
+            if spec
+                .before
+                .is_some_and(|old| shaping.all(|name| old.get(name) == now.get(name)))
+            {
+                return None;
+            }
+            let mut content: TaskSpec = codec::from_value(now).ok()?;
+            // The controllers do not pass this field of a group's entry on to its task.
+            content.executor = content.executor.filter(|_| resource.kind == "Task");
+            Some((spec.pointer, spec.path, content))
+        });
     changed.collect()
 }

@@ -2,57 +2,42 @@
 //! so that its agent and the controllers see when it must be replaced. A change that no agent could
 //! run is rejected.
 
+use manifests::codec;
 use manifests::kinds::{TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
-use objects::metadata;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
-use objects::user::User;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::feasibility::{self, UpdatedRequest};
+use crate::kinds::task::{progress, specs};
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::{decode_spec, decode_status};
 
 /// Applies the consequences of a task's or group's spec change to what is running.
 ///
 /// # Errors
 /// 422 if a task is running and no agent could run its new spec.
-pub(crate) fn apply_spec_change(
-    staged: &StagedTxn,
-    resource: &ResourceDescriptor,
-    object: &mut Value,
-    old: &Value,
-    user: &User,
-) -> Result<(), StatusError> {
-    if resource.group != manifests::kinds::GROUP || old["spec"] == object["spec"] {
+pub(crate) fn apply(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let Some(old) = request.old.filter(|_| request.changes_spec()) else {
         return Ok(());
-    }
-    let requests = match resource.kind.as_str() {
-        "Task" => {
-            let request = on_task_change(staged, object, old);
-            crate::kinds::task::progress::on_spec_change(object);
-            request.into_iter().collect()
-        }
-        "TaskGroup" => member_requests(object, old),
-        _ => return Ok(()),
+    };
+    let (resource, object) = (&request.write.resource, request.object.json_mut());
+    let needs = if request.write.is_task() {
+        let need = on_task_change(request.staged, object, old);
+        progress::on_spec_change(object);
+        need.into_iter().collect()
+    } else {
+        member_requests(resource, object, old)
     };
     // The controllers only write what a user was already allowed to request.
-    if user.is_system() {
+    if request.context.user.is_system() {
         return Ok(());
     }
-    let namespace = metadata::text(old, "namespace");
-    let causes = feasibility::infeasibility_causes(staged.view(), namespace, &requests);
-    if causes.is_empty() {
-        return Ok(());
-    }
-    let name = metadata::text(old, "name");
-    Err(StatusError::invalid(
-        &resource.group,
-        &resource.kind,
-        name,
-        causes,
-    ))
+    let causes =
+        feasibility::infeasibility_causes(request.staged.view(), request.namespace(), &needs);
+    resource.reject_invalid(old, causes)
 }
 
 /// Records in a task's status which spec its run was started from. Returns what must fit on an
@@ -60,17 +45,18 @@ pub(crate) fn apply_spec_change(
 fn on_task_change(staged: &StagedTxn, object: &mut Value, old: &Value) -> Option<UpdatedRequest> {
     // Only changes that need a new process or another agent matter.
     let mut fields = lifecycle::restarting_fields().chain(["constraints", "killed"]);
-    if fields.all(|field| old["spec"].get(field) == object["spec"].get(field)) {
+    let is_changed = |field: &str| old["spec"].get(field) != object["spec"].get(field);
+    if !fields.any(is_changed) {
         return None;
     }
-    // A spec that cannot be decoded is rejected by later validation.
-    let before = TaskSpec::deserialize(&old["spec"]).ok()?;
-    let now = TaskSpec::deserialize(&object["spec"]).ok()?;
-    let status = TaskStatus::deserialize(&object["status"]).ok()?;
+    let (before, now, status) = (
+        decode_spec(old)?,
+        decode_spec(object)?,
+        decode_status(object)?,
+    );
     // For an evicted run, the digest no longer identifies the spec it was started from.
-    let is_changed_after_eviction = lifecycle::is_evicted(&status)
-        && lifecycle::restarting_fields()
-            .any(|field| old["spec"].get(field) != object["spec"].get(field));
+    let is_changed_after_eviction =
+        lifecycle::is_evicted(&status) && lifecycle::restarting_fields().any(is_changed);
     if status.state == TaskState::Pending && !is_changed_after_eviction {
         return None;
     }
@@ -102,28 +88,21 @@ fn was_killed(status: &TaskStatus) -> bool {
 }
 
 /// Returns what must fit on an agent for each member of a running group.
-fn member_requests(object: &Value, old: &Value) -> Vec<UpdatedRequest> {
-    let runs = old["status"]["running"].as_i64().unwrap_or(0) > 0;
-    let list = |object: &Value| object["spec"]["tasks"].as_array().cloned();
-    let (Some(before), Some(now)) = (list(old).filter(|_| runs), list(object)) else {
+fn member_requests(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: &Value,
+) -> Vec<UpdatedRequest> {
+    if old["status"]["running"].as_i64() <= Some(0) {
         return Vec::new();
-    };
-    let spec = |member: &Value| {
-        let mut spec = TaskSpec::deserialize(&member["spec"]).ok()?;
-        if let Some(framework) = object["spec"]["framework"].as_str() {
-            framework.clone_into(&mut spec.framework);
-        }
-        Some(spec)
-    };
-    let request = |(n, member): (usize, &Value)| {
-        let known = before
-            .iter()
-            .find(|known| known["name"] == member["name"])?;
-        UpdatedRequest::new(
-            &format!("spec.tasks[{n}].spec"),
-            &spec(known)?,
-            spec(member)?,
-        )
-    };
-    now.iter().enumerate().filter_map(request).collect()
+    }
+    let framework = object["spec"]["framework"].as_str().unwrap_or_default();
+    let requests = specs::all(resource, object, Some(old))
+        .into_iter()
+        .filter_map(|member| {
+            let mut now: TaskSpec = codec::from_value(member.now).ok()?;
+            framework.clone_into(&mut now.framework);
+            UpdatedRequest::new(&member.path, &codec::from_value(member.before?).ok()?, now)
+        });
+    requests.collect()
 }

@@ -1,62 +1,37 @@
-//! The admission of storage objects: protection finalizers, the default class, and expansion.
+//! The admission of claims: the default class, limits and expansion.
 
 use k8s_openapi::Resource;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
-use manifests::storage::{self, CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER};
-use objects::registry::ResourceDescriptor;
+use manifests::storage;
 use objects::status::StatusError;
-use objects::{keys, metadata, object};
-use serde_json::Value;
+use objects::{keys, object};
 
 use crate::admission::limits;
+use crate::draft::decode;
 use crate::kinds::storage::class;
-use crate::kinds::{self, decode};
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
-use crate::write::ObjectWrite;
 
 /// The predecessor of `spec.storageClassName`, which old charts still set.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-
-/// Gives a claim or PersistentVolume its protection finalizer, unless it is being deleted. Updates
-/// need this too, because a replacement from a manifest does not list the finalizer.
-pub(crate) fn protect(resource: &ResourceDescriptor, object: &mut Value) {
-    let finalizer = if kinds::is::<PersistentVolumeClaim>(resource) {
-        CLAIM_FINALIZER
-    } else if kinds::is::<PersistentVolume>(resource) {
-        PERSISTENT_VOLUME_FINALIZER
-    } else {
-        return;
-    };
-    let mut finalizers = metadata::finalizers(object);
-    if !metadata::is_deleting(object) && !finalizers.iter().any(|own| own == finalizer) {
-        finalizers.push(finalizer.to_owned());
-        metadata::set_finalizers(object, &finalizers);
-    }
-}
 
 /// Gives a new claim without `storageClassName` the newest default class. An empty name requests no
 /// class, and stays.
 ///
 /// # Errors
 /// 400 if the claim does not decode.
-pub(crate) fn default_class(
-    staged: &StagedTxn,
-    write: &ObjectWrite,
-    object: &mut Value,
-) -> Result<(), StatusError> {
-    if !kinds::is::<PersistentVolumeClaim>(&write.resource) {
-        return Ok(());
-    }
-    let mut claim: PersistentVolumeClaim = decode(object)?;
-    let annotations = claim.metadata.annotations.as_ref();
-    let annotated = annotations.and_then(|all| all.get(CLASS_ANNOTATION));
-    let name = &mut claim.spec.get_or_insert_default().storage_class_name;
-    if name.is_none() {
-        *name = annotated.cloned().or_else(|| newest_default(staged));
-        kinds::encode_into(object, &claim);
-    }
-    Ok(())
+pub(crate) fn default_class(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    request.object.edit(|claim: &mut PersistentVolumeClaim| {
+        let annotations = claim.metadata.annotations.as_ref();
+        let annotated = annotations.and_then(|all| all.get(CLASS_ANNOTATION));
+        let name = &mut claim.spec.get_or_insert_default().storage_class_name;
+        if name.is_none() {
+            *name = annotated
+                .cloned()
+                .or_else(|| newest_default(request.staged));
+        }
+    })
 }
 
 fn newest_default(staged: &StagedTxn) -> Option<String> {
@@ -70,28 +45,28 @@ fn newest_default(staged: &StagedTxn) -> Option<String> {
 /// Checks a new or changed request of a claim against its class and the LimitRanges.
 ///
 /// # Errors
-/// The text that follows `is forbidden: ` in the response.
-pub(crate) fn check_request(
-    staged: &StagedTxn,
-    write: &ObjectWrite,
-    object: &Value,
-    old: Option<&Value>,
-) -> Result<(), String> {
-    if !kinds::is::<PersistentVolumeClaim>(&write.resource) {
+/// 403.
+pub(crate) fn check_request(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.is_enforced() {
         return Ok(());
     }
-    let read = |claim| decode::<PersistentVolumeClaim>(claim).unwrap_or_default();
-    let (size, old) = (storage::requested_size(&read(object)), old.map(read));
+    let (staged, size) = (
+        &*request.staged,
+        storage::requested_size(request.object.typed()?),
+    );
+    let old = request.old.map(decode).transpose()?;
     match &old {
         Some(old) if size == storage::requested_size(old) => return Ok(()),
-        Some(old) if size > storage::requested_size(old) => check_expansion(staged, old)?,
+        Some(old) if size > storage::requested_size(old) => {
+            check_expansion(staged, old).map_err(|text| request.forbidden(&text))?
+        }
         Some(_) | None => {}
     }
-    let namespace = write.namespace.as_deref().unwrap_or_default();
+    let namespace = request.namespace();
     let items = limits::items_of(staged.view(), namespace, PersistentVolumeClaim::KIND);
     match limits::claim_violations(&items, size) {
         problems if problems.is_empty() => Ok(()),
-        problems => Err(limits::aggregate(&problems)),
+        problems => Err(request.forbidden(&limits::aggregate(&problems))),
     }
 }
 

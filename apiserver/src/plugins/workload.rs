@@ -9,19 +9,19 @@ use bytes::Bytes;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use manifests::codec;
 use manifests::kinds::Author;
 use manifests::storage::STATEFUL_SET_ANNOTATION;
 use objects::body::BodyMediaType;
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, metadata};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::kinds;
 use crate::kinds::pod::template;
 use crate::plugins::pod::new_task_spec;
-use crate::plugins::security;
+use crate::plugins::{AdmissionAttributes, security};
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
@@ -51,7 +51,7 @@ const REVISIONS: (&str, &str) = ("apps", "controllerrevisions");
 /// The label in which a StatefulSet's Pod names the ControllerRevision that it was made from.
 const REVISION_LABEL: &str = "controller-revision-hash";
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 struct AuthorRecord {
     author: Author,
     /// What this author or an earlier one lacked of the permissions that decide a Pod's confinement.
@@ -78,7 +78,7 @@ pub(crate) fn act_for_author(
     let (group, plural) = (&*write.resource.group, &*write.resource.plural);
     let is_workload = template_path(group, plural).is_some();
     let is_owned_kind = is_workload || write.is_pod() || (group, plural) == REVISIONS;
-    let is_claim = kinds::is::<PersistentVolumeClaim>(&write.resource);
+    let is_claim = write.resource.is::<PersistentVolumeClaim>();
     if !context.user.is_system() || !(is_owned_kind || is_claim) || write.subresource == "status" {
         return Ok(());
     }
@@ -89,7 +89,7 @@ pub(crate) fn act_for_author(
         WriteAction::Apply | WriteAction::Patch(BodyMediaType::Apply) => {
             staged.view().revision_of(&write.key()).is_none()
         }
-        WriteAction::Update | WriteAction::Patch(_) => false,
+        WriteAction::Update | WriteAction::RewriteMember | WriteAction::Patch(_) => false,
     };
     if is_new && write.subresource.is_empty() {
         let new = OwnedObjectJson::deserialize(&write.input.value);
@@ -182,37 +182,32 @@ fn act_as(context: &mut WriteContext<'_>, record: AuthorRecord) {
 }
 
 /// If a write changes what a workload runs, or when, checks the template as the requester's Pod and
-/// records the requester as the author. Returns warnings.
+/// records the requester as the author.
 ///
 /// # Errors
 /// 403 if the template needs a host permission that the requester lacks.
-pub(crate) fn admit(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    object: &Value,
-    old: Option<&Value>,
-) -> Result<Vec<String>, StatusError> {
-    let namespace = write.namespace.as_deref().unwrap_or_default();
-    let is_revision = kinds::is::<ControllerRevision>(&write.resource);
+pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (write, context, namespace) = (request.write, request.context, request.namespace());
+    let (staged, object, old) = (&mut *request.staged, &*request.object, request.old);
+    let is_revision = write.resource.is::<ControllerRevision>();
     let needs_author =
         is_revision && !context.user.is_system() || write.is_pod() && has_ephemeral_volume(object);
     if old.is_none() && needs_author {
         record_author(staged, context, namespace, object);
     }
     let Some(path) = template_path(&write.resource.group, &write.resource.plural) else {
-        return Ok(Vec::new());
+        return Ok(());
     };
     let is_own = context.user.is_system() && context.on_behalf_of.is_none();
     if old.is_some_and(|old| is_own || keeps_author(&old["spec"], &object["spec"])) {
-        return Ok(Vec::new());
+        return Ok(());
     }
     record_author(staged, context, namespace, object);
     let found = path.split('.').fold(object, |outer, field| &outer[field]);
-    let mut pod = template::to_pod(Deserialize::deserialize(found).unwrap_or_default());
+    let mut pod = template::to_pod(codec::from_value(found).unwrap_or_default());
     pod.metadata.namespace = Some(namespace.to_owned());
-    let spec = (format!("{path}.spec"), new_task_spec(staged, context, &pod));
-    security::check_template(staged, write, context, metadata::text(object, "name"), spec)
+    let spec = new_task_spec(staged, context, &pod);
+    security::check_template(request, (&format!("{path}.spec"), &spec))
 }
 
 /// Removes the author of the object with this key, which is about to be removed.
@@ -251,11 +246,11 @@ fn record_author(
         username: name,
         groups,
     };
-    let mut record = json!(AuthorRecord { author, withheld });
     // The store's encoding expects the header of an object.
-    record["kind"] = "Author".into();
-    record["apiVersion"] = "internal".into();
-    record["metadata"] = json!({"name": metadata::text(object, "name")});
+    let record = json!({
+        "kind": "Author", "apiVersion": "internal", "metadata": {"name": metadata::text(object, "name")},
+        "author": author, "withheld": withheld,
+    });
     staged.put(&key, record);
 }
 

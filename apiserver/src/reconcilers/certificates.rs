@@ -9,11 +9,11 @@ use objects::{keys, object};
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
-use crate::ambient;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
 use crate::kinds::csr;
 use crate::pki::CaSet;
+use crate::{ambient, draft};
 
 #[derive(Clone, Debug)]
 pub(super) struct CsrSigner(pub(super) CaSet);
@@ -44,7 +44,7 @@ impl CsrSigner {
         let Some(item) = engine.store().view().get(&key) else {
             return Ok(());
         };
-        let request = object::decode(&item);
+        let request = draft::decode(&object::decode(&item))?;
         let Some(requested) = csr::to_sign(&request) else {
             return Ok(());
         };
@@ -59,7 +59,7 @@ impl CsrSigner {
             ok = signed.is_ok(),
             "processed a client certificate signing request"
         );
-        let decided = csr::with_signing_result(&request, signed);
+        let decided = csr::with_signing_result(request, signed);
         let status = (csr::GROUP, csr::PLURAL, Some("status"));
         put(engine, RequestVerb::Update, status, None, &decided).await
     }

@@ -40,12 +40,7 @@ impl StoreReconciler for DefinitionNamingReconciler {
 /// Gives one free name to one definition.
 async fn assign_free_name(engine: &ApiEngine) -> Result<(), StatusError> {
     let plan = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-        let found = naming::next_unblocked(staged.view(), context.registry, context.now);
-        if let Some((item, definition)) = found {
-            let _guarded = staged.read(&item.key);
-            naming::claim(staged, &definition);
-            staged.put(&item.key, definition);
-        }
+        naming::assign_free_names(staged, context);
         Ok(Vec::new())
     };
     engine

@@ -12,10 +12,10 @@ use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::ambient;
-use crate::authn::claims::{TokenObjectRef, TokenObjects, store_token};
+use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::Issuer;
 use crate::engine::ApiEngine;
-use crate::kinds::secret::token;
+use crate::kinds::secret::token::{self, store_token};
 use crate::pki::CaSet;
 use crate::plugins::login;
 use crate::staged_txn::StagedTxn;

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::ObjectReference;
 use manifests::kinds::{API_VERSION, GROUP};
-use objects::{keys, metadata, object};
+use objects::{keys, metadata, object, partial};
 use serde_json::{Value, json};
 
 use crate::ambient;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
+use crate::event_fields::EventFields;
 use crate::pki::CaSet;
 use crate::reconcilers::put;
 use crate::service_ranges::API_SERVICE;
@@ -74,8 +76,8 @@ async fn emit(engine: &ApiEngine, expiring: &[(String, u64)], now: Timestamp) {
 }
 
 fn is_due(event: &Value, now: Timestamp) -> bool {
-    let last = event["lastTimestamp"].as_str();
-    let last = last.and_then(|text| text.parse::<Timestamp>().ok());
+    let event: EventFields<'_> = partial::read(event);
+    let last = event.last_timestamp.parse::<Timestamp>().ok();
     last.is_none_or(|last| now.duration_since(last) >= REFRESH_INTERVAL)
 }
 
@@ -135,15 +137,15 @@ impl CertExpiryEvent {
 
     fn new_event(&self, uid: Option<String>, days: u64, now: Timestamp) -> Value {
         let now = metadata::format_time(now);
-        let mut involved = match self.kind {
-            "Agent" => json!({"apiVersion": API_VERSION}),
-            _ => json!({"apiVersion": "v1", "namespace": "default"}),
+        let is_agent = self.kind == "Agent";
+        let involved = ObjectReference {
+            api_version: Some(if is_agent { API_VERSION } else { "v1" }.to_owned()),
+            namespace: (!is_agent).then(|| "default".to_owned()),
+            kind: Some(self.kind.to_owned()),
+            name: Some(self.name.clone()),
+            uid,
+            ..ObjectReference::default()
         };
-        involved["kind"] = self.kind.into();
-        involved["name"] = self.name.as_str().into();
-        if let Some(uid) = uid {
-            involved["uid"] = uid.into();
-        }
         json!({
             "apiVersion": "v1", "kind": "Event",
             "metadata": {"name": self.event, "namespace": "default"},
@@ -155,11 +157,8 @@ impl CertExpiryEvent {
     }
 
     fn refreshed_event(&self, mut event: Value, days: u64, now: Timestamp) -> Value {
-        event["count"] = event["count"]
-            .as_u64()
-            .unwrap_or(0)
-            .saturating_add(1)
-            .into();
+        let EventFields { count, .. } = partial::read(&event);
+        event["count"] = count.saturating_add(1).into();
         event["message"] = self.message(days).into();
         event["lastTimestamp"] = metadata::format_time(now).into();
         event

@@ -82,14 +82,7 @@ fn check(resource: &ResourceDescriptor, config: &Value) -> Result<(), StatusErro
     if problems.is_empty() {
         return Ok(());
     }
-    let name = config
-        .pointer("/metadata/name")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    let namespace = config
-        .pointer("/metadata/namespace")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
+    let [name, namespace] = ["name", "namespace"].map(|field| metadata::text(config, field));
     let what = format!(
         "{namespace}/{name}; {}",
         format_gvk(text("apiVersion"), text("kind"))

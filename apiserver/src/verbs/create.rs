@@ -1,14 +1,15 @@
 //! POST: creates an object.
 
 use bytes::Bytes;
-use objects::registry::{ResourceOrigin, SpecialKind};
+use objects::registry::ResourceOrigin;
 use objects::status::{GroupResource, StatusCause, StatusError};
-use objects::user::AGENTS;
 use objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, fields, validation, versions};
-use crate::plugins;
+use crate::draft::DraftObject;
+use crate::kinds::{self, ObjectChange};
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteContext};
@@ -39,37 +40,40 @@ pub(crate) fn prepare(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
-) -> Result<(Value, Vec<String>), StatusError> {
+) -> Result<(DraftObject, Vec<String>), StatusError> {
     let resource = &write.resource;
-    if !resource.serves("create") || resource.special == SpecialKind::Review {
+    // A review is created, but never stored or read.
+    if !resource.serves("create") || !resource.serves("get") {
         return Err(write.not_allowed("create"));
     }
-    let (mut object, mut warnings) =
+    let (mut object, warnings) =
         validation::decode(resource, write.input.clone(), write.validation)?;
     set_name_and_namespace(write, &mut object)?;
     set_system_metadata(write, &mut object, context)?;
-    if resource.subresources.status {
+    let mut object = apply_strategy(write, object, context)?;
+    fields::on_create(write, object.bookkeeping_mut(), context);
+    admit::run(AdmissionAttributes {
+        staged,
+        write,
+        context,
+        object,
+        old: None,
+        warnings,
+    })
+}
+
+/// Drops the status of a new object, and applies the rules of its kind.
+pub(super) fn apply_strategy(
+    write: &ObjectWrite,
+    mut object: Value,
+    context: &WriteContext<'_>,
+) -> Result<DraftObject, StatusError> {
+    if write.resource.subresources.status {
         object.as_object_mut().and_then(|map| map.remove("status"));
     }
-    crate::plugins::on_create(resource, &mut object, context.user)?;
-    fields::on_create(write, &mut object, context);
-    if context.user.is_in(AGENTS)
-        && (resource.origin == ResourceOrigin::Definition || resource.special == SpecialKind::Event)
-    {
-        context.check_owner(staged, resource, &object)?;
-    }
-    warnings.extend(admit::mutate(staged, write, context, &mut object, None)?);
-    validation::check(resource, &object, None)?;
-    crate::plugins::login::admit(staged, write, context, &mut object, None)?;
-    crate::plugins::pool::check(staged, resource, &object, None)?;
-    crate::plugins::service::admit(staged, write, context, &mut object, None)?;
-    warnings.extend(admit::validate(staged, write, context, &object, None)?);
-    if resource.special == SpecialKind::Secret {
-        warnings.extend(crate::kinds::secret::token::deletion_warning(
-            staged, &object,
-        ));
-    }
-    Ok((object, warnings))
+    let mut object = object.into();
+    ObjectChange::new(write, context, None).prepare(&mut object)?;
+    Ok(object)
 }
 
 /// Checks that namespace and name agree with the URL.
@@ -161,7 +165,7 @@ fn set_system_metadata(
 pub(crate) fn store(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
-    mut object: Value,
+    mut object: DraftObject,
     context: &mut WriteContext<'_>,
 ) -> Result<Bytes, StatusError> {
     if let Some(namespace) = write
@@ -172,7 +176,7 @@ pub(crate) fn store(
         check_namespace(staged, write, namespace)?;
     }
     check_definition(staged, write)?;
-    crate::kinds::task::queue_time::assign(staged, write, context, &mut object);
+    (kinds::strategy(write.resource.id()).on_create)(staged, context, &mut object);
     let base = metadata::text(&object, "generateName").to_owned();
     // A name given in the request is the one that was authorised and admitted, so it is never
     // replaced.
@@ -181,7 +185,9 @@ pub(crate) fn store(
         let name = metadata::text(&object, "name").to_owned();
         let key = keys::for_object(&write.resource, write.namespace.as_deref(), &name);
         let Some(present) = staged.read(&key) else {
-            versions::put(staged, write, context, &key, object)?;
+            let decoded = std::mem::take(&mut object.decoded);
+            versions::put(staged, write, context, &key, object.into_json())?;
+            *staged.decoded_mut(&key) = decoded;
             return Ok(key);
         };
         if !generated || attempt + 1 == NAME_ATTEMPTS {
@@ -197,7 +203,7 @@ pub(crate) fn store(
             });
         }
         let other = context.ids.name(&base);
-        metadata::map_mut(&mut object).insert("name".into(), other.into());
+        metadata::map_mut(object.json_mut()).insert("name".into(), other.into());
     }
     Err(StatusError::internal("no name could be generated"))
 }

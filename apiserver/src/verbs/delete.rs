@@ -3,17 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::ReplicationController;
-use manifests::kinds::GROUP;
-use objects::registry::SpecialKind;
 use objects::status::{self, GroupResource, StatusError};
 use objects::{keys, metadata};
 use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, paired, versions};
-use crate::kinds::pod::pair;
-use crate::kinds::{self, definition, namespace};
+use crate::kinds::{self, ObjectDeletion};
 use crate::plugins::workload;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::admit;
@@ -31,8 +26,11 @@ pub(crate) fn run(
 ) -> Result<PlannedResult, StatusError> {
     let old = versions::existing(staged, write, context)?;
     check_preconditions(write, options, &old)?;
-    check_allowed(write, context)?;
-    crate::plugins::service::check_deletion(staged, write)?;
+    if let Some(text) =
+        (kinds::strategy(write.resource.id()).deletion_problem)(staged, write, context.user)
+    {
+        return Err(write.resource.forbidden(&old, text));
+    }
     let warnings = admit::delete(staged, write, context, &old)?;
     if let Some(primary) = paired::primary_of(write, &old, context)? {
         // The write's own object follows when the plan is completed.
@@ -79,28 +77,6 @@ fn check_preconditions(
     Ok(())
 }
 
-fn check_allowed(write: &ObjectWrite, context: &WriteContext<'_>) -> Result<(), StatusError> {
-    let (gr, name) = (write.resource.group_resource(), write.name.as_str());
-    let kept =
-        write.resource.special == SpecialKind::Namespace && namespace::PROTECTED.contains(&name);
-    if kept {
-        return Err(StatusError::forbidden(
-            &gr,
-            name,
-            "this namespace may not be deleted",
-        ));
-    }
-    let ours = name.ends_with(&format!(".{}", manifests::kinds::GROUP));
-    if write.resource.special == SpecialKind::Definition && ours && !context.user.is_system() {
-        return Err(StatusError::forbidden(
-            &gr,
-            name,
-            "the kinds of stoa.dev belong to the server",
-        ));
-    }
-    Ok(())
-}
-
 /// Marks the object, or removes it if nothing keeps it.
 fn mark_or_remove(
     staged: &mut StagedTxn,
@@ -109,7 +85,7 @@ fn mark_or_remove(
     old: &Value,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let key = write.key();
+    let (key, strategy) = (write.key(), kinds::strategy(write.resource.id()));
     let mut object = old.clone();
     let mut finalizers = metadata::finalizers(old);
     if options.has_policy() {
@@ -121,35 +97,21 @@ fn mark_or_remove(
     let is_first = !metadata::is_deleting(old);
     let is_decided =
         options.has_policy() || finalizers.iter().any(|f| f == ORPHAN || f == FOREGROUND);
-    if is_first && !is_decided && orphans_by_default(write, context) {
+    if is_first && !is_decided && strategy.orphans_by_default && !context.user.is_system() {
         finalizers.push(ORPHAN.to_owned());
-    }
-    if is_first
-        && write.resource.special == SpecialKind::Definition
-        && !finalizers
-            .iter()
-            .any(|f| f == definition::CLEANUP_FINALIZER)
-    {
-        // The objects of the kind are deleted in a second step, when no new ones can appear.
-        finalizers.push(definition::CLEANUP_FINALIZER.to_owned());
     }
     metadata::set_finalizers(&mut object, &finalizers);
     if is_first {
         mark_deleting(&mut object, write, context);
     }
-    if write.is_pod() {
-        pair::set_grace(
-            staged,
-            &mut object,
-            old,
-            options.grace_period_seconds,
-            context.now,
-        );
-    }
-    let held = !finalizers.is_empty()
-        || pair::remaining_grace_s(&object) > 0
-        || (write.resource.special == SpecialKind::Namespace && !namespace::is_released(&object));
-    if held {
+    let mut deletion = ObjectDeletion {
+        staged,
+        old,
+        grace_s: options.grace_period_seconds,
+        now: context.now,
+    };
+    (strategy.on_delete)(&mut deletion, &mut object);
+    if !strategy.is_released(&object) {
         if object != *old {
             versions::put(staged, write, context, &key, object)?;
         }
@@ -176,13 +138,6 @@ fn mark_or_remove(
     })
 }
 
-/// Kubernetes keeps this default of its early releases for two kinds.
-fn orphans_by_default(write: &ObjectWrite, context: &WriteContext<'_>) -> bool {
-    let resource = &write.resource;
-    let is_old = kinds::is::<Job>(resource) || kinds::is::<ReplicationController>(resource);
-    is_old && !context.user.is_system()
-}
-
 fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext<'_>) {
     if write.resource.generation {
         metadata::increment_generation(object);
@@ -193,36 +148,13 @@ fn mark_deleting(object: &mut Value, write: &ObjectWrite, context: &WriteContext
         metadata::format_time(context.now).into(),
     );
     map.insert("deletionGracePeriodSeconds".into(), 0.into());
-    match write.resource.special {
-        SpecialKind::Namespace => namespace::on_delete(object),
-        SpecialKind::Definition => {
-            metadata::map_mut(object).remove("deletionGracePeriodSeconds");
-            definition::set_step(object, definition::DefinitionDeletionStep::Pending);
-        }
-        SpecialKind::None
-        | SpecialKind::Typed
-        | SpecialKind::ServiceAccount
-        | SpecialKind::ConfigMap
-        | SpecialKind::Secret
-        | SpecialKind::Event
-        | SpecialKind::Admission
-        | SpecialKind::Lease
-        | SpecialKind::Task
-        | SpecialKind::Offer
-        | SpecialKind::Rbac
-        | SpecialKind::Csr
-        | SpecialKind::Review => {}
-    }
 }
 
 /// Removes an object.
 pub(crate) fn remove(staged: &mut StagedTxn, key: &Bytes) {
     workload::remove_author(staged, key);
-    crate::plugins::service::on_removal(staged, key);
-    staged.remove(key);
-    if let Some(parts) = keys::parse(key).filter(|p| (p.group, p.plural) == (GROUP, "agents")) {
-        // The next agent with this name is a different host.
-        staged.remove(&keys::agent_identity(parts.name));
-        staged.remove(&keys::agent_ca(parts.name));
+    if let Some(parts) = keys::parse(key) {
+        (kinds::strategy((parts.group, parts.plural)).on_remove)(staged, key);
     }
+    staged.remove(key);
 }

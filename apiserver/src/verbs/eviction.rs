@@ -16,7 +16,7 @@ use objects::{keys, metadata};
 use serde_json::{Value, json};
 
 use super::{PlannedResult, ResultBody, delete, versions};
-use crate::kinds;
+use crate::draft;
 use crate::kinds::pod::pair::read_task;
 use crate::kinds::pod::status;
 use crate::staged_txn::StagedTxn;
@@ -41,8 +41,10 @@ pub(super) fn evict(
 ) -> Result<PlannedResult, StatusError> {
     let options = options(write)?;
     let mut stored = Value::clone(&*versions::existing(staged, write, context)?);
+    let mut pod: Pod = draft::decode(&stored)?;
+    let phase = pod.status.as_ref().and_then(|own| own.phase.as_deref());
     let task = read_task(staged, &stored).filter(|_| !metadata::is_deleting(&stored));
-    if let Some(task) = task.filter(|_| stored["status"]["phase"] == "Running") {
+    if let Some(task) = task.filter(|_| phase == Some("Running")) {
         let prefix = keys::object(
             "policy",
             "poddisruptionbudgets",
@@ -54,14 +56,13 @@ pub(super) fn evict(
         }
     }
     if !metadata::is_deleting(&stored) {
-        let mut pod: Pod = kinds::decode(&stored)?;
         status::mark_disrupted(
             &mut pod,
             "EvictionByEvictionAPI",
             "Eviction API: evicting",
             context.now,
         );
-        kinds::encode_into(&mut stored, &pod);
+        draft::encode_into(&mut stored, &pod);
         staged.put(&write.key(), stored);
     }
     let deletion = ObjectWrite::deletion(&write.resource, write.namespace.as_deref(), &write.name);

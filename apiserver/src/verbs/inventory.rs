@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use super::accept::placement::{TaskPlacement, status_before};
 use super::{PlannedResult, create};
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::TaskFields;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// Maximum total length of the names in one event, whose message has at most 1024 characters.
@@ -103,13 +104,9 @@ pub(crate) fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> Inv
     let Some(task) = task.filter(is_same) else {
         return InventoryVerdict::Unknown;
     };
-    let status = &task["status"];
-    let (attempt, own) = (
-        status["attempt"].as_u64().unwrap_or(0),
-        u64::from(run.attempt),
-    );
-    let state = TaskState::deserialize(&status["state"]).unwrap_or_default();
-    let is_here = task["spec"]["agent"] == agent;
+    let TaskFields { spec, status } = TaskFields::of(task);
+    let (state, attempt, own) = (status.state, status.attempt, u64::from(run.attempt));
+    let is_here = spec.agent == Some(agent);
     if own < attempt {
         InventoryVerdict::Superseded
     } else if state == TaskState::Pending {
@@ -125,7 +122,7 @@ pub(crate) fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> Inv
         } else {
             InventoryVerdict::Superseded
         }
-    } else if state.is_active() && !started_after(run, &status["boundAt"]) {
+    } else if state.is_active() && !started_after(run, status.bound_at) {
         // It was placed after the restore, because this agent did not report in time.
         InventoryVerdict::Superseded
     } else {
@@ -134,13 +131,9 @@ pub(crate) fn classify(task: Option<&Value>, run: &KnownRun, agent: &str) -> Inv
 }
 
 /// True if the command was started after this time.
-fn started_after(run: &KnownRun, bound_at: &Value) -> bool {
-    let bound_at = bound_at.as_str().map(str::parse::<Timestamp>);
-    match (run.started_us, bound_at) {
-        (Some(started_us), Some(Ok(at))) => started_us > at.as_microsecond(),
-        (Some(_), Some(Err(_)) | None) => true,
-        (None, Some(_) | None) => false,
-    }
+fn started_after(run: &KnownRun, bound_at: &str) -> bool {
+    let bound_us = bound_at.parse().ok().map(Timestamp::as_microsecond);
+    run.started_us > bound_us
 }
 
 /// Returns the task bound to the agent that has its run. The agent reports its status next.

@@ -29,9 +29,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, delete};
-use crate::kinds;
-use crate::kinds::pod::pair::is_pod_task;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::is_pod_task;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// The last state of each object that the completion of a plan removes.
@@ -91,7 +90,7 @@ pub(super) fn primary_of(
     object: &Value,
     context: &WriteContext<'_>,
 ) -> Result<Option<ObjectWrite>, StatusError> {
-    let (group, plural) = if kinds::is::<Node>(&write.resource) {
+    let (group, plural) = if write.resource.is::<Node>() {
         (GROUP, "agents")
     } else if write.is_task() && is_pod_task(object) {
         let attributes = RequestAttributes {

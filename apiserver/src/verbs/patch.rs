@@ -4,7 +4,6 @@
 use json_patch::PatchOperation;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::object::{DEPTH_MAX, depth};
-use objects::params::FieldValidation;
 use objects::status::{StatusCause, StatusError};
 use objects::strategic::{self, three_way};
 use serde_json::Value;
@@ -54,12 +53,8 @@ pub(super) fn run_on_whole_object(
         value: patched,
         duplicates: write.input.duplicates.clone(),
     };
-    let (new, mut warnings) = match validation::decode(resource, input, write.validation) {
-        Err(failure) if write.validation == FieldValidation::Strict => {
-            return Err(strict_decoding_error(write, failure));
-        }
-        other => other?,
-    };
+    let (new, mut warnings) = validation::decode(resource, input, write.validation)
+        .map_err(|failure| strict_decoding_error(write, failure))?;
     warnings.extend(patch_warnings);
     update::replace(staged, write, &old, new, warnings, context)
 }
@@ -210,10 +205,10 @@ fn check_limits(
 
 /// Strict decoding of a patched object fails with 422, not 400.
 fn strict_decoding_error(write: &ObjectWrite, failure: StatusError) -> StatusError {
-    let Some((_, problems)) = failure.message().split_once("strict decoding error: ") else {
+    let Some(problems) = failure.strict_decoding_problems() else {
         return failure;
     };
-    let text = format!("Invalid value: strict decoding error: {problems}");
+    let text = format!("Invalid value: {problems}");
     let (group, kind) = (&write.resource.group, &write.resource.kind);
     StatusError::invalid(
         group,

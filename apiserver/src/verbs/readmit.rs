@@ -7,8 +7,8 @@ use objects::params::FieldValidation;
 use objects::status::StatusError;
 use serde_json::Value;
 
+use super::create;
 use super::validation::decode;
-use crate::plugins;
 use crate::verbs::{patch, update};
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -42,16 +42,14 @@ pub(crate) fn patched(
         ParsedBody::from_value(object),
         FieldValidation::Ignore,
     )?;
-    match old {
-        Some(old) => update::merge(write, old, &mut object, context)?,
+    let object = match old {
+        Some(old) => update::merge(write, old, object, context)?,
         None => {
             metadata::restore_immutable(present, &mut object);
-            if resource.subresources.status {
-                object.as_object_mut().and_then(|map| map.remove("status"));
-            }
-            crate::plugins::on_create(resource, &mut object, context.user)?;
+            create::apply_strategy(write, object, context)?
         }
-    }
+    };
+    let mut object = object.into_json();
     if let Some(managed) = present["metadata"].get("managedFields") {
         metadata::map_mut(&mut object).insert("managedFields".into(), managed.clone());
     }

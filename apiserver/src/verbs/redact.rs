@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use objects::registry::SpecialKind;
 use objects::status::StatusError;
 use serde_json::Value;
 
 use super::PlannedResult;
+use crate::kinds;
 use crate::staged_txn::StagedTxn;
 use crate::write::ObjectWrite;
 
@@ -34,7 +34,7 @@ pub(crate) fn redact(
     let is_silent = result
         .as_ref()
         .is_ok_and(|planned| planned.warnings.is_empty());
-    if write.resource.special != SpecialKind::Secret || is_silent {
+    if is_silent || !kinds::strategy(write.resource.id()).is_confidential {
         return result;
     }
     let mut values = SecretValues::default();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use objects::body::BodyMediaType;
 use objects::metadata;
-use objects::registry::{ResourceDescriptor, ScalePaths};
+use objects::registry::{ResourceDescriptor, ResourceOrigin, ScalePaths};
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
@@ -29,9 +29,9 @@ pub(crate) fn read(resource: &ResourceDescriptor, object: &Value) -> Result<Valu
     })?;
     let mut status = json!({"replicas": at(&paths.status).and_then(Value::as_i64).unwrap_or(0)});
     if let Some(selector) = paths.selector.as_deref().and_then(at) {
-        status["selector"] = match kinds::find(resource) {
-            Some(_) => kinds::workloads::format_stored_selector(selector).into(),
-            None => selector.clone(),
+        status["selector"] = match resource.origin {
+            ResourceOrigin::BuiltIn => kinds::workloads::format_stored_selector(selector).into(),
+            ResourceOrigin::Definition => selector.clone(),
         };
     }
     let mut head = serde_json::Map::new();
@@ -78,7 +78,11 @@ pub(crate) fn write(
     let mut scale = read(resource, &old)?;
     match write.action {
         WriteAction::Patch(media) => _ = patch::apply_to(write, media, &mut scale)?,
-        WriteAction::Create | WriteAction::Update | WriteAction::Apply | WriteAction::Delete(_) => {
+        WriteAction::Create
+        | WriteAction::Update
+        | WriteAction::RewriteMember
+        | WriteAction::Apply
+        | WriteAction::Delete(_) => {
             scale = write.input.value.clone();
         }
     }

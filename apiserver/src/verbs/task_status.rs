@@ -4,15 +4,18 @@
 //!
 //! It rejects nothing. If a step fails, the general path plans the write and reports the error.
 
+use manifests::kinds::GROUP;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::metadata;
 use objects::object::{FieldNames, ObjectText};
 use objects::params::FieldValidation;
-use objects::registry::SpecialKind;
 use serde_json::{Map, Value};
 
-use super::{PlannedResult, fields, patch, update, validation};
+use super::{PlannedResult, fields, patch, validation};
+use crate::draft::DraftObject;
+use crate::kinds::ObjectChange;
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::is_pod_task;
 use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -24,7 +27,7 @@ pub(super) fn try_patch(
     context: &WriteContext<'_>,
 ) -> Option<PlannedResult> {
     let resource = &*write.resource;
-    let is_task_status = resource.special == SpecialKind::Task && write.subresource == "status";
+    let is_task_status = resource.id() == (GROUP, "tasks") && write.subresource == "status";
     if !is_task_status || !write.input.duplicates.is_empty() || admit::has_dynamic(write, context) {
         return None;
     }
@@ -51,15 +54,21 @@ pub(super) fn try_patch(
     // A Pod changes with its task, and the write of a deleted task without finalizers removes it.
     let is_released = !text.metadata_text("deletionTimestamp").is_empty()
         && text.metadata_text("finalizers").is_empty();
-    if is_released || new["spec"].get("pod").is_some() {
+    if is_released || is_pod_task(&new) {
         return None;
     }
     context.check_owner(staged, resource, &new).ok()?;
-    update::complete_status(write, &old, &mut new, context).ok()?;
-    new.as_object_mut()?
+    let mut new = DraftObject::from(new);
+    let change = ObjectChange {
+        subresource: "status",
+        ..ObjectChange::new(write, context, Some(&old))
+    };
+    change.prepare(&mut new).ok()?;
+    new.json_mut()
+        .as_object_mut()?
         .retain(|name, _| name == "metadata" || name == "status");
 
-    fields::on_update(write, &old, &mut new, None, context);
+    fields::on_update(write, &old, new.json_mut(), None, context);
     validation::check(resource, &new, Some(&old)).ok()?;
     staged.put_encoded(&stored, text.encode(&new, parsed));
     Some(PlannedResult::stored(write, 200, key, Vec::new()))

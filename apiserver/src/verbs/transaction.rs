@@ -5,6 +5,8 @@ use std::sync::Arc;
 use manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
+use manifests::kinds::GROUP;
+use manifests::kinds::group::MEMBER_SUBRESOURCE;
 use objects::body::{BodyMediaType, ParsedBody};
 use objects::params::{FieldValidation, Params};
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
@@ -222,7 +224,15 @@ fn resolve_write(
     authorizer: &Authorizer,
 ) -> Result<ObjectWrite, StatusError> {
     let resource = resolve(&operation.target, registry)?;
-    let subresource = operation.subresource.unwrap_or_default();
+    let is_rewrite = operation.subresource.as_deref() == Some(MEMBER_SUBRESOURCE)
+        && operation.verb == TransactionVerb::Patch
+        && resource.id() == (GROUP, "tasks")
+        && user.is_system();
+    // For authorization and admission, a rewrite is a write of the task itself.
+    let subresource = operation
+        .subresource
+        .filter(|_| !is_rewrite)
+        .unwrap_or_default();
     let target = with_default_name(operation.target, &operation.body);
     for verb in verbs(operation.verb) {
         authorizer.authorize(user, &attributes(verb, &resource, &target, &subresource))?;
@@ -230,12 +240,17 @@ fn resolve_write(
     if target.name.is_empty() && operation.verb != TransactionVerb::Create {
         return Err(StatusError::bad_request("a name is required"));
     }
-    let action = action(operation.verb, &operation.body)?;
+    let action = match is_rewrite {
+        true => WriteAction::RewriteMember,
+        false => action(operation.verb, &operation.body)?,
+    };
     let input = match action {
         WriteAction::Delete(_) => ParsedBody::default(),
-        WriteAction::Create | WriteAction::Update | WriteAction::Patch(_) | WriteAction::Apply => {
-            ParsedBody::from_value(operation.body)
-        }
+        WriteAction::Create
+        | WriteAction::Update
+        | WriteAction::RewriteMember
+        | WriteAction::Patch(_)
+        | WriteAction::Apply => ParsedBody::from_value(operation.body),
     };
     let namespace = target.namespace.filter(|_| resource.namespaced);
     Ok(ObjectWrite {

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use k8s_openapi::api::apps::v1::Deployment;
 use objects::body::BodyMediaType;
 use objects::metadata;
-use objects::registry::SpecialKind;
 use objects::status::{StatusCause, StatusError};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{PlannedResult, ResultBody, create, delete, fields, validation, versions};
+use crate::draft::DraftObject;
+use crate::kinds::{self, ObjectChange};
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
-use crate::{kinds, plugins};
 
 /// Replaces the object, or its status.
 ///
@@ -58,41 +58,35 @@ pub(crate) fn replace(
     write: &ObjectWrite,
     old: &Arc<Value>,
     mut new: Value,
-    mut warnings: Vec<String>,
+    warnings: Vec<String>,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let resource = &write.resource;
     check_identity(write, old, &new)?;
     let owners = metadata::map_mut(&mut new).remove("managedFields");
-    merge(write, old, &mut new, context)?;
-    fields::on_update(write, old, &mut new, owners, context);
-    if resource.special == SpecialKind::Event {
-        // The update may change which object an event is about.
-        context.check_owner(staged, resource, &new)?;
-    }
-    warnings.extend(admit::mutate(staged, write, context, &mut new, Some(old))?);
-    if write.subresource.is_empty() {
-        // Admission may have filled in what the request left out.
-        if resource.generation && !starts_generation(write, old, &new, context) {
-            new["metadata"]["generation"] = old["metadata"]["generation"].clone();
-        }
-        crate::plugins::spec_change::apply_spec_change(
-            staged,
-            resource,
-            &mut new,
-            old,
-            context.user,
-        )?;
-    }
-    validation::check(resource, &new, Some(old))?;
-    if write.subresource.is_empty() {
-        crate::plugins::login::admit(staged, write, context, &mut new, Some(old))?;
-        crate::plugins::pool::check(staged, resource, &new, Some(old))?;
-        crate::plugins::service::admit(staged, write, context, &mut new, Some(old))?;
-    }
-    warnings.extend(admit::validate(staged, write, context, &new, Some(old))?);
+    let mut object = merge(write, old, new, context)?;
+    fields::on_update(write, old, object.bookkeeping_mut(), owners, context);
+    let (new, mut warnings) = admit::run(AdmissionAttributes {
+        staged,
+        write,
+        context,
+        object,
+        old: Some(old),
+        warnings,
+    })?;
     warnings.extend(deletion_warning(write, old, &new, context));
-    store(staged, write, new, warnings, context)
+    store(staged, write, new.into_json(), warnings, context)
+}
+
+/// Keeps the generation if admission has filled in all that the request left out.
+pub(super) fn settle_generation(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if let Some(old) = request.old
+        && request.write.resource.generation
+        && !starts_generation(request.write, old, &request.object, request.context)
+    {
+        request.object.bookkeeping_mut()["metadata"]["generation"] =
+            old["metadata"]["generation"].clone();
+    }
+    Ok(())
 }
 
 /// Returns a warning if the object is being deleted, so that the change will be lost. An apply gets
@@ -126,91 +120,61 @@ fn deletion_warning(
     })
 }
 
-/// Restores the fields of `old` that this subresource cannot change.
+/// Restores the fields of `old` that this subresource cannot change, and applies the kind's rules.
 ///
 /// # Errors
 /// 422.
 pub(crate) fn merge(
     write: &ObjectWrite,
     old: &Value,
-    new: &mut Value,
+    mut body: Value,
     context: &WriteContext<'_>,
-) -> Result<(), StatusError> {
-    match write.subresource.as_str() {
-        "status" => {
-            *new = with_labels_and_annotations(write, with_status(old, new), new, context);
-            complete_status(write, old, new, context)?;
-        }
-        "resize" | "ephemeralcontainers" => {
-            let spec = new["spec"].take();
-            *new = old.clone();
-            new["spec"] = spec;
-        }
-        "finalize" => *new = with_finalizers(old, new),
-        "approval" => {
-            let approved = crate::kinds::csr::on_approval(write, old, new, context)?;
-            *new = with_labels_and_annotations(write, approved, new, context);
-        }
-        _ => return merge_main_resource(write, old, new, context),
+) -> Result<DraftObject, StatusError> {
+    let subresource = write.subresource.as_str();
+    let part = match subresource {
+        "" | "scale" => return merge_main_resource(write, old, body, context),
+        "status" | "approval" => "status",
+        _ => "spec",
+    };
+    let mut new = old.clone();
+    set_part(&mut new, part, body[part].take());
+    if part == "status" {
+        new = with_labels_and_annotations(write, new, &body, context);
     }
-    if let Some(strategy) = kinds::find(&write.resource) {
-        strategy.on_update(new, old, &write.subresource)?;
-        if write.resource.generation && new["spec"] != old["spec"] {
-            metadata::increment_generation(new);
-        }
+    let mut new = DraftObject::from(new);
+    let change = ObjectChange {
+        subresource,
+        ..ObjectChange::new(write, context, Some(old))
+    };
+    change.prepare(&mut new)?;
+    if write.resource.generation && new["spec"] != old["spec"] {
+        metadata::increment_generation(new.bookkeeping_mut());
     }
-    Ok(())
-}
-
-/// Applies a kind's own rules to a status that a client has written.
-pub(super) fn complete_status(
-    write: &ObjectWrite,
-    old: &Value,
-    new: &mut Value,
-    context: &WriteContext<'_>,
-) -> Result<(), StatusError> {
-    crate::kinds::task::queue_time::restore(write, new, old);
-    if write.resource.special == SpecialKind::Task {
-        crate::kinds::task::on_status(&write.resource, new, old, context.user)?;
-        crate::kinds::task::queue_updates(new, old, context.now);
-        crate::kinds::task::progress::on_state_change(new, old);
-    }
-    if write.resource.special == SpecialKind::Csr {
-        crate::kinds::csr::on_status(write, old, new, context)?;
-    }
-    if write.is_service() {
-        kinds::network::service::fill_condition_times(new);
-    }
-    Ok(())
+    Ok(new)
 }
 
 /// Restores metadata that never changes, and the status, in an update of the object itself.
 fn merge_main_resource(
     write: &ObjectWrite,
     old: &Value,
-    new: &mut Value,
+    mut new: Value,
     context: &WriteContext<'_>,
-) -> Result<(), StatusError> {
-    let resource = &write.resource;
-    metadata::restore_immutable(old, new);
-    if resource.subresources.status {
-        set_status(new, old.get("status"));
+) -> Result<DraftObject, StatusError> {
+    metadata::restore_immutable(old, &mut new);
+    if write.resource.subresources.status {
+        set_part(&mut new, "status", old["status"].clone());
     }
-    crate::plugins::on_update(resource, new, old, context.user)?;
-    crate::plugins::security::keep_namespace_user(resource, new, old);
+    let mut new = DraftObject::from(new);
+    ObjectChange::new(write, context, Some(old)).prepare(&mut new)?;
     if metadata::is_deleting(old) {
-        if resource.special == SpecialKind::Definition && !context.user.is_system() {
-            crate::kinds::definition::keep_cleanup(old, new);
-        }
-        check_finalizers(write, old, new)?;
+        check_finalizers(write, old, &new)?;
     }
-    if resource.generation && starts_generation(write, old, new, context) {
-        metadata::increment_generation(new);
+    if write.resource.generation && starts_generation(write, old, &new, context) {
+        metadata::increment_generation(new.bookkeeping_mut());
     }
-    Ok(())
+    Ok(new)
 }
 
-/// A user's annotations on a Deployment count too, because its controller copies them.
 fn starts_generation(
     write: &ObjectWrite,
     old: &Value,
@@ -218,7 +182,7 @@ fn starts_generation(
     context: &WriteContext<'_>,
 ) -> bool {
     validation::differs_beyond_status(&write.resource, old, new)
-        || kinds::is::<Deployment>(&write.resource)
+        || kinds::strategy(write.resource.id()).controller_uses_annotations
             && !context.user.is_system()
             && old["metadata"]["annotations"] != new["metadata"]["annotations"]
 }
@@ -269,12 +233,6 @@ fn check_finalizers(write: &ObjectWrite, old: &Value, new: &Value) -> Result<(),
     Err(StatusError::invalid(group, kind, &write.name, vec![cause]))
 }
 
-fn with_status(old: &Value, new: &Value) -> Value {
-    let mut object = old.clone();
-    set_status(&mut object, new.get("status"));
-    object
-}
-
 /// Copies labels and annotations from the body of a status write, if the kind allows that. The
 /// cluster's own components send only the status, so they never change them, except that the
 /// controller of a Deployment writes its revision this way.
@@ -284,8 +242,8 @@ fn with_labels_and_annotations(
     body: &Value,
     context: &WriteContext<'_>,
 ) -> Value {
-    let has_revision =
-        kinds::is::<Deployment>(&write.resource) && body["metadata"]["annotations"].is_object();
+    let has_revision = kinds::strategy(write.resource.id()).controller_uses_annotations
+        && body["metadata"]["annotations"].is_object();
     if !write.resource.status_writes_metadata() || context.user.is_system() && !has_revision {
         return object;
     }
@@ -296,31 +254,17 @@ fn with_labels_and_annotations(
             None => metadata.remove(field),
         };
     }
-    if write.resource.special == SpecialKind::Namespace {
-        crate::kinds::namespace::set_name_label(&mut object);
-    }
     object
 }
 
-fn set_status(object: &mut Value, status: Option<&Value>) {
-    let Some(map) = object.as_object_mut() else {
-        return;
-    };
-    match status {
-        Some(status) if !status.is_null() => _ = map.insert("status".into(), status.clone()),
-        Some(_) | None => _ = map.remove("status"),
+/// Replaces the spec or the status. Null removes it.
+fn set_part(object: &mut Value, part: &str, value: Value) {
+    if let Some(map) = object.as_object_mut() {
+        match value.is_null() {
+            true => map.remove(part),
+            false => map.insert(part.into(), value),
+        };
     }
-}
-
-/// `namespaces/NAME/finalize` changes only `spec.finalizers`.
-fn with_finalizers(old: &Value, new: &Value) -> Value {
-    let mut object = old.clone();
-    let wanted = new
-        .pointer("/spec/finalizers")
-        .cloned()
-        .unwrap_or_else(|| json!([]));
-    object["spec"] = json!({ "finalizers": wanted });
-    object
 }
 
 /// Plans to store the object, or to remove it if nothing keeps it.
@@ -332,7 +276,7 @@ fn store(
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     let key: Bytes = write.key();
-    if metadata::is_deleting(&new) && is_released(write, &new) {
+    if metadata::is_deleting(&new) && kinds::strategy(write.resource.id()).is_released(&new) {
         delete::remove(staged, &key);
         let resource = Arc::clone(&write.resource);
         return Ok(PlannedResult {
@@ -344,13 +288,4 @@ fn store(
     }
     versions::put(staged, write, context, &key, new)?;
     Ok(PlannedResult::stored(write, 200, key, warnings))
-}
-
-fn is_released(write: &ObjectWrite, object: &Value) -> bool {
-    if write.resource.special == SpecialKind::Namespace {
-        crate::kinds::namespace::is_released(object)
-    } else {
-        metadata::finalizers(object).is_empty()
-            && crate::kinds::pod::pair::remaining_grace_s(object) == 0
-    }
 }

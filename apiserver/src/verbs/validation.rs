@@ -1,5 +1,5 @@
 //! Turns a body into an object that can be stored: decodes it, prunes unknown fields, applies
-//! defaults, and validates it. The result depends only on the body and the resource. `hooks.rs`
+//! defaults, and validates it. The result depends only on the body and the resource. `admit.rs`
 //! adds admission.
 
 use manifests::{schema, validate};
@@ -10,7 +10,8 @@ use objects::status::{StatusCause, StatusError};
 use objects::{byte_fields, metadata};
 use serde_json::{Map, Value};
 
-use crate::plugins;
+use crate::draft::DraftObject;
+use crate::kinds;
 
 /// Decodes a whole object: checks its type and metadata, prunes unknown fields and applies
 /// defaults. Returns the object and warnings.
@@ -35,12 +36,11 @@ pub fn decode(
     resource.to_stored(&mut object);
     let problems = problems(&unknown, &input.duplicates);
     match validation {
-        FieldValidation::Strict if !problems.is_empty() => {
-            let text = format!("strict decoding error: {}", problems.join(", "));
-            let (kind, version) = (&resource.kind, &resource.version);
-            let intro = format!("{kind} in version {version:?} cannot be handled as a {kind}");
-            Err(StatusError::bad_request(format!("{intro}: {text}")))
-        }
+        FieldValidation::Strict if !problems.is_empty() => Err(StatusError::strict_decoding(
+            &resource.kind,
+            &resource.version,
+            &problems,
+        )),
         FieldValidation::Warn => Ok((object, problems)),
         FieldValidation::Strict | FieldValidation::Ignore => Ok((object, Vec::new())),
     }
@@ -134,10 +134,11 @@ fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<S
 /// 422 with all validation errors, except those that the old object already has.
 pub fn check(
     resource: &ResourceDescriptor,
-    object: &Value,
+    object: &DraftObject,
     old: Option<&Value>,
 ) -> Result<(), StatusError> {
-    let mut causes = metadata::problems(object, old, |name| resource.name_problem(name));
+    let strategy = kinds::strategy(resource.id());
+    let mut causes = metadata::problems(object, old, strategy.name_rule);
     let found = schema_errors(resource.stored(), object, old);
     if !found.is_empty() {
         let known = old.map_or(Vec::new(), |old| {
@@ -145,17 +146,8 @@ pub fn check(
         });
         causes.extend(found.into_iter().filter(|cause| !known.contains(cause)));
     }
-    causes.extend(crate::plugins::check(resource, object, old));
-    if causes.is_empty() {
-        return Ok(());
-    }
-    let name = metadata::text(object, "name");
-    Err(StatusError::invalid(
-        &resource.group,
-        &resource.kind,
-        name,
-        causes,
-    ))
+    causes.extend((strategy.validate)(resource, object, old));
+    resource.reject_invalid(object, causes)
 }
 
 /// Validates a review object, which is never stored. Name and labels are ignored. Missing fields
@@ -242,8 +234,7 @@ fn status_errors(
     schema: &Value,
     object: &Value,
 ) -> Vec<schema::FieldError> {
-    // An agent's status contains quantities, which must be parsed.
-    if is_stoa_kind(resource) && resource.kind == "Agent" {
+    if kinds::strategy(resource.id()).status_has_quantities {
         return validate::validate_with_schema(schema, &resource.kind, object);
     }
     let (Some(schema), Some(status)) = (schema["properties"].get("status"), object.get("status"))

@@ -8,6 +8,7 @@ use objects::status::StatusError;
 use objects::{keys, metadata};
 use serde_json::Value;
 
+use crate::kinds;
 use crate::staged_txn::StagedTxn;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -74,9 +75,7 @@ pub(crate) fn put(
             family.prune(&mut object);
         }
     }
-    if write.is_service() {
-        crate::kinds::network::claims::record(staged, key, &object, context.now);
-    }
+    (kinds::strategy(write.resource.id()).on_store)(staged, key, &object, context.now);
     staged.put(key, object);
     Ok(())
 }

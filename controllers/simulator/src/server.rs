@@ -7,19 +7,21 @@ mod offers;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::lifecycle::TaskState;
-use manifests::resources::{ResourceList, Resources};
-use serde_json::{Value, json};
-
-pub(super) use self::offers::{binding_allocation, spec};
-use super::audit::{ResourceClaim, attempt_violation};
-use super::stream::{event, resources};
 use controllers::effect::{BatchResponse, WriteRejection};
 use controllers::event::Event;
 use controllers::model::ObjectKey;
 use controllers::object_cache::ListWatchEvent;
 use controllers::ops;
+use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::kinds::group::{MEMBER_SUBRESOURCE, clear_member_spec};
+use manifests::lifecycle::TaskState;
+use manifests::resources::{ResourceList, Resources};
+use serde_json::{Value, json};
+
+use super::audit::{ResourceClaim, attempt_violation};
+use super::stream::{event, resources};
+
+pub(super) use self::offers::{binding_allocation, spec};
 
 /// An in-memory model of the API server.
 #[derive(Debug)]
@@ -245,9 +247,12 @@ impl ServerModel {
             (TransactionVerb::Create, Some("accept")) => self.accept(&key, body)?,
             (TransactionVerb::Create, Some("binding")) => self.bind(&key, body)?,
             (TransactionVerb::Create, Some("decline")) => self.decline(&key, body)?,
-            (TransactionVerb::Patch, _) => {
+            (TransactionVerb::Patch, subresource) => {
                 let mut object = self.require(resource, &key)?;
                 check_preconditions(&object, &body["metadata"])?;
+                if subresource == Some(MEMBER_SUBRESOURCE) {
+                    clear_member_spec(&mut object);
+                }
                 merge_patch(&mut object, body);
                 self.store(resource, &key, object)?;
             }

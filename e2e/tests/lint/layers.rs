@@ -24,6 +24,7 @@ const TABLES: &[LayerTable] = &[
                 "task_subresources",
                 "byte_fields",
                 "order",
+                "partial",
             ],
             &["params", "metadata", "protobuf", "rules", "webhook"],
             &["body", "managed"],

@@ -97,6 +97,17 @@ pub const SYSTEM_SET_FIELDS: [&str; 8] = [
     "pod",
 ];
 
+/// The subresource through which the controllers rewrite a task from its entry, in a transaction. It
+/// applies a merge patch after [`clear_member_spec`].
+pub const MEMBER_SUBRESOURCE: &str = "member";
+
+/// Removes what a task's spec has from its entry. `killed` stays, because a user may have set it.
+pub fn clear_member_spec(task: &mut Value) {
+    if let Some(Value::Object(spec)) = task.get_mut("spec") {
+        spec.retain(|name, _| name == "killed" || SYSTEM_SET_FIELDS.contains(&name.as_str()));
+    }
+}
+
 impl GroupMember {
     /// Returns the spec fields that are copied from the entry to its task.
     #[must_use]

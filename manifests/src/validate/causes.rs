@@ -60,6 +60,11 @@ impl FieldCauses {
         ));
     }
 
+    /// Reports an error whose message has none of the usual forms.
+    pub fn other(&mut self, path: impl Into<String>, reason: FieldErrorReason, message: String) {
+        self.0.push(FieldError::new(path, reason, message));
+    }
+
     /// Reports a name that refers to nothing.
     pub fn not_found(&mut self, path: impl Into<String>, value: &str) {
         self.0.push(FieldError::new(

@@ -35,7 +35,7 @@ use schemars::JsonSchema;
 use serde_json::{Value, json};
 
 use self::schema::schema_of;
-use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, SpecialKind, Subresources};
+use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, Subresources};
 use crate::registry::lazy_schema::LazySchema;
 
 /// API group of CustomResourceDefinitions.
@@ -111,7 +111,6 @@ fn typed<T: Resource + JsonSchema + 'static>() -> ResourceDescriptor {
     ResourceDescriptor {
         version: T::VERSION.to_owned(),
         storage_version: T::VERSION.to_owned(),
-        special: SpecialKind::Typed,
         ..base_descriptor(
             T::GROUP,
             T::KIND,
@@ -136,7 +135,6 @@ fn namespace() -> ResourceDescriptor {
         ],
         selectable: vec!["status.phase".into()],
         returns_deleted: true,
-        special: SpecialKind::Namespace,
         ..base_descriptor(
             "",
             "Namespace",
@@ -150,7 +148,6 @@ fn config_map() -> ResourceDescriptor {
     ResourceDescriptor {
         short_names: vec!["cm".into()],
         columns: vec![count_column("Data", ".data"), age_column()],
-        special: SpecialKind::ConfigMap,
         ..base_descriptor(
             "",
             "ConfigMap",
@@ -168,7 +165,6 @@ fn secret() -> ResourceDescriptor {
             age_column(),
         ],
         selectable: vec!["type".into()],
-        special: SpecialKind::Secret,
         ..base_descriptor(
             "",
             "Secret",
@@ -187,7 +183,6 @@ fn service_account() -> ResourceDescriptor {
             extra: vec!["token"],
             ..Subresources::default()
         },
-        special: SpecialKind::ServiceAccount,
         ..base_descriptor(
             "",
             "ServiceAccount",
@@ -205,7 +200,6 @@ fn lease() -> ResourceDescriptor {
         ],
         create_on_update: true,
         unconditional_update: false,
-        special: SpecialKind::Lease,
         ..base_descriptor(
             "coordination.k8s.io",
             "Lease",
@@ -273,7 +267,6 @@ fn definition() -> ResourceDescriptor {
         returns_deleted: true,
         unconditional_update: false,
         generation: true,
-        special: SpecialKind::Definition,
         ..base_descriptor(CRD_GROUP, "CustomResourceDefinition", CRD_PLURAL, schema)
     }
 }

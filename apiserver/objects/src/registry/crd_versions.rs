@@ -12,6 +12,7 @@ use serde_json::Value;
 use store::KvItem;
 
 use super::ResourceDescriptor;
+use super::definition::fields::{CrdSpec, CrdVersionSpec};
 use crate::object;
 use crate::webhook::WebhookClientConfig;
 
@@ -40,24 +41,18 @@ impl CrdVersions {
     /// Collects the versions in a CRD's spec, with their conversion webhook.
     #[must_use]
     pub fn from_spec(
-        spec: &Value,
+        spec: &CrdSpec,
         webhook: Option<WebhookClientConfig>,
         since: Option<u64>,
     ) -> Self {
-        let versions = spec["versions"].as_array().map_or(&[][..], Vec::as_slice);
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let group = text(&spec["group"]);
-        let crd_version = |version: &Value| {
-            let schema = version.pointer("/schema/openAPIV3Schema").cloned();
-            let schema = schema.unwrap_or_default();
-            CrdVersion {
-                api_version: format!("{group}/{}", text(&version["name"])),
-                schema,
-            }
+        let versions = &spec.versions;
+        let crd_version = |version: &CrdVersionSpec| CrdVersion {
+            api_version: format!("{}/{}", spec.group, version.name),
+            schema: version.schema.root.clone().unwrap_or_default(),
         };
         let crd_versions: Vec<CrdVersion> = versions.iter().map(crd_version).collect();
         Self {
-            kind: text(&spec["names"]["kind"]),
+            kind: spec.names.kind.clone(),
             prunes_or_defaults: crd_versions
                 .iter()
                 .any(|crd_version| prunes_or_defaults(&crd_version.schema)),
@@ -220,7 +215,11 @@ mod tests {
             version: "v1".into(),
             storage_version: "v1".into(),
             kind: "Foo".into(),
-            crd_versions: Some(Arc::new(CrdVersions::from_spec(&spec, None, Some(since)))),
+            crd_versions: Some(Arc::new(CrdVersions::from_spec(
+                &crate::partial::read(&spec),
+                None,
+                Some(since),
+            ))),
             ..ResourceDescriptor::default()
         }
     }

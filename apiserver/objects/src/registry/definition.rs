@@ -4,6 +4,7 @@ mod check;
 mod columns;
 mod conversion;
 mod defaults;
+pub mod fields;
 mod lists;
 mod openapi;
 mod path;
@@ -12,94 +13,80 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use manifests::jsonpath::JsonPathExpr;
+use manifests::kinds::GROUP;
 use serde_json::Value;
 
+use self::fields::{Crd, CrdColumn, CrdSpec, CrdVersionSpec};
 use super::crd_versions::CrdVersions;
 use super::lazy_schema::LazySchema;
-use super::{
-    Column, ColumnSource, ResourceDescriptor, ResourceOrigin, ScalePaths, SpecialKind, Subresources,
-};
-use crate::metadata;
+use super::{Column, ColumnSource, ResourceDescriptor, ResourceOrigin, ScalePaths, Subresources};
 use crate::status::StatusCause;
 use crate::task_subresources::{SESSION_SUBRESOURCES, STREAM_SUBRESOURCES};
 use crate::webhook::WebhookClientConfig;
+use crate::{metadata, partial};
 
 pub use check::spec as check_spec;
-
-/// JSON pointer to the schema within a version.
-const SCHEMA: &str = "/schema/openAPIV3Schema";
 
 /// Returns the descriptors of a CRD, preferred version first. Parts that do not parse are skipped,
 /// because the CRD was validated when it was written. `crd_revision` is the CRD's revision, if it
 /// is stored.
 #[must_use]
 pub fn descriptors(definition: &Value, crd_revision: Option<u64>) -> Vec<ResourceDescriptor> {
-    if !is_established(definition) {
+    let Crd { mut spec, status } = partial::read(definition);
+    if status.conditions.is_some() && !status.is_established() {
         return Vec::new();
     }
-    let spec = &definition["spec"];
-    let versions = spec["versions"].as_array().map_or(&[][..], Vec::as_slice);
-    let storage = versions
-        .iter()
-        .find(|v| v["storage"] == true)
-        .map(|v| string_at(v, "/name"));
-    let served = versions.iter().filter(|version| version["served"] == true);
+    spec.names.set_defaults();
+    let storage = spec.versions.iter().find(|version| version.storage);
     // Stoa's own kinds have one version, and their readers apply the defaults themselves.
-    let crd_versions = (spec["group"] != manifests::kinds::GROUP).then(|| {
+    let crd_versions = (spec.group != GROUP).then(|| {
         Arc::new(CrdVersions::from_spec(
-            spec,
-            WebhookClientConfig::from_spec(spec),
+            &spec,
+            conversion_webhook(&spec),
             crd_revision,
         ))
     });
+    let served = spec.versions.iter().filter(|version| version.served);
     let mut found: Vec<ResourceDescriptor> = served
         .map(|version| ResourceDescriptor {
-            storage_version: storage
-                .clone()
-                .unwrap_or_else(|| string_at(version, "/name")),
+            storage_version: storage.unwrap_or(version).name.clone(),
             crd_versions: crd_versions.clone(),
             crd_revision,
-            ..descriptor(definition, spec, version)
+            verbs: verbs(metadata::is_deleting(definition)),
+            ..descriptor(&spec, version)
         })
         .collect();
     found.sort_by(|a, b| by_priority(&a.version, &b.version));
     found
 }
 
-/// Returns false while one of the CRD's names conflicts with another kind. Stoa's own CRDs have no
-/// status and are always established.
-fn is_established(definition: &Value) -> bool {
-    let conditions = definition
-        .pointer("/status/conditions")
-        .and_then(Value::as_array);
-    conditions.is_none_or(|all| {
-        let established = |one: &Value| one["type"] == "Established" && one["status"] == "True";
-        all.iter().any(established)
-    })
+fn conversion_webhook(spec: &CrdSpec) -> Option<WebhookClientConfig> {
+    let conversion = spec.conversion.as_ref()?;
+    let client = conversion.webhook.as_ref()?.client_config.as_ref()?;
+    (conversion.strategy == "Webhook").then(|| WebhookClientConfig::parse(client))
 }
 
-fn descriptor(definition: &Value, spec: &Value, version: &Value) -> ResourceDescriptor {
-    let (group, kind) = (string_at(spec, "/group"), string_at(spec, "/names/kind"));
-    let version_name = string_at(version, "/name");
+fn descriptor(spec: &CrdSpec, version: &CrdVersionSpec) -> ResourceDescriptor {
+    let names = spec.names.clone();
+    let selectable = version.selectable_fields.iter();
+    let selectable = selectable.map(|field| field.json_path.trim_start_matches('.').to_owned());
     ResourceDescriptor {
-        special: special_kind(&group, &kind),
-        subresources: subresources(&group, &kind, version),
-        list_kind: non_empty_or(string_at(spec, "/names/listKind"), || format!("{kind}List")),
-        singular: non_empty_or(string_at(spec, "/names/singular"), || kind.to_lowercase()),
-        plural: string_at(spec, "/names/plural"),
-        short_names: strings_at(spec, "/names/shortNames"),
-        categories: strings_at(spec, "/names/categories"),
-        namespaced: spec["scope"] != "Cluster",
-        verbs: verbs(metadata::is_deleting(definition)),
-        schema: version.pointer(SCHEMA).map(LazySchema::from_value),
-        columns: columns(version),
-        selectable: selectable(version),
+        group: spec.group.clone(),
+        version: version.name.clone(),
+        kind: names.kind,
+        list_kind: names.list_kind,
+        singular: names.singular,
+        plural: names.plural,
+        short_names: names.short_names.unwrap_or_default(),
+        categories: names.categories.unwrap_or_default(),
+        namespaced: spec.scope != "Cluster",
+        subresources: subresources(spec, version),
+        schema: version.schema.root.as_ref().map(LazySchema::from_value),
+        columns: columns(&version.additional_printer_columns),
+        selectable: selectable.collect(),
         origin: ResourceOrigin::Definition,
-        deprecation: deprecation(&group, &version_name, &kind, version),
+        deprecation: version.deprecated.then(|| deprecation(spec, version)),
         generation: true,
-        group,
-        kind,
-        version: version_name,
         ..ResourceDescriptor::default()
     }
 }
@@ -110,26 +97,6 @@ fn string_at(value: &Value, path: &str) -> String {
         .and_then(Value::as_str)
         .unwrap_or_default()
         .to_owned()
-}
-
-fn non_empty_or(text: String, otherwise: impl FnOnce() -> String) -> String {
-    if text.is_empty() { otherwise() } else { text }
-}
-
-fn strings_at(value: &Value, path: &str) -> Vec<String> {
-    let list = value.pointer(path).and_then(Value::as_array);
-    list.into_iter()
-        .flatten()
-        .filter_map(|word| word.as_str().map(String::from))
-        .collect()
-}
-
-fn special_kind(group: &str, kind: &str) -> SpecialKind {
-    match (group, kind) {
-        (manifests::kinds::GROUP, "Task") => SpecialKind::Task,
-        (manifests::kinds::GROUP, "Offer") => SpecialKind::Offer,
-        _ => SpecialKind::None,
-    }
 }
 
 /// Returns the verbs of a custom resource. A terminating CRD accepts no new objects.
@@ -150,84 +117,58 @@ fn verbs(terminating: bool) -> Vec<String> {
         .collect()
 }
 
-fn subresources(group: &str, kind: &str, version: &Value) -> Subresources {
-    let declared = &version["subresources"];
-    let scale = declared
-        .get("scale")
-        .filter(|scale| scale.is_object())
-        .map(|scale| ScalePaths {
-            spec: string_at(scale, "/specReplicasPath"),
-            status: string_at(scale, "/statusReplicasPath"),
-            selector: Some(string_at(scale, "/labelSelectorPath")).filter(|path| !path.is_empty()),
-        });
-    let extra = match special_kind(group, kind) {
-        SpecialKind::Offer => vec!["accept", "decline"],
-        SpecialKind::Task => {
+fn subresources(spec: &CrdSpec, version: &CrdVersionSpec) -> Subresources {
+    let declared = &version.subresources;
+    let scale = declared.scale.as_ref().map(|scale| ScalePaths {
+        spec: scale.spec_replicas_path.clone(),
+        status: scale.status_replicas_path.clone(),
+        selector: Some(scale.label_selector_path.clone()).filter(|path| !path.is_empty()),
+    });
+    let extra = match (&*spec.group, &*spec.names.kind) {
+        (GROUP, "Offer") => vec!["accept", "decline"],
+        (GROUP, "Task") => {
             let streams = STREAM_SUBRESOURCES.iter().map(|stream| stream.name);
             let sessions = SESSION_SUBRESOURCES.iter().copied();
             streams.chain(sessions).chain(["binding"]).collect()
         }
-        SpecialKind::None
-        | SpecialKind::Typed
-        | SpecialKind::Namespace
-        | SpecialKind::ServiceAccount
-        | SpecialKind::ConfigMap
-        | SpecialKind::Secret
-        | SpecialKind::Event
-        | SpecialKind::Admission
-        | SpecialKind::Lease
-        | SpecialKind::Definition
-        | SpecialKind::Rbac
-        | SpecialKind::Csr
-        | SpecialKind::Review => Vec::new(),
+        _ => Vec::new(),
     };
     Subresources {
-        status: declared.get("status").is_some_and(Value::is_object),
+        status: declared.status.is_object(),
         scale,
         extra,
     }
 }
 
-fn columns(version: &Value) -> Vec<Column> {
-    let declared = version["additionalPrinterColumns"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+fn columns(declared: &[CrdColumn]) -> Vec<Column> {
     if declared.is_empty() {
         return vec![super::builtin::age_column()];
     }
     declared.iter().map(column).collect()
 }
 
-fn column(declared: &Value) -> Column {
-    let path = JsonPathExpr::parse(&string_at(declared, "/jsonPath")).ok();
+fn column(declared: &CrdColumn) -> Column {
     Column {
-        name: string_at(declared, "/name"),
-        type_: string_at(declared, "/type"),
-        format: string_at(declared, "/format"),
-        description: string_at(declared, "/description"),
-        priority: declared["priority"].as_i64().unwrap_or(0),
-        source: ColumnSource::First(path.into_iter().collect()),
+        name: declared.name.clone(),
+        type_: declared.r#type.clone(),
+        format: declared.format.clone(),
+        description: declared.description.clone(),
+        priority: declared.priority,
+        source: ColumnSource::First(
+            JsonPathExpr::parse(&declared.json_path)
+                .into_iter()
+                .collect(),
+        ),
     }
 }
 
-fn selectable(version: &Value) -> Vec<String> {
-    let declared = version["selectableFields"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
-    declared
-        .iter()
-        .map(|field| {
-            string_at(field, "/jsonPath")
-                .trim_start_matches('.')
-                .to_owned()
-        })
-        .collect()
-}
-
-fn deprecation(group: &str, version: &str, kind: &str, declared: &Value) -> Option<String> {
-    let deprecated = declared["deprecated"] == true;
-    let own = string_at(declared, "/deprecationWarning");
-    deprecated.then(|| non_empty_or(own, || format!("{group}/{version} {kind} is deprecated")))
+fn deprecation(spec: &CrdSpec, version: &CrdVersionSpec) -> String {
+    let (group, name, kind) = (&spec.group, &version.name, &spec.names.kind);
+    let own = version
+        .deprecation_warning
+        .clone()
+        .filter(|text| !text.is_empty());
+    own.unwrap_or_else(|| format!("{group}/{name} {kind} is deprecated"))
 }
 
 /// Orders versions by Kubernetes priority: v2, v1, v1beta1, v1alpha1, then all others by name.

@@ -4,9 +4,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Event;
 use serde_json::Value;
 
-use super::{ResourceDescriptor, SpecialKind};
+use super::ResourceDescriptor;
 
 /// Stands for the path of an Event's selectable field `source`, whose value is that of the first of
 /// [`EVENT_SOURCE_PATHS`] that is set. No field has this path.
@@ -81,10 +83,10 @@ impl ResourceDescriptor {
     /// Translates a field path in this view to the path in the stored object.
     #[must_use]
     pub(crate) fn stored_path<'a>(&self, path: &'a str) -> Cow<'a, str> {
-        if self.special == SpecialKind::Event && path == "source" {
+        if self.is::<Event>() && path == "source" {
             return Cow::Borrowed(EVENT_SOURCE);
         }
-        if self.special == SpecialKind::Typed && path == "status.successful" {
+        if self.is::<Job>() && path == "status.successful" {
             return Cow::Borrowed("status.succeeded");
         }
         let Some(ViewConversion::Renames(names)) = self.view.as_ref().map(|view| view.conversion)

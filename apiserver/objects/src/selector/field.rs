@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::registry::view::{EVENT_SOURCE, EVENT_SOURCE_PATHS};
-use crate::registry::{ResourceDescriptor, SpecialKind};
+use crate::registry::{ResourceDescriptor, ResourceOrigin};
 use crate::status::StatusError;
 
 /// One requirement on a field.
@@ -120,7 +120,7 @@ fn parse_requirement(
         (path, raw),
         ("spec.hostNetwork" | "spec.unschedulable", "false") | ("status.successful", "0")
     );
-    let is_absent = resource.special == SpecialKind::Typed && is_zero;
+    let is_absent = resource.origin == ResourceOrigin::BuiltIn && is_zero;
     Ok(FieldRequirement {
         path: resource.stored_path(path).into_owned(),
         equal: op != "!=",

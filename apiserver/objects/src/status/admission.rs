@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{GroupResource, StatusCause, StatusError};
+use super::{GroupResource, InternalReason, StatusCause, StatusError};
 
 /// Reasons that clients know.
 const REASONS: [&str; 13] = [
@@ -21,11 +21,6 @@ const REASONS: [&str; 13] = [
     "TooManyRequests",
     "Unauthorized",
 ];
-
-/// The reason of an internal error that means a webhook's response is needed. Clients never see it.
-const WEBHOOK_PENDING: &str = "Undecided";
-
-const CRD_CHANGED: &str = "the CustomResourceDefinition changed during the request; try again";
 
 impl StatusError {
     /// A webhook denied the request. As in Kubernetes, a code that is not an HTTP error
@@ -70,26 +65,29 @@ impl StatusError {
     /// The write needs a webhook response that has not been received yet.
     #[must_use]
     pub fn webhook_pending() -> Self {
-        Self::new(500, WEBHOOK_PENDING, "a webhook has not responded yet")
+        Self::new(500, "Undecided", "a webhook has not responded yet")
+            .with_internal(InternalReason::WebhookPending)
     }
 
     /// The CRD changed while the write was being computed.
     #[must_use]
     pub fn crd_changed() -> Self {
-        Self::new(409, "Conflict", CRD_CHANGED).retry_after(1)
+        const TEXT: &str = "the CustomResourceDefinition changed during the request; try again";
+        Self::conflict_text(TEXT)
+            .retry_after(1)
+            .with_internal(InternalReason::CrdChanged)
     }
 
-    /// Returns true if the write must be recomputed with the new CRD. Matches the end of the
-    /// message, because a transaction prefixes it with the operation's path.
+    /// Returns true if the write must be recomputed with the new CRD.
     #[must_use]
     pub fn is_crd_changed(&self) -> bool {
-        self.message().ends_with(CRD_CHANGED)
+        self.0.internal == Some(InternalReason::CrdChanged)
     }
 
     /// Returns true if the write must be recomputed once the webhooks have responded.
     #[must_use]
     pub fn is_webhook_pending(&self) -> bool {
-        self.reason() == WEBHOOK_PENDING
+        self.0.internal == Some(InternalReason::WebhookPending)
     }
 }
 
@@ -104,6 +102,13 @@ fn known_reason(reason: &str) -> &'static str {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_webhook_cannot_imitate_a_changed_crd() {
+        let changed = StatusError::crd_changed().with_path_prefix("operations[0]");
+        assert!(changed.is_crd_changed());
+        assert!(!StatusError::webhook_denied("w", &changed.to_status()).is_crd_changed());
+    }
 
     #[test]
     fn denials() {

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use manifests::lifecycle::TaskState;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, amount_text, canonical};
-use manifests::{kinds::TaskSpec, sizes, storage};
+use manifests::{codec, sizes, storage};
+use objects::partial;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::CLAIMS;
-use crate::admission::limits::amounts;
+use crate::admission::limits::{TaskAmounts, amounts, amounts_of};
+use crate::task_fields::{TaskFields, decode_spec};
 
 /// What one entry of a quota counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,13 +170,15 @@ impl QuotaMeasure {
 
     /// Returns how much a Service counts towards this entry, besides being one object.
     pub(super) fn usage_of_service(&self, service: &Value) -> Milli {
-        let spec = &service["spec"];
-        let is_balanced = spec["type"] == "LoadBalancer";
-        let count = if *self == Self::NodePorts && (is_balanced || spec["type"] == "NodePort") {
-            let ports = spec["ports"].as_array().into_iter().flatten();
-            let allocates = spec["allocateLoadBalancerNodePorts"] != false;
+        let service: Service = codec::from_value(service).unwrap_or_default();
+        let spec = service.spec.unwrap_or_default();
+        let type_ = spec.type_.unwrap_or_default();
+        let is_balanced = type_ == "LoadBalancer";
+        let count = if *self == Self::NodePorts && (is_balanced || type_ == "NodePort") {
+            let ports = spec.ports.iter().flatten();
+            let allocates = spec.allocate_load_balancer_node_ports != Some(false);
             ports
-                .filter(|port| allocates || port["nodePort"].as_i64() > Some(0))
+                .filter(|port| allocates || port.node_port > Some(0))
                 .count()
         } else {
             usize::from(*self == Self::LoadBalancers && is_balanced)
@@ -278,21 +281,22 @@ impl TaskQuotaUsage {
     /// Returns the usage of a stored or incoming task.
     #[must_use]
     pub(crate) fn from_task(task: &Value) -> Self {
-        let state = task.pointer("/status/state");
-        let state: Option<TaskState> = state.and_then(|s| serde_json::from_value(s.clone()).ok());
-        let is_pod = task["spec"].get("pod").is_some();
+        let (TaskFields { spec, status }, json) = (TaskFields::of(task), &task["spec"]);
+        let own: TaskAmounts = partial::read(json);
         let mut limits = BTreeMap::new();
-        if is_pod && let Ok(spec) = TaskSpec::deserialize(&task["spec"]) {
-            limits = amounts(Some(&json!(sizes::limits(&spec))));
+        if spec.pod.is_some()
+            && let Some(whole) = decode_spec(task)
+        {
+            limits = amounts_of(&sizes::limits(&whole));
         }
-        limits.extend(amounts(task.pointer("/spec/limits")));
+        limits.extend(amounts(&own.limits));
         Self {
-            is_pod,
-            has_deadline: task.pointer("/spec/pod/activeDeadline").is_some(),
-            has_cross_namespace_affinity: names_namespaces(&task["spec"]["affinity"]),
+            is_pod: spec.pod.is_some(),
+            has_deadline: spec.pod.is_some_and(|pod| pod.active_deadline.is_some()),
+            has_cross_namespace_affinity: names_namespaces(&json["affinity"]),
             priority_class: None,
-            live: !state.unwrap_or_default().is_terminal(),
-            requests: amounts(task.pointer("/spec/resources")),
+            live: !status.state.is_terminal(),
+            requests: amounts(&own.resources),
             limits,
         }
     }

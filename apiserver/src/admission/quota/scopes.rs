@@ -1,12 +1,10 @@
 //! The scopes of a quota, which restrict it to some Pods. A Task that runs no Pod counts as a Pod
 //! without a deadline and without a priority class.
 
-use k8s_openapi::api::core::v1::{ResourceQuotaSpec, ScopedResourceSelectorRequirement};
+use k8s_openapi::api::core::v1::ScopedResourceSelectorRequirement;
 use manifests::selector::LabelOperator;
-use serde::Deserialize;
-use serde_json::{Value, json};
 
-use super::TaskQuotaUsage;
+use super::{QuotaSpecFields, TaskQuotaUsage};
 
 /// The only scope that has values.
 pub(crate) const PRIORITY_CLASS: &str = "PriorityClass";
@@ -31,17 +29,14 @@ pub(crate) struct QuotaScopes(pub(crate) Vec<ScopedResourceSelectorRequirement>)
 impl QuotaScopes {
     /// Reads the scopes of a quota.
     #[must_use]
-    pub(crate) fn of(quota: &Value) -> Self {
-        let spec = &quota["spec"];
-        let spec = json!({"scopes": spec["scopes"], "scopeSelector": spec["scopeSelector"]});
-        let spec = ResourceQuotaSpec::deserialize(spec).unwrap_or_default();
+    pub(crate) fn of(spec: &QuotaSpecFields) -> Self {
         let exists = |scope_name| ScopedResourceSelectorRequirement {
             scope_name,
             operator: "Exists".to_owned(),
             values: None,
         };
-        let selected = spec.scope_selector.and_then(|own| own.match_expressions);
-        let named = spec.scopes.into_iter().flatten().map(exists);
+        let selected = spec.scope_selector.match_expressions.clone();
+        let named = spec.scopes.iter().cloned().map(exists);
         Self(named.chain(selected.into_iter().flatten()).collect())
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use objects::status::StatusError;
 use objects::user::User;
-use objects::{metadata, object};
+use objects::{metadata, object, partial, partial_structs};
 use serde_json::{Value, json};
 use store::StoreView;
 use tokio::time::Instant;
@@ -213,20 +213,22 @@ pub(crate) fn self_review(user: &User) -> Value {
     json!({ "userInfo": authn::user_info(user) })
 }
 
+partial_structs! {
+    struct TokenReviewSpecFields<'a> {
+        token: &'a str,
+        audiences: Vec<String>,
+    }
+}
+
 /// Returns the status of a TokenReview. An invalid token is a normal result, not an error; a
 /// missing leader is an error.
 pub(crate) async fn review(context: &ApiContext, object: &Value) -> Result<Value, StatusError> {
-    let spec = &object["spec"];
-    let token = spec["token"].as_str().unwrap_or_default();
+    let TokenReviewSpecFields { token, audiences } = partial::read(&object["spec"]);
     if token.is_empty() {
         const TEXT: &str = "token is required for TokenReview in authentication";
         return Err(StatusError::bad_request(TEXT));
     }
-    let audiences = spec["audiences"].as_array().into_iter().flatten();
-    let audiences: Vec<String> = audiences
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect();
+
     match verify(context, token, &audiences).await {
         Ok(verified) => Ok(json!({
             "authenticated": true, "user": authn::user_info(&verified.user.authenticated()),

@@ -20,7 +20,7 @@ use manifests::wire::{
 };
 use objects::status::StatusError;
 use objects::user::User;
-use objects::{keys, object};
+use objects::{keys, metadata, object};
 use ring::digest::{Context as Hasher, SHA256};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -31,6 +31,7 @@ use crate::authorize::{agent_name, is_superuser};
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
+use crate::task_fields::decode_spec;
 use crate::vault::Vault;
 
 /// Maximum number of tasks in one request.
@@ -161,8 +162,8 @@ impl ConfigResponseBuilder<'_> {
     fn task(&self, requested: &ConfigTask) -> Option<(Value, TaskSpec)> {
         let key = keys::object(GROUP, "tasks", Some(&requested.namespace), &requested.name);
         let mut task = object::decode(&self.view.get(&key)?);
-        let is_it = task["metadata"]["uid"] == *requested.uid;
-        let spec: TaskSpec = serde_json::from_value(task["spec"].take()).ok()?;
+        let is_it = *metadata::text(&task, "uid") == *requested.uid;
+        let spec = decode_spec(&task)?;
         let is_here = is_it && spec.agent.as_deref() == Some(self.agent);
         is_here.then(|| (task["metadata"].take(), spec))
     }

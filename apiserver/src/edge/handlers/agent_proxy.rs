@@ -34,7 +34,7 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::tunnels::TunnelRegistry;
 use crate::edge::transport::{response, websocket};
-use crate::kinds::pod::pair::is_pod_task;
+use crate::task_fields::{TaskFields, is_pod_task};
 
 /// Maximum size of an agent's error text that is passed on.
 const ERROR_BYTES_MAX: usize = 4096;
@@ -272,10 +272,7 @@ fn agent_path(
     params: &Params,
 ) -> Result<String, StatusError> {
     let uid = str_at(task, "/metadata/uid").unwrap_or_default();
-    let current = task
-        .pointer("/status/attempt")
-        .and_then(Value::as_u64)
-        .unwrap_or(0);
+    let current = TaskFields::of(task).status.attempt;
     let attempt = match params.other("attempt") {
         // The containers of a Pod restart within one attempt.
         None | Some("") if params.flag("previous") && !is_pod_task(task) => {

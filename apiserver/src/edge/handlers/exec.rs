@@ -26,7 +26,7 @@ use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 use crate::engine::connect::ConnectRequest;
-use crate::kinds::pod::pair::is_pod_task;
+use crate::task_fields::{TaskFields, is_pod_task};
 
 /// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both
@@ -147,8 +147,7 @@ async fn splice(client: Upgraded, agent: Upgraded) {
 /// `/v1/tasks/UID/ATTEMPT/exec?...`, with the client's query as it is.
 fn agent_path(task: &Value, subresource: &str, query: &str) -> String {
     let uid = agent_proxy::str_at(task, "/metadata/uid").unwrap_or_default();
-    let attempt = task.pointer("/status/attempt").and_then(Value::as_u64);
-    let attempt = attempt.unwrap_or(0);
+    let attempt = TaskFields::of(task).status.attempt;
     format!("/v1/tasks/{uid}/{attempt}/{subresource}?{query}")
 }
 

@@ -8,12 +8,13 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use objects::registry::ResourceDescriptor;
+use objects::registry::{ColumnSource, ResourceDescriptor};
 use objects::status::StatusError;
 use store::{Revision, StoreView};
 use tokio::time::Instant;
 
 use super::resources::RequestInfo;
+use crate::ambient;
 use crate::edge::context::ApiContext;
 use crate::edge::live::{self, KeyFeed, LiveSource, SharedIndex};
 use crate::object_index::ObjectIndex;
@@ -21,7 +22,6 @@ use crate::read::{self, ReadRevision};
 use crate::scope::ReadScope;
 use crate::view::index::ViewIndex;
 use crate::view::{self, ViewPage, ViewRequest};
-use crate::{ambient, kinds};
 
 /// How often a page is computed without a change, for the ages inside cells such as `2 (5m ago)`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -107,8 +107,11 @@ impl LiveSource for ViewSource {
             Arc::clone(&self.index.resource),
         );
         let (wanted, scope) = (Arc::clone(&self.wanted), self.scope.clone());
-        let is_aged =
-            self.refreshed.elapsed() >= REFRESH_INTERVAL && kinds::find(&resource).is_some();
+        let is_aged = self.refreshed.elapsed() >= REFRESH_INTERVAL
+            && resource
+                .columns
+                .iter()
+                .any(|column| column.source == ColumnSource::Strategy);
         if is_aged {
             self.refreshed = Instant::now();
         }

@@ -15,7 +15,8 @@ use serde_json::Value;
 
 use super::negotiate::{NegotiatedEncoding, Representation};
 use super::{compress, deadline_body};
-use crate::call::{EngineReply, ListPage};
+use crate::call::EngineReply;
+use crate::read::ListPage;
 use crate::table::{self, IncludeObject};
 use crate::{ambient, render};
 

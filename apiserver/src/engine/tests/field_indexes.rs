@@ -66,7 +66,7 @@ fn assert_matches_scan(
     loop {
         let all = read::list(opened, place, &selector, &wanted, None);
         let some = read::list(opened, place, &selector, &wanted, candidates.as_deref());
-        let names = |list: &crate::call::ListPage| {
+        let names = |list: &crate::read::ListPage| {
             let keys = list.items.iter().map(|item| item.key.clone());
             keys.collect::<Vec<_>>()
         };

@@ -44,7 +44,13 @@ async fn placement_is_immutable_once_members_have_run() {
     );
 }
 
-/// The controllers write a member in two steps, because a merge keeps the keys of a map.
+fn rewrite(spec: &Value) -> Value {
+    json!({"operations": [{
+        "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "t",
+        "verb": "patch", "subresource": "member", "body": {"spec": spec},
+    }]})
+}
+
 #[tokio::test]
 async fn a_member_has_only_the_fields_of_its_entry() {
     let fixture = EngineFixture::start().await;
@@ -52,21 +58,20 @@ async fn a_member_has_only_the_fields_of_its_entry() {
         "apiVersion": "stoa.dev/v1", "kind": "Task", "metadata": {"name": "t"},
         "spec": {
             "framework": "f", "command": ["true"], "env": {"A": "1", "B": "2"},
-            "resources": {"cpus": "1", "gpus": "1"}, "retry": {"maxAttempts": 2},
+            "resources": {"cpus": "1", "gpus": "1"}, "retry": {"maxAttempts": 2}, "killed": true,
         },
     });
     fixture.create("tasks", task).await.unwrap();
-    let patch = |spec: Value| {
-        json!({
-            "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "t",
-            "verb": "patch", "body": {"spec": spec},
-        })
-    };
-    let emptied = json!({"env": null, "resources": null, "retry": null});
     let wanted = json!({"command": ["false"], "env": {"B": "3"}, "resources": {"cpus": "2"}});
-    let both = json!({"operations": [patch(emptied), patch(wanted)]});
-    let result = fixture.transaction(both).await.unwrap();
-    let spec = &result["results"][1]["spec"];
+    let by_user = fixture.transaction(rewrite(&wanted)).await;
+    assert_eq!(by_user.unwrap_err().code(), 404);
+    let result = fixture
+        .transaction_as(User::controllers(), rewrite(&wanted))
+        .await
+        .unwrap();
+    let spec = &result["results"][0]["spec"];
+    assert_eq!(spec["framework"], "f");
+    assert_eq!(spec["killed"], true);
     assert_eq!(spec["env"], json!({"B": "3"}));
     assert_eq!(spec["resources"], json!({"cpus": "2"}));
     assert_eq!(
@@ -89,20 +94,10 @@ async fn a_rewritten_member_is_defaulted_and_validated_like_a_new_one() {
         "spec": {"framework": "f", "command": ["true"]},
     });
     let made = fixture.create("tasks", task).await.unwrap();
-    let follow = |entry: Value| {
-        let emptied = json!({"env": null, "resources": null, "limits": null});
-        let patch = |spec: &Value| {
-            json!({
-                "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default",
-                "name": "t", "verb": "patch", "body": {"spec": spec},
-            })
-        };
-        let both = json!({"operations": [patch(&emptied), patch(&entry)]});
-        fixture.transaction_as(User::controllers(), both)
-    };
+    let follow = |entry: Value| fixture.transaction_as(User::controllers(), rewrite(&entry));
     let urgent = json!({"command": ["true"], "priority": 3});
     let result = follow(urgent).await.unwrap();
-    let spec = &result["results"][1]["spec"];
+    let spec = &result["results"][0]["spec"];
     assert_eq!(spec["priority"], 3);
     for field in ["resources", "limits"] {
         assert_eq!(spec[field], made["spec"][field], "{field}");

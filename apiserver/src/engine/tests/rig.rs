@@ -18,9 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::authorize::AuthorizationMode;
 use crate::bootstrap::ensure_system_objects;
-use crate::call::{Annotations, EngineReply, ListPage, RequestVerb, ResourceCall, TransactionCall};
+use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall, TransactionCall};
 use crate::engine::ApiEngine;
 use crate::pki::{self, CertSubject, ClusterCa};
+use crate::read::ListPage;
 use crate::reconcilers::tests::reconcile_until_idle;
 
 /// An engine for tests.
@@ -284,6 +285,7 @@ impl EngineFixture {
         let media = match kind {
             "json-patch" => BodyMediaType::JsonPatch,
             "strategic" => BodyMediaType::StrategicMerge,
+            "three-way" => BodyMediaType::ThreeWayMerge,
             _ => BodyMediaType::MergePatch,
         };
         let adjust = |call: &mut ResourceCall| {

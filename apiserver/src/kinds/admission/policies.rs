@@ -1,11 +1,13 @@
 //! Admission policies and their bindings. `mutations.rs` has the fields that only mutating ones have.
 
 use manifests::names;
+use objects::partial;
 use objects::status::StatusCause;
 use serde_json::{Value, json};
 
 use super::{check_one_of, duplicate, items, matching, not_supported, set_default, str_field};
 use crate::admission::expression::{self, Declarations, ExpectedType, Expression, VariableTypes};
+use crate::admission::policy::PolicyBindingFields;
 
 const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
@@ -325,9 +327,9 @@ fn check_annotations(object: &Value, known: Declarations<'_>, causes: &mut Vec<S
 
 /// Returns all validation errors of a binding.
 pub(super) fn check_binding(object: &Value) -> Vec<StatusCause> {
-    let spec = &object["spec"];
+    let PolicyBindingFields { spec } = partial::read(object);
     let mut causes = Vec::new();
-    let policy = str_field(spec, "policyName");
+    let policy = spec.policy_name;
     if policy.is_empty() {
         causes.push(StatusCause::required("spec.policyName", ""));
     } else if let Some(problem) = names::dns_subdomain(policy) {
@@ -337,12 +339,17 @@ pub(super) fn check_binding(object: &Value) -> Vec<StatusCause> {
             &problem,
         ));
     }
-    if let Some(reference) = spec.get("paramRef").filter(|value| value.is_object()) {
-        check_reference(reference, &mut causes);
+    if spec.param_ref.is_object() {
+        check_reference(&spec.param_ref, &mut causes);
     }
-    if let Some(resources) = spec.get("matchResources").filter(|value| value.is_object()) {
+    if spec.match_resources.is_object() {
         // Kubernetes misspells this path too, and clients compare texts.
-        matching::check(resources, &RULES, "spec.matchResouces", &mut causes);
+        matching::check(
+            &spec.match_resources,
+            &RULES,
+            "spec.matchResouces",
+            &mut causes,
+        );
     }
     causes
 }
@@ -388,10 +395,8 @@ pub(super) fn check_actions(binding: &Value) -> Vec<StatusCause> {
     const PATH: &str = "spec.validationActions";
     const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
     let mut causes = Vec::new();
-    let words: Vec<&str> = items(&binding["spec"], "validationActions")
-        .iter()
-        .map(|action| action.as_str().unwrap_or_default())
-        .collect();
+    let PolicyBindingFields { spec } = partial::read(binding);
+    let words: Vec<&str> = spec.validation_actions.iter().map(String::as_str).collect();
     for (n, action) in words.iter().enumerate() {
         if !ACTIONS.contains(action) {
             causes.push(not_supported(&format!("{PATH}[{n}]"), action, &ACTIONS));

@@ -1,12 +1,13 @@
 //! ResourceQuota.
 
 use k8s_openapi::api::core::v1::ScopedResourceSelectorRequirement;
+use objects::partial;
 use objects::status::StatusCause;
 use serde_json::Value;
 
 use super::amounts_as_text;
-use crate::admission::quota::QuotaMeasure;
 use crate::admission::quota::scopes::{BEST_EFFORT, PRIORITY_CLASS, QuotaScopes, SCOPE_NAMES};
+use crate::admission::quota::{QuotaFields, QuotaMeasure, QuotaSpecFields};
 
 /// Converts quantities to strings.
 pub(super) fn complete(object: &mut Value) {
@@ -16,8 +17,8 @@ pub(super) fn complete(object: &mut Value) {
 /// Checks that every entry names something countable, and has a valid amount.
 pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    let hard = object.pointer("/spec/hard").and_then(Value::as_object);
-    for (name, amount) in hard.into_iter().flatten() {
+    let QuotaFields { spec, .. } = partial::read(object);
+    for (name, amount) in &spec.hard {
         let path = format!("spec.hard[{name}]");
         match QuotaMeasure::parse(name) {
             None => {
@@ -31,13 +32,13 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
             }
         }
     }
-    causes.extend(check_scopes(object));
+    causes.extend(check_scopes(&spec));
     causes
 }
 
-fn check_scopes(quota: &Value) -> Vec<StatusCause> {
+fn check_scopes(quota: &QuotaSpecFields) -> Vec<StatusCause> {
     let QuotaScopes(scopes) = QuotaScopes::of(quota);
-    let named_count = quota["spec"]["scopes"].as_array().map_or(0, Vec::len);
+    let named_count = quota.scopes.len();
     let problems = scopes.iter().enumerate().filter_map(|(n, scope)| {
         let path = if n < named_count {
             "spec.scopes"
@@ -58,13 +59,18 @@ fn check_scopes(quota: &Value) -> Vec<StatusCause> {
     problems.collect()
 }
 
-fn scope_problem(quota: &Value, scope: &ScopedResourceSelectorRequirement) -> Option<&'static str> {
+fn scope_problem(
+    quota: &QuotaSpecFields,
+    scope: &ScopedResourceSelectorRequirement,
+) -> Option<&'static str> {
     let (name, has_values) = (
         &*scope.scope_name,
         scope.values.iter().any(|all| !all.is_empty()),
     );
-    let entries = quota["spec"]["hard"].as_object().into_iter().flatten();
-    let mut measures = entries.filter_map(|(entry, _)| QuotaMeasure::parse(entry));
+    let mut measures = quota
+        .hard
+        .keys()
+        .filter_map(|entry| QuotaMeasure::parse(entry));
     let applies = |measure: QuotaMeasure| match name {
         BEST_EFFORT => matches!(measure, QuotaMeasure::Pods | QuotaMeasure::Tasks),
         _ => measure.is_of_tasks(),

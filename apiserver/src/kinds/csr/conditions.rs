@@ -2,9 +2,12 @@
 //! timestamps.
 
 use jiff::Timestamp;
-use objects::metadata;
+use k8s_openapi::api::certificates::v1::CertificateSigningRequestStatus as Status;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use objects::status::StatusCause;
-use serde_json::Value;
+
+use crate::kinds::FieldCauses;
+pub(super) use k8s_openapi::api::certificates::v1::CertificateSigningRequestCondition as Condition;
 
 /// The conditions that approve or deny a request.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
@@ -15,28 +18,26 @@ pub(super) const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 const FIELD: &str = "status.conditions";
 
 /// The conditions of a request.
-pub(super) fn iter(object: &Value) -> impl Iterator<Item = &Value> + Clone {
-    let all = object["status"]["conditions"].as_array();
-    all.into_iter().flatten()
-}
-
-fn iter_mut(object: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let all = object.pointer_mut("/status/conditions");
-    all.and_then(Value::as_array_mut).into_iter().flatten()
+pub(super) fn iter(status: &Status) -> impl Iterator<Item = &Condition> + Clone {
+    status.conditions.iter().flatten()
 }
 
 /// True if the request has this condition.
-pub(super) fn has_condition(object: &Value, kind: &str) -> bool {
-    iter(object).any(|one| one["type"] == kind && one["status"] == "True")
+pub(super) fn has_condition(status: &Status, kind: &str) -> bool {
+    iter(status).any(|one| one.type_ == kind && one.status == "True")
 }
 
 /// Restores the stored Approved or Denied condition in a write that only repeats it. An added or
 /// removed one is left in place, so that validation rejects it.
-pub(super) fn keep_decisions(old: &Value, new: &mut Value) {
+pub(super) fn keep_decisions(old: &Status, new: &mut Status) {
     for kind in DECISIONS {
-        let before = iter(old).filter(|one| one["type"] == kind);
-        if before.clone().count() == iter(new).filter(|one| one["type"] == kind).count() {
-            let now = iter_mut(new).filter(|one| one["type"] == kind);
+        let before = iter(old).filter(|one| one.type_ == kind);
+        if before.clone().count() == iter(new).filter(|one| one.type_ == kind).count() {
+            let now = new
+                .conditions
+                .iter_mut()
+                .flatten()
+                .filter(|one| one.type_ == kind);
             now.zip(before)
                 .for_each(|(now, before)| now.clone_from(before));
         }
@@ -44,35 +45,22 @@ pub(super) fn keep_decisions(old: &Value, new: &mut Value) {
 }
 
 /// Sets missing times. A condition that had this status before keeps the time of its transition.
-pub(super) fn stamp(old: &Value, new: &mut Value, now: Timestamp) {
-    let now = Value::from(metadata::format_time(now));
-    for condition in iter_mut(new).filter(|one| one.is_object()) {
-        let is_same = |one: &&Value| {
-            ["type", "status"]
-                .iter()
-                .all(|field| one[*field] == condition[*field])
-        };
-        let before = iter(old)
-            .find(is_same)
-            .map(|one| one["lastTransitionTime"].clone());
-        let since = before
-            .filter(|time| !time.is_null())
-            .unwrap_or_else(|| now.clone());
-        for (field, time) in [
-            ("lastUpdateTime", now.clone()),
-            ("lastTransitionTime", since),
-        ] {
-            if condition[field].is_null() {
-                condition[field] = time;
-            }
-        }
+pub(super) fn stamp(old: &Status, new: &mut Status, now: Timestamp) {
+    for condition in new.conditions.iter_mut().flatten() {
+        let before =
+            iter(old).find(|one| one.type_ == condition.type_ && one.status == condition.status);
+        let since = before.and_then(|one| one.last_transition_time.clone());
+        condition
+            .last_transition_time
+            .get_or_insert(since.unwrap_or(Time(now)));
+        condition.last_update_time.get_or_insert(Time(now));
     }
 }
 
 /// Returns an error for each forbidden change to the conditions. `decides` allows adding Approved
 /// or Denied.
-pub(super) fn check_changes(old: &Value, new: &Value, decides: bool) -> Vec<StatusCause> {
-    let count = |object: &Value, kind: &str| iter(object).filter(|one| one["type"] == kind).count();
+pub(super) fn check_changes(old: &Status, new: &Status, decides: bool) -> Vec<StatusCause> {
+    let count = |status: &Status, kind: &str| iter(status).filter(|one| one.type_ == kind).count();
     let mut causes = Vec::new();
     for kind in FINAL {
         let (before, after) = (count(old, kind), count(new, kind));
@@ -89,58 +77,47 @@ pub(super) fn check_changes(old: &Value, new: &Value, decides: bool) -> Vec<Stat
     causes
 }
 
-/// Returns all validation errors of the conditions.
-pub(super) fn check(object: &Value) -> Vec<StatusCause> {
-    let mut causes = Vec::new();
-    for (n, condition) in iter(object).enumerate() {
-        let kind = condition["type"].as_str().unwrap_or_default();
-        let status = condition["status"].as_str().unwrap_or_default();
+/// Reports every invalid condition.
+pub(super) fn validate(causes: &mut FieldCauses, status: &Status) {
+    for (n, condition) in iter(status).enumerate() {
+        let kind = condition.type_.as_str();
         let path = |field: &str| format!("{FIELD}[{n}].{field}");
         if kind.is_empty() {
-            causes.push(StatusCause::required(path("type"), ""));
+            causes.required(path("type"), "");
         }
-        let statuses: &[&str] = match FINAL.contains(&kind) {
-            true => &["True"],
-            false => &["False", "True", "Unknown"],
-        };
-        if status.is_empty() {
-            causes.push(StatusCause::required(path("status"), ""));
-        } else if !statuses.contains(&status) {
-            let known: Vec<String> = statuses.iter().map(|one| format!("{one:?}")).collect();
-            let known = known.join(", ");
-            let text = format!("Unsupported value: {status:?}: supported values: {known}");
-            causes.push(StatusCause::new(path("status"), text));
+        match condition.status.as_str() {
+            "" => causes.required(path("status"), ""),
+            own if FINAL.contains(&kind) => causes.one_of(path("status"), Some(own), &["True"]),
+            own => causes.one_of(path("status"), Some(own), &["False", "True", "Unknown"]),
         }
-        let mut earlier = iter(object).take(n);
-        let is_opposite =
-            |one: &Value| one["type"] != kind && DECISIONS.iter().any(|word| one["type"] == *word);
+        let mut earlier = iter(status).take(n).map(|one| one.type_.as_str());
+        let is_opposite = |other| other != kind && DECISIONS.contains(&other);
         if DECISIONS.contains(&kind) && earlier.clone().any(is_opposite) {
             const TEXT: &str = "Approved and Denied conditions are mutually exclusive";
-            causes.push(StatusCause::invalid(path("type"), &kind.into(), TEXT));
+            causes.invalid(path("type"), kind, TEXT);
         }
-        if earlier.any(|one| one["type"] == condition["type"]) {
-            causes.push(StatusCause::new(
-                path("type"),
-                format!("Duplicate value: {kind:?}"),
-            ));
+        if earlier.any(|other| other == kind) {
+            causes.duplicate(path("type"), kind);
         }
     }
-    causes
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use objects::partial;
+    use serde_json::{Value, json};
+
+    const THEN: &str = "2026-01-01T00:00:00Z";
 
     /// `Approved Failed=False`: types, with the status unless it is `True`.
-    fn request(text: &str) -> Value {
+    fn request(text: &str) -> Status {
         let condition = |word: &str| {
             let (kind, status) = word.split_once('=').unwrap_or((word, "True"));
             json!({"type": kind, "status": status})
         };
         let all: Vec<Value> = text.split_whitespace().map(condition).collect();
-        json!({"status": {"conditions": all}})
+        partial::read(&json!({"conditions": all}))
     }
 
     #[test]
@@ -181,7 +158,9 @@ mod tests {
             ("Approved Denied", "[1].type"),
             ("Seen Seen=False", "[1].type"),
         ] {
-            let found = check(&request(conditions));
+            let mut causes = FieldCauses::default();
+            validate(&mut causes, &request(conditions));
+            let found: Vec<StatusCause> = StatusCause::all(causes);
             let found: Vec<String> = found.into_iter().map(|cause| cause.field).collect();
             assert_eq!(found.join(" ").replace(FIELD, ""), expected, "{conditions}");
         }
@@ -190,26 +169,23 @@ mod tests {
     #[test]
     fn existing_decisions_are_kept_and_timestamped() {
         let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
-        let old = json!({"status": {"conditions": [
-            {"type": "Approved", "status": "True", "reason": "Boss", "lastTransitionTime": "then"},
-            {"type": "Seen", "status": "True", "lastTransitionTime": "then"},
-        ]}});
+        let old = partial::read(&json!({"conditions": [
+            {"type": "Approved", "status": "True", "reason": "Boss", "lastTransitionTime": THEN},
+            {"type": "Seen", "status": "True", "lastTransitionTime": THEN},
+        ]}));
         let mut new = request("Seen=False Approved");
         keep_decisions(&old, &mut new);
         stamp(&old, &mut new, now);
-        let (seen, approved) = (
-            &new["status"]["conditions"][0],
-            &new["status"]["conditions"][1],
-        );
+        let (seen, approved) = (&json!(new)["conditions"][0], &json!(new)["conditions"][1]);
         assert_eq!(
             (&approved["reason"], &approved["lastTransitionTime"]),
-            (&json!("Boss"), &json!("then"))
+            (&json!("Boss"), &json!(THEN))
         );
         assert_eq!(seen["lastTransitionTime"], "2026-01-02T00:00:00Z");
         let mut same = request("Seen");
         stamp(&old, &mut same, now);
-        let seen = &same["status"]["conditions"][0];
-        assert_eq!(seen["lastTransitionTime"], "then");
+        let seen = &json!(same)["conditions"][0];
+        assert_eq!(seen["lastTransitionTime"], THEN);
         assert_eq!(seen["lastUpdateTime"], "2026-01-02T00:00:00Z");
     }
 }

@@ -1,4 +1,4 @@
-//! Endpoints and EndpointSlice. `special/service/permissions.rs` checks who may write which address.
+//! Endpoints and EndpointSlice. `plugins/service/permissions.rs` checks who may write which address.
 
 use std::collections::BTreeSet;
 

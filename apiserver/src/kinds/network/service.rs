@@ -1,4 +1,4 @@
-//! Service: its defaults, what an update keeps or drops, and its columns. `special/service` assigns
+//! Service: its defaults, what an update keeps or drops, and its columns. `plugins/service` assigns
 //! its addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,8 +77,6 @@ impl ServiceSpecExt for ServiceSpec {
 }
 
 impl KindStrategy for Service {
-    const VERBATIM: &[&str] = &["/spec/selector", "/spec/sessionAffinityConfig"];
-
     fn set_defaults(&mut self) {
         set_spec_defaults(self.spec.get_or_insert_default());
         let status = self.status.get_or_insert_default();

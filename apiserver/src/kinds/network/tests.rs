@@ -1,24 +1,17 @@
 //! Table tests for the defaults, validation, update rules and cells of the network kinds.
 
-use objects::registry::builtin;
 use serde_json::{Value, json};
 
-use crate::kinds::{self, JsonStrategy};
-
-fn strategy_of(kind: &str) -> &'static dyn JsonStrategy {
-    let resource = builtin::descriptors().iter().find(|one| one.kind == kind);
-    kinds::find(resource.unwrap()).unwrap()
-}
+use crate::{kinds, testing};
 
 fn created(kind: &str, mut object: Value) -> Value {
     object["metadata"] = json!({"name": "x"});
-    strategy_of(kind).on_create(&mut object).unwrap();
-    object
+    testing::prepared(kind, object, None).unwrap()
 }
 
 /// The invalid fields, without `spec.`.
 fn invalid_fields(kind: &str, object: &Value) -> String {
-    let causes = strategy_of(kind).check(object).into_iter();
+    let causes = testing::causes(kind, object, None).into_iter();
     let fields: Vec<String> = causes.map(|cause| cause.field).collect();
     fields.join(" ").replace("spec.", "")
 }
@@ -141,7 +134,7 @@ fn an_update_keeps_assigned_values_and_drops_those_of_another_type() {
     let updated = |patch: Value| {
         let mut new = old.clone();
         json_patch::merge(&mut new["spec"], &patch);
-        let result = strategy_of("Service").on_update(&mut new, &old, "");
+        let result = testing::prepared("Service", new.clone(), Some(&old)).map(|own| new = own);
         result.map(|()| (invalid_fields("Service", &new), new["spec"].take()))
     };
     let ports = json!([{"name": "a", "port": 1}, {"name": "b", "port": 2}]);
@@ -182,7 +175,8 @@ fn cells_are_those_of_kubectl() {
         let (kind, rest) = line.trim().split_once(' ').unwrap();
         let (text, expected) = rest.split_once(" => ").unwrap();
         let object = created(kind, serde_json::from_str(text).unwrap());
-        let cells = strategy_of(kind).cells(&object, &|_| String::new());
+        let cells =
+            (kinds::strategy(testing::resource(kind).id()).cells)(&object, &|_| String::new());
         let cells: Vec<&str> = cells.iter().map(|cell| cell.as_str().unwrap()).collect();
         assert_eq!(cells.join(" "), expected);
     }

@@ -1,30 +1,21 @@
-//! What a write of a Pod needs besides the Pod itself: its Task, and admission. The rules that
-//! depend on the Pod alone are in `strategy/pod.rs`.
+//! The rules of a Pod that depend on its Task.
 
 use bytes::Bytes;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
+use manifests::codec;
 use manifests::kinds::{GROUP, Task, TaskSpec};
-use objects::status::StatusError;
-use objects::user::User;
 use objects::{keys, metadata};
-use serde::Deserialize;
 use serde_json::Value;
 
-use crate::kinds::pod::task;
+use super::task;
+use crate::kinds::ObjectDeletion;
 use crate::staged_txn::StagedTxn;
-use crate::write::ObjectWrite;
 
 /// The key of the Task that runs the Pod with this name.
 #[must_use]
 pub(crate) fn task_key(namespace: &str, name: &str) -> Bytes {
     keys::object(GROUP, "tasks", Some(namespace), name)
-}
-
-/// Returns true if the object is the Task of a Pod.
-#[must_use]
-pub(crate) fn is_pod_task(task: &Value) -> bool {
-    task["spec"].get("pod").is_some()
 }
 
 /// Reads the Task of a stored Pod.
@@ -33,7 +24,7 @@ pub(crate) fn read_task(staged: &mut StagedTxn, pod: &Value) -> Option<Task> {
         metadata::text(pod, "namespace"),
         metadata::text(pod, "name"),
     );
-    let task = Task::deserialize(&*staged.read(&key)?).ok()?;
+    let task: Task = codec::from_value(&*staged.read(&key)?).ok()?;
     (task.spec.pod.as_ref()?.uid == metadata::text(pod, "uid")).then_some(task)
 }
 
@@ -65,31 +56,7 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
     spec
 }
 
-/// Checks that users change a Pod, and not its Task.
-///
-/// # Errors
-/// 403.
-pub(crate) fn check_task_write(
-    write: &ObjectWrite,
-    user: &User,
-    new: &Value,
-    old: Option<&Value>,
-) -> Result<(), StatusError> {
-    if !write.is_task()
-        || user.is_system()
-        || !old.is_some_and(|old| is_pod_task(old) && old != new)
-    {
-        return Ok(());
-    }
-    let text = format!("it runs a Pod; change or delete pod/{} instead", write.name);
-    Err(StatusError::forbidden(
-        &write.resource.group_resource(),
-        &write.name,
-        &text,
-    ))
-}
-
-/// Returns the grace period of an object that is being deleted. Only that of a Pod can exceed 0.
+/// Returns the grace period of a Pod that is being deleted.
 #[must_use]
 pub(crate) fn remaining_grace_s(object: &Value) -> i64 {
     object["metadata"]["deletionGracePeriodSeconds"]
@@ -99,17 +66,12 @@ pub(crate) fn remaining_grace_s(object: &Value) -> i64 {
 
 /// Sets the grace period of a Pod that is being deleted. A Pod that runs nowhere needs none, and a
 /// later deletion can only shorten it.
-pub(crate) fn set_grace(
-    staged: &mut StagedTxn,
-    pod: &mut Value,
-    old: &Value,
-    requested_s: Option<i64>,
-    now: Timestamp,
-) {
-    let status = read_task(staged, old).and_then(|task| task.status);
+pub(super) fn set_grace(deletion: &mut ObjectDeletion<'_>, pod: &mut Value) {
+    let (old, now) = (deletion.old, deletion.now);
+    let status = read_task(deletion.staged, old).and_then(|task| task.status);
     let own_s = old["spec"]["terminationGracePeriodSeconds"].as_i64();
     let running = metadata::is_deleting(old).then(|| remaining_grace_s(old));
-    let grace_s = match requested_s.or(running).or(own_s) {
+    let grace_s = match deletion.grace_s.or(running).or(own_s) {
         _ if !status.is_some_and(|status| status.state.is_active()) => 0,
         Some(..0) => 1,
         wanted => wanted.unwrap_or(0).min(i32::MAX.into()),

@@ -159,6 +159,8 @@ fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
 /// runtime handler, the binding, and the confinement by admission.
 #[must_use]
 pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
+    #[cfg(test)]
+    crate::testing::count("TaskSpec");
     let (spec, annotations) = (
         pod.spec.clone().unwrap_or_default(),
         PodAnnotations::of(pod),

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use objects::{keys, metadata};
 use serde_json::{Value, json};
 
+use super::SecretFields;
 use crate::staged_txn::StagedTxn;
 
 /// The type of such a Secret.
@@ -21,22 +22,22 @@ pub(crate) const UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 /// How long a Secret waits for its account, which may come later in the same file. Kubernetes does not wait.
 const TIMEOUT_S: i64 = 5;
 
-fn annotation<'a>(secret: &'a Value, name: &str) -> &'a str {
-    let annotations = &secret["metadata"]["annotations"];
-    annotations[name].as_str().unwrap_or_default()
+fn account_uid(secret: &Value) -> &str {
+    SecretFields::of(secret).metadata.annotations.account_uid
 }
 
 /// Returns the account whose token belongs in this Secret, or `None` for other Secrets.
 #[must_use]
 pub(crate) fn account(secret: &Value) -> Option<&str> {
-    let requests = secret["type"] == TYPE && !metadata::is_deleting(secret);
-    requests.then(|| annotation(secret, NAME_ANNOTATION))
+    let fields = SecretFields::of(secret);
+    let requests = fields.r#type == TYPE && !metadata::is_deleting(secret);
+    requests.then_some(fields.metadata.annotations.account)
 }
 
 /// True if the account is the one that the Secret belongs to, not a later one with the same name.
 #[must_use]
 pub(crate) fn belongs_to(secret: &Value, account: &Value) -> bool {
-    ["", metadata::text(account, "uid")].contains(&annotation(secret, UID_ANNOTATION))
+    ["", metadata::text(account, "uid")].contains(&account_uid(secret))
 }
 
 /// Returns true if the Secret's account may still be created in time.
@@ -44,35 +45,29 @@ pub(crate) fn belongs_to(secret: &Value, account: &Value) -> bool {
 pub(crate) fn is_waiting_for_account(secret: &Value, now: Timestamp) -> bool {
     let made = metadata::text(secret, "creationTimestamp").parse::<Timestamp>();
     let is_young = made.is_ok_and(|made| now.as_second() - made.as_second() < TIMEOUT_S);
-    is_young && annotation(secret, UID_ANNOTATION).is_empty()
+    is_young && account_uid(secret).is_empty()
 }
 
 /// Returns true if a Secret has no token. Removing the old token causes a new one to be issued.
 #[must_use]
 pub(crate) fn lacks_token(secret: &Value) -> bool {
-    secret["data"]["token"]
-        .as_str()
-        .unwrap_or_default()
-        .is_empty()
+    SecretFields::of(secret).data.token.is_empty()
 }
 
 /// Returns true if a user put their own token into a Secret that the server has not touched yet, as
 /// release 59ace76 allowed. Such a Secret is not deleted with an account.
 #[must_use]
 pub(crate) fn is_foreign(secret: &Value) -> bool {
-    annotation(secret, UID_ANNOTATION).is_empty() && !lacks_token(secret)
+    account_uid(secret).is_empty() && !lacks_token(secret)
 }
 
 /// Adds everything but the token. `ca` is the cluster's CA certificate in PEM.
 pub(crate) fn complete(secret: &mut Value, account: &Value, ca: &str) {
     let annotations = metadata::map_mut(secret).entry("annotations");
-    annotations.or_insert_with(|| json!({}))[UID_ANNOTATION] = account["metadata"]["uid"].clone();
+    annotations.or_insert_with(|| json!({}))[UID_ANNOTATION] =
+        metadata::text(account, "uid").into();
     let namespace = metadata::text(secret, "namespace").to_owned();
-    if secret["data"]["namespace"]
-        .as_str()
-        .unwrap_or_default()
-        .is_empty()
-    {
+    if SecretFields::of(secret).data.namespace.is_empty() {
         secret["data"]["namespace"] = STANDARD.encode(namespace).into();
     }
     secret["data"]["ca.crt"] = STANDARD.encode(ca).into();
@@ -97,10 +92,20 @@ pub(crate) fn deletion_warning(staged: &mut StagedTxn, secret: &Value) -> Option
     }
 }
 
+/// Puts a token into its Secret.
+pub(crate) fn store_token(secret: &mut Value, token: &str) {
+    secret["data"]["token"] = STANDARD.encode(token).into();
+}
+
+/// True if the Secret holds this token.
+#[must_use]
+pub(crate) fn contains_token(secret: &Value, token: &str) -> bool {
+    SecretFields::of(secret).data.token == STANDARD.encode(token)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authn::claims::{contains_token, store_token};
 
     fn secret(annotations: &Value, data: &Value) -> Value {
         let metadata = json!({

@@ -24,7 +24,7 @@ const IMMUTABLE: &str =
     "spec is immutable after creation except resources.requests for bound claims";
 
 impl KindStrategy for PersistentVolumeClaim {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         set_spec_defaults(self.spec.get_or_insert_default());

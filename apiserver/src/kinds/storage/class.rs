@@ -45,8 +45,6 @@ pub(crate) fn is_default(class: &Value) -> bool {
 }
 
 impl KindStrategy for StorageClass {
-    const VERBATIM: &[&str] = &["/parameters"];
-
     fn set_defaults(&mut self) {
         self.parameters.take_if(|all| all.is_empty());
         default_to(&mut self.reclaim_policy, "Delete");
@@ -96,8 +94,6 @@ impl KindStrategy for StorageClass {
 }
 
 impl KindStrategy for VolumeAttributesClass {
-    const VERBATIM: &[&str] = &["/parameters"];
-
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
         causes.immutable("driverName", &self.driver_name, &old.driver_name);
         causes.immutable("parameters", &self.parameters, &old.parameters);

@@ -160,7 +160,7 @@ impl KindStrategy for CSIStorageCapacity {
 }
 
 impl KindStrategy for VolumeAttachment {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         self.status.get_or_insert_default();

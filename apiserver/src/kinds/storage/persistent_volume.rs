@@ -33,7 +33,7 @@ const COMMON_FIELDS: [&str; 9] = [
 ];
 
 impl KindStrategy for PersistentVolume {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();

@@ -6,7 +6,6 @@ use std::fmt;
 
 use manifests::kinds::TaskSpec;
 use manifests::ports;
-use objects::status::StatusCause;
 use serde_json::Value;
 
 use super::process::{self, TaskProcessSpec};
@@ -68,18 +67,10 @@ impl PodSecurityLevels {
     }
 }
 
-/// Checks the labels that a write of a namespace sets or changes.
-#[must_use]
-pub(crate) fn check_labels(namespace: &Value, old: Option<&Value>) -> Vec<StatusCause> {
-    let invalid = |mode: &str| {
-        let value = label(namespace, mode);
-        let is_new = old.is_none_or(|old| label(old, mode) != value);
-        (is_new && PodSecurityLevel::parse(value.as_str()?).is_none()).then(|| {
-            let text = "must be one of privileged, baseline, restricted";
-            StatusCause::invalid(format!("metadata.labels[{PREFIX}/{mode}]"), value, text)
-        })
-    };
-    MODES.into_iter().filter_map(invalid).collect()
+/// Returns true if a label of a namespace names a mode, but no level.
+pub(crate) fn is_invalid_label(key: &str, value: &str) -> bool {
+    matches!(key.split_once('/'), Some((PREFIX, mode)) if MODES.contains(&mode))
+        && PodSecurityLevel::parse(value).is_none()
 }
 
 fn label<'a>(namespace: &'a Value, mode: &str) -> &'a Value {

@@ -2,42 +2,39 @@
 //! them as part of each write, because agents, executors and several controllers change the state.
 
 use manifests::condition::Condition;
-use manifests::kinds::{GROUP, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, RECONCILING, RESTARTING, STALLED, TaskState, progress_condition};
-use objects::registry::ResourceDescriptor;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::state;
+use crate::task_fields::{TaskFields, decode_spec, decode_status, is_pod_task};
 
 /// Marks a new TaskGroup as `Reconciling`. Helm would otherwise take it for ready until the
 /// controllers write its first status.
-pub(crate) fn start_group(resource: &ResourceDescriptor, object: &mut Value) {
-    if resource.group == GROUP && resource.kind == "TaskGroup" {
-        replace(object, Some(progress_condition(RECONCILING, "Pending")));
-    }
+pub(super) fn start_group(object: &mut Value) {
+    replace(object, Some(progress_condition(RECONCILING, "Pending")));
 }
 
 /// Updates the conditions after a write that left the spec as it was. `old` is null for a new task.
 pub(crate) fn on_state_change(object: &mut Value, old: &Value) {
-    if is_pod(object) {
+    let TaskFields { spec, status } = TaskFields::of(object);
+    // A Pod has its own conditions, and nothing waits for its Task.
+    if spec.pod.is_some() {
         return;
     }
-    let state = state(object);
-    let mut conditions = old["status"]["conditions"].as_array().into_iter().flatten();
-    let was_restarting = conditions.any(|one| one["reason"] == RESTARTING);
-    let never_restarts = object["spec"]
-        .get("restartPolicy")
-        .is_none_or(|it| it == "Never");
+    let state = status.state;
+    let was_restarting = || {
+        let conditions = TaskFields::of(old).status.conditions;
+        conditions.iter().any(|one| one.reason == RESTARTING)
+    };
+    let never_restarts = spec.restart_policy.is_none_or(|it| it == "Never");
     // The usual states need no decoding and hashing of the spec.
     if lifecycle::is_waiting(state) {
         replace(
             object,
             Some(progress_condition(RECONCILING, state.as_str())),
         );
-    } else if !was_restarting
+    } else if !was_restarting()
         && (state == TaskState::Running || (state == TaskState::Finished && never_restarts))
-        && object["status"].get("eviction").is_none()
+        && status.eviction.is_none()
     {
         replace(object, None);
     } else {
@@ -47,43 +44,33 @@ pub(crate) fn on_state_change(object: &mut Value, old: &Value) {
 
 /// Updates the conditions from the task's spec and status.
 pub(crate) fn on_spec_change(object: &mut Value) {
-    // A task that cannot be decoded is rejected by later validation.
-    if !is_pod(object)
-        && let Ok(spec) = TaskSpec::deserialize(&object["spec"])
-        && let Ok(status) = TaskStatus::deserialize(&object["status"])
+    if !is_pod_task(object)
+        && let Some((spec, status)) = decode_spec(object).zip(decode_status(object))
     {
         replace(object, lifecycle::task_progress(&spec, &status));
     }
 }
 
-/// A Pod has its own conditions, and nothing waits for its Task.
-fn is_pod(task: &Value) -> bool {
-    task["spec"].get("pod").is_some()
-}
-
 fn replace(object: &mut Value, wanted: Option<Condition>) {
-    let present = object
+    let wanted = wanted.map(|wanted| json!(wanted));
+    if let Some(Value::Array(all)) = object
         .get_mut("status")
-        .and_then(|status| status.get_mut("conditions"));
-    match present.and_then(Value::as_array_mut) {
-        Some(conditions) => {
-            conditions.retain(|one| one["type"] != RECONCILING && one["type"] != STALLED);
-            conditions.extend(wanted.map(|wanted| json!(wanted)));
-        }
-        None => {
-            let is_valid = object["status"].is_object() || object["status"].is_null();
-            if let Some(wanted) =
-                wanted.filter(|_| is_valid && object["status"]["conditions"].is_null())
-            {
-                object["status"]["conditions"] = json!([wanted]);
-            }
-        }
+        .and_then(|own| own.get_mut("conditions"))
+    {
+        all.retain(|one| !matches!(one["type"].as_str(), Some(RECONCILING | STALLED)));
+        all.extend(wanted);
+    } else if let Some(wanted) = wanted
+        && let status @ (Value::Object(_) | Value::Null) = &mut object["status"]
+        && let all @ Value::Null = &mut status["conditions"]
+    {
+        *all = vec![wanted].into();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use manifests::kinds::TaskStatus;
 
     fn task(policy: &str, state: &str) -> Value {
         let stale =
@@ -96,7 +83,7 @@ mod tests {
 
     /// Returns the conditions after the first, as `Type:Reason`.
     fn summary(task: &Value) -> String {
-        let status = TaskStatus::deserialize(&task["status"]).unwrap();
+        let status = decode_status(task).unwrap();
         let added = status.conditions.into_iter().skip(1);
         let added = added.map(|one| format!("{}:{}", one.kind, one.reason.unwrap_or_default()));
         added.collect::<Vec<_>>().join(" ")
@@ -125,7 +112,7 @@ mod tests {
     #[test]
     fn a_changed_task_is_reconciling_while_its_old_run_reports() {
         let mut task = task("Never", "Running");
-        let spec = TaskSpec::deserialize(&task["spec"]).unwrap();
+        let spec = decode_spec(&task).unwrap();
         task["status"]["process"] =
             json!(lifecycle::process_at_bind(&spec, &TaskStatus::default()));
         task["spec"]["command"] = json!(["b"]);

@@ -3,12 +3,14 @@
 
 use jiff::SignedDuration;
 use manifests::kinds::GROUP;
-use objects::keys;
+use objects::{keys, metadata};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::draft::DraftObject;
 use crate::staged_txn::StagedTxn;
-use crate::write::{ObjectWrite, WriteContext};
+use crate::task_fields::TaskFields;
+use crate::write::WriteContext;
 
 const FIELD: &str = "queuedAt";
 
@@ -23,25 +25,14 @@ struct QueuedGroupStatusJson {
     queued_at: String,
 }
 
-fn is_queued(write: &ObjectWrite) -> bool {
-    write.resource.group == GROUP && matches!(write.resource.kind.as_str(), "Task" | "TaskGroup")
-}
-
 /// Sets the time of a new object. The objects of one transaction get consecutive microseconds.
 /// Planning one of them takes longer than that, so the client's next request gets a later time.
-pub(crate) fn assign(
-    staged: &StagedTxn,
-    write: &ObjectWrite,
-    context: &mut WriteContext<'_>,
-    object: &mut Value,
-) {
-    if !is_queued(write) {
-        return;
-    }
+pub(super) fn assign(staged: &StagedTxn, context: &mut WriteContext<'_>, object: &mut DraftObject) {
     // Any user may name a group in a task, but only the controllers create its members.
-    let group = object["spec"]["group"].as_str();
-    let group = group.filter(|_| context.user.is_system()).and_then(|name| {
-        let key = keys::object(GROUP, "taskgroups", write.namespace.as_deref(), name);
+    let task = context.user.is_system().then(|| TaskFields::of(object));
+    let group = task.and_then(|task| {
+        let (namespace, name) = (metadata::text(object, "namespace"), task.spec.group?);
+        let key = keys::object(GROUP, "taskgroups", Some(namespace), name);
         staged.peek::<QueuedGroupJson>(&key)
     });
     let time = match group {
@@ -52,14 +43,11 @@ pub(crate) fn assign(
             format!("{time:.6}")
         }
     };
-    object["status"][FIELD] = time.into();
+    object.json_mut()["status"][FIELD] = time.into();
 }
 
 /// Undoes any change of the time in a write of the status.
-pub(crate) fn restore(write: &ObjectWrite, object: &mut Value, old: &Value) {
-    if !is_queued(write) {
-        return;
-    }
+pub(super) fn restore(object: &mut Value, old: &Value) {
     match (old["status"].get(FIELD), object.get_mut("status")) {
         (Some(time), Some(Value::Object(_)) | None) => object["status"][FIELD] = time.clone(),
         (None, Some(Value::Object(status))) => _ = status.remove(FIELD),

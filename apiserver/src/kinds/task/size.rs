@@ -3,9 +3,10 @@
 
 use manifests::kinds::TaskSpec;
 use manifests::resources::ResourceList;
-use manifests::sizes;
-use serde::Deserialize;
+use manifests::{codec, sizes};
 use serde_json::{Map, Value, json};
+
+use crate::task_fields::{TaskFields, decode_spec};
 
 type SizeFn = fn(&TaskSpec) -> ResourceList;
 
@@ -16,16 +17,19 @@ const SIZES: [(&str, SizeFn); 2] = [("resources", sizes::resources), ("limits", 
 /// previous sum, they are recomputed, and removed with the last container.
 pub(super) fn complete(object: &mut Value, old: &Value) {
     let is_several = has_containers(object);
-    if !(is_several || has_containers(old)) || object["spec"] == old["spec"] {
+    let (Some(fields), previous) = (object.get_mut("spec"), &old["spec"]) else {
+        return;
+    };
+    if !(is_several || has_containers(old)) || fields == previous {
         return;
     }
     // A spec that cannot be decoded is rejected by later validation.
-    let Ok(spec) = TaskSpec::deserialize(&object["spec"]) else {
+    let Ok(spec) = codec::from_value(fields) else {
         return;
     };
-    let before = TaskSpec::deserialize(&old["spec"]).ok();
+    let before = decode_spec(old);
     for (field, compute) in SIZES {
-        let (has, had) = (&object["spec"][field], &old["spec"][field]);
+        let (has, had) = (&fields[field], &previous[field]);
         let is_absent = has.is_null() || has.as_object().is_some_and(Map::is_empty);
         let was_computed = || {
             let before = before.as_ref().map(|before| json!(compute(before)));
@@ -38,7 +42,7 @@ pub(super) fn complete(object: &mut Value, old: &Value) {
             true => compute(&spec),
             false => ResourceList::default(),
         };
-        if let Some(spec) = object["spec"].as_object_mut() {
+        if let Some(spec) = fields.as_object_mut() {
             if size.is_empty() {
                 spec.remove(field);
             } else {
@@ -49,8 +53,7 @@ pub(super) fn complete(object: &mut Value, old: &Value) {
 }
 
 fn has_containers(object: &Value) -> bool {
-    let containers = object["spec"]["containers"].as_array();
-    containers.is_some_and(|all| !all.is_empty())
+    !TaskFields::of(object).spec.containers.is_empty()
 }
 
 #[cfg(test)]

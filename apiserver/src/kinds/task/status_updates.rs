@@ -5,13 +5,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::codec;
 use manifests::kinds::{MesosTask, TaskStatus};
 use manifests::lifecycle::TaskState;
 use mesos::{check_status, launch, network_status, status};
 use objects::metadata;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+
+use crate::task_fields::decode_status;
 
 /// Maximum number of updates kept per task. A framework that acknowledges none receives only the
 /// newest.
@@ -19,14 +21,15 @@ const UPDATES_MAX: usize = 64;
 
 /// Appends the state changes of a write to `status.updates`.
 pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
-    let info = &object["spec"]["mesos"]["task"];
+    let mesos = &object["spec"]["mesos"];
+    let info = &mesos["task"];
     if !info.is_object() || without_updates(object).eq(without_updates(old)) {
         return;
     }
-    let Ok(mut now) = TaskStatus::deserialize(&object["status"]) else {
+    let Some(mut now) = decode_status(object) else {
         return;
     };
-    let before = TaskStatus::deserialize(&old["status"]).unwrap_or_default();
+    let before = decode_status(old).unwrap_or_default();
     now.updated_at = Some(event_time(&before, &now, at));
     let id = launch::task_id(info).to_owned();
     let uid = metadata::text(object, "uid").to_owned();
@@ -75,8 +78,8 @@ pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
     if new_updates.is_empty() {
         return set_updated_at(object, before.updated_at.as_ref());
     }
+    let mesos: MesosTask = codec::from_value(mesos).unwrap_or_default();
     set_updated_at(object, now.updated_at.as_ref());
-    let mesos = MesosTask::deserialize(&object["spec"]["mesos"]).unwrap_or_default();
     for update in &mut new_updates {
         network_status::add(update, &now, &mesos);
     }

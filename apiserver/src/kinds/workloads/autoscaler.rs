@@ -18,7 +18,7 @@ use crate::kinds::{AgeFormatter, KindStrategy, quantity};
 const SHOWN_METRICS: usize = 2;
 
 impl KindStrategy for HorizontalPodAutoscaler {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         self.spec.min_replicas.get_or_insert(1);

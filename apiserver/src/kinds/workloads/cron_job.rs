@@ -14,7 +14,7 @@ use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 const NAME_MAX: usize = 52;
 
 impl KindStrategy for CronJob {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = &mut self.spec;

@@ -16,7 +16,7 @@ use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 impl KindStrategy for DaemonSet {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();

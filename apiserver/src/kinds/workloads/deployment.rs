@@ -12,7 +12,7 @@ use crate::kinds::pod::{default_to, template};
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 impl KindStrategy for Deployment {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();

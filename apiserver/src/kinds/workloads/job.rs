@@ -5,15 +5,16 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::kinds::PodGang;
 use manifests::names;
+use manifests::selector::matches_labels;
 use serde_json::Value;
 
 use super::{
-    Labels, STATUS, default_labels, job_policies, ratio_cell, selects, validate_counts,
-    validate_selector, with_wide_cells,
+    Labels, STATUS, default_labels, job_policies, ratio_cell, validate_counts, validate_selector,
+    with_wide_cells,
 };
+use crate::duration::human_duration;
 use crate::kinds::pod::{containers, containers_mut, default_to, template};
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
-use crate::render::human_duration;
 
 const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
 
@@ -26,7 +27,7 @@ const INDEXES_MAX: i64 = 100_000;
 const INDEXES_OF_LARGE_JOB_MAX: i64 = 10_000;
 
 impl KindStrategy for Job {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();
@@ -265,7 +266,7 @@ fn generate_selector(causes: &mut FieldCauses, metadata: &ObjectMeta, spec: &mut
     let selector = spec.selector.get_or_insert_default();
     let equalities = selector.match_labels.get_or_insert_default();
     equalities.entry(CONTROLLER_UID.to_owned()).or_insert(uid);
-    if !selects(selector, Some(&generated)) {
+    if !matches_labels(selector, &generated) {
         causes.invalid("spec.selector", selector, "`selector` not auto-generated");
     }
 }

@@ -13,7 +13,7 @@ use crate::kinds::pod::template;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 impl KindStrategy for ReplicaSet {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();
@@ -65,7 +65,7 @@ impl KindStrategy for ReplicaSet {
 }
 
 impl KindStrategy for ReplicationController {
-    const VERBATIM: &[&str] = &["/status", "/spec/selector"];
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();

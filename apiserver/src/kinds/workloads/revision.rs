@@ -7,7 +7,7 @@ use super::NONE;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 
 impl KindStrategy for ControllerRevision {
-    const VERBATIM: &[&str] = &["/data"];
+    const VERBATIM: Option<&str> = Some("data");
 
     fn prepare_update(&mut self, old: &Self, _subresource: &str, causes: &mut FieldCauses) {
         causes.immutable("data", &self.data, &old.data);

@@ -19,7 +19,7 @@ const IMMUTABLE: &str = "updates to statefulset spec for fields other than 'repl
     'minReadySeconds' are forbidden";
 
 impl KindStrategy for StatefulSet {
-    const VERBATIM: &[&str] = STATUS;
+    const VERBATIM: Option<&str> = STATUS;
 
     fn set_defaults(&mut self) {
         let spec = self.spec.get_or_insert_default();

@@ -13,8 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
+use crate::draft;
 use crate::ids::IdSequence;
-use crate::kinds;
 use crate::kinds::network::claims::{self, ServiceClaim};
 use crate::kinds::network::service::{EXTERNAL_IPS_HELD, HEADLESS, ServiceSpecExt, normalize};
 use crate::service_ranges::ServiceRanges;
@@ -64,7 +64,7 @@ pub(crate) fn adopt(
     let Some(stored) = staged.read(key) else {
         return Ok(());
     };
-    let old: Service = kinds::decode(&stored)?;
+    let old: Service = draft::decode(&stored)?;
     let Some(mut allocator) = ServiceAllocator::new(staged, &old) else {
         return Ok(());
     };
@@ -74,7 +74,7 @@ pub(crate) fn adopt(
     allocator.remove_unavailable(spec);
     allocator.fill(spec)?;
     let mut object = Value::clone(&stored);
-    kinds::encode_into(&mut object, &service);
+    draft::encode_into(&mut object, &service);
     claims::record(staged, key, &object, now);
     if service != old {
         staged.put(key, object);
@@ -87,7 +87,7 @@ pub(crate) fn adopt(
 pub(crate) fn hold_external_ips(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) {
     let Some(mut service) = staged
         .read(key)
-        .and_then(|it| kinds::decode::<Service>(&it).ok())
+        .and_then(|it| draft::decode::<Service>(&it).ok())
     else {
         return;
     };

@@ -101,15 +101,7 @@ pub(super) fn check_endpoints(
             problem,
         ))
     });
-    let causes: Vec<StatusCause> = causes.collect();
-    if !causes.is_empty() {
-        return Err(StatusError::invalid(
-            &resource.group,
-            &resource.kind,
-            name,
-            causes,
-        ));
-    }
+    resource.reject_invalid(object, causes.collect())?;
     let namespace = write.namespace.as_deref();
     let foreign = addresses
         .iter()

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use objects::body::BodyMediaType;
-use objects::registry::SpecialKind;
 use objects::status::StatusError;
 use objects::user::{AGENTS, User};
 use serde_json::Value;
@@ -14,10 +13,34 @@ use crate::admission::policy;
 use crate::admission::snapshot::AdmissionSnapshot;
 use crate::admission::webhook_calls::WebhookCalls;
 use crate::admission::webhooks::{self, AdmissionWebhook, WebhookDispatch};
-use crate::plugins::author::is_rewritten_member;
+use crate::kinds;
+use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::verbs::readmit;
 use crate::write::{ObjectWrite, WriteAction, WriteContext};
+
+/// Runs the mutating policies and webhooks. Returns the object if they have changed it.
+pub(super) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<Option<Value>, StatusError> {
+    let (write, context, object) = (request.write, request.context, Some(&*request.object));
+    let Some(sources) = sources_for(write, context) else {
+        return Ok(None);
+    };
+    let (changed, warnings) =
+        run_mutating(request.staged, write, context, sources, object, request.old)?;
+    request.warnings.extend(warnings);
+    Ok(changed)
+}
+
+/// Runs the validating policies and webhooks.
+pub(super) fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (write, context) = (request.write, request.context);
+    if let Some(sources) = sources_for(write, context) {
+        let review = admission_request(write, context, Some(&request.object), request.old);
+        let warnings = run_validating(request.staged, context, sources, &review)?;
+        request.warnings.extend(warnings);
+    }
+    Ok(())
+}
 
 /// Runs admission on a deletion. Returns warnings.
 ///
@@ -83,10 +106,7 @@ pub(super) fn sources_for<'a>(
 /// create goes through admission as usual.
 fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
     let resource = &write.resource;
-    let is_record = matches!(
-        resource.special,
-        SpecialKind::Event | SpecialKind::Lease | SpecialKind::Offer
-    );
+    let is_record = kinds::strategy(resource.id()).is_operational;
     // Status, bindings and offers.
     let is_report = is_record || !write.subresource.is_empty();
     if user.is_in(AGENTS) {
@@ -95,12 +115,11 @@ fn is_exempt(write: &ObjectWrite, user: &User) -> bool {
     }
     // Finalizers, retries, evictions, drains and garbage collection.
     let is_lifecycle = match write.action {
-        WriteAction::Create | WriteAction::Apply | WriteAction::Patch(BodyMediaType::Apply) => {
-            false
-        }
-        WriteAction::Update | WriteAction::Patch(_) | WriteAction::Delete(_) => {
-            !is_rewritten_member(write, user)
-        }
+        WriteAction::Create
+        | WriteAction::RewriteMember
+        | WriteAction::Apply
+        | WriteAction::Patch(BodyMediaType::Apply) => false,
+        WriteAction::Update | WriteAction::Patch(_) | WriteAction::Delete(_) => true,
     };
     user.is_system() && (is_report || is_lifecycle)
 }
@@ -114,7 +133,7 @@ fn forbidden_for_controllers(context: &WriteContext<'_>, failure: StatusError) -
     StatusError::forbidden_text(failure.message())
 }
 
-pub(super) fn admission_request<'a>(
+fn admission_request<'a>(
     write: &'a ObjectWrite,
     context: &'a WriteContext<'_>,
     object: Option<&'a Value>,
@@ -157,7 +176,7 @@ fn with_dispatch<T>(
     })
 }
 
-pub(super) fn run_mutating(
+fn run_mutating(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &WriteContext<'_>,
@@ -199,7 +218,7 @@ pub(super) fn run_mutating(
     Ok((Some(present).filter(|present| present != given), warnings))
 }
 
-pub(super) fn run_validating(
+fn run_validating(
     staged: &mut StagedTxn,
     context: &WriteContext<'_>,
     (snapshot, webhook_calls): AdmissionSources<'_>,

@@ -7,7 +7,8 @@ use objects::keys;
 use objects::status::StatusError;
 
 use super::{RemovedObjects, new_metadata, pod_block, put, remove};
-use crate::kinds::{self, node};
+use crate::draft;
+use crate::kinds::node;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
@@ -27,7 +28,7 @@ pub(crate) fn sync(
     );
     let stored = staged
         .read(&node_key)
-        .map(|node| kinds::decode::<Node>(&node))
+        .map(|node| draft::decode::<Node>(&node))
         .transpose()?;
     let mut agent = match staged.read(&agent_key) {
         Some(agent) => {

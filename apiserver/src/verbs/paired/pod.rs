@@ -6,22 +6,24 @@ use k8s_openapi::api::core::v1::{Binding, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::kinds::{
     Agent, Framework, FrameworkSpec, GROUP, Preemption, ResourcePool, ResourcePoolSpec, Task,
-    TaskStatus,
+    TaskSpec, TaskStatus,
 };
 use manifests::lifecycle::{self, TaskState};
-use manifests::names;
+use manifests::{codec, names};
 use mesos::names::DEFAULT_POOL;
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
 use serde_json::Value;
 
 use super::{RemovedObjects, new_metadata, put, remove};
-use crate::kinds;
-use crate::kinds::pod::pair::{is_pod_task, read_task, task_key, updated_task_spec};
+use crate::draft::{self, DraftObject};
+use crate::kinds::ObjectChange;
+use crate::kinds::pod::pair::{read_task, task_key, updated_task_spec};
 use crate::kinds::pod::status;
 use crate::kinds::pod::task::{self, PodAnnotations};
 use crate::plugins::{pod, pool_access, workload};
 use crate::staged_txn::StagedTxn;
+use crate::task_fields::is_pod_task;
 use crate::verbs::{PlannedResult, eviction, validation, versions};
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -45,13 +47,25 @@ pub(super) fn sync(
         }
         return Ok(());
     };
-    let mut pod: Pod = kinds::decode(&stored)?;
+    let mut decoded = std::mem::take(staged.decoded_mut(&pod_key));
+    let admitted = decoded.task_spec.take();
+    let mut pod = decoded.into_typed::<Pod>(&stored)?;
+    if admitted.is_some() {
+        // The verb has set them after it decoded the Pod.
+        pod.metadata.managed_fields = codec::from_value(&stored["metadata"]["managedFields"]).ok();
+    }
     let is_task_written = staged.is_written(&task_key);
-    let mut task = match read_task(staged, &stored) {
-        Some(task) => task,
-        None => new_task(staged, context, &pod, (namespace, name))?,
+    let (mut task, is_new) = match read_task(staged, &stored) {
+        Some(task) => (task, false),
+        None => (
+            new_task(staged, context, &pod, (namespace, name), admitted)?,
+            true,
+        ),
     };
     if start_eviction(&mut pod, &task, context) || staged.is_written(&pod_key) {
+        if !is_new {
+            update_spec(&mut task, &pod);
+        }
         update_task(&mut task, &pod);
         put(staged, &task_key, &task);
     }
@@ -72,7 +86,7 @@ pub(super) fn sync(
     if is_stopped {
         pod.metadata.deletion_grace_period_seconds = Some(0);
     }
-    put(staged, &pod_key, &pod);
+    put(staged, &pod_key, &*pod);
     if is_stopped && pod.metadata.finalizers.is_none() {
         // Watchers learn from this status how the containers ended.
         if is_task_written {
@@ -134,13 +148,17 @@ fn start_eviction(pod: &mut Pod, task: &Task, context: &WriteContext<'_>) -> boo
     true
 }
 
-fn update_task(task: &mut Task, pod: &Pod) {
+fn update_spec(task: &mut Task, pod: &Pod) {
     let mut spec = updated_task_spec(pod, &task.spec);
     spec.killed |= pod.status.as_ref().is_some_and(status::has_ended) && !is_terminal(task);
     if spec != task.spec {
         task.metadata.generation = task.metadata.generation.map(|generation| generation + 1);
     }
     task.spec = spec;
+}
+
+/// Copies the labels, annotations and scheduling gates.
+fn update_task(task: &mut Task, pod: &Pod) {
     task.metadata.labels.clone_from(&pod.metadata.labels);
     task.metadata
         .annotations
@@ -164,6 +182,7 @@ fn new_task(
     context: &mut WriteContext<'_>,
     pod: &Pod,
     (namespace, name): (&str, &str),
+    admitted: Option<Box<TaskSpec>>,
 ) -> Result<Task, StatusError> {
     let pods = GroupResource::new("", "pods");
     if staged
@@ -173,9 +192,15 @@ fn new_task(
         let text = "a Task has this name, and a Pod runs as the Task of its own name; rename the Pod or delete the Task";
         return Err(StatusError::conflict(&pods, name, text));
     }
-    // A transaction may create the Pods of many authors.
-    workload::act_for_owner(staged, context, namespace, &pod.metadata)?;
-    let mut spec = pod::new_task_spec(staged, context, pod);
+    let mut spec = match admitted {
+        Some(spec) => *spec,
+        // The Pod has changed since its admission. A transaction may create the Pods of many authors.
+        None => {
+            workload::act_for_owner(staged, context, namespace, &pod.metadata)?;
+            pod::new_task_spec(staged, context, pod)
+        }
+    };
+    spec.killed |= pod.status.as_ref().is_some_and(status::has_ended);
     let pool = PodAnnotations::of(pod)
         .pool
         .or_else(|| pool_access::default_pool(staged, namespace));
@@ -263,7 +288,7 @@ pub(crate) fn bind(
     write: &ObjectWrite,
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
-    let binding: Binding = kinds::decode(&write.input.value)?;
+    let binding: Binding = draft::decode(&write.input.value)?;
     let is_node = binding
         .target
         .kind
@@ -275,7 +300,7 @@ pub(crate) fn bind(
         .filter(|name| is_node && names::dns_subdomain(name).is_none());
     let target = target.ok_or_else(|| StatusError::bad_request("target must name a Node"))?;
     let stored = versions::existing(staged, write, context)?;
-    let mut pod: Pod = kinds::decode(&with_binding_metadata(write, &stored)?)?;
+    let mut pod: Pod = draft::decode(&with_binding_metadata(write, context, &stored)?)?;
     let expected = binding
         .metadata
         .resource_version
@@ -309,7 +334,11 @@ pub(crate) fn bind(
 }
 
 /// Returns the Pod with the labels and annotations of a Binding added, as in Kubernetes.
-fn with_binding_metadata(write: &ObjectWrite, stored: &Value) -> Result<Value, StatusError> {
+fn with_binding_metadata(
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    stored: &Value,
+) -> Result<Value, StatusError> {
     let mut pod = stored.clone();
     for field in ["labels", "annotations"] {
         let given = write.input.value["metadata"][field].as_object();
@@ -317,9 +346,10 @@ fn with_binding_metadata(write: &ObjectWrite, stored: &Value) -> Result<Value, S
             pod["metadata"][field][name] = value.clone();
         }
     }
-    if let Some(strategy) = kinds::find(&write.resource).filter(|_| pod != *stored) {
-        strategy.on_update(&mut pod, stored, "")?;
+    let mut pod = DraftObject::from(pod);
+    if *pod != *stored {
+        ObjectChange::new(write, context, Some(stored)).prepare(&mut pod)?;
         validation::check(&write.resource, &pod, Some(stored))?;
     }
-    Ok(pod)
+    Ok(pod.into_json())
 }

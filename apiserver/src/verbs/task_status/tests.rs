@@ -1,15 +1,14 @@
 //! Compares the writes that replace stored text with the same writes on the whole object.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use manifests::kinds::{GROUP, TaskSpec, TaskStatus};
 use objects::managed::field_manager::FieldManager;
+use objects::object;
 use objects::params::Params;
-use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::{AGENTS, MASTERS, User};
-use objects::{object, served};
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use serde::Deserialize;
@@ -18,13 +17,11 @@ use store::{MemoryStore, Txn};
 
 use super::*;
 use crate::authorize::Authorizer;
-use crate::engine::ApiEngine;
-use crate::engine::write::{WriteJob, WriteRequest};
+use crate::testing::REGISTRY;
 use crate::verbs::accept::binding;
 use crate::verbs::accept::placement::TaskPlacement;
+use crate::verbs::paired;
 use crate::write::WriteAction;
-
-static REGISTRY: LazyLock<Arc<ResourceRegistry>> = LazyLock::new(|| Arc::new(served::initial()));
 
 const NOW: Timestamp = Timestamp::constant(1_800_000_000, 123_456_000);
 const TIME: &str = "2027-01-15T08:00:00.000001Z";
@@ -85,23 +82,18 @@ fn plan(
     verb: Verb,
 ) -> Result<(Txn, Vec<Vec<String>>), String> {
     let params = Params::default();
-    let request = WriteRequest {
-        user,
+    let authorizer = Authorizer::with_roles(Arc::default());
+    let mut context = WriteContext {
         field_manager: FieldManager::for_request(user, &params),
-        ..WriteRequest::internal(NOW, 1)
+        ..WriteContext::new(user, authorizer, &REGISTRY, NOW, 1)
     };
-    let planner = |staged: &mut StagedTxn, context: &mut WriteContext<'_>| {
-        writes
-            .iter()
-            .map(|write| verb(staged, write, context))
-            .collect()
-    };
-    let (job, derived) = (
-        WriteJob::new(&request, &planner),
-        (Arc::clone(&REGISTRY), Arc::default()),
-    );
-    let (view, authorizer) = (store.view().clone(), Authorizer::with_roles(Arc::default()));
-    let (staged, results) = ApiEngine::plan_with(&job, view, derived, authorizer, &Arc::default());
+    let mut staged = StagedTxn::new(store.view().clone());
+    let results = writes
+        .iter()
+        .map(|write| verb(&mut staged, write, &mut context));
+    let results = results
+        .collect::<Result<_, _>>()
+        .and_then(|all| paired::complete(&mut staged, &mut context, all));
     let results = results.map_err(|failure| format!("{} {}", failure.code(), failure.message()))?;
     let warnings = results.into_iter().map(|result| result.warnings).collect();
     Ok((staged.commit(0, 0).unwrap().txn, warnings))

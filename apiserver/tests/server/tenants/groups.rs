@@ -74,15 +74,12 @@ async fn policies_see_members_and_their_author() {
         make_member(&controllers, json!({"image": "app"})).await.0,
         201
     );
-    let remade = json!({"spec": {"command": ["id"], "image": null}}).to_string();
-    let response = raw(
-        &controllers,
-        "PATCH",
-        &format!("{TASKS}/g-a"),
-        &[MERGE],
-        remade,
-    )
-    .await;
+    let rewrite = json!({"apiVersion": "stoa.dev/v1", "kind": "Transaction", "operations": [{
+        "apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "b", "name": "g-a",
+        "verb": "patch", "subresource": "member", "body": {"spec": {"command": ["id"]}},
+    }]});
+    let path = "/apis/stoa.dev/v1/transactions";
+    let response = raw(&controllers, "POST", path, &[], rewrite.to_string()).await;
     assert_refused(&response, 403, "denied");
     tenant.server.stop().await;
 }

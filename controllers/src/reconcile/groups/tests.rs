@@ -1,13 +1,10 @@
 //! Tests the writes for groups with members in every state.
 
-use kube::CustomResourceExt;
-use manifests::kinds::{self, GroupMember, TaskSpec};
+use manifests::kinds::GroupMember;
 use manifests::lifecycle::TaskState;
-use manifests::schema::structural;
 use serde_json::{Value, json};
 
 use super::GroupReconciler;
-use super::writes::{MAP_FIELDS, OPTIONAL_FIELDS};
 use crate::reconcile::tests::ReconcilerFixture;
 
 const UID: &str = "uid-g";
@@ -220,32 +217,14 @@ fn a_changed_entry_changes_its_task_and_no_other() {
             "Patch g",
             "Delete g-removed",
             "Patch g-a",
-            "Patch g-a",
             "Create g-gone",
             "Create g-new"
         ]
     );
-    let spec = &writes[0].operations[3].body["spec"];
+    let rewrite = &writes[0].operations[2];
+    assert_eq!(rewrite.subresource.as_deref(), Some("member"));
+    let spec = &rewrite.body["spec"];
     assert_eq!(spec["command"], json!(["true"]));
     // A user may have killed it, and the entry's `killed` did not change.
     assert!(spec.get("killed").is_none(), "{spec}");
-}
-
-/// A merge patch would keep a field that was removed from the entry.
-#[test]
-fn every_field_of_a_member_follows_its_entry() {
-    let schema = structural(&kinds::Task::crd(), kinds::VERSION).unwrap();
-    let fields = schema["properties"]["spec"]["properties"]
-        .as_object()
-        .unwrap();
-    let always = json!(TaskSpec::default());
-    let kept = ["killed"];
-    for field in fields.keys().map(String::as_str) {
-        let known = MAP_FIELDS.contains(&field)
-            || OPTIONAL_FIELDS.contains(&field)
-            || kept.contains(&field)
-            || kinds::group::SYSTEM_SET_FIELDS.contains(&field)
-            || always.get(field).is_some();
-        assert!(known, "{field} is to be emptied before it is written");
-    }
 }

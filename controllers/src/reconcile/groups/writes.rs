@@ -1,59 +1,14 @@
 //! Builds the writes that make a group's tasks match its spec.
 
 use manifests::bundle::TransactionOperation;
+use manifests::kinds::group::MEMBER_SUBRESOURCE;
 use manifests::kinds::{API_VERSION, MemberStatus};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::members::{MemberAction, MemberDiff, MemberPhase};
 use crate::model::{CachedGroup, CachedTask, ObjectKey};
 use crate::object_cache::ObjectCache;
 use crate::ops;
-
-/// Map-valued fields of a task spec. A merge patch keeps omitted keys, so an update clears these
-/// fields first and then writes the values from the group's spec.
-pub(super) const MAP_FIELDS: [&str; 12] = [
-    "affinity",
-    "env",
-    "resources",
-    "limits",
-    "retry",
-    "killPolicy",
-    "unreachable",
-    "securityContext",
-    "startupProbe",
-    "readinessProbe",
-    "livenessProbe",
-    "lifecycle",
-];
-
-/// Optional fields of a task spec that an update replaces as a whole.
-pub(super) const OPTIONAL_FIELDS: [&str; 25] = [
-    "bid",
-    "expectedDuration",
-    "revocable",
-    "tolerations",
-    "topologySpreadConstraints",
-    "command",
-    "constraints",
-    "uris",
-    "image",
-    "imagePullPolicy",
-    "imagePullSecrets",
-    "args",
-    "workingDir",
-    "user",
-    "hostUsers",
-    "initProcess",
-    "namespaceUser",
-    "network",
-    "ports",
-    "volumes",
-    "volumeMounts",
-    "envFrom",
-    "maxRunTime",
-    "initContainers",
-    "containers",
-];
 
 /// One transaction that makes all tasks of a group match its spec.
 #[derive(Debug, Default)]
@@ -77,7 +32,7 @@ pub(super) fn plan(
         let named = members.iter().any(|member| member.key == task.key);
         if !named && !task.meta.deleting {
             let uid = &task.meta.uid;
-            plan.add(task, [ops::delete("tasks", &task.key, uid, None)]);
+            plan.add(task, ops::delete("tasks", &task.key, uid, None));
         }
     }
     let taken = |member: &MemberDiff<'_>| matches!(member.action, MemberAction::AwaitName(_));
@@ -100,14 +55,10 @@ pub(super) fn plan(
 }
 
 impl GroupWritePlan {
-    /// Adds operations that write an existing task, and records that the task's resourceVersion
+    /// Adds an operation that writes an existing task, and records that the task's resourceVersion
     /// will increase.
-    fn add(
-        &mut self,
-        task: &CachedTask,
-        operations: impl IntoIterator<Item = TransactionOperation>,
-    ) {
-        self.operations.extend(operations);
+    fn add(&mut self, task: &CachedTask, operation: TransactionOperation) {
+        self.operations.push(operation);
         self.awaited.push((task.key.clone(), task.meta.version + 1));
     }
 }
@@ -180,20 +131,9 @@ fn create_task(group: &CachedGroup, member: &MemberDiff<'_>) -> TransactionOpera
     ops::create("tasks", key, body)
 }
 
-/// Returns the patches that make a member's task match its current entry in the group's spec.
-fn update_task(task: &CachedTask, member: &MemberDiff<'_>) -> [TransactionOperation; 2] {
-    let emptied: Value = MAP_FIELDS.iter().map(|name| (*name, Value::Null)).collect();
+/// Returns the operation that makes a member's task match its current entry in the group's spec.
+fn update_task(task: &CachedTask, member: &MemberDiff<'_>) -> TransactionOperation {
     let mut spec = member.entry.fields();
-    for field in OPTIONAL_FIELDS {
-        spec.entry(field).or_insert(Value::Null);
-    }
-    // Unlike the other maps, `network` is not cleared by the first patch. That would change the
-    // meaning of the task's ports between the two patches.
-    if let Some(Value::Object(network)) = spec.get_mut("network") {
-        for field in ["mode", "hostname"] {
-            network.entry(field).or_insert(Value::Null);
-        }
-    }
     // If a user killed the task, leave it killed, unless the `killed` field of the member's entry
     // in the group's spec changed.
     let (now, before) = (member.entry.spec.killed, member.record);
@@ -202,7 +142,9 @@ fn update_task(task: &CachedTask, member: &MemberDiff<'_>) -> [TransactionOperat
     } else {
         spec.insert("killed".to_owned(), json!(now));
     }
-    let first = json!({ "metadata": ops::task_preconditions(task), "spec": emptied });
-    let second = json!({ "metadata": { "uid": task.meta.uid }, "spec": spec });
-    [first, second].map(|body| ops::patch("tasks", &task.key, body))
+    let body = json!({ "metadata": ops::task_preconditions(task), "spec": spec });
+    TransactionOperation {
+        subresource: Some(MEMBER_SUBRESOURCE.to_owned()),
+        ..ops::patch("tasks", &task.key, body)
+    }
 }

@@ -72,7 +72,7 @@ fn evaluate_crd_rule(rule: &str, spec: &Value, old: &Value) {
         })
     };
     for resource in definition::descriptors(&crd, None) {
-        let _created = validation::check(&resource, &object(spec), None);
-        let _updated = validation::check(&resource, &object(spec), Some(&object(old)));
+        let _created = validation::check(&resource, &object(spec).into(), None);
+        let _updated = validation::check(&resource, &object(spec).into(), Some(&object(old)));
     }
 }

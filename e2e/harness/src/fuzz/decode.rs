@@ -55,7 +55,7 @@ fn check_decode(resource: &ResourceDescriptor, input: ParsedBody) {
         return;
     };
     // Validation may reject the object, but must not panic.
-    let _result = validation::check(resource, &object, None);
+    let _result = validation::check(resource, &object.clone().into(), None);
     let mut again = object.clone();
     again["apiVersion"] = resource.api_version().into();
     let again = validation::decode(

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{age_column, base_descriptor, column, count_column, path_column, schema_of};
 use crate::registry::lazy_schema::LazySchema;
-use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
+use crate::registry::{ColumnSource, ResourceDescriptor, Subresources};
 
 /// API group of webhook configurations and policies.
 pub const GROUP: &str = "admissionregistration.k8s.io";
@@ -76,7 +76,6 @@ fn cluster_wide(kind: &str, plural: &str, schema: Arc<LazySchema>) -> ResourceDe
         namespaced: false,
         unconditional_update: false,
         generation: true,
-        special: SpecialKind::Admission,
         ..base_descriptor(GROUP, kind, plural, schema)
     }
 }
@@ -174,7 +173,6 @@ fn resource_quota() -> ResourceDescriptor {
         },
         columns: vec![usage("Request", false), usage("Limit", true), age_column()],
         returns_deleted: true,
-        special: SpecialKind::Admission,
         ..base_descriptor("", "ResourceQuota", QUOTAS, schema)
     }
 }
@@ -210,7 +208,6 @@ fn limit_range() -> ResourceDescriptor {
             ".metadata.creationTimestamp",
         )],
         create_on_update: true,
-        special: SpecialKind::Admission,
         ..base_descriptor("", "LimitRange", LIMIT_RANGES, schema)
     }
 }

@@ -4,7 +4,7 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 
 use super::{age_column, base_descriptor, column, parse_path, path_column, schema_of};
 use crate::registry::lazy_schema::LazySchema;
-use crate::registry::{ColumnSource, ResourceDescriptor, SpecialKind, Subresources};
+use crate::registry::{ColumnSource, ResourceDescriptor, Subresources};
 
 /// API group of CertificateSigningRequest.
 pub const GROUP: &str = "certificates.k8s.io";
@@ -31,11 +31,10 @@ pub(super) fn descriptors() -> Vec<ResourceDescriptor> {
                 "string",
                 ColumnSource::Duration(parse_path(".spec.expirationSeconds")),
             ),
-            column("Condition", "string", ColumnSource::CsrCondition),
+            column("Condition", "string", ColumnSource::Strategy),
         ],
         selectable: vec!["spec.signerName".into()],
         returns_deleted: false,
-        special: SpecialKind::Csr,
         ..base_descriptor(GROUP, "CertificateSigningRequest", PLURAL, schema)
     }]
 }

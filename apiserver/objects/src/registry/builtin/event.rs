@@ -8,7 +8,7 @@ use k8s_openapi::api::events::v1::Event as NewEvent;
 use super::{base_descriptor, column, parse_path, path_column, schema_of, wide};
 use crate::registry::lazy_schema::LazySchema;
 use crate::registry::view::{ResourceView, ViewConversion};
-use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
+use crate::registry::{Column, ColumnSource, ResourceDescriptor};
 
 /// API group of the newer Event version.
 pub(crate) const GROUP: &str = "events.k8s.io";
@@ -90,7 +90,6 @@ fn with_common_settings(event: ResourceDescriptor) -> ResourceDescriptor {
         short_names: vec!["ev".into()],
         columns: columns(),
         create_on_update: true,
-        special: SpecialKind::Event,
         ..event
     }
 }

@@ -3,9 +3,9 @@
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use schemars::JsonSchema;
 
-use super::{age_column, base_descriptor, column, path_column, schema_of, wide};
+use super::{age_column, base_descriptor, computed, path_column, schema_of, wide};
 use crate::registry::lazy_schema::LazySchema;
-use crate::registry::{Column, ColumnSource, ResourceDescriptor, SpecialKind};
+use crate::registry::{Column, ResourceDescriptor};
 
 /// API group of the RBAC kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -32,7 +32,6 @@ fn descriptor<T: JsonSchema + 'static>(
         namespaced: !plural.starts_with("cluster"),
         columns,
         create_on_update: true,
-        special: SpecialKind::Rbac,
         ..base_descriptor(GROUP, kind, plural, LazySchema::new(schema_of::<T>))
     }
 }
@@ -46,12 +45,11 @@ fn role_columns() -> Vec<Column> {
 }
 
 fn binding_columns() -> Vec<Column> {
-    let subjects = |name: &str, kind| wide(column(name, "string", ColumnSource::Subjects(kind)));
-    vec![
-        column("Role", "string", ColumnSource::Role),
-        age_column(),
-        subjects("Users", "User"),
-        subjects("Groups", "Group"),
-        subjects("ServiceAccounts", "ServiceAccount"),
-    ]
+    let subjects = ["Users", "Groups", "ServiceAccounts"]
+        .map(computed)
+        .map(wide);
+    [computed("Role"), age_column()]
+        .into_iter()
+        .chain(subjects)
+        .collect()
 }

@@ -9,8 +9,8 @@ use k8s_openapi::api::authorization::v1::{
 };
 
 use super::{base_descriptor, schema_of};
+use crate::registry::ResourceDescriptor;
 use crate::registry::lazy_schema::LazySchema;
-use crate::registry::{ResourceDescriptor, SpecialKind};
 
 /// API group of access reviews.
 pub const AUTHORIZATION_GROUP: &str = "authorization.k8s.io";
@@ -71,7 +71,6 @@ pub(super) fn review(
         verbs: vec!["create".into()],
         strategic_merge: false,
         unconditional_update: false,
-        special: SpecialKind::Review,
         ..base_descriptor(group, kind, plural, schema)
     }
 }

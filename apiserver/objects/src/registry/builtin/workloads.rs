@@ -10,9 +10,7 @@ use schemars::JsonSchema;
 
 use super::{age_column, base_descriptor, column, computed, schema_of, typed, wide};
 use crate::registry::lazy_schema::LazySchema;
-use crate::registry::{
-    Column, ColumnSource, ResourceDescriptor, ScalePaths, SpecialKind, Subresources,
-};
+use crate::registry::{Column, ColumnSource, ResourceDescriptor, ScalePaths, Subresources};
 
 const WIDE: [&str; 3] = ["Containers", "Images", "Selector"];
 
@@ -92,7 +90,6 @@ fn controller_revision() -> ResourceDescriptor {
     });
     ResourceDescriptor {
         columns: vec![computed("Controller"), integer("Revision"), age_column()],
-        special: SpecialKind::Typed,
         ..base_descriptor(Kind::GROUP, Kind::KIND, Kind::URL_PATH_SEGMENT, schema)
     }
 }

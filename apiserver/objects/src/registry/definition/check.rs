@@ -3,21 +3,22 @@
 
 use cel::flag;
 use manifests::names;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{columns, conversion, defaults, openapi, string_at, strings_at};
+use super::fields::{CrdNames, CrdSpec, CrdVersionSpec};
+use super::{columns, conversion, defaults, openapi};
+use crate::partial;
 use crate::registry::structural;
 use crate::rules::ValidationRules;
 use crate::status::StatusCause;
-
-const SCHEMA: &str = "/schema/openAPIV3Schema";
 
 /// Returns all validation errors in a CRD's spec.
 #[must_use]
 pub fn spec(spec: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
-    check_group(spec, &mut causes);
-    check_scope(spec, &mut causes);
+    let typed: CrdSpec = partial::read(spec);
+    check_group(&typed.group, &mut causes);
+    check_scope(&typed.scope, &mut causes);
     if flag(spec, "preserveUnknownFields") {
         const TEXT: &str = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         causes.push(StatusCause::invalid(
@@ -26,18 +27,19 @@ pub fn spec(spec: &Value) -> Vec<StatusCause> {
             TEXT,
         ));
     }
-    check_versions(spec, &mut causes);
-    check_names(spec, &mut causes);
-    conversion::check(spec, &mut causes);
+    check_versions(&typed.versions, &spec["versions"], &mut causes);
+    check_names(&typed.names, &mut causes);
+    if let Some(own) = &typed.conversion {
+        conversion::check(own, &mut causes);
+    }
     causes
 }
 
-fn check_group(spec: &Value, causes: &mut Vec<StatusCause>) {
-    let group = string_at(spec, "/group");
+fn check_group(group: &str, causes: &mut Vec<StatusCause>) {
     let text = if group.is_empty() {
         causes.push(StatusCause::required("spec.group", ""));
         return;
-    } else if let Some(problem) = names::dns_subdomain(&group) {
+    } else if let Some(problem) = names::dns_subdomain(group) {
         problem
     } else if !group.contains('.') {
         "should be a domain with at least one dot".to_owned()
@@ -47,8 +49,8 @@ fn check_group(spec: &Value, causes: &mut Vec<StatusCause>) {
     causes.push(StatusCause::invalid("spec.group", &group.into(), &text));
 }
 
-fn check_scope(spec: &Value, causes: &mut Vec<StatusCause>) {
-    match string_at(spec, "/scope").as_str() {
+fn check_scope(scope: &str, causes: &mut Vec<StatusCause>) {
+    match scope {
         "" => causes.push(StatusCause::required("spec.scope", "")),
         "Cluster" | "Namespaced" => {}
         other => causes.push(super::unsupported_value(
@@ -59,50 +61,45 @@ fn check_scope(spec: &Value, causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn check_versions(spec: &Value, causes: &mut Vec<StatusCause>) {
-    let versions = spec["versions"].as_array().map_or(&[][..], Vec::as_slice);
+fn check_versions(versions: &[CrdVersionSpec], json: &Value, causes: &mut Vec<StatusCause>) {
     for (n, version) in versions.iter().enumerate() {
         let field_path = format!("spec.versions[{n}]");
-        let name = string_at(version, "/name");
-        if let Some(problem) = names::dns1035_label(&name) {
+        let name = version.name.as_str();
+        if let Some(problem) = names::dns1035_label(name) {
             causes.push(StatusCause::invalid(
                 format!("{field_path}.name"),
                 &name.into(),
                 &problem,
             ));
         }
-        self::check_version(version, &field_path, causes);
+        check_version(version, &json[n], &field_path, causes);
     }
     let twice = |n: usize| {
         versions[..n]
             .iter()
-            .any(|other| other["name"] == versions[n]["name"])
+            .any(|other| other.name == versions[n].name)
     };
     if (0..versions.len()).any(twice) {
         causes.push(StatusCause::invalid(
             "spec.versions",
-            &spec["versions"],
+            json,
             "must contain unique version names",
         ));
     }
-    if versions
-        .iter()
-        .filter(|version| flag(version, "storage"))
-        .count()
-        != 1
-    {
+    if versions.iter().filter(|version| version.storage).count() != 1 {
         const TEXT: &str = "must have exactly one version marked as storage version";
-        causes.push(StatusCause::invalid(
-            "spec.versions",
-            &spec["versions"],
-            TEXT,
-        ));
+        causes.push(StatusCause::invalid("spec.versions", json, TEXT));
     }
 }
 
-fn check_version(version: &Value, field_path: &str, causes: &mut Vec<StatusCause>) {
+fn check_version(
+    version: &CrdVersionSpec,
+    json: &Value,
+    field_path: &str,
+    causes: &mut Vec<StatusCause>,
+) {
     for problem in deprecation_problems(version) {
-        let shown = &version["deprecationWarning"];
+        let shown = &json!(version.deprecation_warning);
         causes.push(StatusCause::invalid(
             format!("{field_path}.deprecationWarning"),
             shown,
@@ -110,14 +107,14 @@ fn check_version(version: &Value, field_path: &str, causes: &mut Vec<StatusCause
         ));
     }
     let field = format!("{field_path}.schema.openAPIV3Schema");
-    match version.pointer(SCHEMA).filter(|schema| !schema.is_null()) {
+    match &version.schema.root {
         None => causes.push(StatusCause::required(field, "")),
         Some(schema) => {
             self::check_schema(schema, &field, causes);
-            columns::check_selectable(version, schema, field_path, causes);
+            columns::check_selectable(json, schema, field_path, causes);
         }
     }
-    columns::check(version, field_path, causes);
+    columns::check(json, field_path, causes);
 }
 
 /// Validates a schema. Each step runs only if the steps that it depends on found no error.
@@ -151,11 +148,11 @@ fn check_schema(schema: &Value, field: &str, causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn deprecation_problems(version: &Value) -> Vec<String> {
-    let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else {
+fn deprecation_problems(version: &CrdVersionSpec) -> Vec<String> {
+    let Some(warning) = &version.deprecation_warning else {
         return Vec::new();
     };
-    if !flag(version, "deprecated") {
+    if !version.deprecated {
         return vec!["can only be set for deprecated versions".to_owned()];
     }
     let mut problems = Vec::new();
@@ -171,9 +168,13 @@ fn deprecation_problems(version: &Value) -> Vec<String> {
     problems
 }
 
-fn check_names(spec: &Value, causes: &mut Vec<StatusCause>) {
-    for name in ["plural", "singular", "kind", "listKind"] {
-        let text = string_at(spec, &format!("/names/{name}"));
+fn check_names(all: &CrdNames, causes: &mut Vec<StatusCause>) {
+    for (name, text) in [
+        ("plural", &*all.plural),
+        ("singular", &all.singular),
+        ("kind", &all.kind),
+        ("listKind", &all.list_kind),
+    ] {
         let field_path = format!("spec.names.{name}");
         if text.is_empty() {
             causes.push(StatusCause::required(field_path, ""));
@@ -183,7 +184,7 @@ fn check_names(spec: &Value, causes: &mut Vec<StatusCause>) {
         let checked = if mixed {
             text.to_lowercase()
         } else {
-            text.clone()
+            text.to_owned()
         };
         if let Some(problem) = names::dns1035_label(&checked) {
             let intro = if mixed {
@@ -198,11 +199,11 @@ fn check_names(spec: &Value, causes: &mut Vec<StatusCause>) {
             ));
         }
     }
-    for list in ["shortNames", "categories"] {
-        for (n, word) in strings_at(spec, &format!("/names/{list}"))
-            .iter()
-            .enumerate()
-        {
+    for (list, words) in [
+        ("shortNames", &all.short_names),
+        ("categories", &all.categories),
+    ] {
+        for (n, word) in words.iter().flatten().enumerate() {
             if let Some(problem) = names::dns1035_label(word) {
                 let field_path = format!("spec.names.{list}[{n}]");
                 causes.push(StatusCause::invalid(
@@ -213,10 +214,7 @@ fn check_names(spec: &Value, causes: &mut Vec<StatusCause>) {
             }
         }
     }
-    let (kind, list) = (
-        string_at(spec, "/names/kind"),
-        string_at(spec, "/names/listKind"),
-    );
+    let (kind, list) = (&*all.kind, &*all.list_kind);
     if !kind.is_empty() && kind == list {
         const TEXT: &str = "kind and listKind may not be the same";
         causes.push(StatusCause::invalid(

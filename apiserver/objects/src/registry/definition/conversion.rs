@@ -1,25 +1,22 @@
 //! Validates a CRD's version conversion settings (`validateCustomResourceConversion`).
 
 use manifests::names;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{string_at, strings_at};
+use super::fields::{CrdConversion, CrdWebhook};
 use crate::status::StatusCause;
 use crate::webhook::check_client_config;
 
 const CONVERSION_PATH: &str = "spec.conversion";
 
 /// Validates `spec.conversion`. Without a webhook, versions may differ only in their apiVersion.
-pub(super) fn check(spec: &Value, causes: &mut Vec<StatusCause>) {
-    let Some(conversion) = spec.get("conversion").filter(|own| own.is_object()) else {
-        return;
-    };
-    let strategy = string_at(conversion, "/strategy");
+pub(super) fn check(conversion: &CrdConversion, causes: &mut Vec<StatusCause>) {
+    let webhook = conversion.webhook.as_ref();
     let field_path = format!("{CONVERSION_PATH}.strategy");
-    match strategy.as_str() {
+    match conversion.strategy.as_str() {
         "" => causes.push(StatusCause::required(field_path, "")),
         "None" => {}
-        "Webhook" => return check_webhook(conversion, causes),
+        "Webhook" => return check_webhook(webhook, causes),
         other => causes.push(super::unsupported_value(
             field_path,
             other,
@@ -27,14 +24,13 @@ pub(super) fn check(spec: &Value, causes: &mut Vec<StatusCause>) {
         )),
     }
     const TEXT: &str = "should not be set when strategy is not set to Webhook";
-    let set = |path: &str| conversion.pointer(path).is_some_and(|own| !own.is_null());
-    if set("/webhook") {
+    if webhook.is_some() {
         causes.push(StatusCause::forbidden(
             format!("{CONVERSION_PATH}.webhookClientConfig"),
             TEXT,
         ));
     }
-    if set("/webhook/conversionReviewVersions") {
+    if webhook.is_some_and(|own| own.conversion_review_versions.is_some()) {
         causes.push(StatusCause::forbidden(
             format!("{CONVERSION_PATH}.conversionReviewVersions"),
             TEXT,
@@ -42,10 +38,10 @@ pub(super) fn check(spec: &Value, causes: &mut Vec<StatusCause>) {
     }
 }
 
-fn check_webhook(conversion: &Value, causes: &mut Vec<StatusCause>) {
+fn check_webhook(webhook: Option<&CrdWebhook>, causes: &mut Vec<StatusCause>) {
     let field_path = format!("{CONVERSION_PATH}.webhookClientConfig");
-    match conversion
-        .pointer("/webhook/clientConfig")
+    match webhook
+        .and_then(|own| own.client_config.as_ref())
         .filter(|own| own.is_object())
     {
         None => causes.push(StatusCause::required(
@@ -55,7 +51,8 @@ fn check_webhook(conversion: &Value, causes: &mut Vec<StatusCause>) {
         Some(client) => check_client_config(client, &field_path, causes),
     }
     let field_path = format!("{CONVERSION_PATH}.conversionReviewVersions");
-    let versions = strings_at(conversion, "/webhook/conversionReviewVersions");
+    let versions = webhook.and_then(|own| own.conversion_review_versions.as_deref());
+    let versions = versions.unwrap_or_default();
     if versions.is_empty() {
         return causes.push(StatusCause::required(field_path, ""));
     }

@@ -9,9 +9,11 @@ use axum::body::Body;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, future, stream};
 use http_body_util::BodyStream;
-use objects::object;
+use manifests::codec;
 use objects::selector::Selector;
 use objects::status::StatusError;
+use objects::{metadata, object};
+use serde::Deserialize;
 use serde_json::Value;
 use store::KvItem;
 
@@ -29,12 +31,19 @@ pub(super) struct WatchConverter {
     pub(super) selector: Selector,
 }
 
+#[derive(Deserialize)]
+struct WatchLineJson<'a> {
+    r#type: &'a str,
+    object: Value,
+}
+
 /// A parsed line of the underlying watch.
 enum WatchLine {
     /// An object with the type of its event, or with `None` if it is the state before the
     /// modification in the next line.
     Event(Option<WatchEventType>, KvItem),
-    Bookmark(Value),
+    /// With true if it ends the initial events.
+    Bookmark(u64, bool),
     /// Passed on unchanged.
     Other(Bytes),
 }
@@ -72,7 +81,7 @@ impl WatchConverter {
             .collect();
         let items = lines.iter().filter_map(|line| match line {
             WatchLine::Event(_, item) => Some(item.clone()),
-            WatchLine::Bookmark(_) | WatchLine::Other(_) => None,
+            WatchLine::Bookmark(..) | WatchLine::Other(_) => None,
         });
         let items = items.collect();
         let mut shown = self
@@ -93,9 +102,8 @@ impl WatchConverter {
                         None => previous = Some(item),
                     }
                 }
-                WatchLine::Bookmark(metadata) => {
-                    let ends_initial = metadata.get("annotations").is_some();
-                    out.put(self.encoder.bookmark(revision(&metadata), ends_initial));
+                WatchLine::Bookmark(revision, ends_initial) => {
+                    out.put(self.encoder.bookmark(revision, ends_initial));
                 }
                 WatchLine::Other(line) => out.put(line),
             }
@@ -130,19 +138,22 @@ async fn next_chunk(chunks: &mut Pin<Box<BodyStream<WatchBody>>>) -> Option<Byte
 
 fn parse(line: &[u8]) -> WatchLine {
     let other = || WatchLine::Other(Bytes::copy_from_slice(line));
-    let Ok(mut event) = serde_json::from_slice::<Value>(line) else {
+    let Ok(WatchLineJson { r#type, object }) = codec::from_slice(line) else {
         return other();
     };
-    let mut object = event["object"].take();
-    let kind = match event["type"].as_str() {
-        Some("ADDED") => Some(WatchEventType::Added),
-        Some("MODIFIED") => Some(WatchEventType::Modified),
-        Some("DELETED") => Some(WatchEventType::Deleted),
-        Some(PREVIOUS) => None,
-        Some("BOOKMARK") => return WatchLine::Bookmark(object["metadata"].take()),
-        Some(_) | None => return other(),
+    let revision = metadata::text(&object, "resourceVersion")
+        .parse()
+        .unwrap_or(0);
+    let kind = match r#type {
+        "ADDED" => Some(WatchEventType::Added),
+        "MODIFIED" => Some(WatchEventType::Modified),
+        "DELETED" => Some(WatchEventType::Deleted),
+        PREVIOUS => None,
+        "BOOKMARK" => {
+            return WatchLine::Bookmark(revision, object["metadata"].get("annotations").is_some());
+        }
+        _ => return other(),
     };
-    let revision = revision(&object["metadata"]);
     WatchLine::Event(
         kind,
         KvItem {
@@ -153,9 +164,4 @@ fn parse(line: &[u8]) -> WatchLine {
             version: 1,
         },
     )
-}
-
-fn revision(metadata: &Value) -> u64 {
-    let text = metadata["resourceVersion"].as_str();
-    text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }

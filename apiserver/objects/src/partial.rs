@@ -1,0 +1,68 @@
+//! Structs with some of the fields of a JSON object.
+//!
+//! The server reads objects before it has validated them, and stored ones that an earlier release
+//! accepted. A field of the wrong type therefore counts as absent, and does not hide the others.
+//! Fields that the struct lacks are skipped without being read.
+
+use manifests::codec;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+/// Declares structs for [`read`]. The JSON names of their fields are in camel case.
+#[macro_export]
+macro_rules! partial_structs {
+    ($(
+        $(#[$outer:meta])*
+        $visibility:vis struct $name:ident $(<$lifetime:lifetime>)? {
+            $($(#[$inner:meta])* $field:ident: $type:ty,)*
+        }
+    )*) => {$(
+        #[derive(Debug, Default, serde::Deserialize)]
+        #[serde(default, rename_all = "camelCase")]
+        $(#[$outer])*
+        $visibility struct $name $(<$lifetime>)? {$(
+            $(#[$inner])*
+            #[serde(deserialize_with = "partial::or_default")]
+            $visibility $field: $type,
+        )*}
+    )*};
+}
+
+/// Reads a struct of [`partial_structs`]. They cannot be decoded from text, in which a decoder cannot
+/// continue after an error.
+#[must_use]
+pub fn read<'a, T: Deserialize<'a> + Default>(object: &'a Value) -> T {
+    match object.is_object() {
+        true => codec::from_value(object).unwrap_or_default(),
+        false => T::default(),
+    }
+}
+
+/// Decodes one field of such a struct.
+///
+/// # Errors
+/// None. serde requires this signature.
+pub fn or_default<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
+    field: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(field).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::partial;
+
+    partial_structs! {
+        struct Sample<'a> {
+            count: i64,
+            list_kind: &'a str,
+        }
+    }
+
+    #[test]
+    fn a_field_of_the_wrong_type_does_not_hide_the_others() {
+        let object = serde_json::json!({"count": {"a": 1}, "listKind": "L", "other": 1});
+        let sample: Sample<'_> = partial::read(&object);
+        assert_eq!((sample.count, sample.list_kind), (0, "L"));
+    }
+}

@@ -1,0 +1,59 @@
+//! Charges writes to the ResourceQuotas of their namespace.
+
+use k8s_openapi::api::core::v1::Pod;
+use manifests::kinds::GROUP;
+use objects::status::StatusError;
+use serde_json::json;
+
+use crate::admission::quota::{self, QuotaChange, QuotaUsageCache};
+use crate::kinds::pod::pair::read_task;
+use crate::plugins::AdmissionAttributes;
+
+/// Counts the present usage into the status of a quota that is written.
+pub(crate) fn fill_status(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (view, cache) = (request.staged.view(), &mut QuotaUsageCache::default());
+    let status = quota::status(view, &request.object, request.namespace(), cache);
+    request.object.json_mut()["status"] = status;
+    Ok(())
+}
+
+/// Charges a namespaced object, including one that controllers create for a user.
+pub(crate) fn charge(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let resource = &request.write.resource;
+    if !resource.namespaced || !request.is_enforced() {
+        return Ok(());
+    }
+    let change = QuotaChange {
+        group: &resource.group,
+        plural: &resource.plural,
+        namespace: request.namespace(),
+        old: request.old,
+        new: &request.object,
+        priority_class: None,
+    };
+    quota::charge(request.staged, &change).map_err(|text| request.forbidden(&text))
+}
+
+/// Charges the Task of a Pod that is created or resized.
+pub(crate) fn charge_pod_task(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let (spec, namespace) = (
+        request.object.decoded.task_spec.as_ref(),
+        request.namespace(),
+    );
+    let Some(spec) = spec.filter(|_| quota::has_quota(request.staged.view(), namespace)) else {
+        return Ok(());
+    };
+    let before = request.old.and_then(|old| read_task(request.staged, old));
+    let new = json!({"spec": spec, "status": before.as_ref().map(|task| &task.status)});
+    let old = before.map(|task| json!(task));
+    let pod = request.object.typed::<Pod>()?.spec.as_ref();
+    let change = QuotaChange {
+        group: GROUP,
+        plural: "tasks",
+        namespace,
+        old: old.as_ref(),
+        new: &new,
+        priority_class: pod.and_then(|pod| pod.priority_class_name.as_deref()),
+    };
+    quota::charge(request.staged, &change).map_err(|text| request.forbidden(&text))
+}

@@ -1,0 +1,59 @@
+//! Runs strategies and verbs in unit tests.
+
+use std::cell::RefCell;
+use std::sync::{Arc, LazyLock};
+
+use jiff::Timestamp;
+use objects::registry::{ResourceDescriptor, ResourceRegistry};
+use objects::served;
+use objects::status::{StatusCause, StatusError};
+use objects::user::User;
+use serde_json::Value;
+
+use crate::authorize::Authorizer;
+use crate::kinds::{self, ObjectChange};
+
+pub(crate) static REGISTRY: LazyLock<ResourceRegistry> = LazyLock::new(served::initial);
+
+thread_local! {
+    static BUILT: RefCell<Vec<&'static str>> = RefCell::default();
+}
+
+/// Records that this thread has decoded or built a value of the named type.
+pub(crate) fn count(type_name: &'static str) {
+    BUILT.with_borrow_mut(|all| all.push(type_name));
+}
+
+/// Returns what [`count`] has recorded since the last call.
+pub(crate) fn take_counted() -> Vec<&'static str> {
+    BUILT.take()
+}
+
+pub(crate) fn resource(kind: &str) -> &'static Arc<ResourceDescriptor> {
+    REGISTRY.iter().find(|one| one.kind == kind).unwrap()
+}
+
+/// Returns the object after its strategy has prepared it for the controllers.
+pub(crate) fn prepared(
+    kind: &str,
+    object: Value,
+    old: Option<&Value>,
+) -> Result<Value, StatusError> {
+    let change = ObjectChange {
+        resource: resource(kind),
+        subresource: "",
+        old,
+        user: &User::controllers(),
+        authorizer: &Authorizer::open(),
+        now: Timestamp::UNIX_EPOCH,
+    };
+    let mut object = object.into();
+    change.prepare(&mut object)?;
+    Ok(object.into_json())
+}
+
+/// Returns what the strategy finds invalid.
+pub(crate) fn causes(kind: &str, object: &Value, old: Option<&Value>) -> Vec<StatusCause> {
+    let resource = resource(kind);
+    (kinds::strategy(resource.id()).validate)(resource, &object.clone().into(), old)
+}

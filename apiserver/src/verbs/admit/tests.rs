@@ -1,0 +1,79 @@
+//! Checks the chain's resources, and counts how often a Pod is decoded on its way through it.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use objects::body::{BodyMediaType, ParsedBody};
+use objects::keys;
+use objects::managed::field_manager::FieldManager;
+use objects::params::Params;
+use objects::user::{MASTERS, User};
+use serde_json::{Value, json};
+use store::MemoryStore;
+
+use super::{CHAIN, REINVOKED};
+use crate::authorize::Authorizer;
+use crate::kinds;
+use crate::kinds::pod::pair::task_key;
+use crate::staged_txn::StagedTxn;
+use crate::testing::{self, REGISTRY};
+use crate::verbs::{self, paired};
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
+
+/// Plans the creation of a Pod, and then these patches of it. Returns the Pod and its Task.
+fn create_pod(patches: &[Value]) -> [Arc<Value>; 2] {
+    let (user, params) = (User::new("ann", MASTERS), Params::default());
+    let mut context = WriteContext {
+        field_manager: FieldManager::for_request(&user, &params),
+        ..WriteContext::new(
+            &user,
+            Authorizer::open(),
+            &REGISTRY,
+            Timestamp::UNIX_EPOCH,
+            1,
+        )
+    };
+    let mut staged = StagedTxn::new(MemoryStore::default().view().clone());
+    staged.put(&keys::object("", "namespaces", None, "n"), json!({}));
+    let pod = json!({"spec": {"containers": [{"name": "c", "image": "first"}]}});
+    let mut write = ObjectWrite {
+        action: WriteAction::Create,
+        ..ObjectWrite::deletion(testing::resource("Pod"), Some("n"), "p")
+    };
+    testing::take_counted();
+    for body in [&pod].into_iter().chain(patches) {
+        write.input = ParsedBody::from_value(body.clone());
+        verbs::run(&mut staged, &write, &mut context).unwrap();
+        write.action = WriteAction::Patch(BodyMediaType::StrategicMerge);
+    }
+    paired::complete(&mut staged, &mut context, Vec::new()).unwrap();
+    [write.key(), task_key("n", "p")].map(|key| staged.read(&key).unwrap())
+}
+
+#[test]
+fn a_new_pod_is_decoded_once_and_its_task_spec_is_built_once() {
+    let once = create_pod(&[]);
+    assert_eq!(testing::take_counted(), ["Pod", "TaskSpec"]);
+    assert!(once[0]["metadata"]["managedFields"].is_array());
+    // A second write drops the decoded forms, so both objects are derived from the JSON.
+    assert_eq!(once, create_pod(&[json!({})]));
+}
+
+#[test]
+fn the_task_follows_a_later_write_in_the_same_transaction() {
+    let patch = json!({"spec": {"containers": [{"name": "c", "image": "second"}]}});
+    for object in create_pod(&[patch]) {
+        assert_eq!(object["spec"]["containers"][0]["image"], "second");
+    }
+}
+
+#[test]
+fn plugins_and_strategies_name_served_resources() {
+    let admitted = CHAIN.iter().chain(REINVOKED).flat_map(|step| step.0);
+    for (group, plural) in admitted.chain(kinds::STRATEGIES.iter().map(|one| &one.resource)) {
+        assert!(
+            REGISTRY.by_plural(group, plural).is_some(),
+            "{plural}.{group}"
+        );
+    }
+}
