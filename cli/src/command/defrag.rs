@@ -139,7 +139,7 @@ mod tests {
     use std::sync::Arc;
 
     use controllers::defrag::DefragMove;
-    use simulator::{ControllerSimulation, SimScenario};
+    use simulation::allocator::{ControllerSimulation, SimScenario};
 
     use super::*;
 

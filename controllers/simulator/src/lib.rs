@@ -1,62 +1,17 @@
-//! The simulator: runs the controllers against a model of the API server, in virtual time.
+//! The simulator behind `stoa simulate`: runs the controllers against a model of the API server, in
+//! virtual time.
 //!
-//! A [`SimScenario`] is text with one command per line:
+//! Nothing here uses a clock or random numbers, so the same input gives the same report.
 //!
-//! ```text
-//! pool p
-//! agent n1 cpus=4
-//! framework f pool=p
-//! task t framework=f cpus=1
-//! show tasks
-//! ```
+//! Start reading at `replay.rs`. `server.rs` is the model.
 //!
-//! [`run`] executes it and returns the output of its `show` lines, here `t Staging n1`. `script.rs`
-//! lists the commands. A [`ControllerSimulation`] can also be driven event by event, in any
-//! delivery order.
-//!
-//! After every step of the core, `audit.rs` checks the allocator's accounting against the objects.
-//! Nothing here uses a clock or random numbers, so scenarios are deterministic.
+//! `tests/traces` replays each trace format. The allocator's scenarios in `e2e/simulation` compare
+//! the model with the real verbs.
 #![cfg_attr(
     test,
     allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
 )]
 
-mod audit;
-mod budget;
-mod fields;
-mod mesos;
-mod placement_rules;
-mod pools;
-mod problem;
-pub mod promises;
-pub mod random;
 pub mod replay;
-mod rng;
-mod script;
-mod server;
-mod simulation;
-mod stream;
-mod view;
 
-pub use audit::audit;
-pub use problem::Error;
-pub(crate) use script::ScenarioCommand;
-pub use script::SimScenario;
-pub use simulation::ControllerSimulation;
-pub use stream::resources;
-
-/// Runs a scenario on an empty cluster and returns its output.
-///
-/// # Errors
-/// Fails at the first line that cannot be parsed or executed, or after which the audit fails.
-pub fn run(script: &str) -> Result<String, Error> {
-    let scenario: SimScenario = script.parse()?;
-    let mut simulation = ControllerSimulation::default();
-    let mut shown = String::new();
-    for (line, command) in &scenario.commands {
-        let result = simulation.execute(command);
-        let lines = result.map_err(|problem| Error::new(*line, problem))?;
-        shown.extend(lines.iter().map(|line| format!("{line}\n")));
-    }
-    Ok(shown)
-}
+pub mod server;

@@ -6,9 +6,7 @@
 //! [`run`] executes and measures it (`meter.rs`), and the [`ReplayReport`] can be rendered as a
 //! chart (`chart.rs`). An [`AllocatorSnapshot`] continues from the state of a real cluster instead.
 //!
-//! Unlike a [`ControllerSimulation`](super::ControllerSimulation), it runs no audits, so ten
-//! thousand tasks take seconds. Nothing here uses a clock or random numbers, so the report is
-//! deterministic.
+//! Ten thousand tasks take seconds.
 
 mod agents;
 mod chart;

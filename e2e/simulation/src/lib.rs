@@ -6,6 +6,7 @@
 //! always gives the same run.
 //!
 //! Start reading at `world.rs`. `scenario.rs` is what the user does, and `checks.rs` what must hold.
+//! [`allocator`] is a second simulation, of the allocator alone, which scripts drive.
 //!
 //! Its own tests run a few seeds, and show that each check finds a violation.
 #![cfg_attr(
@@ -26,6 +27,8 @@ mod host;
 mod scenario;
 
 mod checks;
+
+pub mod allocator;
 
 #[cfg(test)]
 mod tests;

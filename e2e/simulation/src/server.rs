@@ -8,6 +8,7 @@ use client::{FailureStatus, ListWatchUpdate};
 use jiff::Timestamp;
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER, VOLUME_NAMESPACE};
+use objects::status::StatusError;
 use objects::user::{AGENTS, MASTERS, User};
 use objects::{keys, object};
 use serde::Deserialize;
@@ -26,6 +27,7 @@ pub(crate) struct StoredObject {
     pub plural: String,
     pub name: String,
     pub json: String,
+    key: bytes::Bytes,
     value: OnceLock<Value>,
 }
 
@@ -53,6 +55,7 @@ impl StoredObject {
             plural: key.plural.to_owned(),
             name: key.name.to_owned(),
             json: String::from_utf8(object::to_json(item).into()).ok()?,
+            key: item.key.clone(),
             value: OnceLock::new(),
         })
     }
@@ -93,6 +96,29 @@ pub(crate) fn operation(
     }
 }
 
+/// Returns the writes that define Stoa's kinds.
+pub(crate) fn definitions() -> impl Iterator<Item = TransactionOperation> {
+    let target = ("apiextensions.k8s.io/v1", "customresourcedefinitions", "");
+    let all = manifests::kinds::definitions().into_iter();
+    all.map(move |definition| operation(TransactionVerb::Create, target, json!(definition)))
+}
+
+/// Returns an error as a client sees it.
+pub(crate) fn failure_status(error: &StatusError) -> FailureStatus {
+    let body = error.to_status().to_string();
+    FailureStatus::from_response(error.code(), body.as_bytes())
+}
+
+impl StoredChange {
+    pub(crate) fn new(change: KeyChange) -> Option<Self> {
+        let is_removal = change.new.is_none();
+        let mut item = change.new.or(change.old)?;
+        item.mod_revision = change.revision;
+        let object = Arc::new(StoredObject::new(&item)?);
+        Some(Self { object, is_removal })
+    }
+}
+
 impl SimulatedServer {
     /// Returns a cluster with its agents. All seeds share the work of creating it.
     pub(crate) fn new() -> Self {
@@ -103,12 +129,6 @@ impl SimulatedServer {
     fn bootstrap() -> Self {
         let mut server = Self::default();
         server.api.epoch = 1;
-        let definitions = manifests::kinds::definitions()
-            .into_iter()
-            .map(|definition| {
-                let target = ("apiextensions.k8s.io/v1", "customresourcedefinitions", "");
-                operation(TransactionVerb::Create, target, json!(definition))
-            });
         let namespaces = [NAMESPACE, VOLUME_NAMESPACE].map(|name| {
             let namespace = json!({ "metadata": { "name": name } });
             operation(TransactionVerb::Create, ("v1", "namespaces", ""), namespace)
@@ -134,7 +154,7 @@ impl SimulatedServer {
             };
             [operation(TransactionVerb::Create, target, agent), status]
         });
-        let first = definitions.chain(namespaces).chain([class]).collect();
+        let first = definitions().chain(namespaces).chain([class]).collect();
         for (id, operations) in [(0, first), (1, registration.collect())] {
             let request = SentTransaction {
                 client: ApiClient::Controllers(0),
@@ -179,28 +199,20 @@ impl SimulatedServer {
                 self.applied.insert(id, results.clone());
                 (Ok(results), self.record(changes))
             }
-            Err(error) => {
-                let body = error.to_status().to_string();
-                let status = FailureStatus::from_response(error.code(), body.as_bytes());
-                (Err(status), Vec::new())
-            }
+            Err(error) => (Err(failure_status(&error)), Vec::new()),
         }
     }
 
     fn record(&mut self, changes: Vec<KeyChange>) -> Vec<StoredChange> {
-        let changes = changes.into_iter().filter_map(|change| {
-            let is_removal = change.new.is_none();
-            let mut item = change.new.or(change.old)?;
-            item.mod_revision = change.revision;
-            let object = Arc::new(StoredObject::new(&item)?);
+        let changes: Vec<_> = changes.into_iter().filter_map(StoredChange::new).collect();
+        for StoredChange { object, is_removal } in &changes {
             let all = self.objects.entry(object.plural.clone()).or_default();
             match is_removal {
-                true => all.remove(&item.key),
-                false => all.insert(item.key, Arc::clone(&object)),
+                true => all.remove(&object.key),
+                false => all.insert(object.key.clone(), Arc::clone(object)),
             };
-            Some(StoredChange { object, is_removal })
-        });
-        changes.collect()
+        }
+        changes
     }
 
     pub(crate) fn all<'a>(

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use harness::{TestError, TestResult};
-use simulator::random::{run_script, script, shrink};
+use simulation::allocator::random::{run_script, script, shrink};
 
 /// Flags of `stoa-e2e allocation`.
 #[derive(Clone, Debug, clap::Args)]
@@ -102,7 +102,7 @@ pub(super) fn first_failure(
 }
 
 fn check_promise(seed: u64) -> Option<String> {
-    let checked = catch_unwind(|| simulator::promises::check(seed).err());
+    let checked = catch_unwind(|| simulation::allocator::promises::check(seed).err());
     checked.unwrap_or_else(|_| Some("it panicked".to_owned()))
 }
 

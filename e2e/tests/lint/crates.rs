@@ -136,6 +136,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-client",
             "stoa-apiserver",
             "stoa-controllers",
+            "stoa-simulator",
             "stoa-workloads",
             "stoa-agent",
         ],
@@ -145,7 +146,6 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         &[
             "stoa-usage-history",
             "stoa-mesos",
-            "stoa-simulator",
             "stoa-simulation",
             "stoa-harness",
             "stoa-bench",

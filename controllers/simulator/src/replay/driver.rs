@@ -19,8 +19,7 @@ use super::agents::{PlannedRunEnd, ReplayAgents};
 use super::job::ReplayJob;
 use super::plan::ReplayPlan;
 use super::{ReplayError, ReplayReport};
-use crate::server::{ServerModel, key_of};
-use crate::stream::resources;
+use crate::server::{ModelMetadata, ServerModel, key_of, resources};
 
 /// The start time of every replay, 2026-01-01 00:00 UTC. Maintenance windows and reservations
 /// may use later times.
@@ -145,7 +144,7 @@ impl<'a> ReplayDriver<'a> {
     fn submit(&mut self, job: &ReplayJob) -> Result<(), ReplayError> {
         let (resource, object) = job.object();
         // The server model would replace a group.
-        if self.server.get(resource, &job.key).is_some() {
+        if self.server.objects.get(resource, &job.key).is_some() {
             let (what, why) = (job.key.to_string(), "its name is in use".to_owned());
             return Err(ReplayError::Rejected { what, why });
         }
@@ -266,14 +265,14 @@ impl<'a> ReplayDriver<'a> {
     fn deliver_events(&mut self) -> bool {
         let (mut busy, mut touched) = (false, BTreeSet::new());
         for resource in resources() {
-            while let Some(event) = self.server.deliver(resource) {
+            while let Some(event) = self.server.objects.deliver(resource) {
                 busy = true;
                 touched.extend(task_key(&event));
                 self.core.handle(event, self.now_ms);
             }
         }
         for key in touched {
-            let task = self.server.get("tasks", &key);
+            let task = self.server.objects.get("tasks", &key);
             let run_max = task.and_then(|task| task["spec"].get("maxRunTime"));
             let run_max_ms = run_max
                 .and_then(|it| Span::deserialize(it).ok())
@@ -298,8 +297,9 @@ impl<'a> ReplayDriver<'a> {
                 let exists = |of: &OwnerRef| {
                     let object = self
                         .server
+                        .objects
                         .get(&of.object.resource_type.plural, &of.object.key);
-                    object.is_some_and(|object| object["metadata"]["uid"] == *of.uid)
+                    object.is_some_and(|object| ModelMetadata::of(object).uid == Some(&*of.uid))
                 };
                 let verified = owners.into_iter().map(|owner| {
                     let there = exists(&owner);

@@ -124,7 +124,7 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
     let cargo = |last: &[&str]| {
         Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .current_dir(sources)
-            .args(["test", "--offline", "-p", "stoa-simulator"])
+            .args(["test", "--offline", "-p", "stoa-simulation"])
             .args(["--test", "scenarios"])
             .args(last)
             .env("CARGO_TARGET_DIR", target)

@@ -1,27 +1,28 @@
-//! Previews of clusters that a scenario builds.
+//! Previews of clusters with two pools.
 
 use super::*;
-use crate::{ControllerSimulation, SimScenario};
+use crate::replay::plan::{agent, object};
 
 /// Builds a full cluster in which pools `a` and `b` each run half of their tasks.
-fn full_cluster(cpus: usize, flags_of_b: &str) -> AllocatorSnapshot {
-    let tasks = (0..cpus).map(|n| {
-        format!("task a{n} framework=a cpus=1 restart=Always\ntask b{n} framework=b cpus=1\n")
-    });
-    let script = format!(
-        "pool a\npool b {flags_of_b}\nframework a pool=a\nframework b pool=b\n{}agent n1 cpus={cpus}",
-        tasks.collect::<String>()
-    );
-    let mut simulation = ControllerSimulation::default();
-    for (_, command) in &script.parse::<SimScenario>().unwrap().commands {
-        simulation.execute(command).unwrap();
-    }
-    let mut snapshot = AllocatorSnapshot::new(simulation.now_ms(), BTreeSet::new());
-    for resource in AllocatorSnapshot::resource_types() {
-        for object in simulation.server.all(&resource.plural) {
-            snapshot.add(object.clone()).unwrap();
+fn full_cluster(cpus: usize, b_preempts: bool) -> AllocatorSnapshot {
+    let mut snapshot = AllocatorSnapshot::new(1_000_000, BTreeSet::new());
+    let mut add = |kind, namespace, name: &str, spec| {
+        let key = ObjectKey::new(namespace, name);
+        snapshot.add(object(kind, &key, &spec)).unwrap();
+    };
+    for (name, preempts, restart) in [("a", false, "Always"), ("b", b_preempts, "Never")] {
+        let pool = json!({ "fairSharePreemption": preempts });
+        add("ResourcePool", "", name, pool);
+        add("Framework", "default", name, json!({ "pool": name }));
+        for n in 0..cpus {
+            let task = json!({
+                "framework": name, "command": ["true"], "resources": { "cpus": 1 }, "restartPolicy": restart,
+            });
+            add("Task", "default", &format!("{name}{n}"), task);
         }
     }
+    let agent = agent("n1", &json!({}), &json!({ "cpus": cpus }));
+    snapshot.add(agent).unwrap();
     snapshot
 }
 
@@ -40,7 +41,7 @@ fn shares(preview: &WhatIf) -> Vec<String> {
 
 #[test]
 fn a_heavier_pool_preempts_and_starts_its_oldest_tasks() {
-    let preview = preview(&full_cluster(12, "fair"), "b=5");
+    let preview = preview(&full_cluster(12, true), "b=5");
     assert_eq!(
         shares(&preview),
         ["a 0.50/0.50 0.17/0.17", "b 0.50/0.50 0.83/0.83"]
@@ -57,7 +58,7 @@ fn a_heavier_pool_preempts_and_starts_its_oldest_tasks() {
 
 #[test]
 fn without_preemption_only_the_fair_share_changes() {
-    let preview = preview(&full_cluster(8, ""), "b=3");
+    let preview = preview(&full_cluster(8, false), "b=3");
     assert_eq!(
         shares(&preview),
         ["a 0.50/0.50 0.50/0.25", "b 0.50/0.50 0.50/0.75"]
@@ -67,14 +68,14 @@ fn without_preemption_only_the_fair_share_changes() {
 
 #[test]
 fn the_current_weight_changes_nothing() {
-    let preview = preview(&full_cluster(8, "fair"), "b=1");
+    let preview = preview(&full_cluster(8, true), "b=1");
     assert!(preview.pools.iter().all(|pool| pool.before == pool.after));
     assert_eq!((preview.started.count, preview.preempted.count), (0, 0));
 }
 
 #[test]
 fn long_lists_are_cut_but_counted() {
-    let tasks = preview(&full_cluster(4, "fair"), "b=3").started.tasks;
+    let tasks = preview(&full_cluster(4, true), "b=3").started.tasks;
     let many = listed(tasks.iter().cycle().take(250));
     assert_eq!((many.count, many.tasks.len()), (250, TASKS_LISTED_MAX));
 }
@@ -84,7 +85,7 @@ fn bad_input_and_cancellation_are_errors() {
     for text in ["b", "b=", "b=0", "b=-1", "b=NaN", "b=inf", "b=1000001"] {
         assert!(text.parse::<WeightChange>().is_err(), "{text}");
     }
-    let mut snapshot = full_cluster(2, "");
+    let mut snapshot = full_cluster(2, false);
     assert!(snapshot.add(json!({ "kind": "Secret" })).is_err());
     let missing = snapshot.what_if(&"c=2".parse().unwrap(), &|| false);
     assert!(matches!(missing, Err(ReplayError::Rejected { .. })));

@@ -1,0 +1,70 @@
+//! The server model's `binding` subresource.
+
+use controllers::effect::WriteRejection;
+use controllers::model::{AGENT_FINALIZER, ObjectKey};
+use manifests::codec;
+use manifests::kinds::{Task, TaskSpec};
+use manifests::lifecycle::{self, TaskState};
+use manifests::ports::{self, TaskAllocation};
+use manifests::resources::Ranges;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{ServerModel, invalid, merge_patch, rejection};
+
+/// Where a task is placed.
+#[derive(Debug, Deserialize)]
+pub struct ModelBinding<'a> {
+    agent: &'a str,
+    pool: Option<&'a str>,
+    reservation: Option<&'a str>,
+    ports: Option<&'a str>,
+}
+
+impl ModelBinding<'_> {
+    /// Returns the resources that a task takes on its agent, given the ports of this binding.
+    ///
+    /// # Errors
+    /// 422 if they are invalid, or the ports do not suffice.
+    pub fn allocation(&self, spec: &TaskSpec) -> Result<TaskAllocation, WriteRejection> {
+        let requested = spec.resources.exact().map_err(|all| invalid(&all[0]))?;
+        let mut available = requested.clone();
+        if let Some(text) = self.ports {
+            available.set_ports(text.parse::<Ranges>().map_err(invalid)?);
+        }
+        let taken = ports::allocate(spec, requested, &available, &ports::fixed_ports([spec]));
+        taken.map_err(|shortfalls| invalid(format!("{shortfalls:?}")))
+    }
+}
+
+impl ServerModel {
+    /// Stores a pending task as bound, and returns what `allocate` has given it.
+    ///
+    /// # Errors
+    /// Fails if the task is not pending, or `allocate` fails.
+    pub fn bind(
+        &mut self,
+        key: &ObjectKey,
+        mut object: Value,
+        binding: &ModelBinding<'_>,
+        allocate: &dyn Fn(&TaskSpec) -> Result<TaskAllocation, WriteRejection>,
+    ) -> Result<TaskAllocation, WriteRejection> {
+        let task: Task = codec::from_value(&object).map_err(invalid)?;
+        let status = task.status.unwrap_or_default();
+        if status.state != TaskState::Pending {
+            return Err(rejection(409, &format!("task {key} is {}", status.state)));
+        }
+        let taken = allocate(&task.spec)?;
+        let mut process = lifecycle::process_at_bind(&task.spec, &status);
+        taken.record_ports(&mut process);
+        let placement = json!({
+            "metadata": { "finalizers": [AGENT_FINALIZER] },
+            "spec": { "agent": binding.agent, "pool": binding.pool, "reservation": binding.reservation },
+        });
+        merge_patch(&mut object, &placement);
+        object["status"] =
+            json!({ "state": TaskState::Staging, "attempt": status.attempt, "process": process });
+        self.store("tasks", key, object)?;
+        Ok(taken)
+    }
+}

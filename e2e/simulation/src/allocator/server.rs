@@ -1,0 +1,257 @@
+//! `ScenarioServer`: the API server of a scenario, and what the audit needs to know of its writes.
+
+mod offers;
+mod verbs;
+
+use std::collections::BTreeMap;
+
+use controllers::effect::{BatchResponse, WriteRejection};
+use controllers::event::Event;
+use controllers::model::ObjectKey;
+use manifests::bundle::TransactionOperation;
+use manifests::codec;
+use manifests::kinds::TaskSpec;
+use manifests::lifecycle::TaskState;
+use manifests::resources::{ResourceList, Resources};
+use serde_json::{Value, json};
+pub(super) use simulator::server::key_of;
+use simulator::server::{ServerModel, WatchedObjects, rejection};
+
+use super::audit::{ResourceClaim, attempt_violation};
+use verbs::VerbServer;
+
+/// What executes the writes of a scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScenarioBackend {
+    /// The model of `stoa simulate`. It is fast, and also stores what admission would reject.
+    Model,
+    /// The API server's own verbs and admission.
+    Verbs,
+}
+
+#[derive(Debug)]
+enum BackendState {
+    Model(ServerModel),
+    Verbs(Box<VerbServer>),
+}
+
+/// An API server in memory.
+#[derive(Debug)]
+pub struct ScenarioServer {
+    /// The current time, used for timestamps on objects.
+    pub now_ms: u64,
+    backend: BackendState,
+    claims: BTreeMap<(String, ObjectKey), ResourceClaim>,
+    /// Violations that the audit found when the controllers wrote tasks.
+    violations: Vec<String>,
+}
+
+impl ScenarioServer {
+    pub(super) fn new(backend: ScenarioBackend) -> Self {
+        Self {
+            now_ms: 0,
+            backend: match backend {
+                ScenarioBackend::Model => BackendState::Model(ServerModel::default()),
+                ScenarioBackend::Verbs => BackendState::Verbs(Box::new(VerbServer::new())),
+            },
+            claims: BTreeMap::new(),
+            violations: Vec::new(),
+        }
+    }
+
+    /// Returns an object by resource name and key.
+    #[must_use]
+    pub fn get(&self, resource: &str, key: &ObjectKey) -> Option<&Value> {
+        self.objects().get(resource, key)
+    }
+
+    /// Returns all objects of a resource, ordered by key.
+    pub fn all(&self, resource: &str) -> impl Iterator<Item = &Value> {
+        self.objects().all(resource)
+    }
+
+    /// Returns the resource claims of all active tasks, volumes and open offers.
+    pub fn claims(&self) -> impl Iterator<Item = &ResourceClaim> {
+        self.claims.values()
+    }
+
+    pub(super) fn violations(&self) -> &[String] {
+        &self.violations
+    }
+
+    /// Pops the next watch event for a resource.
+    pub fn deliver(&mut self, resource: &str) -> Option<Event> {
+        self.objects_mut().deliver(resource)
+    }
+
+    /// Simulates a lost watch: replaces the undelivered events with a fresh list.
+    pub fn relist(&mut self, resource: &str) {
+        self.objects_mut().relist(resource);
+    }
+
+    /// Creates or replaces an object, as [`ServerModel::put`] describes.
+    ///
+    /// # Errors
+    /// Fails if the object is invalid, or is a task that already exists.
+    pub fn put(&mut self, resource: &str, object: Value) -> Result<(), WriteRejection> {
+        let key = key_of(&object);
+        match self.backend_now() {
+            BackendState::Model(model) => model.put(resource, object)?,
+            BackendState::Verbs(verbs) => verbs.put(resource, &key, object)?,
+        }
+        self.update_claim(resource, &key);
+        Ok(())
+    }
+
+    /// Applies a merge patch, which may include the status.
+    ///
+    /// # Errors
+    /// Fails if the object does not exist or the result is invalid.
+    pub fn patch(
+        &mut self,
+        resource: &str,
+        key: &ObjectKey,
+        patch: &Value,
+    ) -> Result<(), WriteRejection> {
+        match self.backend_now() {
+            BackendState::Model(model) => model.patch(resource, key, patch)?,
+            BackendState::Verbs(verbs) => verbs.patch(resource, key, patch.clone())?,
+        }
+        self.update_claim(resource, key);
+        Ok(())
+    }
+
+    /// Deletes an object, or marks it as terminating if it has finalizers.
+    ///
+    /// # Errors
+    /// Fails if the object does not exist.
+    pub fn delete(&mut self, resource: &str, key: &ObjectKey) -> Result<(), WriteRejection> {
+        match self.backend_now() {
+            BackendState::Model(model) => model.delete(resource, key)?,
+            BackendState::Verbs(verbs) => verbs.delete(resource, key)?,
+        }
+        self.update_claim(resource, key);
+        Ok(())
+    }
+
+    /// Removes the finalizer of a namespace, if the namespace exists.
+    pub(super) fn finalize(&mut self, namespace: &str) {
+        let key = ObjectKey::new("", namespace);
+        let patch = json!({ "metadata": { "finalizers": [] } });
+        let _is_gone = match self.backend_now() {
+            BackendState::Model(model) => model.patch("namespaces", &key, &patch),
+            BackendState::Verbs(verbs) => verbs.finalize(&key),
+        };
+    }
+
+    /// Sends `accept` or `decline` for an offer.
+    pub(super) fn reply(
+        &mut self,
+        offer: &ObjectKey,
+        verb: &str,
+        body: Value,
+    ) -> Result<(), WriteRejection> {
+        match self.backend_now() {
+            BackendState::Model(model) if verb == "accept" => {
+                model.write(|model| offers::accept(model, offer, &body))?
+            }
+            BackendState::Model(model) => {
+                model.write(|model| offers::decline(model, offer, &body))?
+            }
+            BackendState::Verbs(verbs) => verbs.reply(offer, verb, body)?,
+        }
+        for resource in ["offers", "tasks"] {
+            for key in self.all(resource).map(key_of).collect::<Vec<_>>() {
+                self.update_claim(resource, &key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies a transaction of the controllers, and audits the tasks that it writes.
+    pub(super) fn transact(&mut self, operations: &[TransactionOperation]) -> BatchResponse {
+        let tasks = operations.iter().filter(|it| it.target.resource == "tasks");
+        let before: Vec<_> = tasks
+            .map(target_key)
+            .filter_map(|key| Some((self.get("tasks", &key)?.clone(), key)))
+            .collect();
+        let response = match self.backend_now() {
+            BackendState::Model(model) => model.transact(operations),
+            BackendState::Verbs(verbs) => verbs.transact(operations),
+        };
+        for operation in operations {
+            self.update_claim(&operation.target.resource, &target_key(operation));
+        }
+        for (before, key) in &before {
+            let agent = before["spec"]["agent"].as_str();
+            let agent = agent.and_then(|name| self.get("agents", &ObjectKey::new("", name)));
+            let after = self.get("tasks", key);
+            let violation = after.and_then(|it| attempt_violation(before, it, agent, self.now_ms));
+            self.violations.extend(violation);
+        }
+        response
+    }
+
+    fn update_claim(&mut self, resource: &str, key: &ObjectKey) {
+        let claim_of = match resource {
+            "tasks" => ResourceClaim::from_task,
+            "volumes" => ResourceClaim::from_volume,
+            "offers" => ResourceClaim::from_offer,
+            _without_resources => return,
+        };
+        let claim_key = (resource.to_owned(), key.clone());
+        match self.get(resource, key).and_then(claim_of) {
+            Some(claim) => self.claims.insert(claim_key, claim),
+            None => self.claims.remove(&claim_key),
+        };
+    }
+
+    /// Returns the backend, with its clock set.
+    fn backend_now(&mut self) -> &mut BackendState {
+        match &mut self.backend {
+            BackendState::Model(model) => model.now_ms = self.now_ms,
+            BackendState::Verbs(verbs) => verbs.advance_to(self.now_ms),
+        }
+        &mut self.backend
+    }
+
+    fn objects(&self) -> &WatchedObjects {
+        match &self.backend {
+            BackendState::Model(model) => &model.objects,
+            BackendState::Verbs(verbs) => &verbs.objects,
+        }
+    }
+
+    fn objects_mut(&mut self) -> &mut WatchedObjects {
+        match &mut self.backend {
+            BackendState::Model(model) => &mut model.objects,
+            BackendState::Verbs(verbs) => &mut verbs.objects,
+        }
+    }
+}
+
+/// Returns the object that an operation writes.
+pub(super) fn target_key(operation: &TransactionOperation) -> ObjectKey {
+    let target = &operation.target;
+    ObjectKey::new(
+        target.namespace.as_deref().unwrap_or_default(),
+        &target.name,
+    )
+}
+
+pub(super) fn spec(task: &Value) -> Option<TaskSpec> {
+    codec::from_value(&task["spec"]).ok()
+}
+
+/// Returns a task's state, or Pending if it has no status.
+pub(super) fn state(task: &Value) -> TaskState {
+    let state = &task["status"]["state"];
+    codec::from_value(state).unwrap_or_default()
+}
+
+/// Parses an object's resource list.
+pub(super) fn parse_resources(list: &Value) -> Result<Resources, WriteRejection> {
+    let list: ResourceList = codec::from_value(list).unwrap_or_default();
+    list.exact()
+        .map_err(|problems| rejection(422, &problems[0].to_string()))
+}

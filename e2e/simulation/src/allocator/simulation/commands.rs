@@ -1,0 +1,138 @@
+//! Executes scenario commands: object writes, task reports, replies to offers and heartbeats.
+
+use controllers::event::Event;
+use controllers::model::ObjectKey;
+use manifests::lifecycle::{KILL_REQUESTED, SPEC_CHANGED, TaskState};
+use manifests::wire::{HeartbeatAge, HeartbeatAges};
+use serde_json::{Value, json};
+
+use super::ControllerSimulation;
+use crate::allocator::audit::ResourceClaim;
+use crate::allocator::problem::ScenarioProblem;
+use crate::allocator::script::{OfferReply, ScenarioCommand};
+use crate::allocator::server::key_of;
+
+impl ControllerSimulation {
+    /// Executes one command and returns its output lines.
+    ///
+    /// # Errors
+    /// Fails if the server rejects it or the audit fails.
+    pub fn execute(&mut self, command: &ScenarioCommand) -> Result<Vec<String>, ScenarioProblem> {
+        match command {
+            ScenarioCommand::Write { resource, objects } => {
+                for object in objects {
+                    let written = self.server.put(resource, object.clone());
+                    written.map_err(ScenarioProblem::Rejected)?;
+                }
+            }
+            ScenarioCommand::Delete(resource, key) => {
+                let deleted = self.server.delete(resource, key);
+                deleted.map_err(ScenarioProblem::Rejected)?;
+            }
+            ScenarioCommand::Report(task, state) => {
+                let mut status = json!({ "status": { "state": state } });
+                if *state == TaskState::Running {
+                    status["status"]["startedAt"] =
+                        controllers::ops::format_micro_time(self.now_ms).into();
+                }
+                if *state == TaskState::Killed {
+                    // Report the reason as an agent would: either the kill was requested, or the
+                    // run no longer matches the task's spec.
+                    let known = self.server.get("tasks", task);
+                    let killed = known.is_some_and(|task| task["spec"]["killed"] == true);
+                    status["status"]["reason"] =
+                        if killed { KILL_REQUESTED } else { SPEC_CHANGED }.into();
+                }
+                let reported = self.server.patch("tasks", task, &status);
+                reported.map_err(ScenarioProblem::Rejected)?;
+            }
+            ScenarioCommand::Reply(response) => {
+                self.run_until_idle()?;
+                self.reply_to_offer(response)?;
+            }
+            ScenarioCommand::Mesos(event) => event
+                .apply(&mut self.server)
+                .map_err(ScenarioProblem::Rejected)?,
+            ScenarioCommand::Heartbeats(agents, ago_ms) => {
+                self.run_until_idle()?;
+                self.deliver_heartbeats(agents, *ago_ms);
+                self.run_until_idle()?;
+            }
+            ScenarioCommand::AdvanceTime(ms) => self.advance(*ms)?,
+            ScenarioCommand::NewLeader(epoch) => self.change_leader(*epoch),
+            ScenarioCommand::Show(view) => {
+                self.run_until_idle()?;
+                return Ok(view.render(&self.server));
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Sends an external framework's `accept` or `decline` for an offer.
+    ///
+    /// # Errors
+    /// Fails if the server rejects the request.
+    pub fn reply(
+        &mut self,
+        offer: &ObjectKey,
+        verb: &str,
+        body: Value,
+    ) -> Result<(), ScenarioProblem> {
+        let replied = self.server.reply(offer, verb, body);
+        replied.map_err(ScenarioProblem::Rejected)
+    }
+
+    fn reply_to_offer(&mut self, response: &OfferReply) -> Result<(), ScenarioProblem> {
+        let mut offers = self.open_offers(response).into_iter();
+        let missing = || ScenarioProblem::NoOffer(response.agent.clone());
+        let (offer, mut body) = (offers.next().ok_or_else(missing)?, response.body.clone());
+        if response.all {
+            body["offers"] = offers.map(|further| further.name.to_string()).collect();
+        }
+        self.reply(&offer, response.verb, body)
+    }
+
+    /// Returns the first open offer that the reply selects, followed by the other offers that can
+    /// be accepted together with it.
+    fn open_offers(&self, response: &OfferReply) -> Vec<ObjectKey> {
+        let open = |offer: &&Value| {
+            let spec = &offer["spec"];
+            let pool = response.pool.as_ref();
+            spec["agent"] == response.agent
+                && pool.is_none_or(|pool| spec["pool"] == *pool)
+                && ResourceClaim::from_offer(offer).is_some()
+        };
+        let open: Vec<&Value> = self.server.all("offers").filter(open).collect();
+        let like = |offer: &&&Value| {
+            let same = |field: &&str| offer["spec"][*field] == open[0]["spec"][*field];
+            ["framework", "pool", "reservation"].iter().all(same)
+        };
+        open.iter()
+            .filter(like)
+            .map(|offer| key_of(offer))
+            .collect()
+    }
+
+    /// Delivers a report of heartbeat ages to the core. The age is `age_ms` for the named agents,
+    /// and zero for all other Ready agents.
+    fn deliver_heartbeats(&mut self, agents: &[String], age_ms: u64) {
+        let item = |agent: &str, age_ms| HeartbeatAge {
+            agent: agent.to_owned(),
+            age_ms,
+            boot_id: String::new(),
+        };
+        let ready = |agent: &&Value| agent["status"]["phase"] == "Ready";
+        let others = self.server.all("agents").filter(ready);
+        let others = others.filter_map(|agent| agent["metadata"]["name"].as_str());
+        let others = others.filter(|other| !agents.iter().any(|named| named == other));
+        let named = agents.iter().map(|agent| item(agent, age_ms));
+        let items = named.chain(others.map(|agent| item(agent, 0))).collect();
+        let beats = HeartbeatAges {
+            epoch: self.settings.epoch,
+            leading_ms: self.now_ms.saturating_sub(self.term_start_ms),
+            cluster: "1".to_owned(),
+            items,
+        };
+        self.core.handle(Event::Heartbeats(beats), self.now_ms);
+    }
+}

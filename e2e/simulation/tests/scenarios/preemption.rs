@@ -1,0 +1,323 @@
+//! Preemption: which tasks are evicted, and what happens to victim and preemptor.
+
+use controllers::model::ObjectKey;
+use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED};
+use serde_json::{Value, json};
+use simulation::allocator::{ControllerSimulation, SimScenario};
+
+/// A cluster whose agents start and stop tasks when the test says so.
+#[derive(Default)]
+struct PreemptionFixture {
+    sim: ControllerSimulation,
+}
+
+impl PreemptionFixture {
+    /// Runs these commands, and lets the agents start all bound tasks.
+    fn new(script: &str) -> Self {
+        let mut stage = Self::default();
+        stage.play(script);
+        stage.play("pass 1000");
+        for (key, task) in stage.tasks() {
+            if task["status"]["state"] == "Staging" {
+                let begun = "1970-01-01T00:16:40.000000Z";
+                stage.report(&key, &json!({ "state": "Running", "startedAt": begun }));
+            }
+        }
+        stage.play("pass 1000");
+        stage
+    }
+
+    #[track_caller]
+    fn play(&mut self, script: &str) {
+        let scenario: SimScenario = script.parse().unwrap();
+        for (_, command) in &scenario.commands {
+            self.sim.execute(command).unwrap();
+        }
+    }
+
+    fn tasks(&self) -> Vec<(ObjectKey, Value)> {
+        let key =
+            |task: &Value| ObjectKey::new("default", task["metadata"]["name"].as_str().unwrap());
+        let tasks = self.sim.server.all("tasks");
+        tasks.map(|task| (key(task), task.clone())).collect()
+    }
+
+    fn report(&mut self, task: &ObjectKey, status: &Value) {
+        let status = json!({ "status": status });
+        self.sim.server.patch("tasks", task, &status).unwrap();
+    }
+
+    /// Returns the tasks that are being evicted.
+    fn stopping(&self) -> String {
+        let tasks = self.tasks().into_iter();
+        let stopping = tasks.filter(|(_, task)| should_stop(task));
+        let names = stopping.map(|(key, _)| key.name.to_string());
+        names.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Lets the agents stop the tasks that should stop.
+    fn stop_requested_tasks(&mut self) {
+        for (key, task) in self.tasks() {
+            let killed = task["spec"]["killed"] == true;
+            if should_stop(&task) {
+                let reason = if killed { KILL_REQUESTED } else { SPEC_CHANGED };
+                let end = json!({ "state": "Killed", "reason": reason, "message": "stopped" });
+                self.report(&key, &end);
+            }
+        }
+        self.play("pass 1000");
+    }
+
+    /// Returns the task's state, and its agent if it is bound.
+    fn state(&self, name: &str) -> String {
+        let task = self
+            .sim
+            .server
+            .get("tasks", &ObjectKey::new("default", name));
+        let task = task.unwrap();
+        let state = task["status"]["state"].as_str().unwrap_or("Pending");
+        let agent = task["spec"]["agent"].as_str().unwrap_or("-");
+        format!("{state} {agent}")
+    }
+}
+
+fn should_stop(task: &Value) -> bool {
+    task["status"]["state"] == "Running" && task["status"]["process"]["digest"] == EVICTED
+}
+
+/// Checks the victims for `urgent`, which requests two CPUs at priority 9, after the `before` tasks
+/// are running.
+#[track_caller]
+fn victims(before: &str, urgent: &str, expected: &str) -> PreemptionFixture {
+    let mut stage = PreemptionFixture::new(before);
+    assert_eq!(stage.stopping(), "", "before anybody waits");
+    stage.play(urgent);
+    stage.play("pass 2000");
+    assert_eq!(stage.stopping(), expected, "{urgent}");
+    stage
+}
+
+const URGENT: &str = "task urgent framework=f cpus=2 priority=9";
+
+#[test]
+fn the_fewest_are_evicted_and_the_capacity_is_held_for_the_preemptor() {
+    let mut stage = victims(
+        "pool p preempts
+         framework f pool=p
+         agent n1 cpus=4 rack=r1
+         agent n2 cpus=4 rack=r2
+         task small count=4 framework=f cpus=1 constraint=rack:r1 restart=Always
+         task large framework=f cpus=4 constraint=rack:r2 restart=Always",
+        URGENT,
+        "large",
+    );
+    // Another task arrives meanwhile, and is ahead in the queue.
+    stage.play("task late framework=f cpus=1");
+    assert_eq!(stage.state("urgent"), "Pending -");
+    stage.stop_requested_tasks();
+    assert_eq!(stage.state("urgent"), "Staging n2");
+    assert_eq!(stage.state("large"), "Pending -");
+    assert_eq!(stage.state("late"), "Staging n2");
+}
+
+#[test]
+fn victims_are_chosen_by_lowest_priority_then_restartability() {
+    const START: &str = "
+        pool p preempts
+        framework f pool=p
+        agent n1 cpus=4";
+    for (tasks, victim) in [
+        (["a priority=5 restart=Always", "b priority=1"], "b"),
+        (["a restart=Never", "b restart=Always"], "b"),
+        (["a priority=9", "b priority=10"], ""),
+        (["a priority=9", "b priority=12 revocable"], "b"),
+    ] {
+        let [a, b] = tasks.map(|task| format!("task {task} framework=f cpus=2"));
+        victims(&format!("{START}\n{a}\n{b}"), URGENT, victim);
+    }
+}
+
+#[test]
+fn nothing_is_evicted_if_that_would_not_help() {
+    for (pool, urgent) in [
+        // The pool does not allow preemption.
+        ("pool p", URGENT),
+        // The task exceeds its pool's limit, needs an agent that does not exist, or is too large for
+        // any.
+        (
+            "pool p preempts limits=cpus:4\nagent n2 cpus=8",
+            "task urgent framework=f cpus=5 priority=9",
+        ),
+        (
+            "pool p preempts",
+            "task urgent framework=f cpus=2 priority=9 constraint=rack:r9",
+        ),
+        (
+            "pool p preempts",
+            "task urgent framework=f cpus=5 priority=9",
+        ),
+    ] {
+        let before = format!(
+            "{pool}
+             framework f pool=p
+             agent n1 cpus=4
+             task low count=2 framework=f cpus=2 restart=Always"
+        );
+        victims(&before, urgent, "");
+    }
+}
+
+#[test]
+fn a_victim_does_not_preempt_tasks_of_equal_priority() {
+    let mut stage = victims(
+        "pool p preempts
+         framework f pool=p
+         agent n1 cpus=4
+         task low count=2 framework=f cpus=2 restart=Always",
+        URGENT,
+        "low-1",
+    );
+    stage.stop_requested_tasks();
+    assert_eq!(stage.state("urgent"), "Staging n1");
+    stage.play("pass 120000");
+    assert_eq!(stage.stopping(), "");
+    assert_eq!(stage.state("low-1"), "Pending -");
+}
+
+#[test]
+fn disruption_budgets_are_respected() {
+    let before = "
+        pool p preempts
+        framework f pool=p
+        agent n1 cpus=2
+        budget web min=1 select=app:web
+        task web count=2 framework=f cpus=1 label=app:web restart=Always";
+    victims(before, URGENT, "");
+    let one = "task urgent count=2 framework=f cpus=1 priority=9";
+    let mut stage = victims(before, one, "web-1");
+    stage.stop_requested_tasks();
+    stage.play("pass 120000");
+    assert_eq!(stage.stopping(), "", "the other one is all that is left");
+    let budget = stage
+        .sim
+        .server
+        .get("poddisruptionbudgets", &ObjectKey::new("default", "web"));
+    let status = &budget.unwrap()["status"];
+    assert_eq!(status["expectedPods"], 2);
+    assert_eq!(status["currentHealthy"], 1);
+    assert_eq!(status["disruptionsAllowed"], 0);
+}
+
+#[test]
+fn a_pool_gets_back_what_it_lent_and_no_more() {
+    let mut stage = victims(
+        "pool big
+         pool small guarantees=cpus:2 lend
+         framework b pool=big
+         framework f pool=small
+         agent n1 cpus=4
+         task low count=4 framework=b cpus=1 priority=50 restart=Always",
+        "task own count=3 framework=f cpus=1",
+        "low-1 low-2",
+    );
+    stage.stop_requested_tasks();
+    stage.play("pass 5000");
+    assert_eq!(stage.stopping(), "");
+    assert_eq!(stage.state("own-1"), "Staging n1");
+    assert_eq!(stage.state("own-2"), "Staging n1");
+    assert_eq!(stage.state("own-3"), "Pending -");
+}
+
+#[test]
+fn a_non_restartable_victim_terminates_and_names_its_preemptor() {
+    let mut stage = victims(
+        "pool p preempts
+         framework f pool=p
+         agent n1 cpus=2
+         task once framework=f cpus=2",
+        URGENT,
+        "once",
+    );
+    stage.stop_requested_tasks();
+    assert_eq!(stage.state("once"), "Killed n1");
+    let once = stage
+        .sim
+        .server
+        .get("tasks", &ObjectKey::new("default", "once"));
+    let status = &once.unwrap()["status"];
+    assert_eq!(status["reason"], "Preempted");
+    assert_eq!(
+        status["message"],
+        "stopped for task default/urgent (priority 9)"
+    );
+}
+
+#[test]
+fn a_user_kill_overrides_an_eviction() {
+    let mut stage = victims(
+        "pool p preempts
+         framework f pool=p
+         agent n1 cpus=2
+         task low framework=f cpus=2 restart=Always",
+        URGENT,
+        "low",
+    );
+    let kill = json!({ "spec": { "killed": true } });
+    let low = ObjectKey::new("default", "low");
+    stage.sim.server.patch("tasks", &low, &kill).unwrap();
+    stage.stop_requested_tasks();
+    stage.play("pass 5000");
+    assert_eq!(stage.state("low"), "Killed n1");
+    assert_eq!(stage.state("urgent"), "Staging n1");
+}
+
+#[test]
+fn a_gang_preempts_for_all_members_or_for_none() {
+    let before = "
+        pool p preempts
+        framework f pool=p
+        agent n1 cpus=2
+        agent n2 cpus=2
+        task low count=2 framework=f cpus=2 restart=Always";
+    victims(before, "group g framework=f size=3 cpus=2 priority=9", "");
+    let pair = "group g framework=f size=2 cpus=2 priority=9";
+    let mut stage = victims(before, pair, "low-1 low-2");
+    stage.stop_requested_tasks();
+    let gang = ["g-1", "g-2"].map(|member| stage.state(member));
+    assert!(
+        gang.iter().all(|state| state.starts_with("Staging")),
+        "{gang:?}"
+    );
+}
+
+#[test]
+fn the_next_leader_completes_a_preemption() {
+    let mut stage = victims(
+        "pool p preempts policy=Priority
+         framework f pool=p
+         agent n1 cpus=2
+         task low framework=f cpus=2 restart=Always",
+        URGENT,
+        "low",
+    );
+    stage.play("leader 2\nbeat n1\npass 2000");
+    assert_eq!(stage.stopping(), "low", "nobody else is stopped");
+    stage.stop_requested_tasks();
+    stage.play("beat n1\npass 10000");
+    assert_eq!(stage.state("urgent"), "Staging n1");
+    assert_eq!(stage.state("low"), "Pending -");
+}
+
+#[test]
+fn a_small_task_is_spared_when_the_next_victim_frees_enough() {
+    victims(
+        "pool p preempts
+         agent n1 cpus=8
+         framework f pool=p
+         task small framework=f cpus=1 priority=0
+         task middle framework=f cpus=3 priority=1
+         task large framework=f cpus=4 priority=2",
+        "task urgent framework=f cpus=3 priority=5",
+        "middle",
+    );
+}

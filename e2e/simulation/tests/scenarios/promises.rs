@@ -1,0 +1,40 @@
+//! The promises of fair sharing, on a thousand random clusters. `stoa-e2e allocation --promises`
+//! runs the full campaign.
+
+/// The number of seeds, unless `STOA_PROMISE_SEEDS` is set.
+const SEEDS: u64 = 1_000;
+
+/// Checks every second seed, so that two tests share the work.
+fn check_seeds(first: u64) {
+    let seeds = std::env::var("STOA_PROMISE_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
+    check_all((first..seeds).step_by(2));
+}
+
+fn check_all(seeds: impl Iterator<Item = u64>) {
+    let failures = seeds.filter_map(|seed| {
+        let failure = simulation::allocator::promises::check(seed).err()?;
+        Some(format!("seed {seed}: {failure}"))
+    });
+    let failures: Vec<String> = failures.collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+#[test]
+fn promises_hold_on_even_seeds() {
+    check_seeds(0);
+}
+
+#[test]
+fn promises_hold_on_odd_seeds() {
+    check_seeds(1);
+}
+
+/// In these scenarios several obstacles are in a task's way at once.
+#[test]
+fn why_names_every_obstacle() {
+    let seeds = [
+        2253, 2267, 4185, 4871, 5123, 6663, 7853, 8231, 8931, 9575, 10051, 10737, 11885, 12557,
+        14139, 15091, 15413, 16561, 18563,
+    ];
+    check_all(seeds.into_iter());
+}

@@ -1,0 +1,17 @@
+//! A smoke run of random scenarios. `stoa-e2e allocation` runs the full campaign.
+
+use simulation::allocator::random::{run_script, script, shrink};
+
+/// The number of scenarios, unless `STOA_SEEDS` is set.
+const SEEDS: u64 = 100;
+
+#[test]
+fn random_scenarios_pass_every_audit() {
+    let seeds = std::env::var("STOA_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
+    for seed in 0..seeds {
+        let script = script(seed);
+        if let Err(error) = run_script(&script) {
+            panic!("seed {seed}: {error}\n{}", shrink(&script));
+        }
+    }
+}
