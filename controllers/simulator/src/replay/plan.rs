@@ -17,12 +17,11 @@
 //! ```
 
 mod entry;
+mod import;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use controllers::model::ObjectKey;
-use controllers::object_cache::RESOURCE_TYPES;
 use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use manifests::duration::Span;
 use manifests::kinds::API_VERSION;
@@ -30,10 +29,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ReplayError;
-use super::job::{JobTemplate, ReplayJob};
+use super::job::ReplayJob;
+use crate::server::key_of;
 
 pub(super) use entry::agent;
-use entry::{AgentSetSpec, ImportedKind, TaskSetSpec};
+use entry::{AgentSetSpec, TaskSetSpec};
 
 /// Maximum number of tasks. This many fit in the memory of a small host.
 const TASKS_MAX: usize = 1_000_000;
@@ -75,14 +75,20 @@ impl ReplayPlan {
     /// # Errors
     /// Returns all problems in the document, each with its line.
     pub fn add(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
-        if document.object["kind"] == "Simulation" {
+        let kind = document.object["kind"].as_str().unwrap_or_default();
+        if kind == "Simulation" {
             return self.add_simulation(document);
         }
         let found = decode::check(document);
         if found.iter().any(|problem| !problem.warning) {
             return Err(found.into_iter().filter(|one| !one.warning).collect());
         }
-        self.add_manifest(&document.object);
+        if self.import(&document.object).is_none() {
+            let name = key_of(&document.object).name;
+            self.notes.push(format!(
+                "{kind} {name} has nothing to do with allocation and is left out"
+            ));
+        }
         Ok(())
     }
 
@@ -146,43 +152,6 @@ impl ReplayPlan {
         self.jobs.iter().map(ReplayJob::task_count).sum()
     }
 
-    /// Adds a manifest. An object exported from a server is reset to its initial state.
-    fn add_manifest(&mut self, object: &Value) {
-        let Some(kind) = ImportedKind::from_object(object) else {
-            let (kind, name) = (&object["kind"], &object["metadata"]["name"]);
-            let (kind, name) = (kind.as_str(), name.as_str());
-            self.notes.push(format!(
-                "{} {} has nothing to do with allocation and is left out",
-                kind.unwrap_or_default(),
-                name.unwrap_or_default()
-            ));
-            return;
-        };
-        let object = kind.reset(object);
-        if kind.plural != "tasks" {
-            self.objects.push((kind.plural, object));
-            return;
-        }
-        let expected = object["spec"]
-            .get("expectedDuration")
-            .map(Span::deserialize);
-        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-        let key = ObjectKey::new(text("namespace"), text("name"));
-        let framework = object["spec"]["framework"].as_str();
-        let model = JobTemplate {
-            class: framework.unwrap_or_default().into(),
-            metadata: object["metadata"].clone(),
-            spec: object["spec"].clone(),
-            ..JobTemplate::default()
-        };
-        self.jobs.push(ReplayJob {
-            at_ms: 0,
-            key,
-            duration_ms: expected.and_then(Result::ok).map(Span::ms),
-            template: Arc::new(model),
-        });
-    }
-
     /// Creates the frameworks and pools that are referenced but not defined, and sorts the jobs.
     pub(super) fn complete(&mut self) -> Result<(), ReplayError> {
         if self.agents().next().is_none() {
@@ -228,14 +197,7 @@ impl ReplayPlan {
 
     pub(super) fn keys(&self, plural: &str) -> BTreeSet<ObjectKey> {
         let objects = self.objects.iter().filter(|(of, _)| *of == plural);
-        let text = |object: &Value, field: &str| {
-            let text = object["metadata"][field].as_str();
-            text.unwrap_or_default().to_owned()
-        };
-        let names = objects.map(|(_, object)| (text(object, "namespace"), text(object, "name")));
-        names
-            .map(|(namespace, name)| ObjectKey::new(&namespace, &name))
-            .collect()
+        objects.map(|(_, object)| key_of(object)).collect()
     }
 }
 
@@ -272,12 +234,4 @@ fn problem(document: &ManifestDocument, path: &str, message: String) -> Manifest
         message,
         warning: false,
     }
-}
-
-/// Returns the resource name of a kind that the controllers watch.
-fn plural(kind: &str) -> Option<&'static str> {
-    let resource_type = RESOURCE_TYPES
-        .iter()
-        .find(|resource_type| resource_type.kind == kind)?;
-    Some(resource_type.plural.as_str())
 }

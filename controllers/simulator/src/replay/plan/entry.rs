@@ -1,5 +1,4 @@
-//! Plan entries: sets of identical agents, sets of identical tasks, and objects exported from a
-//! server.
+//! Plan entries: sets of identical agents, and sets of identical tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,17 +6,16 @@ use std::sync::Arc;
 use controllers::model::{ObjectKey, ObjectName};
 use manifests::decode::{ManifestDocument, ManifestProblem, check};
 use manifests::duration::Span;
-use manifests::lifecycle::TaskState;
 use manifests::resources::ResourceList;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::super::duration_range::DurationRange;
 use super::super::job::{GANG_SIZE_MAX, JobTemplate, ReplayJob};
-use super::{object, plural};
+use super::object;
 
 /// Default namespace for tasks.
-const NAMESPACE: &str = "default";
+pub(super) const NAMESPACE: &str = "default";
 
 /// A set of identical agents.
 #[derive(Debug, Deserialize)]
@@ -196,66 +194,5 @@ impl TaskSetSpec {
                 template: Arc::clone(&model),
             }
         })
-    }
-}
-
-/// A kind whose objects a simulation imports.
-pub(super) struct ImportedKind {
-    pub(super) plural: &'static str,
-    is_cluster_wide: bool,
-}
-
-impl ImportedKind {
-    /// Returns the object's kind, or `None` if the object is not imported: its kind does not affect
-    /// allocation, or it is a terminated task.
-    pub(super) fn from_object(object: &Value) -> Option<Self> {
-        let plural = plural(object["kind"].as_str()?)?;
-        let is_cluster_wide = match plural {
-            "resourcepools" | "agents" => true,
-            "frameworks" | "tasks" | "taskgroups" | "reservations" | "poddisruptionbudgets" => {
-                false
-            }
-            _other => return None,
-        };
-        let state = &object["status"]["state"];
-        let state = TaskState::deserialize(state).unwrap_or_default();
-        (plural != "tasks" || !state.is_terminal()).then_some(Self {
-            plural,
-            is_cluster_wide,
-        })
-    }
-
-    /// Returns the object without its server-populated fields.
-    pub(super) fn reset(&self, object: &Value) -> Value {
-        let before = &object["metadata"];
-        let mut metadata = json!({ "name": before["name"], "labels": before["labels"] });
-        if !self.is_cluster_wide {
-            let namespace = before["namespace"].as_str().unwrap_or(NAMESPACE);
-            metadata["namespace"] = namespace.into();
-        }
-        let mut fresh = json!({
-            "apiVersion": object["apiVersion"], "kind": object["kind"],
-            "metadata": metadata, "spec": object["spec"],
-        });
-        match self.plural {
-            "agents" => {
-                let resources = &object["status"]["allocatable"];
-                fresh["status"] = json!({ "phase": "Ready", "allocatable": resources });
-            }
-            // External schedulers are not simulated; the built-in scheduler replaces them.
-            "frameworks" => remove_spec_fields(&mut fresh, &["scheduler", "mesos", "demand"]),
-            "tasks" => remove_spec_fields(
-                &mut fresh,
-                &["agent", "reservation", "pool", "mesos", "group"],
-            ),
-            _as_written => {}
-        }
-        fresh
-    }
-}
-
-fn remove_spec_fields(object: &mut Value, fields: &[&str]) {
-    if let Some(spec) = object["spec"].as_object_mut() {
-        spec.retain(|field, _| !fields.contains(&field.as_str()));
     }
 }

@@ -1,0 +1,108 @@
+//! Imports manifests. An object that was exported from a server is reset to its initial state.
+
+use std::sync::Arc;
+
+use controllers::model::ObjectKey;
+use controllers::object_cache::RESOURCE_TYPES;
+use manifests::codec;
+use manifests::duration::Span;
+use manifests::kinds::{AgentPhase, TaskSpec};
+use manifests::lifecycle::TaskState;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::ReplayPlan;
+use super::entry::NAMESPACE;
+use crate::replay::job::{JobTemplate, ReplayJob};
+
+/// The parts of a manifest of any kind that a simulation keeps.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ImportedObject {
+    api_version: Option<String>,
+    kind: String,
+    metadata: ImportedMetadata,
+    spec: Option<Map<String, Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<ImportedStatus>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+struct ImportedMetadata {
+    name: Option<String>,
+    namespace: Option<String>,
+    labels: Option<Map<String, Value>>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+struct ImportedStatus {
+    /// Of a task.
+    #[serde(default, skip_serializing)]
+    state: Value,
+    /// Of an agent.
+    allocatable: Option<Map<String, Value>>,
+    #[serde(skip_deserializing)]
+    phase: Option<AgentPhase>,
+}
+
+impl ReplayPlan {
+    /// Adds a manifest. Returns `None` if its kind does not affect allocation, or it is a
+    /// terminated task.
+    pub(super) fn import(&mut self, manifest: &Value) -> Option<()> {
+        let mut object: ImportedObject = codec::from_value(manifest).ok()?;
+        let resource = RESOURCE_TYPES.iter().find(|it| it.kind == object.kind)?;
+        let namespace = object.metadata.namespace.take();
+        object.metadata.namespace = resource
+            .namespaced
+            .then(|| namespace.unwrap_or_else(|| NAMESPACE.to_owned()));
+        let status = object.status.take().unwrap_or_default();
+        match resource.plural.as_str() {
+            "tasks" if codec::from_value(&status.state).is_ok_and(TaskState::is_terminal) => {
+                return None;
+            }
+            "tasks" => {
+                self.jobs.push(object.into_job());
+                return Some(());
+            }
+            "agents" => {
+                let phase = Some(AgentPhase::Ready);
+                object.status = Some(ImportedStatus { phase, ..status });
+            }
+            // External schedulers are not simulated; the built-in scheduler replaces them.
+            "frameworks" => object.remove_spec_fields(&["scheduler", "mesos", "demand"]),
+            "resourcepools" | "taskgroups" | "reservations" | "poddisruptionbudgets" => {}
+            _other => return None,
+        }
+        self.objects.push((&resource.plural, json!(object)));
+        Some(())
+    }
+}
+
+impl ImportedObject {
+    fn remove_spec_fields(&mut self, fields: &[&str]) {
+        if let Some(spec) = &mut self.spec {
+            spec.retain(|field, _| !fields.contains(&field.as_str()));
+        }
+    }
+
+    fn into_job(mut self) -> ReplayJob {
+        self.remove_spec_fields(&["agent", "reservation", "pool", "mesos", "group"]);
+        let (metadata, spec) = (json!(self.metadata), Value::from(self.spec));
+        // The server model reports an invalid spec when the task arrives.
+        let task: TaskSpec = codec::from_value(&spec).unwrap_or_default();
+        ReplayJob {
+            at_ms: 0,
+            key: ObjectKey::new(
+                &self.metadata.namespace.unwrap_or_default(),
+                &self.metadata.name.unwrap_or_default(),
+            ),
+            duration_ms: task.expected_duration.map(Span::ms),
+            template: Arc::new(JobTemplate {
+                class: task.framework.into(),
+                metadata,
+                spec,
+                ..JobTemplate::default()
+            }),
+        }
+    }
+}
