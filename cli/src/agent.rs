@@ -11,7 +11,7 @@ use manifests::resources::{GPUS, Milli, ResourceList, Resources};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exit::{CliError, CliResult};
-use crate::resident;
+use crate::heap;
 use crate::runtime::{self, Logging};
 use crate::server::resolve_address;
 
@@ -278,8 +278,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
         .await
         .map_err(|e| failed(Box::new(e)))?;
     tracing::info!(name, pid = std::process::id(), "running");
-    let _text_releaser =
-        AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
+    let _heap_releaser = AbortOnDropHandle::new(tokio::spawn(heap::release_periodically()));
     let outcome = service.run(shutdown).await.map_err(|e| failed(Box::new(e)));
     tracing::info!("stopped");
     outcome

@@ -1,11 +1,20 @@
-//! Gives a busy server with a large heap transparent huge pages (docs/decisions/013-allocator.md).
+//! Returns the free pages of the heap to the kernel, and gives a busy server with a large heap
+//! transparent huge pages (docs/decisions/013-allocator.md).
 
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use usage_history::HeapMode;
 
-use crate::resident;
+/// Delay before the first release. By then the process has registered and started its watches.
+const FIRST_RELEASE_DELAY: Duration = Duration::from_secs(3);
+
+const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The number of releases so far.
+static RELEASES: AtomicU64 = AtomicU64::new(0);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -52,10 +61,35 @@ pub(crate) async fn follow_load() {
             tracing::debug!(?mode, "changing the heap's mode");
             mode.apply();
             if mode == HeapMode::Compact {
-                resident::release_heap();
+                release();
             }
         }
     }
+}
+
+/// Releases free pages at intervals. Never returns.
+pub(crate) async fn release_periodically() {
+    tokio::time::sleep(FIRST_RELEASE_DELAY).await;
+    loop {
+        release();
+        tokio::time::sleep(RELEASE_INTERVAL).await;
+    }
+}
+
+/// Releases the free pages of this thread's heap, once for each `release`. Only the thread itself
+/// can do that, so each worker calls this before it sleeps.
+pub(crate) fn release_if_due() {
+    thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
+    let releases = RELEASES.load(Ordering::Relaxed);
+    if SEEN.replace(releases) != releases {
+        usage_history::release_free_pages();
+    }
+}
+
+/// Makes all workers release the free pages of their heaps.
+fn release() {
+    RELEASES.fetch_add(1, Ordering::Relaxed);
+    release_if_due();
 }
 
 fn cpu_time() -> Duration {

@@ -31,8 +31,6 @@ mod config;
 
 mod runtime;
 
-mod resident;
-
 mod heap;
 
 mod quote;

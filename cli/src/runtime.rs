@@ -158,7 +158,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
     };
     Builder::new_multi_thread()
         .worker_threads(threads.max(2))
-        .on_thread_park(crate::resident::release_heap_if_due)
+        .on_thread_park(crate::heap::release_if_due)
         .enable_all()
         .build()
 }

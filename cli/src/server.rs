@@ -19,8 +19,8 @@ use manifests::resources::canonical;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::heap;
 use crate::quote::quoted;
-use crate::resident;
 use crate::runtime::{self, Logging};
 
 /// Flags of `server`.
@@ -236,9 +236,8 @@ pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
     crate::build_info::warn_if_unoptimised();
     let shutdown = runtime::shutdown_token(args.exit_with_parent)?;
-    let _text_releaser =
-        AbortOnDropHandle::new(tokio::spawn(resident::release_text_periodically()));
-    let _heap_policy = AbortOnDropHandle::new(tokio::spawn(crate::heap::follow_load()));
+    let _heap_releaser = AbortOnDropHandle::new(tokio::spawn(heap::release_periodically()));
+    let _heap_policy = AbortOnDropHandle::new(tokio::spawn(heap::follow_load()));
     runtime::raise_nofile_limit();
     let options = options(&args)?;
     let failed = |has_left: bool, e: Box<dyn std::error::Error + Send + Sync>| {

@@ -75,10 +75,10 @@ pub async fn run(options: &Options) -> TestResult<Vec<Measurement>> {
         .resources("cpus=100000;mem=100Ti;disk=100Ti;ports=[31000-32000]");
     let cluster = TestCluster::start(config).await?;
     tokio::time::sleep(super::memory::SETTLE_TIME).await;
-    let kib = process::memory_kib(cluster.pid("a1")?, "VmRSS")?;
+    let kib = process::memory_kib(cluster.pid("a1")?, "RssAnon")?;
     let idle = to_f64(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0;
     measurements.push(Measurement::new(
-        "idle agent, resident",
+        "idle agent, anonymous",
         idle,
         "MB",
         PerfTarget::AtMost(12.0),

@@ -281,9 +281,9 @@ impl ApiUnderTest {
         Ok(())
     }
 
-    /// Returns a server's resident memory in MB.
-    fn resident_mb(&self) -> TestResult<f64> {
-        let each = self.pids.iter().map(|pid| resident_kib(*pid));
+    /// Returns a server's anonymous memory in MB.
+    fn anonymous_mb(&self) -> TestResult<f64> {
+        let each = self.pids.iter().map(|pid| anonymous_kib(*pid));
         let each: Vec<_> = each.collect::<TestResult<_>>()?;
         let kib: usize = match self.memory_scope {
             MemoryScope::Largest => each.into_iter().max().unwrap_or(0),
@@ -299,8 +299,8 @@ fn all_endpoints(cluster: &TestCluster) -> Vec<String> {
     names.iter().map(|name| cluster.api_address(name)).collect()
 }
 
-fn resident_kib(pid: u32) -> TestResult<usize> {
+fn anonymous_kib(pid: u32) -> TestResult<usize> {
     Ok(usize::try_from(harness::process::memory_kib(
-        pid, "VmRSS",
+        pid, "RssAnon",
     )?)?)
 }

@@ -1,4 +1,4 @@
-//! Measures the resident memory of idle servers and agents.
+//! Measures the anonymous memory of idle servers and agents. The kernel can reclaim mapped files.
 
 use std::time::Duration;
 
@@ -14,37 +14,26 @@ pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Fails if a process has exited.
 pub(crate) async fn measure_idle(cluster: &TestCluster) -> TestResult<Vec<Measurement>> {
     tokio::time::sleep(SETTLE_TIME).await;
-    let server = |what| largest_mb(cluster, 's', what);
-    let agent = |what| largest_mb(cluster, 'a', what);
-    let measurement = |name, value, target| Measurement::new(name, value, "MB", target);
-    Ok(vec![
-        measurement(
-            "idle server, resident",
-            server("VmRSS")?,
-            PerfTarget::AtMost(40.0),
-        ),
-        measurement(
-            "idle server, anonymous (without mapped files)",
-            server("RssAnon")?,
-            PerfTarget::None,
-        ),
-        measurement(
-            "idle agent, resident",
-            agent("VmRSS")?,
-            PerfTarget::AtMost(15.0),
-        ),
-        measurement(
-            "idle agent, anonymous (without mapped files)",
-            agent("RssAnon")?,
-            PerfTarget::None,
-        ),
-    ])
+    let rows = [
+        ("idle server, anonymous", 's', 40.0),
+        ("idle agent, anonymous", 'a', 15.0),
+    ];
+    let measure = |(name, initial, most)| {
+        let value = largest_mb(cluster, initial)?;
+        Ok(Measurement::new(
+            name,
+            value,
+            "MB",
+            PerfTarget::AtMost(most),
+        ))
+    };
+    rows.into_iter().map(measure).collect()
 }
 
-fn largest_mb(cluster: &TestCluster, initial: char, field: &str) -> TestResult<f64> {
+fn largest_mb(cluster: &TestCluster, initial: char) -> TestResult<f64> {
     let mut largest = 0;
     for name in cluster.names().filter(|name| name.starts_with(initial)) {
-        largest = largest.max(process::memory_kib(cluster.pid(name)?, field)?);
+        largest = largest.max(process::memory_kib(cluster.pid(name)?, "RssAnon")?);
     }
     Ok(f64::from(u32::try_from(largest).unwrap_or(u32::MAX)) * 1_024.0 / 1_000_000.0)
 }

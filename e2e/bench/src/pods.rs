@@ -97,8 +97,12 @@ impl PodBenchResult {
         let all = [
             ("first create to all Ready", self.ready_s, "s"),
             ("first delete to all gone", self.gone_s, "s"),
-            ("node, PSS", self.memory.node_mb, "MB"),
-            ("control plane, PSS", self.memory.control_plane_mb, "MB"),
+            ("node, anonymous PSS", self.memory.node_mb, "MB"),
+            (
+                "control plane, anonymous PSS",
+                self.memory.control_plane_mb,
+                "MB",
+            ),
         ];
         all.map(one).into()
     }

@@ -159,10 +159,10 @@ fn rows(workload: &StoreWorkload, rounds: &PerSystem<Vec<&StoreLoadResult>>) -> 
             l.client_us()
         }),
         row(
-            "largest member, resident",
+            "largest member, anonymous",
             "MB",
             PerfTarget::None,
-            &StoreLoadResult::resident_mb,
+            &StoreLoadResult::anonymous_mb,
         ),
     ];
     let failed = rounds.map(|loads| to_f64(loads.iter().map(|load| load.errors).sum()));

@@ -17,7 +17,7 @@ pub(super) struct ProcessUsage {
     /// CPU time of this process.
     pub(super) client: Duration,
     /// Memory of the largest member at the end.
-    pub(super) resident_mb: f64,
+    pub(super) anonymous_mb: f64,
 }
 
 impl ProcessUsage {
@@ -47,13 +47,13 @@ pub(super) fn cpu_times(servers: &[u32]) -> TestResult<CpuTimes> {
     })
 }
 
-/// Returns the CPU time used since `before`, and the current resident memory.
+/// Returns the CPU time used since `before`, and the current anonymous memory.
 pub(super) fn since(before: &CpuTimes, servers: &[u32]) -> TestResult<ProcessUsage> {
     let now = cpu_times(servers)?;
     Ok(ProcessUsage {
         servers: now.servers.saturating_sub(before.servers),
         client: now.client.saturating_sub(before.client),
-        resident_mb: largest(&memory_mb(servers, "VmRSS")?),
+        anonymous_mb: largest(&anonymous_mb(servers)?),
     })
 }
 
@@ -75,10 +75,10 @@ fn parse_ticks(stat: &str) -> Option<u32> {
     Some(user + system)
 }
 
-/// Returns one field of `/proc/PID/status` for each process, in MB.
-pub(super) fn memory_mb(pids: &[u32], name: &str) -> TestResult<Vec<f64>> {
+/// Returns the anonymous memory of each process.
+pub(super) fn anonymous_mb(pids: &[u32]) -> TestResult<Vec<f64>> {
     let one = |pid: &u32| {
-        let kib = process::memory_kib(*pid, name)?;
+        let kib = process::memory_kib(*pid, "RssAnon")?;
         Ok(to_f64(usize::try_from(kib)?) * 1_024.0 / 1_000_000.0)
     };
     pids.iter().map(one).collect()

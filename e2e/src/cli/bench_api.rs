@@ -172,7 +172,7 @@ async fn print_setup(args: &Args, binaries: Option<&KubeBinaries>) -> TestResult
         ),
     }
     print(
-        &"memory: for stoa, the largest replica (a single process); for kube-apiserver, its \
+        &"anonymous memory: for stoa, the largest replica (a single process); for kube-apiserver, its \
              sum with all etcd members",
     );
     Ok(())

@@ -118,7 +118,12 @@ async fn measure_backlog(
             "us",
             PerfTarget::None,
         ),
-        measurement("leader, resident", used.resident_mb, "MB", PerfTarget::None),
+        measurement(
+            "leader, anonymous",
+            used.anonymous_mb,
+            "MB",
+            PerfTarget::None,
+        ),
     ])
 }
 

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use super::http2_client::{BenchConnection, BenchRequest, JSON, MERGE_PATCH, WatchLineCounter};
 use super::load::{self, RequestFactory};
-use super::{ApiResults, ApiUnderTest, BenchProgress, Options, resident_kib, table};
+use super::{ApiResults, ApiUnderTest, BenchProgress, Options, anonymous_kib, table};
 use crate::usage;
 
 const NAMESPACE: &str = "default";
@@ -134,7 +134,7 @@ pub(super) async fn measure(
 }
 
 fn total_kib(pids: &[u32]) -> TestResult<usize> {
-    pids.iter().map(|pid| resident_kib(*pid)).sum()
+    pids.iter().map(|pid| anonymous_kib(*pid)).sum()
 }
 
 async fn dial(

@@ -41,7 +41,7 @@ pub(super) async fn measure(
         ));
         measurements.insert(name, rate);
     }
-    measurements.insert(table::MEMORY_AFTER_FAN_OUT, bench.resident_mb()?);
+    measurements.insert(table::MEMORY_AFTER_FAN_OUT, bench.anonymous_mb()?);
     Ok(())
 }
 

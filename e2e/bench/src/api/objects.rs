@@ -35,7 +35,7 @@ pub(super) async fn measure(
     let mut measurements = ApiResults::new();
     bench.create_namespace(NAMESPACE).await?;
     tokio::time::sleep(MEMORY_SETTLE_TIME).await;
-    measurements.insert(table::MEMORY_IDLE, bench.resident_mb()?);
+    measurements.insert(table::MEMORY_IDLE, bench.anonymous_mb()?);
     let few = bench.dialer.dial_all(&bench.endpoints, CONNECTIONS).await?;
     let many = bench
         .dialer
@@ -43,7 +43,7 @@ pub(super) async fn measure(
         .await?;
     measure_creates(&few, &many, options.objects, &mut measurements, progress).await?;
     tokio::time::sleep(MEMORY_SETTLE_TIME).await;
-    measurements.insert(table::MEMORY_FILLED, bench.resident_mb()?);
+    measurements.insert(table::MEMORY_FILLED, bench.anonymous_mb()?);
     measure_lists(&few[0], options, &mut measurements).await?;
     measure_gets(&many, options, &mut measurements, progress).await?;
     let update: RequestFactory = Arc::new({
@@ -56,7 +56,7 @@ pub(super) async fn measure(
     let load = load::run(&many, CLIENTS, 0..options.requests, StatusCode::OK, &update).await?;
     record(&table::UPDATE, &load, &mut measurements, progress);
     tokio::time::sleep(MEMORY_SETTLE_TIME).await;
-    measurements.insert(table::MEMORY_AFTER_LOAD, bench.resident_mb()?);
+    measurements.insert(table::MEMORY_AFTER_LOAD, bench.anonymous_mb()?);
     Ok(measurements)
 }
 

@@ -43,10 +43,11 @@ pub(super) const LIST_GZIP: &str = "list of all objects, gzip accepted";
 pub(super) const LIST_GZIP_BYTES: &str = "list of all objects, gzip accepted: size";
 pub(super) const FAN_OUT_FEW: &str = "fan-out, 100 watchers x 1000 events";
 pub(super) const FAN_OUT_MANY: &str = "fan-out, 1000 watchers x 300 events";
-pub(super) const MEMORY_IDLE: &str = "memory of a replica, idle";
-pub(super) const MEMORY_FILLED: &str = "memory of a replica, all objects created";
-pub(super) const MEMORY_AFTER_LOAD: &str = "memory of a replica, after gets, lists, updates";
-pub(super) const MEMORY_AFTER_FAN_OUT: &str = "memory of a replica, after the fan-out";
+pub(super) const MEMORY_IDLE: &str = "anonymous memory of a replica, idle";
+pub(super) const MEMORY_FILLED: &str = "anonymous memory of a replica, all objects created";
+pub(super) const MEMORY_AFTER_LOAD: &str =
+    "anonymous memory of a replica, after gets, lists, updates";
+pub(super) const MEMORY_AFTER_FAN_OUT: &str = "anonymous memory of a replica, after the fan-out";
 pub(super) const AGENTS_P50: &str = "agents, one connection each: delivery, p50";
 pub(super) const AGENTS_P99: &str = "agents, one connection each: delivery, p99";
 pub(super) const AGENTS_MEMORY: &str = "agents, one connection each: memory per idle watch";

@@ -1,6 +1,6 @@
-//! Finds a cluster's own processes and sums their proportional set size (PSS), which counts a page
-//! that several of them share only once. The programs in containers count on neither side, and
-//! neither do Kubernetes' sandbox containers.
+//! Finds a cluster's own processes and sums the anonymous part of their proportional set size (PSS),
+//! which counts a page that several of them share only once. Mapped files, the programs in containers
+//! and Kubernetes' sandbox containers count on neither side.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,7 +31,7 @@ pub(super) enum ClusterProcesses {
     Kubernetes,
 }
 
-/// The PSS of a cluster.
+/// The anonymous PSS of a cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClusterMemory {
     pub(super) node_mb: f64,
@@ -105,7 +105,9 @@ fn link(pid: u32, name: &str) -> Option<PathBuf> {
 }
 
 fn parse_pss_kib(smaps: &str) -> Option<u32> {
-    let text = smaps.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    let text = smaps
+        .lines()
+        .find_map(|line| line.strip_prefix("Pss_Anon:"))?;
     text.trim().strip_suffix(" kB")?.parse().ok()
 }
 
@@ -114,8 +116,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_total_pss_is_read() {
+    fn only_the_anonymous_pss_is_read() {
         let text = "00-ff ---p 0 00:00 0 [rollup]\nRss:  900 kB\nPss:  310 kB\nPss_Anon:  20 kB\n";
-        assert_eq!(parse_pss_kib(text), Some(310));
+        assert_eq!(parse_pss_kib(text), Some(20));
     }
 }

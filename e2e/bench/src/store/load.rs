@@ -106,8 +106,8 @@ impl StoreLoadResult {
     }
 
     /// Memory of the largest member at the end.
-    pub(super) fn resident_mb(&self) -> f64 {
-        self.usage.resident_mb
+    pub(super) fn anonymous_mb(&self) -> f64 {
+        self.usage.anonymous_mb
     }
 
     fn per_call_us(&self, time: Duration) -> f64 {

@@ -18,8 +18,6 @@ const SETTLE_TIME: Duration = Duration::from_secs(20);
 struct FillResult {
     /// Keys written per second.
     rate: f64,
-    /// `VmRSS` of each member.
-    resident: Vec<f64>,
     /// `RssAnon` of each member. It excludes mapped files, which the kernel can reclaim.
     anonymous: Vec<f64>,
 }
@@ -49,26 +47,14 @@ pub async fn measure(
     Ok(vec![
         row("filled", "/s", PerfTarget::None, &|f| f.rate),
         row(
-            "largest member, resident",
+            "largest member, anonymous",
             "MB",
             PerfTarget::AtMost(1.0 / 3.0),
-            &|f| usage::largest(&f.resident),
-        ),
-        row(
-            "largest member, without mapped files",
-            "MB",
-            PerfTarget::None,
             &|f| usage::largest(&f.anonymous),
         ),
-        row("all members, resident", "MB", PerfTarget::None, &|f| {
-            sum(&f.resident)
+        row("all members, anonymous", "MB", PerfTarget::None, &|f| {
+            sum(&f.anonymous)
         }),
-        row(
-            "all members, without mapped files",
-            "MB",
-            PerfTarget::None,
-            &|f| sum(&f.anonymous),
-        ),
     ])
 }
 
@@ -83,8 +69,7 @@ async fn fill(options: &Options, system: StoreSystem) -> TestResult<FillResult> 
     tokio::time::sleep(SETTLE_TIME.min(options.window * 4)).await;
     let filled = FillResult {
         rate,
-        resident: usage::memory_mb(&running.pids(), "VmRSS")?,
-        anonymous: usage::memory_mb(&running.pids(), "RssAnon")?,
+        anonymous: usage::anonymous_mb(&running.pids())?,
     };
     running.stop().await?;
     Ok(filled)
