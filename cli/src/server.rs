@@ -209,7 +209,10 @@ pub(crate) struct Args {
         value_name = "BYTES"
     )]
     usage_history_bytes: u64,
-    /// Do not busy-poll between sequential writes: saves CPU time, but makes those writes slower
+    /// Busy-poll between sequential writes (with up to 4 CPUs): faster, but uses idle CPU time
+    #[arg(long, env = "STOA_IDLE_POLL")]
+    idle_poll: bool,
+    /// Do not busy-poll, even with --idle-poll
     #[arg(long, env = "STOA_NO_IDLE_POLL")]
     no_idle_poll: bool,
     #[command(flatten)]
@@ -366,7 +369,7 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
     limits.history_age_ms = args.history_age.map_or(limits.history_age_ms, Span::ms);
     limits.history_bytes = args.history_bytes.unwrap_or(limits.history_bytes);
     limits.resident_bytes = args.resident_bytes.unwrap_or(limits.resident_bytes);
-    limits.idle_poll = !args.no_idle_poll;
+    limits.idle_poll = args.idle_poll && !args.no_idle_poll;
     if let Some(shortest) = args.election.map(Span::ms) {
         // Randomize the timeout, so that two candidates do not request votes at the same time.
         limits.election_ms = (shortest, shortest + shortest / 2);
@@ -446,7 +449,27 @@ pub(crate) fn resolve_address(flag: &str, text: &str) -> CliResult<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::args::{Cli, CliCommand};
+
+    #[test]
+    fn idle_polling_is_opt_in() {
+        for (line, expected) in [
+            ("stoa server", false),
+            ("stoa server --no-idle-poll", false),
+            ("stoa server --idle-poll", true),
+            ("stoa server --idle-poll --no-idle-poll", false),
+        ] {
+            let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+            let CliCommand::Server(args) = cli.command else {
+                panic!("{line}");
+            };
+            let limits = options(&args).unwrap().store_limits;
+            assert_eq!(limits.idle_poll, expected, "{line}");
+        }
+    }
 
     #[test]
     fn peers_are_read_with_or_without_a_scheme() {

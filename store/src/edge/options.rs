@@ -138,7 +138,7 @@ impl Default for StoreLimits {
             keep_bytes: 64 << 20,
             pinned_bytes: 1 << 30,
             reserve_bytes: 64 << 20,
-            idle_poll: true,
+            idle_poll: false,
         }
     }
 }
