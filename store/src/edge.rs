@@ -51,8 +51,5 @@ pub(crate) mod identity;
 pub(crate) mod low_disk;
 pub(crate) mod reserve;
 
-#[doc(hidden)]
-pub mod bench;
-
 #[cfg(test)]
 mod tests;

@@ -55,8 +55,6 @@ mod member;
 mod edge;
 
 pub use edge::backup;
-#[doc(hidden)]
-pub use edge::bench;
 pub use edge::handle::{ChangeCursor, LeaderHandler, ReplicatedStore, Service};
 pub use edge::options::{Options, PEER_SERVER_NAME, PeerTls, StoreBootstrap, StoreLimits};
 pub use error::{StartError, TooNew, TxnError};

@@ -196,21 +196,6 @@ impl CelProgram {
         value.as_bool().ok_or(EvaluationError::NoSuchOverload)
     }
 
-    /// Evaluates a string expression.
-    ///
-    /// # Errors
-    /// Same as [`Self::evaluate`], or the result is not a string.
-    pub fn evaluate_string(
-        &self,
-        variables: &[(&str, &Json)],
-        budget: &mut CostBudget,
-    ) -> Result<String, EvaluationError> {
-        match self.evaluate(variables, budget)? {
-            Json::String(text) => Ok(text),
-            _ => Err(EvaluationError::NoSuchOverload),
-        }
-    }
-
     /// Returns every field `F` that the expression references as `variable.F`.
     #[must_use]
     pub fn referenced_fields(&self, variable: &str) -> BTreeSet<String> {

@@ -2,6 +2,7 @@
 
 mod faults;
 mod log;
+mod log_latency;
 #[path = "../../tests/cluster/support.rs"]
 mod support;
 

@@ -1,5 +1,7 @@
 //! Benchmarks one durable log write against a bare write to the same disk, which is the lower bound
 //! for every latency that the benchmarks print.
+//!
+//! `STOA_ROUNDS=1000 STOA_DIR=<disk> cargo test -p stoa-store --release --lib log_latency -- --nocapture`
 
 use std::fs::File;
 use std::io;
@@ -24,50 +26,35 @@ const WARM_UP_ROUNDS: usize = 20;
 /// Entries that stay in the log. The others are purged, so that segments are recycled.
 const KEPT_ENTRIES: u64 = 1000;
 
-/// One measurement.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct LogBenchResult {
-    /// Entries that share one sync, as with this number of concurrent writers.
-    pub writers: usize,
-    /// Bytes of each entry.
-    pub bytes: usize,
-    /// Median of one pwrite and one fdatasync of as many bytes, on a file that was filled with
-    /// zeros.
-    pub baseline_p50_us: f64,
-    /// Median of one append to the log, until its callback.
-    pub log_p50_us: f64,
-}
-
-/// Measures the baseline and the log alternately in this directory, and leaves it empty. Blocks.
-/// Each row takes `rounds` pairs of writes.
-///
-/// # Errors
-/// The directory cannot be written.
-pub fn compare_log_with_baseline(
-    dir: &Path,
-    sizes: &[(usize, usize)],
-    rounds: usize,
-) -> io::Result<Vec<LogBenchResult>> {
-    let (path, bare_path) = (dir.join("bench-log"), dir.join("bench-floor"));
+#[test]
+fn batches_of_every_size_become_durable() -> io::Result<()> {
+    let rounds = std::env::var("STOA_ROUNDS").map_or(1, |text| text.parse().unwrap());
+    let dir = std::env::var_os("STOA_DIR").map_or_else(tempfile::tempdir, tempfile::tempdir_in)?;
+    let (path, bare_path) = (dir.path().join("log"), dir.path().join("baseline"));
     wal::ensure(&path, SEGMENT_BYTES, None)?;
-    let log = LogStore::new(
-        wal::open(&path, &Faults::default())?,
-        Arc::new(|_| {}),
-        Metrics::default(),
-    )?;
+    let open = || {
+        let wal = wal::open(&path, &Faults::default())?;
+        LogStore::new(wal, Arc::new(|_| {}), Metrics::default())
+    };
+    let log = open()?;
     let mut bench = LogBench {
         baseline: BaselineFile::new(&bare_path)?,
         log: BenchLog { log, next: 0 },
     };
-    let rows = sizes
-        .iter()
-        .map(|(writers, bytes)| bench.measure(*writers, *bytes, rounds));
-    let rows = rows.collect();
+    eprintln!("bytes  writers  floor p50 µs  log p50 µs  ratio");
+    for bytes in [256, 1024] {
+        for writers in [1, 16, 128] {
+            let [floor, log] = bench.measure(writers, bytes, rounds)?;
+            let ratio = log / floor;
+            eprintln!("{bytes:>5}  {writers:>7}  {floor:>12.0}  {log:>10.0}  {ratio:>5.2}");
+        }
+    }
     bench.log.log.close();
     futures::executor::block_on(bench.log.log.closed());
-    std::fs::remove_dir_all(path)?;
-    std::fs::remove_file(bare_path)?;
-    rows
+    let last = (1, bench.log.next - 1);
+    drop(bench);
+    assert_eq!(open()?.state().last, Some(last));
+    Ok(())
 }
 
 struct LogBench {
@@ -86,12 +73,8 @@ struct BenchLog {
 }
 
 impl LogBench {
-    fn measure(
-        &mut self,
-        writers: usize,
-        bytes: usize,
-        rounds: usize,
-    ) -> io::Result<LogBenchResult> {
+    /// Returns the median µs of a bare write and of an append. `writers` entries share one sync.
+    fn measure(&mut self, writers: usize, bytes: usize, rounds: usize) -> io::Result<[f64; 2]> {
         let (mut baseline, mut log) = (Vec::new(), Vec::new());
         let payload = Bytes::from(vec![0x5a; bytes]);
         let bare = vec![0x5a; bytes * writers];
@@ -100,12 +83,7 @@ impl LogBench {
             log.push(timed(|| self.log.write(&payload, writers))?);
             self.log.purge()?;
         }
-        Ok(LogBenchResult {
-            writers,
-            bytes,
-            baseline_p50_us: median_us(baseline.split_off(WARM_UP_ROUNDS)),
-            log_p50_us: median_us(log.split_off(WARM_UP_ROUNDS)),
-        })
+        Ok([baseline, log].map(|mut times| median_us(times.split_off(WARM_UP_ROUNDS))))
     }
 }
 
