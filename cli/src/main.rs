@@ -18,7 +18,7 @@ use std::process::ExitCode;
 /// A server allocates and frees many small objects on many threads
 /// (docs/decisions/013-allocator.md).
 #[global_allocator]
-static ALLOCATOR: usage_history::LazyZeroing = usage_history::LazyZeroing;
+static ALLOCATOR: malloc::LazyZeroing = malloc::LazyZeroing;
 
 mod args;
 mod build_info;
@@ -75,7 +75,7 @@ mod up;
 
 fn main() -> ExitCode {
     // The first allocation would take a huge page. A supervisor enables them again for its tasks.
-    usage_history::HeapMode::Compact.apply();
+    malloc::HeapMode::Compact.apply();
     let mut words = std::env::args_os();
     // A task's supervisor is long-lived and must stay small, so it starts no runtime and no
     // argument parser.

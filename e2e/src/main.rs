@@ -13,7 +13,7 @@ use harness::{TestResult, host};
 
 /// The allocator with which the store is benchmarked (docs/decisions/013-allocator.md).
 #[global_allocator]
-static ALLOCATOR: usage_history::LazyZeroing = usage_history::LazyZeroing;
+static ALLOCATOR: malloc::LazyZeroing = malloc::LazyZeroing;
 
 /// Benchmarks and fault tests against real clusters of the `stoa` binary next to this program.
 #[derive(Debug, Parser)]
@@ -93,7 +93,7 @@ enum E2eCommand {
 }
 
 fn main() -> ExitCode {
-    usage_history::HeapMode::Compact.apply();
+    malloc::HeapMode::Compact.apply();
     match run(E2eCli::parse().command) {
         Ok(code) => code,
         Err(error) => {

@@ -1,8 +1,8 @@
 //! The files of the history.
 
-pub(crate) mod allocator;
 mod database;
 mod directory;
+pub(crate) mod free_pages;
 pub(crate) mod history;
 pub(crate) mod worker;
 

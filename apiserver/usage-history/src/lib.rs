@@ -31,7 +31,7 @@ mod query;
 mod edge;
 
 pub use catalog::{INTERVAL_S, TIERS, UsageTier};
-pub use edge::allocator::{HeapMode, LazyZeroing, release_free_pages};
+pub use edge::free_pages::release_free_pages;
 pub use edge::history::Options;
 pub use edge::worker::UsageWorker;
 pub use edge::{UsageHistoryError, directory_bytes};

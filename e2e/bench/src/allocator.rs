@@ -20,7 +20,7 @@ use std::str::FromStr;
 
 use harness::Measurement;
 use harness::TestResult;
-use usage_history::HeapMode;
+use malloc::HeapMode;
 
 use super::api::BenchProgress;
 

@@ -83,9 +83,11 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         ],
     ),
     ("stoa-why", &["stoa-manifests", "stoa-cron", "stoa-client"]),
+    ("stoa-malloc", &[]),
     (
         "stoa",
         &[
+            "stoa-malloc",
             "stoa-usage-history",
             "stoa-why",
             "stoa-log-throttle",
@@ -124,7 +126,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-apiserver",
             "stoa-controllers",
             "stoa-harness",
-            "stoa-usage-history",
+            "stoa-malloc",
         ],
     ),
     (
@@ -144,6 +146,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-e2e",
         &[
+            "stoa-malloc",
             "stoa-usage-history",
             "stoa-mesos",
             "stoa-simulation",

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use super::database::UsageDatabase;
 use super::directory::{UsageDirectory, directory_bytes};
-use super::{HistoryResult, UsageHistoryError, allocator};
+use super::{HistoryResult, UsageHistoryError, free_pages};
 use crate::block::{self, floor};
 use crate::catalog::{INTERVAL_S, KeyExtent, TIERS, UsageCatalog, UsageTier};
 use crate::head::UsageHead;
@@ -226,7 +226,7 @@ impl UsageRecorder {
                 let (key, value) = entry?;
                 database.append(&mut copy, &key, &value)?;
             }
-            allocator::release_free_pages();
+            free_pages::release_free_pages();
         }
         database.flush()?;
         self.directory.write_catalog(&self.catalog)?;

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::history::{Options, UsageRecorder};
-use super::{HistoryResult, UsageHistoryError, allocator};
+use super::{HistoryResult, UsageHistoryError, free_pages};
 use crate::catalog::UsageCatalog;
 use crate::query::{QuerySteps, UsageHistory, UsageQuery};
 use crate::sample::UsageInterval;
@@ -128,7 +128,7 @@ impl UsageWorker {
         let mut recorder = self.recorder.take().map_or_else(|| self.open(), Ok)?;
         let outcome = panic::catch_unwind(AssertUnwindSafe(|| work(&mut recorder)));
         let outcome = outcome.unwrap_or_else(|_panic| Err(damaged("sled panicked")));
-        allocator::release_free_pages();
+        free_pages::release_free_pages();
         if outcome.is_ok() {
             self.recorder = Some(recorder);
         } else {

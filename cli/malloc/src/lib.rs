@@ -2,6 +2,8 @@
 //!
 //! sled allocates 22 MB of histograms that it never uses, and 6 MB of page tables of which it uses a
 //! little. mimalloc zeroes them by writing, which makes them resident.
+//!
+//! It is a crate so that `stoa-e2e` measures with the allocator of `stoa`.
 #![expect(unsafe_code, reason = "an allocator has no safe form")]
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -24,7 +26,6 @@ const PURGE_DELAY_OPTION: c_int = 15;
 // an option stores one aligned word, of which other threads read the old or the new value.
 unsafe extern "C" {
     safe fn mi_malloc(size: usize) -> *mut u8;
-    safe fn mi_collect(force: bool);
     safe fn mi_option_set(option: c_int, value: c_long);
 }
 
@@ -101,12 +102,6 @@ unsafe impl GlobalAlloc for LazyZeroing {
         }
         block
     }
-}
-
-/// Returns the pages that this thread has freed to the kernel. mimalloc otherwise does that only when
-/// the thread allocates again, so a thread that sleeps would keep 6 MB after a scan.
-pub fn release_free_pages() {
-    mi_collect(true);
 }
 
 #[cfg(test)]
