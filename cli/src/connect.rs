@@ -130,7 +130,8 @@ impl ConnectionFlags {
             }
         }
         let home = std::env::home_dir().map(|home| home.join(".kube/config"));
-        let usual = std::iter::once(PathBuf::from(crate::up::DATA_DIR).join("kubeconfig"));
+        let usual =
+            std::iter::once(PathBuf::from(crate::kubeconfig::UP_DATA_DIR).join("kubeconfig"));
         let found = usual.chain(home).find(|file| file.is_file());
         found.map_or_else(|| Err(no_kubeconfig()), |file| kubeconfig::read(&file))
     }

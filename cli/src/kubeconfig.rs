@@ -10,6 +10,9 @@ use kube::config::{Kubeconfig, KubeconfigError};
 
 use crate::exit::{CliError, CliResult};
 
+/// Default data directory of `stoa up`. Other commands look for a kubeconfig in it.
+pub(crate) const UP_DATA_DIR: &str = "stoa-data";
+
 /// Placeholder proxy URL. Without one, kube reads the proxy environment variables by its own rules.
 const PLACEHOLDER_PROXY: &str = "http://none";
 

@@ -3,7 +3,7 @@
 //! It starts the other crates' services and does not use their internals. Client commands access
 //! the cluster only through the API.
 //!
-//! Start reading at `args.rs` (the command line), then `command.rs` (the subcommands), then
+//! Start reading at `args.rs` (the command line), then `dispatch.rs` (the subcommands), then
 //! `up.rs`.
 //!
 //! Tests: the logic (merging, matching, progress) is pure functions with table tests.
@@ -51,6 +51,8 @@ mod kinds;
 
 mod target;
 
+mod wait;
+
 mod source;
 
 mod final_state;
@@ -73,6 +75,8 @@ mod agent;
 
 mod up;
 
+mod dispatch;
+
 fn main() -> ExitCode {
     // The first allocation would take a huge page. A supervisor enables them again for its tasks.
     malloc::HeapMode::Compact.apply();
@@ -83,5 +87,5 @@ fn main() -> ExitCode {
         return ::agent::supervise(words);
     }
     ::agent::unblock_signals();
-    runtime::main()
+    dispatch::main()
 }

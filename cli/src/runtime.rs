@@ -1,21 +1,14 @@
-//! Process startup: argument parsing, the Tokio runtime, logging and signals.
+//! What long-running commands share: logging, signals and the limit on open files.
 
 use std::future::Future;
-use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, ValueEnum};
+use clap::{Args, ValueEnum};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::args::{Cli, CliCommand};
 use crate::exit::{CliError, CliResult};
-use crate::{command, config};
-
-/// Worker threads of an agent: one for watches and status reports, one for slow fsyncs.
-const AGENT_THREADS: usize = 2;
 
 /// Exit code after a second Ctrl-C: 128 + SIGINT, as in shells.
 const EXIT_SIGINT: i32 = 130;
@@ -73,94 +66,6 @@ impl Logging {
         }
         Ok(())
     }
-}
-
-/// The entry point for everything except the supervisor.
-pub(crate) fn main() -> ExitCode {
-    match parse().and_then(run) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
-    }
-}
-
-/// Parses the command line. On a usage error, prints it and exits with code 2.
-fn parse() -> CliResult<Cli> {
-    let words: Vec<_> = std::env::args_os().collect();
-    let matches = Cli::command().get_matches_from(&words);
-    match config::args_with_config(&words, &matches)? {
-        None => Cli::from_arg_matches(&matches).map_err(|e| CliError::usage(e.to_string())),
-        Some(words) => Ok(Cli::parse_from(words)),
-    }
-}
-
-fn run(cli: Cli) -> CliResult {
-    // Use ring as the only rustls provider, whatever else is linked.
-    if rustls::crypto::ring::default_provider()
-        .install_default()
-        .is_err()
-    {
-        tracing::debug!("a TLS provider is already installed");
-    }
-    let runtime = build_runtime(&cli.command)
-        .map_err(|e| CliError::new("cannot start the async runtime").with_cause(e))?;
-    let outcome = runtime.block_on(command::run(cli));
-    // A read of standard input cannot be cancelled; do not wait for it.
-    runtime.shutdown_background();
-    outcome
-}
-
-fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
-    let threads = match command {
-        CliCommand::Server(_) => std::thread::available_parallelism().map_or(2, usize::from),
-        CliCommand::Agent(_) => AGENT_THREADS,
-        CliCommand::Up(_)
-        | CliCommand::Run(_)
-        | CliCommand::Apply(_)
-        | CliCommand::Create(_)
-        | CliCommand::Get(_)
-        | CliCommand::Describe(_)
-        | CliCommand::Why(_)
-        | CliCommand::Console(_)
-        | CliCommand::Logs(_)
-        | CliCommand::Exec(_)
-        | CliCommand::Attach(_)
-        | CliCommand::Cp(_)
-        | CliCommand::PortForward(_)
-        | CliCommand::Top(_)
-        | CliCommand::Events(_)
-        | CliCommand::Wait(_)
-        | CliCommand::Patch(_)
-        | CliCommand::Diff(_)
-        | CliCommand::Explain(_)
-        | CliCommand::Edit(_)
-        | CliCommand::Replace(_)
-        | CliCommand::Label(_)
-        | CliCommand::Annotate(_)
-        | CliCommand::Scale(_)
-        | CliCommand::Rollout(_)
-        | CliCommand::Convert(_)
-        | CliCommand::HelloServer(_)
-        | CliCommand::Auth(_)
-        | CliCommand::Delete(_)
-        | CliCommand::Cordon(_)
-        | CliCommand::Defrag(_)
-        | CliCommand::Drain(_)
-        | CliCommand::Simulate(_)
-        | CliCommand::Uncordon(_)
-        | CliCommand::Member(_)
-        | CliCommand::ApiResources(_)
-        | CliCommand::Secrets(_)
-        | CliCommand::Token(_)
-        | CliCommand::Completion(_)
-        | CliCommand::Man(_)
-        | CliCommand::Snapshot(_)
-        | CliCommand::Version(_) => return Builder::new_current_thread().enable_all().build(),
-    };
-    Builder::new_multi_thread()
-        .worker_threads(threads.max(2))
-        .on_thread_park(crate::heap::release_if_due)
-        .enable_all()
-        .build()
 }
 
 /// Returns a token that is cancelled by SIGTERM, SIGINT and, if `with_parent` is set, EOF on

@@ -31,6 +31,7 @@ use crate::command::apply::check_manifests;
 use crate::command::console;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::kubeconfig::UP_DATA_DIR;
 use crate::quote::quoted;
 use crate::runtime;
 use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags};
@@ -39,9 +40,6 @@ use layout::UpDataDir;
 use plan::LocalClusterPlan;
 use ports::ReservedPorts;
 use processes::{ChildEvent, LocalProcesses};
-
-/// Default data directory of a persistent cluster. Other commands look for a kubeconfig in it.
-pub(crate) const DATA_DIR: &str = "stoa-data";
 
 /// Startup timeout for the servers. The slow part is the fsync of the first log entries.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -136,7 +134,7 @@ fn data_dir(args: &Args) -> CliResult<PathBuf> {
         return Ok(dir.clone());
     }
     if !args.exit_when_done {
-        return Ok(PathBuf::from(DATA_DIR));
+        return Ok(PathBuf::from(UP_DATA_DIR));
     }
     // Use a new directory for each run, so that leftovers are not mistaken for this run's results.
     let parent = std::env::temp_dir();

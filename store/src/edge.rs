@@ -15,6 +15,7 @@ pub(crate) mod idle_poll;
 pub(crate) mod membership;
 pub(crate) mod propose;
 pub(crate) mod published;
+mod queues;
 pub(crate) mod reads;
 pub(crate) mod retry;
 pub(crate) mod watermark;
@@ -41,11 +42,14 @@ pub(crate) mod server;
 pub(crate) mod transfer;
 
 pub(crate) mod alarm;
+mod alarm_state;
 mod awaited;
+mod gauges;
 pub(crate) mod membership_check;
 pub(crate) mod metrics;
 mod names;
 
+mod data_dir;
 pub(crate) mod files;
 pub(crate) mod identity;
 pub(crate) mod low_disk;

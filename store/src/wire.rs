@@ -9,12 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::dedupe::DedupeRecord as Remembered;
 use crate::divergence::DigestSample;
-use crate::edge::follower_commit::LeaderStoredNotice;
 use crate::error::TxnError;
 use crate::image::Header;
 use crate::item::{KvItem, NodeId};
 use crate::member::{NewMember, RaftNode, ReplicaStatus};
-use crate::raft::{Types, Vote};
+use crate::raft::{LogId, Types, Vote};
 use crate::txn::TxnOutcome;
 
 /// The first message on every connection.
@@ -207,4 +206,12 @@ pub(crate) struct FormedCluster {
     pub(crate) cluster_id: u128,
     /// Empty on members that joined later.
     pub(crate) founders: Vec<Founder>,
+}
+
+/// The leader's notice that, under this vote, the entry is on its disk, and that it and the
+/// recipient form a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LeaderStoredNotice {
+    pub(crate) vote: Vote,
+    pub(crate) last: LogId,
 }

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::Applied;
 use crate::cluster::ClusterConnection;
-use crate::command::wait::{self, WaitGoal};
 use crate::exit::CliResult;
 use crate::header::ObjectIdentity;
 use crate::source::ManifestObject;
 use crate::target::TargetObject;
+use crate::wait::{self, WaitGoal};
 
 /// Timeout for the dependencies of one stage: a Deployment's default progress deadline.
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -12,7 +12,6 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::wait::{self, WaitTimeout};
 use crate::apply::{self, Applied, Options};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
@@ -23,6 +22,7 @@ use crate::output::{self, OutputFormat, format};
 use crate::progress::{ProgressDisplay, ProgressTarget, TrackedKey};
 use crate::source::{FieldValidationArg, LoadedManifests, ManifestFlags, ManifestObject};
 use crate::target::TargetObject;
+use crate::wait::{self, WaitTimeout};
 
 /// Timeout for the initial list of tasks, independent of `--timeout`.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(10);

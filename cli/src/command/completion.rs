@@ -1,9 +1,7 @@
 //! `stoa completion`.
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::args::Cli;
 use crate::exit::CliResult;
 use crate::output;
 
@@ -15,8 +13,8 @@ pub(crate) struct Args {
 }
 
 /// Runs `completion`.
-pub(crate) fn run(args: &Args) -> CliResult {
+pub(crate) fn run(args: &Args, mut command: clap::Command) -> CliResult {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "stoa", &mut script);
+    clap_complete::generate(args.shell, &mut command, "stoa", &mut script);
     output::raw(&script)
 }

@@ -4,7 +4,6 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use super::apply::check_manifests;
-use super::wait::{self, WaitGoal, WaitTimeout};
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -12,6 +11,7 @@ use crate::kinds::Kinds;
 use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
 use crate::target::{self, TargetObject};
+use crate::wait::{self, WaitGoal, WaitTimeout};
 
 /// Flags of `delete`.
 #[derive(Debug, clap::Args)]

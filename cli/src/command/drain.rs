@@ -7,14 +7,15 @@ use manifests::duration::Span;
 use manifests::kinds::agent::{Agent, DRAINED};
 use serde_json::json;
 
-use super::wait::WaitTimeout;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, JSON, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
+use crate::header::ObjectIdentity;
 use crate::kinds::Kinds;
 use crate::output;
+use crate::wait::WaitTimeout;
 
 /// Flags of `drain`.
 #[derive(Debug, clap::Args)]
@@ -105,6 +106,11 @@ async fn follow(
     let mut feed = ChangeFeed::new(cluster, path, JSON).retry_forever();
     while !tracker.is_done() {
         let update = match feed.next().await? {
+            ListWatchUpdate::Item(agent) | ListWatchUpdate::Deleted(agent)
+                if !tracker.0.contains_key(ObjectIdentity::of(&agent).name) =>
+            {
+                continue;
+            }
             ListWatchUpdate::Item(agent) => tracker.on_update(&decode(&agent)?),
             ListWatchUpdate::Deleted(agent) => tracker.on_delete(&decode(&agent)?),
             ListWatchUpdate::Synced(_) | ListWatchUpdate::Reset => continue,
@@ -172,13 +178,13 @@ impl DrainTracker {
         // Until the controller starts this drain, the condition is left over from an earlier one.
         drain.since.as_ref()?;
         let mut conditions = agent.status.as_ref()?.conditions.iter();
-        let condition = conditions.find(|known| known.type_ == DRAINED)?;
+        let condition = conditions.find(|known| known.kind == DRAINED)?;
         if condition.status == "True" {
             let line = DrainUpdate::Progress(name.to_owned(), "drained".to_owned());
             self.0.remove(name);
             return Some(line);
         }
-        let message = condition.message.as_str();
+        let message = condition.message.as_deref().unwrap_or_default();
         if last_message == message {
             return None;
         }
@@ -207,8 +213,7 @@ mod tests {
         let agent = json!({
             "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "a"},
             "spec": {"unschedulable": true, "drain": drain},
-            "status": {"conditions": [{"type": DRAINED, "status": drained, "message": message,
-                "lastTransitionTime": "2026-01-01T00:00:00Z"}]},
+            "status": {"conditions": [{"type": DRAINED, "status": drained, "message": message}]},
         });
         decode(&agent).unwrap()
     }

@@ -11,7 +11,6 @@ use manifests::lifecycle::TaskState;
 use why::explain;
 
 use super::pod_choice::TaskArg;
-use super::wait::{self, WaitGoal};
 use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -19,6 +18,7 @@ use crate::kinds::Kinds;
 use crate::output;
 use crate::resume::{self, LogStreamError};
 use crate::target::TargetObject;
+use crate::wait::{self, WaitGoal};
 
 /// Flags of `logs`.
 #[derive(Debug, clap::Args)]

@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::CommandFactory;
 use clap_mangen::Man;
 
-use crate::args::Cli;
 use crate::exit::{CliError, CliResult};
 use crate::output;
 
@@ -19,8 +17,7 @@ pub(crate) struct Args {
 }
 
 /// Runs `man`.
-pub(crate) fn run(args: &Args) -> CliResult {
-    let command = Cli::command();
+pub(crate) fn run(args: &Args, command: clap::Command) -> CliResult {
     let Some(dir) = &args.dir else {
         let mut page = Vec::new();
         Man::new(command).render(&mut page)?;

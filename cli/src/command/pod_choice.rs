@@ -13,12 +13,12 @@ use why::explain::workload::is_ready;
 use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 use super::task_stream::parse_task_name;
-use super::wait::WaitTimeout;
 use crate::ambient;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::Kinds;
 use crate::target;
+use crate::wait::WaitTimeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

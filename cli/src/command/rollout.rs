@@ -11,13 +11,13 @@ use why::workload::{PodOwnerKind, WorkloadView};
 
 use super::apply::DryRun;
 use super::selection::SelectionFlags;
-use super::wait::WaitTimeout;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, JSON, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::follow::ChangeFeed;
 use crate::target::TargetObject;
+use crate::wait::WaitTimeout;
 use crate::{ambient, output};
 use history::RolloutHistory;
 use status::RolloutReport;

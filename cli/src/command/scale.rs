@@ -6,13 +6,13 @@ use serde_json::json;
 
 use super::apply::DryRun;
 use super::selection::SelectionFlags;
-use super::wait::{self, WaitGoal, WaitTimeout};
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output;
 use crate::target::TargetObject;
+use crate::wait::{self, WaitGoal, WaitTimeout};
 
 /// Built-in kinds that a file with a scalable object often has too.
 const WITHOUT_SCALE: [&str; 12] = [

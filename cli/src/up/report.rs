@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::layout::UpDataDir;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
-use crate::command::wait::{self, WaitGoal};
 use crate::exit::{CliError, CliResult};
 use crate::final_state::{self, StatusFinality};
 use crate::header::ObjectIdentity;
@@ -18,6 +17,7 @@ use crate::progress::{ProgressDisplay, TrackedKey};
 use crate::quote::quoted;
 use crate::source::ManifestObject;
 use crate::target::TargetObject;
+use crate::wait::{self, WaitGoal};
 
 /// Lines of a failed task's standard error to show.
 const TAIL_LINES: &str = "5";

@@ -14,6 +14,43 @@ type LayerTable = (&'static str, &'static [&'static [&'static str]]);
 
 const TABLES: &[LayerTable] = &[
     (
+        "store/src/edge",
+        &[
+            &["engine", "files", "frame", "metrics", "options"],
+            &["alarm_state", "awaited", "confirmations"],
+            &["fast_path", "holds", "idle_poll", "watermark"],
+            &["consensus", "identity", "link", "outbox"],
+            &["published", "state", "wal"],
+            &["log", "peers", "transfer"],
+            &["network", "queues", "reserve", "checkpoint"],
+            &["core", "state_machine"],
+            &["data_dir", "gauges", "names"],
+            &["alarm", "checkpoints", "low_disk"],
+            &["follower_commit", "leader_watch", "peer_ping"],
+            &["propose", "reads", "retry"],
+            &["formation", "membership", "membership_check"],
+            &["backup", "server", "service"],
+            &["start"],
+            &["handle"],
+        ],
+    ),
+    (
+        "cli/src",
+        &[
+            &["ambient", "build_info", "exit", "heap", "quote"],
+            &["effect", "final_state", "header", "text_diff"],
+            &["config", "kubeconfig", "output", "runtime"],
+            &["cluster", "source", "connect", "kinds"],
+            &["follow", "resume", "progress", "target"],
+            &["wait"],
+            &["apply"],
+            &["command", "server", "agent"],
+            &["up"],
+            &["args"],
+            &["dispatch"],
+        ],
+    ),
+    (
         "apiserver/objects/src",
         &[
             &[

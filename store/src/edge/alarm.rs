@@ -5,14 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use log_throttle::LogThrottle;
-use tokio::time::Instant;
 
-use crate::divergence::{DigestComparison, DigestMismatch, DigestSample, compare_samples};
+use crate::divergence::{DigestComparison, DigestSample, compare_samples};
 use crate::edge::core::ReplicaCore;
 use crate::edge::files;
 use crate::error::{StartError, TxnError};
@@ -25,44 +23,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Marker file that prevents a diverged replica from starting again.
 const DIVERGED: &str = "diverged";
-
-/// A divergence for which no majority shows which replica is right.
-#[derive(Debug, Default)]
-pub(crate) struct DivergenceAlarm {
-    mismatch: Mutex<Option<DigestMismatch>>,
-    /// Throttles the log record, since rounds are two seconds apart.
-    throttle: Mutex<LogThrottle>,
-}
-
-impl DivergenceAlarm {
-    pub(crate) fn get(&self) -> Option<DigestMismatch> {
-        self.mismatch
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-
-    fn set(&self, difference: Option<DigestMismatch>) {
-        *self.mismatch.lock().unwrap_or_else(PoisonError::into_inner) = difference;
-    }
-
-    /// Returns true if the divergence should be logged now.
-    fn should_log(&self) -> bool {
-        let now = Instant::now().into_std();
-        let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
-        throttle.observe((), now).is_some()
-    }
-
-    fn clear(&self) {
-        self.set(None);
-        let now = Instant::now().into_std();
-        let mut throttle = self.throttle.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lasted) = throttle.clear(now) {
-            let lasted_s = lasted.as_secs();
-            tracing::info!(lasted_s, "all replicas hold the same state again");
-        }
-    }
-}
 
 /// Compares digests periodically until this replica stops.
 pub(crate) async fn run(core: Arc<ReplicaCore>) {

@@ -3,18 +3,18 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::edge::alarm::DivergenceAlarm;
+use crate::edge::alarm_state::DivergenceAlarm;
 use crate::edge::checkpoint::Checkpointer;
 use crate::edge::confirmations::LeaderConfirmations;
 use crate::edge::fast_path::QuorumFastPath;
-use crate::edge::follower_commit::LatestLeaderNotice;
-use crate::edge::handle::LeaderHandler;
 use crate::edge::holds::LogPins;
 use crate::edge::idle_poll::IdlePoll;
 use crate::edge::link::PeerLink;
@@ -22,9 +22,8 @@ use crate::edge::log::LogStore;
 use crate::edge::metrics::Metrics;
 use crate::edge::options::StoreLimits;
 use crate::edge::peers::{LinkPurpose, PeerDialer};
-use crate::edge::propose::QueuedTxn;
 use crate::edge::published::PublishedState;
-use crate::edge::reads::ReadIndex;
+use crate::edge::queues::{LatestLeaderNotice, QueuedTxn, ReadIndex};
 use crate::edge::state::ValueMemoryPolicy;
 use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
@@ -34,6 +33,9 @@ use crate::item::NodeId;
 use crate::member::{RaftLeadership, RaftNode, RaftRole, ReplicaStatus};
 use crate::raft::{Membership, RaftHandle};
 use crate::slot::ResidentValue;
+
+/// Handles opaque calls while this replica is the leader.
+pub type LeaderHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// One running replica.
 pub(crate) struct ReplicaCore {

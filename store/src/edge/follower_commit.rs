@@ -13,46 +13,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft::raft::AppendEntriesRequest;
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use crate::edge::core::ReplicaCore;
-use crate::edge::log::{log_id_at, position};
+use crate::edge::log::log_id_at;
 use crate::item::NodeId;
 use crate::raft::{LogId, Types, Vote};
 use crate::wal::Position;
-use crate::wire::PeerRequest;
-
-/// The leader's notice that, under this vote, the entry is on its disk, and that it and the
-/// recipient form a quorum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LeaderStoredNotice {
-    vote: Vote,
-    last: LogId,
-}
-
-/// The leader's last notice, if there was one.
-#[derive(Debug, Default)]
-pub(crate) struct LatestLeaderNotice(watch::Sender<Option<LeaderStoredNotice>>);
-
-impl LatestLeaderNotice {
-    /// Stores the notice, unless a later one has already arrived.
-    pub(crate) fn update(&self, stored: LeaderStoredNotice) {
-        self.0.send_if_modified(|known| {
-            let later = known.is_none_or(|known| position(known.last) < position(stored.last));
-            if later {
-                *known = Some(stored);
-            }
-            later
-        });
-    }
-}
+use crate::wire::{LeaderStoredNotice, PeerRequest};
 
 /// Runs whenever more of the log is durable. As leader, notifies the waiting follower. As follower,
 /// checks the leader's notice.
 pub(crate) async fn run(core: Arc<ReplicaCore>) {
     let mut durable = core.log.durable();
-    let mut notices = core.leader_notice.0.subscribe();
+    let mut notices = core.leader_notice.subscribe();
     let mut known = 0;
     loop {
         tokio::select! {

@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::edge::data_dir::{io_error_at, log_dir};
 use crate::edge::files;
 use crate::edge::identity::{self, ReplicaIdentity};
 use crate::edge::link::{LinkTarget, PeerLink};
 use crate::edge::options::{PeerTls, StoreBootstrap};
-use crate::edge::start::{io_error_at, log_dir};
 use crate::edge::wal;
 use crate::error::StartError;
 use crate::faults::{Faults, Point};

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use crate::command;
 use crate::edge::backup::Backup;
 use crate::edge::core::ReplicaCore;
+use crate::edge::gauges;
 use crate::edge::identity;
 use crate::edge::link::{LinkError, PeerLink, PendingPeerResponse, flatten_response};
-use crate::edge::metrics;
 use crate::edge::options::Options;
 use crate::edge::retry::RetrySafety;
 use crate::edge::start::start;
@@ -29,11 +29,9 @@ use crate::snapshot::StoreView;
 use crate::txn::{Txn, TxnOutcome};
 use crate::wire::{ForwardedTxn, LeaderRefusal, MemberChange, PeerRequest, PeerResponse};
 
+pub use crate::edge::core::LeaderHandler;
 pub use crate::edge::published::ChangeCursor;
 pub use crate::edge::service::Service;
-
-/// Handles opaque calls while this replica is the leader.
-pub type LeaderHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -50,17 +48,16 @@ impl fmt::Debug for ReplicatedStore {
 }
 
 impl ReplicatedStore {
-    pub(crate) fn new(core: Arc<ReplicaCore>) -> Self {
-        Self { core }
-    }
-
     /// Starts a replica on the data directory, or bootstraps an empty one. A static bootstrap of
     /// several members returns once all of them were reached. Spawn the service: dropping it stops
     /// the replica.
     pub fn start(
         options: Options,
     ) -> BoxFuture<'static, Result<(ReplicatedStore, Service), StartError>> {
-        Box::pin(async move { Box::pin(start(options)).await })
+        Box::pin(async move {
+            let (core, service) = Box::pin(start(options)).await?;
+            Ok((Self { core }, service))
+        })
     }
 
     /// Applies the transaction on the leader, and waits until this replica shows the result.
@@ -97,23 +94,7 @@ impl ReplicatedStore {
     /// A linearizable read point. Afterwards, `view()` shows at least everything that any replica
     /// acknowledged before this call. Returns the view's revision.
     pub async fn barrier(&self) -> Result<Revision, TxnError> {
-        let deadline = self.deadline();
-        let attempt = |_leader| self.core.read_index();
-        let result = self
-            .core
-            .with_retries(deadline, RetrySafety::Always, attempt)
-            .await;
-        // A read has no side effects, so report a partition instead of an unknown outcome.
-        let index = result.map_err(|error| match self.core.partition_error() {
-            Some(cut_off) if error == TxnError::Timeout => cut_off,
-            Some(_) | None => error,
-        })?;
-        let rest = deadline.saturating_duration_since(Instant::now());
-        if self.core.published.wait_applied(index, rest).await {
-            Ok(self.view().revision())
-        } else {
-            Err(self.core.stop_cause.get().unwrap_or(TxnError::Timeout))
-        }
+        self.core.barrier().await
     }
 
     /// The latest state of this replica.
@@ -251,7 +232,7 @@ impl ReplicatedStore {
     /// Adds the store's current metrics to the registry. Use a new registry for each scrape,
     /// because gauges are sampled here.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
-        metrics::register(&self.core, registry);
+        gauges::register(&self.core, registry);
     }
 
     /// The whole state of this replica as one file; see `backup`. Call `barrier` first to include

@@ -16,12 +16,11 @@ use log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use crate::edge::core::ReplicaCore;
+use crate::edge::data_dir::io_error_at;
 use crate::edge::files;
-use crate::edge::handle::ReplicatedStore;
 use crate::edge::identity::{self, FormerClusters, ReplicaIdentity};
 use crate::edge::link::{LinkTarget, PeerLink};
 use crate::edge::options::PeerTls;
-use crate::edge::start::io_error_at;
 use crate::error::{StartError, TxnError};
 use crate::faults::Faults;
 use crate::item::NodeId;
@@ -194,10 +193,7 @@ impl ReplicaCore {
     }
 
     /// Returns the membership status of the requesting replica.
-    pub(crate) async fn membership_status(
-        self: &Arc<Self>,
-        claim: MembershipClaim,
-    ) -> MembershipStatus {
+    pub(crate) async fn membership_status(&self, claim: MembershipClaim) -> MembershipStatus {
         if claim.cluster_id != self.cluster_id {
             return self.status_of_other_cluster(claim);
         }
@@ -205,8 +201,7 @@ impl ReplicaCore {
             return MembershipStatus::Member;
         }
         // It may have joined in an entry that is not applied here yet.
-        let store = ReplicatedStore::new(Arc::clone(self));
-        let caught_up = tokio::time::timeout(BARRIER_TIMEOUT, store.barrier()).await;
+        let caught_up = tokio::time::timeout(BARRIER_TIMEOUT, self.barrier()).await;
         if matches!(caught_up, Ok(Ok(_))) && !self.has_member(claim.node_id) {
             MembershipStatus::Removed {
                 api_addr: self.me.api_addr.clone(),

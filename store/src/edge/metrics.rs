@@ -1,8 +1,6 @@
 //! Prometheus metrics for every stage of a write or read. Cheap to clone.
 //!
-//! Positions and sizes are sampled on each scrape, in `metrics/gauges.rs`.
-
-mod gauges;
+//! Positions and sizes are sampled on each scrape, in `gauges.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -18,8 +16,6 @@ use crate::history::HistoryRecord;
 use crate::item::NodeId;
 use crate::snapshot::StoreView;
 
-pub(crate) use gauges::register;
-
 /// Latency buckets, from a fast disk's fsync to ten seconds.
 const LATENCY_BUCKETS: [f64; 17] = [
     0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0,
@@ -32,7 +28,7 @@ const BATCH_BUCKETS: [f64; 11] = [
 /// Buckets for watcher lag in revisions. The last is about the size of the history.
 const LAG_BUCKETS: [f64; 7] = [0.0, 1.0, 10.0, 100.0, 1_000.0, 10_000.0, 100_000.0];
 
-type Label<T> = [(&'static str, T); 1];
+pub(crate) type Label<T> = [(&'static str, T); 1];
 type Outcomes = Family<Label<&'static str>, Counter>;
 type PerPeerHistogram = Family<Label<NodeId>, Histogram, fn() -> Histogram>;
 
@@ -215,7 +211,7 @@ impl Metrics {
 
 /// Metric names and help texts.
 impl Metrics {
-    fn register(&self, to: &mut Registry) {
+    pub(crate) fn register(&self, to: &mut Registry) {
         self.register_writes(to);
         self.register_log(to);
         self.register_reads(to);

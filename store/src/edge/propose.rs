@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -16,14 +15,13 @@ use crate::edge::core::{ReplicaCore, StopCause};
 use crate::edge::fast_path::QuorumFastPath;
 use crate::edge::log::position;
 use crate::edge::metrics::Metrics;
-use crate::edge::server::QueuedPeerResponse;
+use crate::edge::queues::{QueuedTxn, TxnRequester};
 use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
 use crate::growth::grows;
-use crate::item::NodeId;
 use crate::raft::{RaftHandle, Types};
 use crate::txn::TxnOutcome;
-use crate::wire::{LeaderRefusal, PeerResponse};
+use crate::wire::LeaderRefusal;
 
 /// Maximum entries proposed but not yet applied. At this limit, new transactions accumulate in the
 /// next entry, so load makes batches larger instead of queues longer.
@@ -31,70 +29,6 @@ const IN_FLIGHT_MAX: usize = 2;
 const BATCH_TXNS: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
 pub(crate) const QUEUE_CAPACITY: usize = 4096;
-
-/// An encoded transaction that waits to be proposed.
-pub(crate) struct QueuedTxn {
-    pub(crate) txn: Bytes,
-    pub(crate) requester: TxnRequester,
-    pub(crate) arrived_at: Instant,
-}
-
-impl QueuedTxn {
-    /// Returns the member that forwarded the transaction, if any.
-    fn forwarding_member(&self) -> Option<NodeId> {
-        match &self.requester {
-            TxnRequester::Local(_) => None,
-            TxnRequester::Remote(remote) => Some(remote.member),
-        }
-    }
-
-    /// Returns that member, if it waits to apply the entry itself.
-    fn watching_member(&self) -> Option<NodeId> {
-        match &self.requester {
-            TxnRequester::Remote(remote) if remote.watches => Some(remote.member),
-            TxnRequester::Local(_) | TxnRequester::Remote(_) => None,
-        }
-    }
-}
-
-/// The recipient of the outcome.
-pub(crate) enum TxnRequester {
-    /// A caller in this process.
-    Local(oneshot::Sender<Result<TxnOutcome, LeaderRefusal>>),
-    Remote(RemoteRequester),
-}
-
-/// Another member, which gets the response on its connection.
-pub(crate) struct RemoteRequester {
-    pub(crate) member: NodeId,
-    pub(crate) replies: mpsc::Sender<QueuedPeerResponse>,
-    /// The request id on that connection.
-    pub(crate) id: u64,
-    /// The member needs no response once it has applied the entry.
-    pub(crate) watches: bool,
-}
-
-impl TxnRequester {
-    /// Sends the outcome. A requester that gave up retries with the same request id, so a closed
-    /// channel is harmless. A full connection must not delay the entry's other responses. Unless
-    /// `urgent` is set, the response may be batched with others.
-    pub(crate) fn respond(self, outcome: Result<TxnOutcome, LeaderRefusal>, urgent: bool) {
-        match self {
-            Self::Local(response) => drop(response.send(outcome)),
-            Self::Remote(RemoteRequester { replies, id, .. }) => {
-                let response = PeerResponse::Outcome(outcome);
-                let sent = replies.try_send(QueuedPeerResponse {
-                    id,
-                    response,
-                    urgent,
-                });
-                if let Err(TrySendError::Full(response)) = sent {
-                    tokio::spawn(async move { replies.send(response).await.ok() });
-                }
-            }
-        }
-    }
-}
 
 /// What proposing an entry needs.
 #[derive(Clone)]

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::edge::core::ReplicaCore;
 use crate::edge::follower_commit::{is_leader, is_quorum};
 use crate::edge::link::LinkError;
+use crate::edge::queues::ReadIndex;
 use crate::error::TxnError;
 use crate::faults::{FailpointBehavior, Point};
 use crate::item::NodeId;
@@ -29,9 +30,6 @@ const CONFIRMATION_ROUNDS_MAX: usize = 8;
 const ROUND_READERS: usize = 1024;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const QUEUE_CAPACITY: usize = 4096;
-
-/// A reader that waits for an index covering everything acknowledged before its request.
-pub(crate) type ReadIndex = oneshot::Sender<Result<u64, LeaderRefusal>>;
 
 /// Serves readers in rounds until the queue is closed. A round starts after all its readers have
 /// arrived.

@@ -12,6 +12,7 @@ use crate::edge::core::ReplicaCore;
 use crate::edge::reads::final_error;
 use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
+use crate::item::Revision;
 use crate::member::RaftLeadership;
 use crate::wire::LeaderRefusal;
 
@@ -32,6 +33,26 @@ pub(crate) enum RetrySafety {
 }
 
 impl ReplicaCore {
+    /// Waits until this replica has applied everything that was acknowledged before the call.
+    pub(crate) async fn barrier(&self) -> Result<Revision, TxnError> {
+        let deadline = Instant::now() + self.limits.request_timeout;
+        let attempt = |_leader| self.read_index();
+        let result = self
+            .with_retries(deadline, RetrySafety::Always, attempt)
+            .await;
+        // A read has no side effects, so report a partition instead of an unknown outcome.
+        let index = result.map_err(|error| match self.partition_error() {
+            Some(cut_off) if error == TxnError::Timeout => cut_off,
+            Some(_) | None => error,
+        })?;
+        let rest = deadline.saturating_duration_since(Instant::now());
+        if self.published.wait_applied(index, rest).await {
+            Ok(self.published.view().revision())
+        } else {
+            Err(self.stop_cause.get().unwrap_or(TxnError::Timeout))
+        }
+    }
+
     /// Retries an attempt against the current leader until it succeeds, fails permanently or times
     /// out. Fails immediately while this replica is partitioned.
     pub(crate) async fn with_retries<T, F: Future<Output = Result<T, LeaderRefusal>>>(

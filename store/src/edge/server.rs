@@ -21,7 +21,7 @@ use crate::command::is_txn;
 use crate::edge::core::ReplicaCore;
 use crate::edge::formation::FormationResponder;
 use crate::edge::options::PEER_SERVER_NAME;
-use crate::edge::propose::{RemoteRequester, TxnRequester};
+use crate::edge::queues::{QueuedPeerResponse, RemoteRequester, TxnRequester};
 use crate::edge::transfer::{SnapshotAssembler, SnapshotChunker};
 use crate::edge::{frame, link};
 use crate::faults::{Faults, Point};
@@ -42,27 +42,7 @@ const WRITE_BUFFER: usize = 16 << 10;
 /// How long a non-urgent response may wait to be batched with others.
 const RESPONSE_BATCH_DELAY: Duration = Duration::from_millis(5);
 
-/// A queued response.
-#[derive(Debug)]
-pub(crate) struct QueuedPeerResponse {
-    /// The request id.
-    pub(crate) id: u64,
-    pub(crate) response: PeerResponse,
-    /// A caller is waiting for it, so it is sent immediately.
-    pub(crate) urgent: bool,
-}
-
 type PeerResponseSender = mpsc::Sender<QueuedPeerResponse>;
-
-impl QueuedPeerResponse {
-    fn urgent(id: u64, response: PeerResponse) -> Self {
-        Self {
-            id,
-            response,
-            urgent: true,
-        }
-    }
-}
 
 /// State shared by all connections. `core` is set once the replica has an identity.
 pub(crate) struct PeerServerState {

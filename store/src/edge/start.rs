@@ -1,9 +1,7 @@
 //! Starting a replica: identity, log, state, consensus, in this order.
 
 use std::fs;
-use std::io;
-use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
@@ -11,16 +9,15 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::edge::alarm::{self, DivergenceAlarm};
+use crate::edge::alarm_state::DivergenceAlarm;
 use crate::edge::checkpoint::Checkpointer;
 use crate::edge::confirmations::LeaderConfirmations;
 use crate::edge::consensus::{config, ensure_initialized, raft_error};
 use crate::edge::core::{ReplicaCore, StopCause};
+use crate::edge::data_dir::{io_error_at, open_log};
 use crate::edge::engine::StoreRuntime;
 use crate::edge::fast_path::QuorumFastPath;
-use crate::edge::follower_commit::LatestLeaderNotice;
 use crate::edge::formation::{self, FormationResponder};
-use crate::edge::handle::ReplicatedStore;
 use crate::edge::holds::LogPins;
 use crate::edge::identity::{self, ReplicaIdentity};
 use crate::edge::idle_poll::IdlePoll;
@@ -31,11 +28,12 @@ use crate::edge::network::PeerNetwork;
 use crate::edge::options::{Options, PeerTls, StoreLimits};
 use crate::edge::peers::PeerDialer;
 use crate::edge::published::PublishedState;
+use crate::edge::queues::LatestLeaderNotice;
 use crate::edge::reserve::DiskReserve;
 use crate::edge::server::{PeerServerState, serve};
 use crate::edge::service::{ReplicaTasks, RunningReplica, Service};
 use crate::edge::state_machine::StoreStateMachine;
-use crate::edge::{backup, membership_check, propose, reads, transfer, wal};
+use crate::edge::{alarm, backup, membership_check, propose, reads, transfer};
 use crate::error::StartError;
 use crate::faults::Faults;
 use crate::image::StateImage;
@@ -52,7 +50,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
 /// Starts a replica on its own runtime. See `ReplicatedStore::start`.
-pub(crate) async fn start(options: Options) -> Result<(ReplicatedStore, Service), StartError> {
+pub(crate) async fn start(options: Options) -> Result<(Arc<ReplicaCore>, Service), StartError> {
     validate(&options)?;
     let dir = options.data_dir.clone();
     let runtime = StoreRuntime::start().map_err(io_error_at(&dir))?;
@@ -71,10 +69,7 @@ pub(crate) async fn start(options: Options) -> Result<(ReplicatedStore, Service)
         run(options).await
     };
     let running = runtime.run(started).await.map_err(io_error_at(&dir))??;
-    Ok((
-        ReplicatedStore::new(Arc::clone(&running.core)),
-        Service::new(running, runtime),
-    ))
+    Ok((Arc::clone(&running.core), Service::new(running, runtime)))
 }
 
 async fn run(options: Options) -> Result<RunningReplica, StartError> {
@@ -190,48 +185,6 @@ fn validate(options: &Options) -> Result<(), StartError> {
         )));
     }
     Ok(())
-}
-
-pub(crate) fn log_dir(dir: &Path) -> PathBuf {
-    dir.join("log")
-}
-
-/// Opens and locks the log in this data directory.
-pub(crate) async fn open_log(
-    dir: &Path,
-    faults: &Faults,
-    fault: &Arc<StopCause>,
-    metrics: &Metrics,
-) -> Result<LogStore, StartError> {
-    let dir = log_dir(dir);
-    let damaged = |detail: String| StartError::LogDamaged {
-        dir: dir.clone(),
-        detail,
-    };
-    if !dir.is_dir() {
-        return Err(damaged(
-            "the directory is gone, and with it this replica's votes".into(),
-        ));
-    }
-    let (path, faults) = (dir.clone(), faults.clone());
-    let opened = tokio::task::spawn_blocking(move || {
-        std::panic::catch_unwind(AssertUnwindSafe(|| wal::open(&path, &faults)))
-            .unwrap_or_else(|_| Err(io::Error::other("its reader panicked")))
-    });
-    let opened = opened.await.map_err(|error| damaged(error.to_string()))?;
-    let opened = opened.map_err(|error| {
-        if error.kind() == io::ErrorKind::WouldBlock {
-            StartError::InUse { dir: dir.clone() }
-        } else {
-            damaged(error.to_string())
-        }
-    })?;
-    let fault = Arc::clone(fault);
-    let on_fault = Arc::new(move |error: &io::Error| {
-        tracing::error!(%error, "cannot write the log; stopping this replica");
-        fault.set(StopCause::from_io_error(error));
-    });
-    LogStore::new(opened, on_fault, metrics.clone()).map_err(io_error_at(&dir))
 }
 
 /// The startup state once the identity and log exist.
@@ -411,14 +364,5 @@ impl StartingReplica {
             faults: self.faults.clone(),
         });
         transfer::pull(&link, self.identity.cluster_id).await
-    }
-}
-
-/// Returns a function that adds the path to an I/O error.
-pub(crate) fn io_error_at(path: &Path) -> impl Fn(io::Error) -> StartError + use<> {
-    let path = path.to_owned();
-    move |source| StartError::Io {
-        path: path.clone(),
-        source,
     }
 }

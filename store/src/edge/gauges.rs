@@ -7,8 +7,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use super::Label;
 use crate::edge::core::ReplicaCore;
+use crate::edge::metrics::Label;
 use crate::edge::wal::pool::LogSpace;
 use crate::item::NodeId;
 
