@@ -34,7 +34,7 @@ async fn main() {
         .into_iter()
         .filter(|names| only.is_none_or(|only| only == names.len()))
     {
-        let mut cluster = StoreTestCluster::new(names).await;
+        let mut cluster = StoreTestCluster::new(names);
         cluster.limits = store::StoreLimits::default();
         let replicas = cluster.start_all().await;
         let leading = leader(&replicas).await;

@@ -336,9 +336,10 @@ async fn a_server_joins_by_token() {
     let token = std::fs::read_to_string(server.dir.path().join("data/tokens/server")).unwrap();
     let loopback = "127.0.0.1:0".parse().unwrap();
     // A member keeps its peer address: the others dial it there.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let peer = free.local_addr().unwrap();
-    drop(free);
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    reserved.set_reuseaddr(true).unwrap();
+    let peer = reserved.local_addr().unwrap();
     let options = |token: &str| Options {
         name: "s2".into(),
         data_dir: server.dir.path().join("second"),

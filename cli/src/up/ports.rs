@@ -66,11 +66,12 @@ impl ReservedPorts {
 
     /// Reserves exactly this port, or an ephemeral one for 0.
     pub(crate) fn reserve(&mut self, port: u16) -> io::Result<u16> {
-        let udp = UdpSocket::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
-        let address = udp.local_addr()?;
+        // TCP chooses the ephemeral port: one that UDP chose may be another program's reservation.
         let tcp = TcpSocket::new_v4()?;
         tcp.set_reuseaddr(true)?;
-        tcp.bind(address)?;
+        tcp.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+        let address = tcp.local_addr()?;
+        let udp = UdpSocket::bind(address)?;
         self.sockets.push((tcp, udp));
         Ok(address.port())
     }

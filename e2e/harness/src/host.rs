@@ -1,43 +1,38 @@
-//! Host utilities for tests: locating binaries, finding free ports, and the lock that lets a
+//! Host utilities for tests: locating binaries, reserving ports, and the lock that lets a
 //! test or benchmark run alone.
 
 use std::fs::File;
-use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use tokio::net::TcpSocket;
+
 use crate::{TestError, TestResult};
 
-/// Ports are allocated below the ephemeral range, so that no outgoing connection takes a killed
-/// server's port before it restarts.
+/// Below the node ports of Services and the ports that agents offer by default.
 const PORTS: Range<u16> = 16_000..30_000;
 
-/// How many ports a process reserves at a time.
-const BLOCK_SIZE: u16 = 64;
+/// The sockets that hold this process's ports, and the ports that it has not tried yet.
+static RESERVED: Mutex<(Vec<TcpSocket>, Range<u16>)> = Mutex::new((Vec::new(), PORTS));
 
-/// The blocks of ports that this process has reserved, and the unused ports of the last one. A UDP
-/// socket on the first port of a block keeps other test processes from reserving it.
-static RESERVED: Mutex<(Vec<UdpSocket>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
-
-/// Returns a free loopback port that no other test gets, in this process or another.
+/// Returns a loopback port that stays bound until this process ends, so that no other test gets it
+/// while its server starts or restarts. The server must listen with `SO_REUSEADDR`, as those in
+/// Rust, Go and Java do.
 ///
 /// # Errors
 /// Fails if the whole range is in use.
 pub fn free_port() -> TestResult<u16> {
+    raise_open_file_limit();
     let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
-    let (blocks, unused) = &mut *reserved;
-    loop {
-        if let Some(port) = unused.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()) {
-            return Ok(port);
-        }
-        let reserve = |first| Some((first, UdpSocket::bind(("127.0.0.1", first)).ok()?));
-        let block = PORTS.step_by(BLOCK_SIZE.into()).find_map(reserve);
-        let (first, socket) =
-            block.ok_or_else(|| TestError::new(format!("no free port in {PORTS:?}")))?;
-        blocks.push(socket);
-        *unused = first..first + BLOCK_SIZE;
-    }
+    let (sockets, untried) = &mut *reserved;
+    let socket = TcpSocket::new_v4()?;
+    // Without `SO_REUSEADDR`, binding fails on another process's reservation.
+    let port = untried.find(|port| socket.bind(([127, 0, 0, 1], *port).into()).is_ok());
+    let port = port.ok_or_else(|| TestError::new(format!("no free port in {PORTS:?}")))?;
+    socket.set_reuseaddr(true)?;
+    sockets.push(socket);
+    Ok(port)
 }
 
 /// Returns the `stoa` binary: `STOA_BIN`, or the one next to the running executable.
@@ -165,5 +160,20 @@ fn run_with(lock: TestResult<HostLock>, test: impl AsyncFnOnce() -> TestResult<(
     drop(lock);
     if let Err(error) = outcome {
         panic!("{error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{SocketAddr, TcpListener};
+
+    use super::*;
+
+    #[test]
+    fn a_port_stays_reserved_after_its_server_has_stopped() -> TestResult<()> {
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()?));
+        drop(TcpListener::bind(address)?);
+        assert!(TcpSocket::new_v4()?.bind(address).is_err());
+        Ok(())
     }
 }

@@ -55,7 +55,7 @@ fn failing(store: &ReplicatedStore) -> Vec<&'static str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_diverged_replica_stops_and_refuses_to_restart() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let (mut replicas, faults) = started(&cluster).await;
     faults[0].arm(Point::Apply, FailpointAction::Lie, Some(1));
     must_put(&replicas[2].store, "k", "lost on one replica").await;
@@ -92,7 +92,7 @@ async fn a_diverged_replica_stops_and_refuses_to_restart() -> StoreTestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_all_replicas_raise_the_alarm_and_continue() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b"]);
     let (replicas, faults) = started(&cluster).await;
     faults[0].arm(Point::Apply, FailpointAction::Lie, Some(1));
     must_put(&replicas[1].store, "k", "lost on one replica").await;
@@ -108,7 +108,7 @@ async fn without_a_majority_all_replicas_raise_the_alarm_and_continue() -> Store
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failpoints_of_apply_history_and_reads() -> StoreTestResult {
-    let mut cluster = StoreTestCluster::new(&["a"]).await;
+    let mut cluster = StoreTestCluster::new(&["a"]);
     cluster.limits.request_timeout = std::time::Duration::from_millis(300);
     let FaultyReplica { replica, faults } = start(&cluster, "a").await;
     let store = &replica.store;
@@ -164,7 +164,7 @@ async fn failpoints_of_apply_history_and_reads() -> StoreTestResult {
 async fn failpoints_of_snapshots() -> StoreTestResult {
     let broken = FailpointAction::Fail(std::io::ErrorKind::Other);
     for (point, sender) in [(Point::SnapshotSend, true), (Point::SnapshotInstall, false)] {
-        let mut cluster = StoreTestCluster::new(&["a", "b"]).await;
+        let mut cluster = StoreTestCluster::new(&["a", "b"]);
         let joiner = cluster.initial.pop();
         let first = start(&cluster, "a").await;
         cluster.initial.extend(joiner);
@@ -195,7 +195,7 @@ async fn failpoints_of_snapshots() -> StoreTestResult {
 /// need them.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_snapshot_is_enough_however_long_it_takes() -> StoreTestResult {
-    let mut cluster = StoreTestCluster::new(&["a", "b"]).await;
+    let mut cluster = StoreTestCluster::new(&["a", "b"]);
     cluster.limits.checkpoint_entries = 10;
     let joiner = cluster.initial.pop();
     let first = start(&cluster, "a").await;
@@ -226,7 +226,7 @@ async fn one_snapshot_is_enough_however_long_it_takes() -> StoreTestResult {
 /// A few large entries fill a disk as well as many small ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_behind_a_checkpoint_is_bounded_by_its_bytes_too() -> StoreTestResult {
-    let mut cluster = StoreTestCluster::new(&["a"]).await;
+    let mut cluster = StoreTestCluster::new(&["a"]);
     cluster.limits.keep_entries = u64::MAX;
     cluster.limits.keep_bytes = 10_000;
     let replica = cluster.start("a").await;
@@ -236,7 +236,7 @@ async fn the_log_behind_a_checkpoint_is_bounded_by_its_bytes_too() -> StoreTestR
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failpoints_of_the_network() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b"]);
     let (replicas, faults) = started(&cluster).await;
     let broken = FailpointAction::Fail(std::io::ErrorKind::Other);
     // A broken connection is re-established, which fails as well.

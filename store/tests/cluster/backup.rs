@@ -51,7 +51,7 @@ struct BackupSource {
 }
 
 async fn source() -> Result<BackupSource, Box<dyn std::error::Error>> {
-    let cluster = StoreTestCluster::new(&["old"]).await;
+    let cluster = StoreTestCluster::new(&["old"]);
     let replica = cluster.start("old").await;
     let store = &replica.store;
     for n in 0..120_u8 {
@@ -83,7 +83,7 @@ async fn source() -> Result<BackupSource, Box<dyn std::error::Error>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_shows_one_revision_while_writes_go_on() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let replica = cluster.start("a").await;
     for n in 0..20_u8 {
         must_put(&replica.store, format!("k{n:02}"), vec![n; 50_000]).await;
@@ -112,7 +112,7 @@ async fn a_backup_shows_one_revision_while_writes_go_on() -> StoreTestResult {
 async fn a_backup_is_restored_into_one_member_and_into_three() -> StoreTestResult {
     let source = source().await?;
     for names in [&["new"][..], &["a", "b", "c"]] {
-        let cluster = StoreTestCluster::new(names).await;
+        let cluster = StoreTestCluster::new(names);
         for name in names {
             let options = options(&cluster, name, &source.found);
             let restored = restore(&source.file, &options)?;
@@ -157,14 +157,14 @@ async fn a_backup_is_restored_into_one_member_and_into_three() -> StoreTestResul
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_member_of_a_restored_cluster_refuses_to_start() -> StoreTestResult {
     let source = source().await?;
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     for name in ["a", "b", "c"] {
         restore(&source.file, &options(&cluster, name, &source.found))?;
     }
     let mut replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;
     replicas.remove(2).kill().await;
-    std::fs::remove_dir_all(cluster.data_dir("c"))?;
+    cluster.wipe("c").await;
     let refused = cluster.try_start("c", cluster.static_bootstrap()).await;
     assert!(matches!(
         refused.map(drop),
@@ -181,7 +181,7 @@ async fn a_wiped_member_of_a_restored_cluster_refuses_to_start() -> StoreTestRes
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_backups_and_wrong_targets_are_refused() -> StoreTestResult {
     let source = source().await?;
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let options = options(&cluster, "a", &source.found);
     let whole = std::fs::read(&source.file)?;
     let bad = source.cluster.dir.path().join("bad");
@@ -233,7 +233,7 @@ async fn damaged_backups_and_wrong_targets_are_refused() -> StoreTestResult {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfinished_restore_cannot_start_and_can_be_repeated() -> StoreTestResult {
     let source = source().await?;
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let options = options(&cluster, "a", &source.found);
     restore(&source.file, &options)?;
     // As a crash leaves it: everything but the identity.

@@ -29,7 +29,7 @@ fn value(item: Option<KvItem>) -> Option<Bytes> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_replica_writes_reads_and_persists() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let replica = cluster.start("a").await;
     let store = &replica.store;
     let mut cursor = store.changes(0)?;
@@ -104,7 +104,7 @@ async fn a_single_replica_writes_reads_and_persists() -> StoreTestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_survives_damaged_generations() -> StoreTestResult {
-    let mut cluster = StoreTestCluster::new(&["a"]).await;
+    let mut cluster = StoreTestCluster::new(&["a"]);
     cluster.limits.checkpoint_entries = 10;
     let mut before = filled(&cluster, "first").await;
     for (generation, garbage) in [
@@ -161,7 +161,7 @@ async fn filled(cluster: &StoreTestCluster, prefix: &str) -> store::ReplicaStatu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_is_diagnosed() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let replica = cluster.start("a").await;
     for n in 0..10 {
         must_put(&replica.store, format!("k{n}"), "v").await;
@@ -203,7 +203,7 @@ async fn a_damaged_log_is_diagnosed() -> StoreTestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_lose_the_leader_and_a_disk() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let mut replicas = cluster.start_all().await;
     let first = leader(&replicas).await;
     let follower = (first + 1) % 3;
@@ -267,7 +267,7 @@ async fn wipe_and_replace(
         must_put(&replicas[0].store, format!("w{n:03}"), "v").await;
     }
     // Wiped, it must not come back by itself.
-    std::fs::remove_dir_all(cluster.data_dir(&name))?;
+    cluster.wipe(&name).await;
     let refused = cluster.try_start(&name, cluster.static_bootstrap()).await;
     assert!(matches!(
         refused.map(drop),
@@ -307,7 +307,7 @@ async fn wipe_and_replace(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> StoreTestResult {
-    let mut cluster = StoreTestCluster::new(&["a", "b"]).await;
+    let mut cluster = StoreTestCluster::new(&["a", "b"]);
     let joiner = cluster.initial.remove(1);
     let first = cluster.start("a").await;
     cluster.initial.push(joiner);
@@ -359,7 +359,7 @@ async fn a_new_member_gets_a_snapshot_votes_leads_and_leaves() -> StoreTestResul
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_dies_is_replaced_without_waiting_for_its_lease() -> StoreTestResult
 {
-    let mut cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let mut cluster = StoreTestCluster::new(&["a", "b", "c"]);
     cluster.limits.election_ms = (300_000, 600_000);
     let joiners = cluster.initial.split_off(1);
     let first = cluster.start("a").await;
@@ -384,7 +384,7 @@ async fn a_leader_whose_process_dies_is_replaced_without_waiting_for_its_lease()
 /// On one thread, which a caller blocks.
 #[tokio::test]
 async fn a_caller_that_blocks_its_runtime_does_not_block_the_store() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let replicas = cluster.start_all().await;
     let leading = leader(&replicas).await;
     let store = replicas[(leading + 1) % 3].store.clone();
@@ -403,7 +403,7 @@ async fn a_caller_that_blocks_its_runtime_does_not_block_the_store() -> StoreTes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_lost_its_state_fetches_it_from_a_peer() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let mut replicas = cluster.start_all().await;
     let leading = leader(&replicas).await;
     for n in 0..200 {
@@ -437,7 +437,7 @@ async fn a_replica_that_lost_its_state_fetches_it_from_a_peer() -> StoreTestResu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_need_a_majority_and_untrusted_peers_get_no_response() -> StoreTestResult {
-    let mut cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let mut cluster = StoreTestCluster::new(&["a", "b", "c"]);
     cluster.limits.request_timeout = Duration::from_secs(3);
     let mut replicas = cluster.start_all().await;
     leader(&replicas).await;

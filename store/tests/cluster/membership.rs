@@ -55,7 +55,7 @@ async fn wait_until_voter(through: &ReplicatedStore, id: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_while_writes_go_on() -> StoreTestResult {
-    let mut cluster = StoreTestCluster::new(&["a", "b", "c", "d"]).await;
+    let mut cluster = StoreTestCluster::new(&["a", "b", "c", "d"]);
     let joiner = cluster.initial.remove(3);
     let mut replicas = cluster.start_all().await;
     cluster.initial.push(joiner);
@@ -113,7 +113,7 @@ async fn members_change_while_writes_go_on() -> StoreTestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_run_keep_their_names() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b"]);
     let replicas = cluster.start_all().await;
     leader(&replicas).await;
     for name in ["a", "b"] {

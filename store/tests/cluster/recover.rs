@@ -43,7 +43,7 @@ async fn left_reason(cluster: &StoreTestCluster, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_keeps_acknowledged_writes_and_excludes_former_members() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let replicas = cluster.start_all().await;
     let dir = cluster.data_dir("a");
     let in_use = SurvivingMember::open(&dir).await.map(drop);
@@ -121,7 +121,7 @@ async fn recovery_keeps_acknowledged_writes_and_excludes_former_members() -> Sto
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b"]);
     let replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;
     for replica in replicas {
@@ -145,7 +145,7 @@ async fn an_interrupted_recovery_is_completed_and_a_needless_one_refused() -> St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_replica_stops_even_if_it_was_down() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c", "d"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c", "d"]);
     let mut replicas = cluster.start_all().await;
     let leading = leader(&replicas).await;
     let leading = replicas.remove(leading);
@@ -171,12 +171,12 @@ async fn a_removed_replica_stops_even_if_it_was_down() -> StoreTestResult {
 /// One that is wiped must not found a cluster with others that are wiped, either.
 #[tokio::test(flavor = "multi_thread")]
 async fn several_wiped_members_do_not_form_a_second_cluster() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let mut replicas = cluster.start_all().await;
     must_put(&replicas[0].store, "k", "v").await;
     for name in ["c", "b"] {
         replicas.remove(replicas.len() - 1).kill().await;
-        std::fs::remove_dir_all(cluster.data_dir(name))?;
+        cluster.wipe(name).await;
     }
     let (b, c) = tokio::join!(
         cluster.try_start("b", cluster.static_bootstrap()),

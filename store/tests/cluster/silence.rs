@@ -48,7 +48,7 @@ async fn wait_for_reachability(store: &ReplicatedStore, what: impl FnMut(&Reacha
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partitioned_replica_fails_fast_and_recovers() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let (replicas, faults) = started(&cluster).await;
     leader(&replicas).await;
     for replica in &replicas {
@@ -98,7 +98,7 @@ async fn a_partitioned_replica_fails_fast_and_recovers() -> StoreTestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_vanishes_silently_is_replaced_and_writes_continue() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let (mut replicas, mut faults) = started(&cluster).await;
     let first = leader(&replicas).await;
     let lost = replicas.remove(first);

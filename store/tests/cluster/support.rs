@@ -17,7 +17,7 @@ use store::{
     StoreLimits, Txn, TxnGuard, TxnOp, TxnOutcome,
 };
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -120,19 +120,18 @@ pub(crate) struct StoreTestCluster {
     pub(crate) ca: StoreTestCa,
     pub(crate) limits: StoreLimits,
     pub(crate) initial: Vec<(String, String)>,
+    ports: Vec<TcpSocket>,
 }
 
 impl StoreTestCluster {
-    pub(crate) async fn new(names: &[&str]) -> Self {
-        let mut initial = Vec::new();
-        for name in names {
-            // A port that was just free; replicas keep theirs across restarts.
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            initial.push((
-                (*name).to_owned(),
-                listener.local_addr().unwrap().to_string(),
-            ));
-        }
+    pub(crate) fn new(names: &[&str]) -> Self {
+        let ports: Vec<_> = names.iter().map(|_| reserve_port()).collect();
+        let addresses = ports.iter().map(|it| it.local_addr().unwrap().to_string());
+        let initial = names
+            .iter()
+            .map(ToString::to_string)
+            .zip(addresses)
+            .collect();
         let limits = StoreLimits {
             checkpoint_entries: 40,
             keep_entries: 5,
@@ -145,6 +144,7 @@ impl StoreTestCluster {
             ca: StoreTestCa::new(),
             limits,
             initial,
+            ports,
         }
     }
 
@@ -208,13 +208,24 @@ impl StoreTestCluster {
         futures::future::join_all(self.initial.iter().map(|(name, _)| self.start(name))).await
     }
 
+    /// Takes the data directory away from a stopped or killed replica.
+    pub(crate) async fn wipe(&self, name: &str) {
+        // The threads of a killed replica end a moment after its task, and may still create files.
+        drop(bind(self.addr(name)).await);
+        if let Ok(lock) = std::fs::File::open(self.data_dir(name).join("log/lock")) {
+            until("the log is closed", async || lock.try_lock().ok()).await;
+        }
+        let wiped = TempDir::new_in(&self.dir).unwrap();
+        std::fs::rename(self.data_dir(name), &wiped).unwrap();
+    }
+
     /// Deletes the data directory, adds the member again, and starts it.
     pub(crate) async fn replace(
         &self,
         name: &str,
         through: &ReplicatedStore,
     ) -> (NodeId, TestReplica) {
-        std::fs::remove_dir_all(self.data_dir(name)).unwrap();
+        self.wipe(name).await;
         self.join(name, through).await
     }
 
@@ -250,6 +261,16 @@ impl StoreTestCluster {
     }
 }
 
+/// Binds a port without listening. The kernel gives it to no other socket, a replica can listen on
+/// it, and it refuses connections while the replica is down.
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket
+}
+
+/// Listens on a reserved port, once the previous replica has closed its listener.
 async fn bind(addr: &str) -> TcpListener {
     until("the port is free", async || {
         TcpListener::bind(addr).await.ok()

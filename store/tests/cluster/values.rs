@@ -60,7 +60,7 @@ fn flip(dir: &Path, value: &[u8]) -> std::io::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_watches_and_restarts_find_values_on_disk() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let replica = cluster.start("a").await;
     let store = &replica.store;
     fill(store).await;
@@ -92,7 +92,7 @@ async fn reads_watches_and_restarts_find_values_on_disk() -> StoreTestResult {
 /// One bit of each value in the checkpoints' files, while they are read from.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_value_stops_the_replica_and_a_restart_repairs_it() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let replica = cluster.start("a").await;
     fill(&replica.store).await;
     // Until both generations are there.
@@ -135,7 +135,7 @@ async fn a_corrupt_value_stops_the_replica_and_a_restart_repairs_it() -> StoreTe
 /// A read error during apply.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_over_a_value_that_cannot_be_read_stops_the_replica() -> StoreTestResult {
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let faults = Faults::default();
     let replica = start(&cluster, &faults).await;
     fill(&replica.store).await;

@@ -332,9 +332,9 @@ async fn as_root_a_failed_pull_reports_its_cause() {
         _ => ("404 Not Found", String::new(), vec![]),
     })
     .await;
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let gone = tokio::net::TcpSocket::new_v4().unwrap();
+    gone.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let closed = gone.local_addr().unwrap().to_string();
-    drop(gone);
     let pinned = format!("{host}/app@{}", Digest::compute(b"other"));
     for (name, tries, part) in [
         (format!("{host}/none:1"), 1, "has no such image"),

@@ -397,11 +397,13 @@ mod tests {
 
     #[tokio::test]
     async fn tcp_probe() {
-        let (listener, port) = listener().await;
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = socket.local_addr().unwrap().port();
         let tcp = || probe_result(json!({"tcpSocket": {"port": port}}));
-        assert_eq!(tcp().await, Ok(()));
-        drop(listener);
         let reason = tcp().await.unwrap_err();
+        let _listener = socket.listen(1).unwrap();
+        assert_eq!(tcp().await, Ok(()));
         assert!(
             reason.starts_with(&format!("cannot connect to 127.0.0.1:{port}: ")),
             "{reason}"

@@ -43,7 +43,7 @@ async fn a_failed_disk_stops_the_replica_with_the_cause() {
         (Point::WalSync, broken, is_explained),
         (Point::WalMark, broken, is_explained),
     ] {
-        let cluster = StoreTestCluster::new(&["a"]).await;
+        let cluster = StoreTestCluster::new(&["a"]);
         let faults = Faults::default();
         let replica = start_with(&faults, &cluster, "a").await;
         must_put(&replica.store, "before", "kept").await;
@@ -69,7 +69,7 @@ async fn a_failed_disk_stops_the_replica_with_the_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_failed_disk_is_replaced() {
-    let cluster = StoreTestCluster::new(&["a", "b", "c"]).await;
+    let cluster = StoreTestCluster::new(&["a", "b", "c"]);
     let disks = [Faults::default(), Faults::default(), Faults::default()];
     let starting = ["a", "b", "c"]
         .iter()
@@ -102,7 +102,7 @@ async fn a_leader_with_a_failed_disk_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_with_a_full_disk_waits_for_space() {
-    let mut cluster = StoreTestCluster::new(&["a"]).await;
+    let mut cluster = StoreTestCluster::new(&["a"]);
     cluster.limits.segment_bytes = 64 << 10;
     cluster.limits.txn_bytes_max = 32 << 10;
     let faults = Faults::default();
@@ -166,7 +166,7 @@ async fn a_replica_with_a_full_disk_waits_for_space() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_disk_delays_only_writes() {
-    let cluster = StoreTestCluster::new(&["a"]).await;
+    let cluster = StoreTestCluster::new(&["a"]);
     let faults = Faults::default();
     let replica = start_with(&faults, &cluster, "a").await;
     let slow = FailpointAction::Delay(Duration::from_millis(500));

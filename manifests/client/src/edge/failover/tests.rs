@@ -19,8 +19,12 @@ use ServerBehavior::{Breaks, Gone, Responses};
 
 /// Returns an address on which nothing listens.
 fn closed_address() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    // The port stays bound, so that no other test listens on it.
+    std::mem::forget(socket);
+    format!("http://{address}")
 }
 
 type ContactedServers = Arc<Mutex<Vec<usize>>>;

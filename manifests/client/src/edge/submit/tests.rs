@@ -98,10 +98,10 @@ async fn caller_decides_when_to_stop_retrying() {
 
 #[tokio::test]
 async fn unsent_transaction_is_known_to_be_unwritten() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("https://{}", listener.local_addr().unwrap());
-    // Nothing listens on the port from here on.
-    drop(listener);
+    // Bound but not listening, so it refuses connections.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("https://{}", closed.local_addr().unwrap());
     let tls = crate::pin::config_from_ca_hash("").unwrap();
     let client = crate::connect(tls, crate::SharedServerList::new("a1", &[url]));
     let transaction = Transaction::default();
