@@ -1,6 +1,7 @@
 //! Tests of evicted values: any reader loads them from checkpoint files, and always verifies them.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -47,12 +48,12 @@ async fn start(cluster: &StoreTestCluster, faults: &Faults) -> TestReplica {
 fn flip(dir: &Path, value: &[u8]) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let mut bytes = fs::read(&path)?;
+        let bytes = fs::read(&path)?;
         let found = bytes.windows(value.len()).position(|it| it == value);
         if let Some(at) = found {
-            bytes[at] ^= 1;
             // Into the file that is open, not in its place.
-            fs::write(&path, bytes)?;
+            let file = fs::File::options().write(true).open(&path)?;
+            file.write_all_at(&[bytes[at] ^ 1], at as u64)?;
         }
     }
     Ok(())
@@ -97,7 +98,15 @@ async fn a_corrupt_value_stops_the_replica_and_a_restart_repairs_it() -> StoreTe
     fill(&replica.store).await;
     // Until both generations are there.
     put_until_purged(&replica.store).await;
-    wait_for_eviction(&replica.store).await;
+    until("no value is in memory", async || {
+        (metric(&replica.store, "resident_bytes") == 0).then_some(())
+    })
+    .await;
+    // A checkpoint would replace the files while they are being damaged. The shutdown waits for the
+    // last one, and no other is due without a write.
+    replica.shutdown().await;
+    let replica = cluster.start("a").await;
+    replica.store.barrier().await?;
     let status = replica.store.status();
     // The value is read from one of the two; the other one heals.
     let mut ended = None;
