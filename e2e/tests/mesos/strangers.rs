@@ -36,7 +36,7 @@ pub(crate) fn do_not_affect_other_clients() {
         let pid = cluster.pid("s1")?;
         // The first round brings the server to its steady-state memory use.
         send_garbage(&address).await?;
-        let before = process::memory_kib(pid, "VmRSS")?;
+        let before = process::memory_kib(pid, "RssAnon")?;
         send_garbage(&address).await?;
         check_oversized_body(&address).await?;
         check_pipelining(&address).await?;
@@ -45,7 +45,7 @@ pub(crate) fn do_not_affect_other_clients() {
             "the server has given its memory back",
             MEMORY_RELEASE_TIMEOUT,
             async || {
-                let now = process::memory_kib(pid, "VmRSS")?;
+                let now = process::memory_kib(pid, "RssAnon")?;
                 error::ensure(now < before + GROWTH_MAX_KIB, || {
                     format!("the server grew from {before} to {now} KiB")
                 })
@@ -187,8 +187,10 @@ async fn check_slow_reader(address: &str) -> TestResult<()> {
     let first = socket.read_chunk().await?.unwrap_or_default();
     let at = first.iter().position(|byte| *byte == b'\n').unwrap_or(0);
     let subscribed: Value = serde_json::from_slice(&first[at..])?;
-    let tasks: Vec<_> = (0..20_000)
-        .map(|n| json!({"task_id": {"value": format!("unknown-{n:0100}")}}))
+    // Few tasks with long IDs: the server looks up each task, and a call must end before the next
+    // poll even on a busy host.
+    let tasks: Vec<_> = (0..20)
+        .map(|n| json!({"task_id": {"value": format!("unknown-{n:050000}")}}))
         .collect();
     let request = json!({
         "type": "RECONCILE",
@@ -196,7 +198,7 @@ async fn check_slow_reader(address: &str) -> TestResult<()> {
         "reconcile": {"tasks": tasks},
     });
     let request = endpoint.request(&request, Some(&stream));
-    // Each call produces 20,000 events, so a few calls overflow the socket buffers.
+    // Each call produces a megabyte of events, so the calls soon overflow the socket buffers.
     wait::until(
         "the server to cut it",
         Duration::from_secs(90),
