@@ -126,6 +126,9 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
         },
         E2eCommand::Containers(args) => match cli::containers::reexec_in_namespaces(&args)? {
             Some(code) => Ok(code),
+            None if args.is_untimed() => {
+                run_with(host::HostLock::shared()?, cli::containers::run(&args))
+            }
             None => run_exclusive(cli::containers::run(&args)),
         },
         E2eCommand::Systems(args) => run_with(host::HostLock::shared()?, cli::systems::run(&args)),

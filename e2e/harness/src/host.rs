@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::net::TcpSocket;
 
+use crate::multi_host::namespaces;
 use crate::{TestError, TestResult};
 
 /// Below the node ports of Services and the ports that agents offer by default.
@@ -141,12 +142,22 @@ pub fn run_test(test: impl AsyncFnOnce() -> TestResult<()>) {
     run_with(HostLock::shared(), test);
 }
 
-/// Runs a test alone, because it measures time, or needs fixed ports or other host-wide state.
+/// Runs a test that needs fixed ports, links or mounts, in network and mount namespaces of its own.
+/// Where those cannot be made, it runs alone.
 ///
 /// # Panics
 /// Panics with the error message if the test fails.
-pub fn run_exclusive(test: impl AsyncFnOnce() -> TestResult<()>) {
-    run_with(HostLock::exclusive(), test);
+pub fn run_isolated(test: impl AsyncFnOnce() -> TestResult<()> + Send) {
+    if namespaces::unavailable_reason().is_some() {
+        return run_with(HostLock::exclusive(), test);
+    }
+    let inside = || {
+        namespaces::isolate_thread().expect("root can make namespaces");
+        run_test(test);
+    };
+    if let Err(panic) = std::thread::scope(|scope| scope.spawn(inside).join()) {
+        std::panic::resume_unwind(panic);
+    }
 }
 
 fn run_with(lock: TestResult<HostLock>, test: impl AsyncFnOnce() -> TestResult<()>) {

@@ -65,6 +65,11 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
 }
 
 impl Args {
+    /// Whether other tests may run at the same time.
+    pub(crate) fn is_untimed(&self) -> bool {
+        self.scenarios == [ContainerScenario::Smoke]
+    }
+
     fn options(&self) -> TestResult<Options> {
         Ok(Options {
             stoa: match &self.stoa {

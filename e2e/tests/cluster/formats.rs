@@ -38,7 +38,7 @@ fn data_directory_of_cc235a3_opens_with_all_objects() {
 
 /// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
 fn check_opens(format: &str, task: &str, output: &str) {
-    host::run_exclusive(async || {
+    host::run_isolated(async || {
         let files = host::repository_root().join("e2e/tests/cluster/formats");
         let list = std::fs::read_to_string(files.join(format!("{format}.tsv")))?;
         let expected: Fingerprints = list.lines().filter_map(split).collect();

@@ -1,8 +1,8 @@
 //! Runs a short version of every fault test. Guarantees are enforced but timing targets are not,
 //! since tests run on busy hosts.
 //!
-//! Tests that inject disk or network faults run alone, because they remove every test mount and
-//! network namespace on the host.
+//! Tests that inject disk or network faults are isolated, because they remove every test mount and
+//! network namespace that they see.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use harness::error;
 use harness::fault_test::linearizability::{self, FaultMode};
 use harness::fault_test::mutants::{StoreMutant, test_mutant};
 use harness::fault_test::{bit_rot, catchup, disk_full, kills, power, rolling, votes};
-use harness::host::{run_exclusive, run_test};
+use harness::host::{run_isolated, run_test};
 
 pub(crate) fn leader_kills_lose_no_writes() {
     run_test(async || {
@@ -41,7 +41,7 @@ pub(crate) fn flipped_bits_are_detected_or_harmless() {
 }
 
 pub(crate) fn acknowledged_writes_survive_power_loss() {
-    run_exclusive(async || {
+    run_isolated(async || {
         let options = power::Options {
             trials: 4,
             nodes: power::PowerLossScope::Both,
@@ -54,7 +54,7 @@ pub(crate) fn acknowledged_writes_survive_power_loss() {
 }
 
 pub(crate) fn full_disks_lose_nothing_and_recover() {
-    run_exclusive(async || {
+    run_isolated(async || {
         let options = disk_full::Options {
             rounds: 2,
             rate: 500,
@@ -86,7 +86,7 @@ pub(crate) fn votes_survive_a_crash() {
 }
 
 pub(crate) fn a_random_history_is_linearizable() {
-    run_exclusive(async || {
+    run_isolated(async || {
         let options = linearizability::Options {
             seed: 1,
             seconds: 10,
@@ -98,7 +98,7 @@ pub(crate) fn a_random_history_is_linearizable() {
 }
 
 pub(crate) fn injected_bugs_are_caught() {
-    run_exclusive(async || {
+    run_isolated(async || {
         for mutant in StoreMutant::ALL {
             let outcome = test_mutant(mutant, 1, 3).await?;
             println!("{outcome}");

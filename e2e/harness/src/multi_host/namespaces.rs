@@ -5,7 +5,10 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
+use nix::sched::{CloneFlags, unshare};
+
 use crate::command::is_installed;
+use crate::nemesis::run_tool;
 use crate::{TestResult, host};
 
 /// Set in the process that runs inside the namespaces.
@@ -34,6 +37,29 @@ const INIT_SCRIPT: &str = r#"mount -t tmpfs run /run && ip link set lo up && "$@
 #[must_use]
 pub fn is_inside() -> bool {
     std::env::var_os(INSIDE_ENV).is_some()
+}
+
+/// Gives this thread, and the threads and processes that it starts, a network with only loopback
+/// and private mounts.
+pub(crate) fn isolate_thread() -> TestResult<()> {
+    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)?;
+    run_tool("mount --make-rprivate /")?;
+    // A copy of another test's mount would keep its disk image in use.
+    let mounts = std::fs::read_to_string("/proc/thread-self/mounts")?;
+    let images = mounts.lines().filter(|line| line.starts_with("/dev/loop"));
+    let is_of_test = |target: &&str| {
+        Path::new(target)
+            .parent()
+            .is_some_and(|it| it.starts_with(std::env::temp_dir()))
+    };
+    for target in images
+        .filter_map(|line| line.split(' ').nth(1))
+        .filter(is_of_test)
+    {
+        let _is_gone = run_tool(&format!("umount -l {target}"));
+    }
+    run_tool("mount -t tmpfs run /run")?;
+    run_tool("ip link set lo up").map(drop)
 }
 
 /// Returns why hosts cannot be simulated here, or `None` if they can.

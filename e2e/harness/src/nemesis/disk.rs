@@ -162,9 +162,9 @@ impl LoopDisks {
 }
 
 /// Unmounts the disks left by a killed test run. The caller must hold the host lock
-/// exclusively.
+/// exclusively, or be isolated.
 pub(crate) fn unmount_leftovers() {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let mounts = fs::read_to_string("/proc/thread-self/mounts").unwrap_or_default();
     let targets = mounts.lines().filter_map(|line| line.split(' ').nth(1));
     for target in targets.filter(|target| is_test_mount(target)) {
         // It may already be unmounted.

@@ -142,7 +142,7 @@ fn namespace(name: &str) -> String {
 }
 
 /// Removes all test links and namespaces, including those of other runs. The caller must hold
-/// the host lock exclusively.
+/// the host lock exclusively, or be isolated.
 fn remove_leftovers() {
     let test_names = |text: String| {
         let words = text.split_whitespace().map(str::to_owned);
