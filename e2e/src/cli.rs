@@ -16,6 +16,7 @@ pub(crate) mod containers;
 pub(crate) mod csi;
 pub(crate) mod mesos;
 pub(crate) mod multi_host;
+pub(crate) mod new_kind;
 pub(crate) mod node;
 pub(crate) mod simulate_workloads;
 pub(crate) mod store;
@@ -23,3 +24,4 @@ pub(crate) mod systems;
 pub(crate) mod usage;
 
 mod scenarios;
+mod sources;

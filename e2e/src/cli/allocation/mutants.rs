@@ -3,9 +3,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, ExitCode, Output};
+use std::process::{ExitCode, Output};
 
 use harness::{TestResult, error};
+
+use crate::cli::sources::{cargo, copy_sources};
 
 /// A mutation: description, file under `controllers/src`, original text and replacement.
 type AllocatorMutant = (&'static str, &'static str, &'static str, &'static str);
@@ -122,7 +124,7 @@ fn mutated((name, file, from, to): &AllocatorMutant, code: &Path) -> TestResult<
 /// Builds and runs the scenarios. A mutation that does not compile is an error, not a catch.
 fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
     let cargo = |last: &[&str]| {
-        Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        cargo()
             .current_dir(sources)
             .args(["test", "--offline", "-p", "stoa-simulation"])
             .args(["--test", "scenarios"])
@@ -142,33 +144,6 @@ fn build_and_test(sources: &Path, target: &Path) -> TestResult<Output> {
         return Ok(scripted);
     }
     Ok(cargo(&["--", "random::", "chaos::"])?)
-}
-
-/// Copies the crate directories and top-level files, but no build output, hidden files or cluster
-/// data.
-fn copy_sources(from: &Path, to: &Path) -> TestResult<()> {
-    copy_filtered(from, to, |path| {
-        path.is_file() || path.join("Cargo.toml").exists()
-    })
-}
-
-fn copy_filtered(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> TestResult<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let (name, path, kind) = (entry.file_name(), entry.path(), entry.file_type()?);
-        let is_generated = name == "target" || name == "node_modules";
-        if is_generated || name.to_string_lossy().starts_with('.') || !wanted(&path) {
-            continue;
-        }
-        if kind.is_dir() {
-            copy_filtered(&path, &to.join(name), |_| true)?;
-        } else if kind.is_file() {
-            // `fs::copy` would preserve the read-only mode of a read-only checkout.
-            fs::write(to.join(name), fs::read(path)?)?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

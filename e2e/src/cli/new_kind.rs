@@ -1,38 +1,18 @@
-//! Applies the steps of `docs/develop/adding-a-kind.md` to a copy of the sources, and runs the
-//! tests of the affected crates.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the sources are compiled by cargo, which is another process"
-)]
+//! Applies the steps of `docs/develop/adding-a-kind.md` to a copy of the sources, and runs the tests of the
+//! affected crates.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::Path;
+use std::process::ExitCode;
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use harness::{TestError, TestResult, error, host};
+
+use super::sources::{cargo, copy_sources};
 
 /// Upper bounds on edits and files that the page promises.
 const EDITS_MAX: usize = 8;
 const FILES_MAX: usize = 6;
-
-fn main() -> ExitCode {
-    let name = "the_page_about_new_kinds_adds_one";
-    let trial = match Command::new(cargo()).arg("--version").output() {
-        Ok(result) if result.status.success() => Trial::test(name, add_kind),
-        Ok(_) | Err(_) => {
-            let why = "cargo cannot be called here";
-            let name = format!("{name} SKIPPED: {why}");
-            Trial::test(name, move || Err(why.into())).with_ignored_flag(true)
-        }
-    };
-    libtest_mimic::run(&Arguments::from_args(), vec![trial]).exit_code()
-}
-
-fn cargo() -> OsString {
-    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
-}
 
 /// One code block of the page.
 #[derive(Debug)]
@@ -44,37 +24,42 @@ struct DocEdit {
     text: String,
 }
 
-fn add_kind() -> Result<(), Failed> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+/// Runs `stoa-e2e new-kind`.
+pub(crate) fn run() -> TestResult<ExitCode> {
+    let root = host::repository_root();
+    let target = root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()));
+    let copy = tempfile::tempdir()?;
+    copy_sources(&root, copy.path())?;
+    for (file, text) in edited_files(&root)? {
+        fs::write(copy.path().join(file), text)?;
+    }
+    test(copy.path(), &target)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the new text of each file that the page edits.
+fn edited_files(root: &Path) -> TestResult<BTreeMap<String, String>> {
     let page = fs::read_to_string(root.join("docs/develop/adding-a-kind.md"))?;
     let edits = edits(&page)?;
     let files: BTreeSet<&str> = edits.iter().map(|edit| &*edit.file).collect();
     if edits.len() > EDITS_MAX || files.len() > FILES_MAX {
         let found = format!("{} edits in {} files", edits.len(), files.len());
-        return Err(format!("{found}: at most {EDITS_MAX} in {FILES_MAX}").into());
+        return Err(TestError::new(format!(
+            "{found}: at most {EDITS_MAX} in {FILES_MAX}"
+        )));
     }
-    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("new-kind");
-    fs::create_dir_all(&dir)?;
-    // Take a lock: several test runs, even from other clones, may share a target directory.
-    let lock = fs::File::create(dir.join("lock"))?;
-    lock.lock()?;
-    let copy = dir.join("sources");
-    if copy.exists() {
-        fs::remove_dir_all(&copy)?;
-    }
-    copy_sources(&root, &copy, |path| {
-        path.is_file() || path.join("Cargo.toml").exists()
-    })?;
+    let mut edited = BTreeMap::new();
     for edit in &edits {
-        apply(edit, &copy)?;
+        let text = edited
+            .remove(&edit.file)
+            .or_else(|| fs::read_to_string(root.join(&edit.file)).ok());
+        edited.insert(edit.file.clone(), apply(edit, text)?);
     }
-    let outcome = test(&copy);
-    fs::remove_dir_all(&copy)?;
-    outcome
+    Ok(edited)
 }
 
 /// Returns the page's code blocks, each with the file from the last heading that names one.
-fn edits(page: &str) -> Result<Vec<DocEdit>, Failed> {
+fn edits(page: &str) -> TestResult<Vec<DocEdit>> {
     let (mut file, mut edits, mut block) = (None, Vec::new(), None::<DocEdit>);
     for line in page.lines() {
         if let Some(mut edit) = block.take() {
@@ -86,7 +71,9 @@ fn edits(page: &str) -> Result<Vec<DocEdit>, Failed> {
                 block = Some(edit);
             }
         } else if let Some(language) = line.strip_prefix("```") {
-            let file: &String = file.as_ref().ok_or("a block before any file was named")?;
+            let file: &String = file
+                .as_ref()
+                .ok_or_else(|| TestError::new("a block before any file was named"))?;
             block = Some(DocEdit {
                 file: file.clone(),
                 language: language.to_owned(),
@@ -99,36 +86,11 @@ fn edits(page: &str) -> Result<Vec<DocEdit>, Failed> {
     Ok(edits)
 }
 
-/// Recursively copies the `wanted` files and directories. At the top level only crate directories
-/// are wanted, since cluster data or build output may sit next to them under any name. Git's own
-/// data is skipped.
-fn copy_sources(from: &Path, to: &Path, wanted: fn(&Path) -> bool) -> std::io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let (name, from) = (entry.file_name(), entry.path());
-        let is_generated = name == "target" || name == "node_modules";
-        if is_generated || name.to_string_lossy().starts_with('.') || !wanted(&from) {
-            continue;
-        }
-        let to = to.join(name);
-        if entry.file_type()?.is_dir() {
-            copy_sources(&from, &to, |_| true)?;
-        } else if entry.file_type()?.is_file() {
-            // Not `fs::copy`, which would keep the permissions of a read-only checkout.
-            fs::write(to, fs::read(from)?)?;
-        }
-    }
-    Ok(())
-}
-
-fn apply(edit: &DocEdit, copy: &Path) -> Result<(), Failed> {
-    let path = copy.join(&edit.file);
+/// Returns the text of the edit's file afterwards. `text` is `None` if it does not exist.
+fn apply(edit: &DocEdit, text: Option<String>) -> TestResult<String> {
     if edit.language != "diff" {
-        if path.exists() {
-            return Err(format!("{} is there already", edit.file).into());
-        }
-        return Ok(fs::write(path, &edit.text)?);
+        error::ensure(text.is_none(), || format!("{} is there already", edit.file))?;
+        return Ok(edit.text.clone());
     }
     let (mut before, mut after) = (String::new(), String::new());
     for line in edit.text.split_inclusive('\n') {
@@ -143,14 +105,22 @@ fn apply(edit: &DocEdit, copy: &Path) -> Result<(), Failed> {
                 after.push_str(kept);
             }
             ("+", new) => after.push_str(new),
-            _ => return Err(format!("{}: neither ' ' nor '+': {line}", edit.file).into()),
+            _ => {
+                return Err(TestError::new(format!(
+                    "{}: neither ' ' nor '+': {line}",
+                    edit.file
+                )));
+            }
         }
     }
-    let text = fs::read_to_string(&path)?;
+    let text = text.unwrap_or_default();
     if text.matches(&before).count() != 1 {
-        return Err(format!("{} has not exactly once:\n{before}", edit.file).into());
+        return Err(TestError::new(format!(
+            "{} has not exactly once:\n{before}",
+            edit.file
+        )));
     }
-    Ok(fs::write(&path, text.replacen(&before, &after, 1))?)
+    Ok(text.replacen(&before, &after, 1))
 }
 
 /// Compiles and tests the crates that the page edits.
@@ -159,7 +129,7 @@ fn apply(edit: &DocEdit, copy: &Path) -> Result<(), Failed> {
 /// of the whole workspace, so it passes `--workspace`, and selects the unit tests of two crates by
 /// giving them a test target of the same name. Another version number keeps the copy's artifacts
 /// apart from the workspace's.
-fn test(sources: &Path) -> Result<(), Failed> {
+fn test(sources: &Path, target: &Path) -> TestResult<()> {
     let manifest = fs::read_to_string(sources.join("Cargo.toml"))?;
     let version = concat!("version = \"", env!("CARGO_PKG_VERSION"));
     let manifest = manifest.replacen(version, &format!("{version}-new-kind"), 1);
@@ -171,8 +141,8 @@ fn test(sources: &Path) -> Result<(), Failed> {
     }
     // Run the tests of the kind tables, the examples and the new controller.
     let filters = ["kinds::", "every_field", "every_example", "milestone"];
-    let mut command = Command::new(cargo());
-    // Cargo sets these for this test. Build scripts that watch them would run again.
+    let mut command = cargo();
+    // `cargo run` sets these. Build scripts that watch them would run again.
     for (name, _) in std::env::vars_os() {
         let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_"];
         if prefixes
@@ -187,12 +157,7 @@ fn test(sources: &Path) -> Result<(), Failed> {
         .args(["test", "--offline", "--workspace", "--test", "units"])
         .arg("--")
         .args(filters)
-        .env(
-            "CARGO_TARGET_DIR",
-            Path::new(env!("CARGO_TARGET_TMPDIR"))
-                .parent()
-                .ok_or("no target directory")?,
-        )
+        .env("CARGO_TARGET_DIR", target)
         .output()?;
     let output = String::from_utf8_lossy(&result.stdout);
     let ran = output.contains("a_milestone_is_reached_when_its_tasks_have_finished ... ok");
@@ -200,5 +165,17 @@ fn test(sources: &Path) -> Result<(), Failed> {
         return Ok(());
     }
     let errors = String::from_utf8_lossy(&result.stderr);
-    Err(format!("{output}\n{errors}").into())
+    Err(TestError::new(format!("{output}\n{errors}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_edits_of_the_page_apply() -> TestResult<()> {
+        let edited = edited_files(&host::repository_root())?;
+        assert!(edited["manifests/src/kinds.rs"].contains("Milestone"));
+        Ok(())
+    }
 }
