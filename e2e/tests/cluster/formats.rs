@@ -3,14 +3,14 @@
 //!
 //! `formats/N.tsv` has one object per line: kind, namespace, name, uid, and [`fingerprint`].
 
-mod archive;
-
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flate2::read::GzDecoder;
 use harness::process::{self, ProcessSpec, TestProcess};
-use harness::{TestResult, connect, error, host, objects, wait};
+use harness::{TestResult, command, connect, error, host, nemesis, objects, wait};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DynamicObject, ListParams};
 use kube::discovery::Discovery;
@@ -24,31 +24,44 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maps a line of the list without its last field to that field, the fingerprint.
 type Fingerprints = BTreeMap<String, String>;
 
+/// Returns an object of this kind as a list has hashed it.
+type ListedForm = fn(&str, &DynamicObject) -> DynamicObject;
+
 #[test]
 fn format_1_opens_with_all_objects() {
-    check_opens("1", "hello", "hello from Stoa\n");
+    check_opens("1", without_assigned_addresses, None);
 }
 
 /// Format 1 as commit cc235a3 wrote it, with container tasks, groups, a reservation, a disruption
 /// budget, a Mesos framework and Services.
 #[test]
 fn data_directory_of_cc235a3_opens_with_all_objects() {
-    check_opens("1-cc235a3", "hello", "hello from Stoa\n");
+    check_opens("1-cc235a3", without_assigned_addresses, None);
+}
+
+/// Format 1 as commit fb345ab wrote it as root, with a tenant, workloads, an Ingress, a NetworkPolicy
+/// and a StatefulSet whose claim holds a file.
+#[test]
+fn data_directory_of_fb345ab_opens_with_all_objects() {
+    check_opens("1-fb345ab", listed_with_kubectl, Some("kept-by-fb345ab"));
 }
 
 /// Opens a stored format, checks every object and a finished task's log, writes, and reopens it.
-fn check_opens(format: &str, task: &str, output: &str) {
+fn check_opens(format: &str, form: ListedForm, claimed: Option<&str>) {
     host::run_isolated(async || {
         let files = host::repository_root().join("e2e/tests/cluster/formats");
-        let list = std::fs::read_to_string(files.join(format!("{format}.tsv")))?;
+        let list = fs::read_to_string(files.join(format!("{format}.tsv")))?;
         let expected: Fingerprints = list.lines().filter_map(split).collect();
         let root = tempfile::tempdir()?;
-        archive::unpack(&files.join(format!("{format}.tar.gz")), root.path())?;
+        unpack(&files.join(format!("{format}.tar.gz")), root.path())?;
 
         let up = UnpackedCluster::start(root.path(), "first.log").await?;
         let client = up.client().await?;
-        assert_objects_unchanged(&client, &expected).await?;
-        assert_eq!(log(&client, task).await?, output);
+        assert_objects_unchanged(&client, &expected, form).await?;
+        if let Some(text) = claimed {
+            up.wait_for_claimed_file(text).await?;
+        }
+        assert_eq!(log(&client, "hello").await?, "hello from Stoa\n");
         wait_for_nodes(&client).await?;
         wait_for_cluster_ips(&client).await?;
         wait_for_claim_support(&client).await?;
@@ -57,13 +70,35 @@ fn check_opens(format: &str, task: &str, output: &str) {
 
         let up = UnpackedCluster::start(root.path(), "second.log").await?;
         let client = up.client().await?;
-        assert_objects_unchanged(&client, &expected).await?;
+        assert_objects_unchanged(&client, &expected, form).await?;
+        if let Some(text) = claimed {
+            up.wait_for_claimed_file(text).await?;
+        }
         assert_eq!(log(&client, "later").await?, "written later\n");
         let maps: Api<ConfigMap> = Api::default_namespaced(client);
         let data = maps.get("later").await?.data.unwrap_or_default();
         assert_eq!(data["k"], "v");
         up.stop().await
     });
+}
+
+/// Unpacks a data directory, and gives it ports that are reserved for this test.
+fn unpack(archive: &Path, root: &Path) -> TestResult<()> {
+    tar::Archive::new(GzDecoder::new(fs::File::open(archive)?)).unpack(root)?;
+    let file = root.join("cluster.json");
+    let mut plan = manifests::codec::from_slice(&fs::read(&file)?)?;
+    replace_ports(&mut plan)?;
+    Ok(fs::write(file, plan.to_string())?)
+}
+
+/// Every number in the plan of `stoa up` is a port.
+fn replace_ports(plan: &mut Value) -> TestResult<()> {
+    match plan {
+        Value::Number(port) => host::free_port().map(|free| *port = free.into()),
+        Value::Array(items) => items.iter_mut().try_for_each(replace_ports),
+        Value::Object(fields) => fields.values_mut().try_for_each(replace_ports),
+        Value::Null | Value::Bool(_) | Value::String(_) => Ok(()),
+    }
 }
 
 fn split(line: &str) -> Option<(String, String)> {
@@ -141,7 +176,11 @@ async fn log(client: &Client, task: &str) -> TestResult<String> {
 }
 
 /// Asserts that every listed object is unchanged. Objects that the server added since are ignored.
-async fn assert_objects_unchanged(client: &Client, expected: &Fingerprints) -> TestResult<()> {
+async fn assert_objects_unchanged(
+    client: &Client,
+    expected: &Fingerprints,
+    form: ListedForm,
+) -> TestResult<()> {
     let discovery = Discovery::new(client.clone()).run().await?;
     let resources = discovery
         .groups()
@@ -154,7 +193,7 @@ async fn assert_objects_unchanged(client: &Client, expected: &Fingerprints) -> T
             let all = all.list(&ListParams::default()).await?.items;
             held.extend(
                 all.iter()
-                    .map(|object| fingerprint_entry(&resource.kind, object)),
+                    .map(|object| fingerprint_entry(&resource.kind, object, form)),
             );
         }
     }
@@ -165,19 +204,19 @@ async fn assert_objects_unchanged(client: &Client, expected: &Fingerprints) -> T
     Ok(())
 }
 
-fn fingerprint_entry(kind: &str, object: &DynamicObject) -> (String, String) {
+fn fingerprint_entry(kind: &str, object: &DynamicObject, form: ListedForm) -> (String, String) {
     let namespace = object.namespace().unwrap_or_default();
     let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
-    let object = match kind {
-        "Service" => fingerprint(&without_assigned_addresses(object)),
-        _ => fingerprint(object),
-    };
+    let object = fingerprint(&form(kind, object));
     (format!("{kind}\t{namespace}\t{name}\t{uid}"), object)
 }
 
 /// Returns a Service as releases without cluster IPs stored it.
-fn without_assigned_addresses(service: &DynamicObject) -> DynamicObject {
-    let mut service = service.clone();
+fn without_assigned_addresses(kind: &str, object: &DynamicObject) -> DynamicObject {
+    if kind != "Service" {
+        return object.clone();
+    }
+    let mut service = object.clone();
     let is_headless =
         service.name_any() == "kubernetes" || service.data["spec"]["clusterIP"] == "None";
     let spec = service.data["spec"].as_object_mut().unwrap();
@@ -187,6 +226,19 @@ fn without_assigned_addresses(service: &DynamicObject) -> DynamicObject {
         spec.insert("clusterIPs".into(), json!(["None"]));
     }
     service
+}
+
+/// Of a Service only the selector and the ports are listed. kubectl prints the weight `1.0` as `1`.
+fn listed_with_kubectl(kind: &str, object: &DynamicObject) -> DynamicObject {
+    let (spec, mut listed) = (&object.data["spec"], object.clone());
+    if kind == "Service" {
+        let ports = spec["ports"].as_array().into_iter().flatten();
+        let ports: Vec<_> = ports.map(|port| &port["port"]).collect();
+        listed.data["spec"] = json!([spec["selector"], ports]);
+    } else if let Some(weight) = spec["weight"].as_f64() {
+        listed.data["spec"]["weight"] = weight.to_string().parse().unwrap();
+    }
+    listed
 }
 
 /// Hashes the user-written fields: spec, data, subjects and labels, without the scheduler's
@@ -257,7 +309,7 @@ impl UnpackedCluster {
         };
         wait::until("the cluster", TIMEOUT, async || {
             up.process.ensure_alive()?;
-            let output = std::fs::read_to_string(up.process.log())?;
+            let output = fs::read_to_string(up.process.log())?;
             error::ensure(output.contains("until Ctrl-C"), || output)
         })
         .await?;
@@ -266,6 +318,21 @@ impl UnpackedCluster {
 
     async fn client(&self) -> TestResult<Client> {
         connect::from_kubeconfig(&self.root.join("kubeconfig")).await
+    }
+
+    /// The claim is a disk image, which only root can mount.
+    async fn wait_for_claimed_file(&self, text: &str) -> TestResult<()> {
+        if nemesis::unavailable_reason().is_some() {
+            return Ok(());
+        }
+        let (stoa, env) = (
+            host::stoa_binary()?,
+            [("KUBECONFIG", self.root.join("kubeconfig"))],
+        );
+        let args = ["exec", "db-0", "--", "cat", "data/record"];
+        let read = async || command::run(&stoa, &args, &env, &self.root, "").await?.ok();
+        assert_eq!(wait::until("the Pod", TIMEOUT, read).await?.trim(), text);
+        Ok(())
     }
 
     async fn stop(mut self) -> TestResult<()> {
