@@ -306,6 +306,7 @@ fn eventually(dir: &Path, line: &str, word: &str) {
             "{line}: {word:?} is not in: {}{}",
             said.out, said.err
         );
+        std::thread::sleep(Duration::from_millis(50));
     }
 }
 

@@ -67,7 +67,7 @@ async fn watches(client: &kube::Client) {
     drop(second);
     let free = async {
         while watch().await.status() != http::StatusCode::OK {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, free)

@@ -192,7 +192,7 @@ pub(crate) async fn wait_until(
             if is_done(&object) {
                 return object;
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, seen).await.expect(path)

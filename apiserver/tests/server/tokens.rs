@@ -67,7 +67,7 @@ async fn wait_for_secret(
             if is_done(code, &secret) {
                 return secret;
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, seen).await.expect(name)

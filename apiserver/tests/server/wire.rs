@@ -128,7 +128,7 @@ async fn definitions(admin: &kube::Client) {
             if code == 201 {
                 return made;
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
     let made = tokio::time::timeout(TIMEOUT, served).await;

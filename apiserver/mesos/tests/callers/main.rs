@@ -91,7 +91,7 @@ impl AuthFixture {
     async fn wait_until_rejected(&self, credentials: &str) {
         let refused = async {
             while self.authenticate(credentials).await.is_ok() {
-                tokio::task::yield_now().await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(TIMEOUT, refused)
@@ -109,7 +109,7 @@ impl AuthFixture {
                 if let Ok(caller) = self.authenticate(credentials).await {
                     return caller;
                 }
-                tokio::task::yield_now().await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(TIMEOUT, accepted)

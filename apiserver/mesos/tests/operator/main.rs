@@ -240,7 +240,7 @@ async fn agents(operator: &OperatorFixture) {
     send(client, "PATCH", "agents/a1/status", &status).await;
     let listed = async {
         while operator.page("/slaves").await["slaves"] == json!([]) {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     timeout(TIMEOUT, listed).await.unwrap();
