@@ -2,10 +2,11 @@
 
 use controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
-fn cluster() -> ControllerSimulation {
-    let mut sim = ControllerSimulation::default();
+/// Tests use the model if they are large, or need a write that the real verbs reject.
+fn cluster(backend: ScenarioBackend) -> ControllerSimulation {
+    let mut sim = ControllerSimulation::new(backend);
     play(
         &mut sim,
         "pool p
@@ -49,7 +50,7 @@ fn free(sim: &ControllerSimulation) -> String {
 
 #[test]
 fn the_offer_is_seen_first() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     assert_eq!(free(&sim), "nothing");
     accept(&mut sim, "t");
     while sim.deliver("offers") {}
@@ -68,7 +69,7 @@ fn the_offer_is_seen_first() {
 
 #[test]
 fn the_task_is_seen_first() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     accept(&mut sim, "t");
     while sim.deliver("tasks") {}
     sim.step().unwrap();
@@ -86,7 +87,7 @@ fn the_task_is_seen_first() {
 
 #[test]
 fn the_task_is_created_and_deleted_before_the_offer_is_seen() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     accept(&mut sim, "t");
     play(&mut sim, "finish t");
     remove(&mut sim, "t");
@@ -104,7 +105,7 @@ fn the_task_is_created_and_deleted_before_the_offer_is_seen() {
 
 #[test]
 fn the_task_is_created_and_deleted_between_two_lists() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     accept(&mut sim, "t");
     remove(&mut sim, "t");
     sim.server.relist("tasks");
@@ -114,7 +115,7 @@ fn the_task_is_created_and_deleted_between_two_lists() {
 
 #[test]
 fn a_task_whose_run_was_never_observed_runs_again() {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(
         &mut sim,
         "pool p
@@ -142,7 +143,7 @@ fn a_task_whose_run_was_never_observed_runs_again() {
 
 #[test]
 fn an_acceptance_wins_a_race_with_a_rescind() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Model);
     sim.set_clock(sim.now_ms() + 30_000);
     sim.step().unwrap();
     accept(&mut sim, "t");
@@ -157,7 +158,7 @@ fn an_acceptance_wins_a_race_with_a_rescind() {
 
 #[test]
 fn an_accepted_offer_is_deleted_after_its_rescind_was_rejected() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     accept(&mut sim, "t");
     sim.set_clock(sim.now_ms() + 30_000);
     sim.step().unwrap();
@@ -174,7 +175,7 @@ fn an_accepted_offer_is_deleted_after_its_rescind_was_rejected() {
 
 #[test]
 fn the_tasks_of_an_offer_that_is_gone_are_forgotten() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     accept(&mut sim, "t");
     let task = sim
         .server
@@ -190,7 +191,7 @@ fn the_tasks_of_an_offer_that_is_gone_are_forgotten() {
 #[test]
 fn a_removal_that_the_server_refuses_is_repeated() {
     for verb in ["accept", "decline"] {
-        let mut sim = cluster();
+        let mut sim = cluster(ScenarioBackend::Model);
         let offer = sim.server.all("offers").next().expect("an offer");
         let offer = ObjectKey::new("default", offer["metadata"]["name"].as_str().unwrap());
         let nothing = json!({ "tasks": [], "refuseSeconds": 100 });
@@ -208,7 +209,7 @@ fn a_removal_that_the_server_refuses_is_repeated() {
 
 #[test]
 fn every_class_gets_a_turn_at_hoarded_resources() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     for cpus in 100..120 {
         let task = format!("task large{cpus} framework=f cpus={cpus}");
         play(&mut sim, &task);
@@ -228,7 +229,7 @@ fn every_class_gets_a_turn_at_hoarded_resources() {
 
 #[test]
 fn many_unplaceable_frameworks_do_not_keep_the_controllers_busy() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Verbs);
     for n in 0..80 {
         play(&mut sim, &format!("framework e{n} pool=p external"));
     }
@@ -241,7 +242,7 @@ fn many_unplaceable_frameworks_do_not_keep_the_controllers_busy() {
 
 #[test]
 fn a_thousand_tasks_take_few_transactions() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Model);
     play(&mut sim, "framework e pool=p external suppressed");
     sim.advance(31_000).unwrap();
     let before = sim.served();
@@ -256,7 +257,7 @@ fn a_thousand_tasks_take_few_transactions() {
 
 #[test]
 fn a_namespace_that_is_deleted_is_emptied() {
-    let mut sim = cluster();
+    let mut sim = cluster(ScenarioBackend::Model);
     play(&mut sim, "task t framework=f cpus=100");
     let metadata = json!({ "name": "default", "finalizers": ["example.com/keep"] });
     let namespace = json!({ "metadata": metadata });

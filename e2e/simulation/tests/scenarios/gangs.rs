@@ -2,7 +2,7 @@
 
 use controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 
@@ -187,7 +187,7 @@ fn same_agent_members_restart_together() {
 /// The second member is requeued while the first one's binding is pending.
 #[test]
 fn same_agent_members_stay_together_when_requeued() {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     let script = "pool p
         agent n1 cpus=2
         framework f pool=p

@@ -2,7 +2,7 @@
 
 use controllers::model::ObjectKey;
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 
@@ -145,7 +145,7 @@ fn nothing_moves_while_most_agents_are_silent() {
     let cut = "agent n3 cpus=0.5\nsilence n1,n2\npass 900000";
     assert_states_after(cut, STAYS);
     assert_states_after(&format!("{cut}\nbeat n2\npass 11000"), MOVES);
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(&mut sim, &format!("{START}\n{cut}"));
     let reasons = |sim: &ControllerSimulation| {
         let agent = sim.server.get("agents", &ObjectKey::new("", "n1")).unwrap();
@@ -201,7 +201,7 @@ fn same_agent_members_move_together() {
 
 #[test]
 fn a_timestamp_from_a_fast_clock_does_not_delay_replacement() {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(&mut sim, START);
     let lost = json!({ "status": { "phase": "Unreachable", "since": "1970-01-01T09:00:00Z" } });
     let agent = ObjectKey::new("", "n1");
@@ -216,7 +216,7 @@ fn a_timestamp_from_a_fast_clock_does_not_delay_replacement() {
 
 #[test]
 fn an_agent_that_is_shutting_down_gets_no_tasks() {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(&mut sim, START);
     let stopped = json!({ "type": "Ready", "status": "False", "reason": "Stopped" });
     let stopped = json!({ "status": { "conditions": [stopped] } });

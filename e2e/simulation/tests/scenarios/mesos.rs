@@ -3,13 +3,13 @@
 
 use controllers::model::ObjectKey;
 use serde_json::Value;
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 
 /// Runs a script on a new cluster.
 fn play(script: &str) -> ControllerSimulation {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play_more(&mut sim, script);
     sim
 }

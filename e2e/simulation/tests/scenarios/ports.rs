@@ -2,7 +2,7 @@
 
 use controllers::model::ObjectKey;
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 fn play(sim: &mut ControllerSimulation, script: &str) {
     let scenario: SimScenario = script.parse().unwrap();
@@ -26,7 +26,7 @@ fn shown(sim: &ControllerSimulation, count: usize) -> Vec<String> {
 
 #[test]
 fn a_port_has_one_task_at_a_time() {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(
         &mut sim,
         "pool p
@@ -66,7 +66,7 @@ fn a_port_has_one_task_at_a_time() {
 
 #[test]
 fn a_group_has_ports_of_both_kinds_on_one_agent() {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     play(
         &mut sim,
         "pool p

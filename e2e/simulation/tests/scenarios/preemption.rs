@@ -3,10 +3,9 @@
 use controllers::model::ObjectKey;
 use manifests::lifecycle::{EVICTED, KILL_REQUESTED, SPEC_CHANGED};
 use serde_json::{Value, json};
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 /// A cluster whose agents start and stop tasks when the test says so.
-#[derive(Default)]
 struct PreemptionFixture {
     sim: ControllerSimulation,
 }
@@ -14,7 +13,9 @@ struct PreemptionFixture {
 impl PreemptionFixture {
     /// Runs these commands, and lets the agents start all bound tasks.
     fn new(script: &str) -> Self {
-        let mut stage = Self::default();
+        let mut stage = Self {
+            sim: ControllerSimulation::new(ScenarioBackend::Verbs),
+        };
         stage.play(script);
         stage.play("pass 1000");
         for (key, task) in stage.tasks() {

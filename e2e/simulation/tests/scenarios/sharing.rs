@@ -3,7 +3,7 @@
 
 use controllers::model::ObjectKey;
 use serde_json::json;
-use simulation::allocator::{ControllerSimulation, SimScenario};
+use simulation::allocator::{ControllerSimulation, ScenarioBackend, SimScenario};
 
 use crate::check;
 
@@ -433,7 +433,7 @@ fn why_names_the_borrower_and_the_budget_that_protects_it() {
 
 #[test]
 fn a_task_keeps_its_turn_if_its_binding_meets_a_conflict() {
-    let mut sim = ControllerSimulation::default();
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
     let script = "pool p
         framework f pool=p
         task t count=2 framework=f cpus=1
