@@ -64,6 +64,9 @@ pub(crate) struct ReplicaCore {
     pub(crate) log_pins: LogPins,
     pub(crate) idle_poll: IdlePoll,
     pub(crate) leader_notice: LatestLeaderNotice,
+    /// Held during a membership change. A change of voters takes two entries, and fails if another
+    /// change comes between them.
+    pub(crate) changing_members: tokio::sync::Mutex<()>,
 }
 
 /// Values to drop before yielding to other tasks.

@@ -181,6 +181,10 @@ impl ReplicaCore {
     /// their addresses on every start. Removed voters do not stay as learners.
     async fn change_members(&self, change: ChangeMembers<NodeId, RaftNode>) -> MemberChangeResult {
         let deadline = tokio::time::Instant::now() + self.limits.request_timeout * 3 / 4;
+        let lock = tokio::time::timeout_at(deadline, self.changing_members.lock());
+        let Ok(_changing) = lock.await else {
+            return refuse("another membership change is in progress: retry when it has committed");
+        };
         loop {
             match self.raft.change_membership(change.clone(), false).await {
                 Ok(_) => return Ok(self.id),

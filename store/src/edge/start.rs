@@ -297,6 +297,7 @@ impl StartingReplica {
             log_pins: self.log_pins,
             idle_poll: self.idle_poll,
             leader_notice: LatestLeaderNotice::default(),
+            changing_members: tokio::sync::Mutex::default(),
         });
         let tasks = ReplicaTasks::spawn(&core, proposed, readers, leads, stop);
         (core, tasks)
