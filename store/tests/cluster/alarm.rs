@@ -10,7 +10,7 @@ use store::{ReplicatedStore, StartError, StoreBootstrap, TxnError};
 use crate::StoreTestResult;
 use crate::support::{
     StoreTestCluster, TIMEOUT, TestReplica, converged, leader, metric, must_put, put_until_purged,
-    until,
+    ready, until,
 };
 
 /// A replica with its failpoints.
@@ -34,6 +34,7 @@ async fn started(cluster: &StoreTestCluster) -> (Vec<TestReplica>, Vec<Faults>) 
     let all = join_all(names.map(|name| start(cluster, name))).await;
     let (mut replicas, mut faults): (Vec<_>, Vec<_>) =
         all.into_iter().map(|it| (it.replica, it.faults)).unzip();
+    ready(&replicas).await;
     let leading = leader(&replicas).await;
     must_put(&replicas[leading].store, "before", "v").await;
     converged(&stores(&replicas)).await;

@@ -8,7 +8,7 @@ use store::{Reachability, ReplicatedStore, TxnError};
 use tokio::time::Instant;
 
 use crate::support::{
-    StoreTestCluster, TIMEOUT, TestReplica, converged, leader, must_put, put, until,
+    StoreTestCluster, TIMEOUT, TestReplica, converged, leader, must_put, put, ready, until,
 };
 use crate::{StoreTestResult, value};
 
@@ -27,7 +27,9 @@ async fn start(cluster: &StoreTestCluster, name: &str) -> (TestReplica, Faults) 
 async fn started(cluster: &StoreTestCluster) -> (Vec<TestReplica>, Vec<Faults>) {
     let names = cluster.initial.iter().map(|(name, _)| name);
     let all = join_all(names.map(|name| start(cluster, name))).await;
-    all.into_iter().unzip()
+    let (replicas, faults): (Vec<_>, _) = all.into_iter().unzip();
+    ready(&replicas).await;
+    (replicas, faults)
 }
 
 fn partition(faults: &Faults) {

@@ -135,6 +135,9 @@ impl StoreTestCluster {
         let limits = StoreLimits {
             checkpoint_entries: 40,
             keep_entries: 5,
+            // Each start writes and scans a whole segment.
+            segment_bytes: 2 << 20,
+            txn_bytes_max: 1 << 20,
             reserve_bytes: 1 << 20,
             resident_bytes: 0,
             ..StoreLimits::default()
@@ -205,7 +208,10 @@ impl StoreTestCluster {
     }
 
     pub(crate) async fn start_all(&self) -> Vec<TestReplica> {
-        futures::future::join_all(self.initial.iter().map(|(name, _)| self.start(name))).await
+        let starts = self.initial.iter().map(|(name, _)| self.start(name));
+        let replicas = futures::future::join_all(starts).await;
+        ready(&replicas).await;
+        replicas
     }
 
     /// Takes the data directory away from a stopped or killed replica.
@@ -361,6 +367,16 @@ pub(crate) async fn converged(stores: &[&ReplicatedStore]) -> ReplicaStatus {
             .then(|| all[0].clone())
     })
     .await
+}
+
+/// Waits until all replicas take requests. One that started well before the others has missed their
+/// pings, and considers itself cut off until the next.
+pub(crate) async fn ready(replicas: &[TestReplica]) {
+    let is_ready = |replica: &TestReplica| replica.store.health().is_ready();
+    until("all replicas are ready", async || {
+        replicas.iter().all(is_ready).then_some(())
+    })
+    .await;
 }
 
 pub(crate) async fn leader(replicas: &[TestReplica]) -> usize {

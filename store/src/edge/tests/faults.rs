@@ -4,7 +4,9 @@
 use std::io;
 use std::time::Duration;
 
-use super::support::{StoreTestCluster, TIMEOUT, TestReplica, leader, must_put, put, txn, until};
+use super::support::{
+    StoreTestCluster, TIMEOUT, TestReplica, leader, must_put, put, ready, txn, until,
+};
 use crate::ReplicatedStore;
 use crate::edge::wal::pool::LogSpace;
 use crate::error::TxnError;
@@ -76,6 +78,7 @@ async fn a_leader_with_a_failed_disk_is_replaced() {
         .zip(&disks)
         .map(|(name, faults)| start_with(faults, &cluster, name));
     let mut replicas = futures::future::join_all(starting).await;
+    ready(&replicas).await;
     let leading = leader(&replicas).await;
     must_put(&replicas[leading].store, "k", "before").await;
     let full = FailpointAction::Fail(io::ErrorKind::StorageFull);
