@@ -36,6 +36,7 @@ mod supervisor;
 mod task_lifecycle;
 mod test_host;
 mod upgrade;
+mod upgrade_containers;
 mod wait;
 
 use std::process::ExitCode;
@@ -179,6 +180,10 @@ fn trials() -> Vec<Trial> {
             the_unversioned_protocol_reports_only_failures
             stdin_once_ends_with_the_input_of_the_first_client
             attach_reaches_the_terminal_and_ends_with_its_container
+        }
+        upgrade_containers {
+            the_agent_itself_stops_the_unhealthy_container_of_an_old_task
+            the_supervisor_of_an_old_pod_gets_directives
         }
         upgrade {
             a_checkpoint_of_the_first_release_is_launched
