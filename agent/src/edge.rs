@@ -40,7 +40,7 @@ pub(crate) mod http;
 
 pub(crate) mod streaming;
 
-pub(crate) mod pod;
+pub(crate) mod lifecycle;
 
 pub(crate) mod executor;
 

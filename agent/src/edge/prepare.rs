@@ -3,12 +3,12 @@
 //!
 //! Each step does its own waiting and retrying. `release` frees a run's resources.
 
+mod containers;
 mod fetched;
 mod images;
 mod network;
 mod parent;
 mod persistent;
-mod pod;
 mod scrub;
 
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ use crate::network::NetworkOptions;
 use crate::task::container_spec::{PreparedResources, RunContainers};
 use crate::task::{Event, ExitCause, RunId, RunSpec, StartBlocker};
 
-pub(crate) use pod::{ContainerPlanRequest, PodProgress, PreparedRun};
+pub(crate) use containers::{ContainerPlanRequest, PrepareProgress, PreparedRun};
 
 /// Interval between disk pressure checks for image garbage collection.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -32,8 +32,8 @@ use super::files::data_dir::AgentDataDir;
 use super::gpu;
 use super::http;
 use super::kernel::{clock, host};
+use super::lifecycle;
 use super::mesos_api::MesosAgentApi;
-use super::pod;
 use super::prepare::RunPreparer;
 use super::process::cgroup::Cgroups;
 use super::process::recover;
@@ -310,7 +310,7 @@ impl Service {
         info!(runs = found.len(), "recovered the runs on disk");
         for run in found {
             let effects = core.adopt(&run.id, run.spec, run.disk_state, clock::now_ms());
-            for note in pod::status_notes(&self.data_dir.run(&run.id)).unwrap_or_default() {
+            for note in lifecycle::status_notes(&self.data_dir.run(&run.id)).unwrap_or_default() {
                 core.handle(Event::Note(run.id.clone(), note), clock::now_ms());
             }
             effects

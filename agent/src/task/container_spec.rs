@@ -6,8 +6,8 @@
 //! records them as `PreparedResources`. From these two types, `isolate::plans` builds a list of
 //! `ProcessPlan`s for the supervisor to execute.
 
+mod directives;
 mod from_task;
-mod pod;
 mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +18,9 @@ use k8s_openapi::api::core::v1::{Container, ContainerPort};
 use manifests::kinds::{MesosContainer, MesosTerminal, PodSettings, Security, Volume};
 use serde::{Deserialize, Serialize};
 
-pub use self::pod::{
+pub use self::directives::{
     ContainerDirective, ContainerHistory, ExitCodeRule, InstanceExit, InstanceExitCause,
-    PlanOrigin, PodDirectives, RestartRules, RestartScope, UnhealthyInstance,
+    PlanOrigin, RestartRules, RestartScope, RunDirectives, UnhealthyInstance,
 };
 pub(crate) use self::policy::LifecyclePolicy;
 use super::confine::IsolationStep;

@@ -95,7 +95,7 @@ pub enum Effect {
     Fetch(RunId),
     /// Prepare what a run lacks, and manage its containers until it ends. Reply with `Fetched` once
     /// a container can start and with `Started` once one has, or with `Ended` on failure.
-    ManagePod(RunId),
+    ManageContainers(RunId),
     /// Apply the changeable parts of this spec to a Pod that is being managed.
     UpdatePod(RunId, Box<RunSpec>),
     /// Start the supervisor. Reply with `Started` and later `Ended`.
@@ -164,7 +164,7 @@ impl TaskManager {
         entry.keep_until_ms = now_ms.saturating_add(kept_ms);
         self.runs.insert(id.clone(), entry);
         let mut effects = Vec::new();
-        self.adopt_pod(id, &mut effects);
+        self.adopt_containers(id, &mut effects);
         self.push_effects(id, actions, &mut effects);
         effects
     }
@@ -323,7 +323,9 @@ impl TaskManager {
             };
             match action {
                 RunAction::Checkpoint => effects.push(Effect::Checkpoint(id.clone(), spec())),
-                RunAction::Fetch if self.has_containers(&id) => self.manage_pod(&id, effects),
+                RunAction::Fetch if self.has_containers(&id) => {
+                    self.manage_containers(&id, effects)
+                }
                 RunAction::Fetch => effects.push(Effect::Fetch(id)),
                 RunAction::Spawn => effects.push(Effect::Spawn(id)),
                 RunAction::Abort(cause) => effects.push(Effect::Abort(id.clone(), spec(), cause)),

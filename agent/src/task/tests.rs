@@ -554,7 +554,7 @@ impl ManagerFixture {
         let word = |effect: &Effect| match effect {
             Effect::Checkpoint(id, _) => format!("checkpoint {}", id.attempt()),
             Effect::Fetch(id) => format!("fetch {}", id.attempt()),
-            Effect::ManagePod(id) => format!("manage pod {}", id.attempt()),
+            Effect::ManageContainers(id) => format!("manage pod {}", id.attempt()),
             Effect::UpdatePod(id, _) => format!("update pod {}", id.attempt()),
             Effect::Spawn(id) => format!("spawn {}", id.attempt()),
             Effect::Abort(id, _, ExitCause::KilledBeforeStart { stop }) => {

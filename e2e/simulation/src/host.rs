@@ -194,7 +194,7 @@ impl SimulatedHost {
                 Effect::Checkpoint(id, _) => {
                     self.after(20, ProcessEvent::Checkpointed(id), network)
                 }
-                Effect::ManagePod(id) => self.after(80, ProcessEvent::Prepared(id), network),
+                Effect::ManageContainers(id) => self.after(80, ProcessEvent::Prepared(id), network),
                 Effect::Spawn(id) => self.spawn(id, network),
                 Effect::Abort(id, _, cause) => self.end(id, cause, network),
                 Effect::Terminate(id, _) => {

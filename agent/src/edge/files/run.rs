@@ -19,7 +19,7 @@
 //! Space for the later records is preallocated before the run starts, so that a full disk cannot
 //! prevent stopping, finishing or deleting the run.
 
-mod pod;
+mod directives;
 
 use std::fs;
 use std::io::{self, ErrorKind};

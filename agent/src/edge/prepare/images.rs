@@ -13,7 +13,7 @@ use rustix::fs::OFlags;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::pod::{PodProgress, ProgressFn};
+use super::containers::{PrepareProgress, ProgressFn};
 use super::{RunPreparer, prepare_failure};
 use crate::edge::fetch::sandbox::Sandbox;
 use crate::edge::image::{ImageRequest, PullProgressFn};
@@ -89,7 +89,7 @@ impl RunPreparer {
                 let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
                 progress.insert(wanted.name.clone(), message);
                 let all: Vec<&str> = progress.values().map(String::as_str).collect();
-                report(PodProgress::Message(all.join("; ")));
+                report(PrepareProgress::Message(all.join("; ")));
             };
             let image = self
                 .pull_with_backoff(id, &wanted, &on_progress, report, stop)
@@ -140,7 +140,10 @@ impl RunPreparer {
             }
             let delay = backoff.max(error.retry_after());
             let message = format!("{error}; retrying in {} s", delay.as_secs());
-            report(PodProgress::Blocked(StartBlocker::ImageBackOff, message));
+            report(PrepareProgress::Blocked(
+                StartBlocker::ImageBackOff,
+                message,
+            ));
             // Cancellation ends this wait early, and the next pull attempt then returns
             // immediately.
             let (files, known): (Vec<_>, Vec<_>) = request

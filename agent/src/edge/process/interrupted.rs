@@ -60,7 +60,7 @@ pub(crate) fn reset(dir: &RunDir, downtime: DowntimeCause) -> io::Result<()> {
 pub(crate) fn forget_preparations(data_dir: &AgentDataDir) -> io::Result<()> {
     for entry in std::fs::read_dir(data_dir.root().join("tasks"))? {
         let dir = RunDir::new(entry?.path());
-        if dir.has_pod_directives() && may_resume(&dir, &follow::spec_or_default(&dir)?)? {
+        if dir.has_directives() && may_resume(&dir, &follow::spec_or_default(&dir)?)? {
             dir.release_claim(true)?;
         }
     }

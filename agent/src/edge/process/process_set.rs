@@ -2,11 +2,11 @@
 //! state machine in `crate::task` decides when to start and stop each container.
 
 mod children;
+mod directives;
 mod exits;
 mod hooks;
 mod http_hook;
 mod log_instances;
-mod pod;
 mod signals;
 mod stdio;
 mod termination_message;
@@ -21,8 +21,8 @@ use std::time::Duration;
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::process::{Pid, WaitOptions, wait};
 
+use self::directives::DirectedRun;
 use self::hooks::HookProcess;
-use self::pod::DirectedRun;
 use self::stdio::{ContainerStdio, StdioOverride};
 use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
 use super::exit_status::ProcessExit;
@@ -37,7 +37,7 @@ use crate::edge::kernel::clock;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
 use crate::edge::kernel::procs;
 use crate::edge::kernel::signals::SupervisorSignals;
-use crate::task::container_spec::{LifecyclePolicy, PodDirectives};
+use crate::task::container_spec::{LifecyclePolicy, RunDirectives};
 use crate::task::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
 
 /// How soon input is offered again to a terminal whose buffer is full.
@@ -115,11 +115,11 @@ impl<'a> SupervisedRun<'a> {
         };
         let written = if has_plans {
             dir.ensure_process_dir()?;
-            dir.pod_directives()?
+            dir.directives()?
         } else {
             None
         };
-        let directives = written.unwrap_or_else(|| PodDirectives::from_plans(&plans));
+        let directives = written.unwrap_or_else(|| RunDirectives::from_plans(&plans));
         let has_users = plans
             .iter()
             .any(|plan| plan.steps.contains(&IsolationStep::Users));

@@ -1,6 +1,6 @@
 //! Executes the task manager's effects off the main loop and reports their results as events.
 
-mod pods;
+mod workers;
 
 use std::io;
 use std::mem;
@@ -16,7 +16,7 @@ use super::slots::{BlockingJobKind, BlockingJobSlots};
 use crate::edge::executor::ExecutorStreams;
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::{clock, host, procs};
-use crate::edge::pod::PodWorkers;
+use crate::edge::lifecycle::LifecycleWorkers;
 use crate::edge::prepare::{PrepareOutcome, RunPreparer};
 use crate::edge::probe::Prober;
 use crate::edge::process::cgroup::Cgroups;
@@ -39,7 +39,7 @@ pub(crate) struct EffectRunner {
     streams: Arc<ExecutorStreams>,
     slots: Arc<BlockingJobSlots>,
     preparer: Arc<RunPreparer>,
-    pods: Arc<PodWorkers>,
+    workers: Arc<LifecycleWorkers>,
 }
 
 /// Delay before retrying a run after a host error such as EMFILE.
@@ -64,10 +64,10 @@ impl EffectRunner {
         let fork_server = ForkServer::new(supervisor.clone(), data_dir.root().to_path_buf());
         let prober = Arc::new(Prober::new(data_dir.clone(), &supervisor, events.clone()));
         let (dirs, sender) = (data_dir.clone(), events.clone());
-        let pods = PodWorkers::new(dirs, preparer.clone(), prober, sender, client);
+        let workers = LifecycleWorkers::new(dirs, preparer.clone(), prober, sender, client);
         Self {
             preparer,
-            pods: Arc::new(pods),
+            workers: Arc::new(workers),
             data_dir,
             cgroups,
             supervisor,
@@ -83,9 +83,9 @@ impl EffectRunner {
     pub(crate) fn perform(&self, effect: Effect) {
         debug!(?effect, "effect");
         if let Effect::UpdatePod(id, spec) = effect {
-            return self.pods.update(&id, spec);
-        } else if let Effect::ManagePod(id) = effect {
-            return self.manage_pod(id);
+            return self.workers.update(&id, spec);
+        } else if let Effect::ManageContainers(id) = effect {
+            return self.manage_containers(id);
         }
         let this = self.clone();
         let stop = CancellationToken::new();
@@ -100,7 +100,7 @@ impl EffectRunner {
             match effect {
                 Effect::Checkpoint(id, spec) => this.checkpoint(id, spec).await,
                 Effect::Fetch(id) => this.prepare(id, &stop).await,
-                Effect::ManagePod(_) | Effect::UpdatePod(..) => {}
+                Effect::ManageContainers(_) | Effect::UpdatePod(..) => {}
                 Effect::Spawn(id) => this.spawn(id).await,
                 Effect::Abort(id, spec, cause) => this.abort_before_start(id, spec, cause).await,
                 Effect::Terminate(id, kill) => this.terminate(id, kill).await,
@@ -223,8 +223,8 @@ impl EffectRunner {
         let used_fork_server = supervisor.is_from_fork_server();
         let noted = supervisor.wait_for_start().await;
         // A worker reports the start itself, together with the status of the containers.
-        if self.pods.is_managed(id) {
-            self.pods.wake(id);
+        if self.workers.is_managed(id) {
+            self.workers.wake(id);
         } else if let (Ok(()), Ok(Some(started))) = (noted, self.data_dir.run(id).started()) {
             self.send(Event::Run(id.clone(), RunEvent::Started(started)))
                 .await;
@@ -261,7 +261,7 @@ impl EffectRunner {
             if let Some(claim) = dir.read_claim()?
                 && follow::is_supervised(&claim)?
             {
-                if !self.pods.is_managed(id)
+                if !self.workers.is_managed(id)
                     && let Some(started) = follow::wait_until_started(&dir, &claim).await?
                 {
                     self.send(Event::Run(id.clone(), RunEvent::Started(started)))
@@ -288,7 +288,7 @@ impl EffectRunner {
     /// Releases a run's resources and then reports its exit, so that its ports are free for the
     /// next run.
     async fn finish(&self, id: RunId, end: RunExit) {
-        self.pods.stop(&id).await;
+        self.workers.stop(&id).await;
         // The task manager ignores a container status that arrives after the exit.
         self.report_containers(&id).await;
         let (preparer, run) = (self.preparer.clone(), id.clone());

@@ -2,7 +2,7 @@
 
 use super::slot::BACKOFF_RESET_MS;
 use super::*;
-use crate::task::container_spec::{PodDirectives, ProcessRestartPolicy};
+use crate::task::container_spec::{ProcessRestartPolicy, RunDirectives};
 
 const GRACE: Option<u64> = Some(5_000);
 
@@ -14,7 +14,7 @@ fn process_set(slots: &[(ContainerRole, ProcessRestartPolicy)]) -> ProcessSet {
     };
     let plans: Vec<_> = slots.iter().map(plan).collect();
     let mut set = ProcessSet::new(&LifecyclePolicy::TASK, GRACE);
-    let directives = PodDirectives::from_plans(&plans).containers;
+    let directives = RunDirectives::from_plans(&plans).containers;
     for (index, directive) in directives.iter().enumerate() {
         set.add(directive, &ProcessRecord::default());
         set.direct(index, directive, plans.get(index), 0);

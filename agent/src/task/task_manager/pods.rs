@@ -16,8 +16,8 @@ impl TaskManager {
     }
 
     /// Starts the run's worker. A Pod's spec may have changed since the checkpoint.
-    pub(super) fn manage_pod(&self, id: &RunId, effects: &mut Vec<Effect>) {
-        effects.push(Effect::ManagePod(id.clone()));
+    pub(super) fn manage_containers(&self, id: &RunId, effects: &mut Vec<Effect>) {
+        effects.push(Effect::ManageContainers(id.clone()));
         if let Some(entry) = self.runs.get(id).filter(|entry| entry.spec.pod().is_some()) {
             let spec = Box::new(entry.spec.clone());
             effects.push(Effect::UpdatePod(id.clone(), spec));
@@ -25,10 +25,10 @@ impl TaskManager {
     }
 
     /// Resumes managing a recovered run whose supervisor is alive.
-    pub(super) fn adopt_pod(&self, id: &RunId, effects: &mut Vec<Effect>) {
+    pub(super) fn adopt_containers(&self, id: &RunId, effects: &mut Vec<Effect>) {
         let is_live = |run: &RunState| !run.is_over() && *run != RunState::Held;
         if self.has_containers(id) && self.run(id).is_some_and(is_live) {
-            self.manage_pod(id, effects);
+            self.manage_containers(id, effects);
         }
     }
 

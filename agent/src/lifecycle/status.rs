@@ -23,7 +23,7 @@ use crate::task::container_spec::{
 const SIGNAL_BASE: i32 = 128;
 
 /// Everything that determines the status of one container.
-pub(super) struct PodContainerView<'a> {
+pub(super) struct ContainerStatusView<'a> {
     pub(super) policy: &'a LifecyclePolicy,
     pub(super) image: Option<&'a UnpackedImage>,
     pub(super) pod_uid: &'a str,
@@ -38,7 +38,7 @@ pub(super) struct PodContainerView<'a> {
     pub(super) has_ended: bool,
 }
 
-impl PodContainerView<'_> {
+impl ContainerStatusView<'_> {
     pub(super) fn status(&self) -> ContainerStatus {
         let (record, spec) = (self.record, &self.container.spec);
         let (state, last_state) = self.states();

@@ -8,10 +8,10 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::PodServices;
-use crate::edge::prepare::{ContainerPlanRequest, PodProgress, PreparedRun};
+use super::LifecycleServices;
+use crate::edge::prepare::{ContainerPlanRequest, PrepareProgress, PreparedRun};
 use crate::edge::probe;
-use crate::pod::state::PodState;
+use crate::lifecycle::state::LifecycleState;
 use crate::probe::run_prober::DueProbe;
 use crate::task::container_spec::{PlanOrigin, ProcessPlan};
 use crate::task::{ExitCause, RunId};
@@ -21,9 +21,9 @@ const PROGRESS_MAX: usize = 256;
 
 /// What a job reports.
 #[derive(Debug)]
-pub(super) enum PodJobReport {
+pub(super) enum LifecycleJobReport {
     /// The progress of a container's plan, or of the run's preparation if there is no name.
-    Progress(Option<String>, PodProgress),
+    Progress(Option<String>, PrepareProgress),
     /// The run's volumes and network, or `None` if their preparation was cancelled.
     Prepared(Result<Option<PreparedRun>, ExitCause>),
     Planned(Box<(ContainerPlanRequest, ProcessPlan)>),
@@ -34,18 +34,18 @@ pub(super) enum PodJobReport {
 
 /// The jobs of one run. They are cancelled on drop.
 #[derive(Debug)]
-pub(super) struct PodJobs {
-    services: Arc<PodServices>,
+pub(super) struct LifecycleJobs {
+    services: Arc<LifecycleServices>,
     id: RunId,
-    running: JoinSet<PodJobReport>,
+    running: JoinSet<LifecycleJobReport>,
     /// The plans that are being built, by container.
     plans: BTreeMap<String, (PlanOrigin, AbortHandle)>,
-    progress: mpsc::Sender<PodJobReport>,
-    reports: mpsc::Receiver<PodJobReport>,
+    progress: mpsc::Sender<LifecycleJobReport>,
+    reports: mpsc::Receiver<LifecycleJobReport>,
 }
 
-impl PodJobs {
-    pub(super) fn new(services: Arc<PodServices>, id: RunId) -> Self {
+impl LifecycleJobs {
+    pub(super) fn new(services: Arc<LifecycleServices>, id: RunId) -> Self {
         let (progress, reports) = mpsc::channel(PROGRESS_MAX);
         Self {
             services,
@@ -59,7 +59,7 @@ impl PodJobs {
 
     /// Starts preparing the run's volumes and network. Only `stop` ends this job, so that it leaves
     /// nothing half created.
-    pub(super) fn prepare(&self, state: &PodState, stop: CancellationToken) {
+    pub(super) fn prepare(&self, state: &LifecycleState, stop: CancellationToken) {
         let (preparer, id) = (self.services.preparer.clone(), self.id.clone());
         let (spec, report, done) = (
             state.spec().clone(),
@@ -68,12 +68,12 @@ impl PodJobs {
         );
         tokio::spawn(async move {
             let prepared = Box::pin(preparer.prepare(&id, &spec, &report, &stop)).await;
-            let _worker_has_stopped = done.send(PodJobReport::Prepared(prepared)).await;
+            let _worker_has_stopped = done.send(LifecycleJobReport::Prepared(prepared)).await;
         });
     }
 
     /// Starts the probes that are due and the plans that are wanted, and cancels outdated plans.
-    pub(super) fn reconcile(&mut self, state: &mut PodState) {
+    pub(super) fn reconcile(&mut self, state: &mut LifecycleState) {
         let dir = self.services.data_dir.run(&self.id);
         for due in state.prober.due_probes(probe::now()) {
             let network = state.prepared().and_then(|all| all.network.as_ref());
@@ -83,7 +83,7 @@ impl PodJobs {
                 .probe_in(network, &dir, state.spec().policy(), due);
             self.running.spawn(async move {
                 let (due, result) = probe.await;
-                PodJobReport::Probed(due, result)
+                LifecycleJobReport::Probed(due, result)
             });
         }
         let wanted = state.wanted_plans(probe::now());
@@ -111,7 +111,7 @@ impl PodJobs {
     }
 
     /// Starts the checks of a Mesos task.
-    pub(super) fn start_checks(&mut self, state: &PodState) {
+    pub(super) fn start_checks(&mut self, state: &LifecycleState) {
         let run = state.spec().container_spec.as_ref();
         let Some(settings) = run.and_then(|run| run.mesos.clone()) else {
             return;
@@ -121,7 +121,7 @@ impl PodJobs {
         let (prober, id) = (self.services.prober.clone(), self.id.clone());
         self.running.spawn(async move {
             Box::pin(probe::mesos_checks::run(&prober, &id, &settings, namespace)).await;
-            PodJobReport::Done
+            LifecycleJobReport::Done
         });
     }
 
@@ -131,12 +131,12 @@ impl PodJobs {
         let stop = self.services.prober.stop_undirected(&dir, failed, grace_ms);
         self.running.spawn(async move {
             stop.await;
-            PodJobReport::Done
+            LifecycleJobReport::Done
         });
     }
 
     /// Waits for the next report of a job that has not been cancelled.
-    pub(super) async fn next(&mut self) -> PodJobReport {
+    pub(super) async fn next(&mut self) -> LifecycleJobReport {
         loop {
             // Progress comes first, because a job sends it before its result.
             let report = tokio::select! {
@@ -148,16 +148,16 @@ impl PodJobs {
                 },
             };
             let is_current = match &report {
-                PodJobReport::Progress(Some(name), _) => self.plans.contains_key(name),
-                PodJobReport::Planned(planned) => {
+                LifecycleJobReport::Progress(Some(name), _) => self.plans.contains_key(name),
+                LifecycleJobReport::Planned(planned) => {
                     let (request, plan) = &**planned;
                     let job = self.plans.get(&plan.name);
                     job.is_some_and(|(origin, _)| *origin == request.origin)
                 }
-                PodJobReport::Progress(None, _)
-                | PodJobReport::Prepared(_)
-                | PodJobReport::Done
-                | PodJobReport::Probed(..) => true,
+                LifecycleJobReport::Progress(None, _)
+                | LifecycleJobReport::Prepared(_)
+                | LifecycleJobReport::Done
+                | LifecycleJobReport::Probed(..) => true,
             };
             if is_current {
                 return report;
@@ -170,16 +170,16 @@ impl PodJobs {
         let (preparer, report) = (self.services.preparer.clone(), self.reporter(Some(&name)));
         let job = self.running.spawn(async move {
             let plan = preparer.plan_container(&mut request, &report).await;
-            PodJobReport::Planned(Box::new((request, plan)))
+            LifecycleJobReport::Planned(Box::new((request, plan)))
         });
         self.plans.insert(name, (origin, job));
     }
 
     /// Returns a callback that drops its report if the queue is full. Jobs repeat their reports.
-    fn reporter(&self, container: Option<&str>) -> impl Fn(PodProgress) + Send + Sync + use<> {
+    fn reporter(&self, container: Option<&str>) -> impl Fn(PrepareProgress) + Send + Sync + use<> {
         let (container, sender) = (container.map(str::to_owned), self.progress.clone());
         move |progress| {
-            let _full = sender.try_send(PodJobReport::Progress(container.clone(), progress));
+            let _full = sender.try_send(LifecycleJobReport::Progress(container.clone(), progress));
         }
     }
 }

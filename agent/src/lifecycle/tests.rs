@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::ContainerState;
 
-use super::state::{PodRecords, PodState};
+use super::state::{LifecycleRecords, LifecycleState};
 use crate::probe::run_prober::ProbeTime;
 use crate::task::container_spec::{ContainerRole, ProcessRecord, RunContainer, RunContainers};
 
@@ -13,14 +13,14 @@ fn at(second: u32) -> ProbeTime {
     }
 }
 
-fn state_of(container: &RunContainer, run_max_ms: Option<u64>) -> PodState {
-    let mut records = PodRecords::default();
+fn state_of(container: &RunContainer, run_max_ms: Option<u64>) -> LifecycleState {
+    let mut records = LifecycleRecords::default();
     records.spec.container_spec = Some(RunContainers {
         containers: vec![container.clone()],
         run_max_ms,
         ..RunContainers::default()
     });
-    PodState::new(records, 0, at(1))
+    LifecycleState::new(records, 0, at(1))
 }
 
 fn container(role: ContainerRole, policy: Option<&str>) -> RunContainer {

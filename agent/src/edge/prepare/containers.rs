@@ -17,7 +17,7 @@ use super::{PrepareOutcome, RunPreparer, persistent, prepare_failure};
 use crate::edge::image::ImageRequest;
 use crate::edge::kernel::host;
 use crate::edge::process::interrupted;
-use crate::pod::events::PodEvent;
+use crate::lifecycle::events::PodEvent;
 use crate::task::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
@@ -38,7 +38,7 @@ const SELINUX_STATE: &str = "/sys/fs/selinux/enforce";
 
 /// What the preparation of a run or of a container reports while it lasts.
 #[derive(Debug)]
-pub(crate) enum PodProgress {
+pub(crate) enum PrepareProgress {
     /// What is being done or waited for.
     Message(String),
     /// Why the run or the container cannot start.
@@ -50,7 +50,7 @@ pub(crate) enum PodProgress {
 /// What the containers share, and their plans if those are built together.
 pub(crate) type PreparedRun = Box<(PreparedResources, Vec<ProcessPlan>)>;
 
-pub(super) type ProgressFn<'a> = &'a (dyn Fn(PodProgress) + Send + Sync);
+pub(super) type ProgressFn<'a> = &'a (dyn Fn(PrepareProgress) + Send + Sync);
 
 /// Why an attempt to build a plan has failed.
 struct PlanFailure {
@@ -176,10 +176,10 @@ impl RunPreparer {
     ) -> Result<PreparedRun, ExitCause> {
         let blocked = |blocker, reason, message: String| {
             if !stop.is_cancelled() {
-                report(PodProgress::Event(PodEvent::warning(
+                report(PrepareProgress::Event(PodEvent::warning(
                     None, reason, &message,
                 )));
-                report(PodProgress::Blocked(blocker, message.clone()));
+                report(PrepareProgress::Blocked(blocker, message.clone()));
             }
             prepare_failure(blocker, message)
         };
@@ -253,19 +253,22 @@ impl RunPreparer {
                 Err(failure) => failure,
             };
             let event = PodEvent::warning(Some(&name), "Failed", &message);
-            report(PodProgress::Event(event));
-            report(PodProgress::Blocked(blocker, message.clone()));
+            report(PrepareProgress::Event(event));
+            report(PrepareProgress::Blocked(blocker, message.clone()));
             if blocker != StartBlocker::Image {
                 backoff.sleep().await;
                 continue;
             }
             sleep(PULL_ERROR_SHOWN).await;
             let text = format!("Back-off pulling image {:?}", request.origin.image);
-            report(PodProgress::Event(PodEvent::normal(
+            report(PrepareProgress::Event(PodEvent::normal(
                 &name, "BackOff", &text,
             )));
             let message = format!("{text}: {message}");
-            report(PodProgress::Blocked(StartBlocker::ImageBackOff, message));
+            report(PrepareProgress::Blocked(
+                StartBlocker::ImageBackOff,
+                message,
+            ));
             sleep(pull_backoff.max(retry_after) - PULL_ERROR_SHOWN).await;
             pull_backoff = (pull_backoff * 2).min(BACKOFF_MAX);
         }
@@ -324,7 +327,7 @@ impl RunPreparer {
         report: ProgressFn<'_>,
     ) -> Result<UnpackedImage, PlanFailure> {
         let record = |reason, text: String| {
-            report(PodProgress::Event(PodEvent::normal(
+            report(PrepareProgress::Event(PodEvent::normal(
                 container, reason, &text,
             )));
         };
@@ -334,7 +337,7 @@ impl RunPreparer {
             if !is_pulling.swap(true, Ordering::Relaxed) {
                 record("Pulling", format!("Pulling image {name:?}"));
             }
-            report(PodProgress::Message(message));
+            report(PrepareProgress::Message(message));
         };
         let never = CancellationToken::new();
         let pulled = self.images.pull(wanted, id, &on_progress, &never).await;

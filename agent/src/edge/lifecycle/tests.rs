@@ -26,7 +26,7 @@ struct ProbeFixture {
 
 impl ProbeFixture {
     /// Creates a run whose processes have not started yet.
-    fn new(members: &serde_json::Value) -> (Self, PodWorkers) {
+    fn new(members: &serde_json::Value) -> (Self, LifecycleWorkers) {
         let root = tempfile::tempdir().unwrap();
         let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
         let id = RunId::new("u", 0).unwrap();
@@ -45,7 +45,7 @@ impl ProbeFixture {
         let preparer =
             RunPreparer::open(data_dir.clone(), events.clone(), PreparerConfig::default());
         let (preparer, client) = (Arc::new(preparer.unwrap()), LazyClient::default());
-        let workers = PodWorkers::new(data_dir.clone(), preparer, prober, events, client);
+        let workers = LifecycleWorkers::new(data_dir.clone(), preparer, prober, events, client);
         let stage = Self {
             data_dir,
             id,

@@ -11,19 +11,19 @@ use std::path::PathBuf;
 use super::{PLANS_FILE, PROCESS_DIR, RunDir, to_json};
 use crate::edge::files::write_atomic;
 use crate::task::RunSpec;
-use crate::task::container_spec::PodDirectives;
+use crate::task::container_spec::RunDirectives;
 
 impl RunDir {
     /// Returns true if the run's worker has written directives.
-    pub(crate) fn has_pod_directives(&self) -> bool {
+    pub(crate) fn has_directives(&self) -> bool {
         self.0.join("pod.json").exists()
     }
 
-    pub(crate) fn pod_directives(&self) -> io::Result<Option<PodDirectives>> {
+    pub(crate) fn directives(&self) -> io::Result<Option<RunDirectives>> {
         self.read("pod.json")
     }
 
-    pub(crate) fn write_pod_directives(&self, directives: &PodDirectives) -> io::Result<()> {
+    pub(crate) fn write_directives(&self, directives: &RunDirectives) -> io::Result<()> {
         self.write_record("pod.json", directives)
     }
 

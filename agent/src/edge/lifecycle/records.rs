@@ -5,21 +5,21 @@ use std::io;
 use crate::edge::files::run::RunDir;
 use crate::edge::probe;
 use crate::edge::process::follow::{self, unless_corrupt};
-use crate::pod::state::{PodRecords, PodState};
+use crate::lifecycle::state::{LifecycleRecords, LifecycleState};
 
 /// Reads the agent's own records. One that a power loss has corrupted counts as missing.
-pub(super) fn load(dir: &RunDir) -> io::Result<PodRecords> {
-    Ok(PodRecords {
+pub(super) fn load(dir: &RunDir) -> io::Result<LifecycleRecords> {
+    Ok(LifecycleRecords {
         spec: follow::spec_or_default(dir)?,
         prepared: unless_corrupt(dir.prepared())?.flatten(),
         plans: or_default(dir.plans())?,
-        directives: or_default(dir.pod_directives())?,
+        directives: or_default(dir.directives())?,
         probes: or_default(dir.probe_state())?,
     })
 }
 
 /// Passes the kill record and the supervisor's records to the state.
-pub(super) fn observe(state: &mut PodState, dir: &RunDir) -> io::Result<()> {
+pub(super) fn observe(state: &mut LifecycleState, dir: &RunDir) -> io::Result<()> {
     if dir.kill_record()?.is_some() {
         state.on_stopping();
     }
@@ -32,7 +32,11 @@ pub(super) fn observe(state: &mut PodState, dir: &RunDir) -> io::Result<()> {
 
 /// Writes the records that differ from `stored`. The directives go last, because they refer to
 /// the others.
-pub(super) fn store(dir: &RunDir, stored: &PodRecords, wanted: &PodRecords) -> io::Result<()> {
+pub(super) fn store(
+    dir: &RunDir,
+    stored: &LifecycleRecords,
+    wanted: &LifecycleRecords,
+) -> io::Result<()> {
     if let Some(pod) = &wanted.spec.container_spec
         && stored.spec != wanted.spec
     {
@@ -51,7 +55,7 @@ pub(super) fn store(dir: &RunDir, stored: &PodRecords, wanted: &PodRecords) -> i
         dir.write_plans(&wanted.plans)?;
     }
     if stored.directives != wanted.directives {
-        dir.write_pod_directives(&wanted.directives)?;
+        dir.write_directives(&wanted.directives)?;
     }
     Ok(())
 }

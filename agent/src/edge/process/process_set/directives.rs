@@ -15,8 +15,8 @@ use crate::edge::process::exit_status::ProcessExit;
 use crate::edge::process::supervise::log_error;
 use crate::edge::process::{cgroup, interrupted, steps};
 use crate::task::container_spec::{
-    ContainerDirective, ContainerHistory, InstanceExit, InstanceExitCause, PodDirectives,
-    ProcessPlan, ProcessRecord,
+    ContainerDirective, ContainerHistory, InstanceExit, InstanceExitCause, ProcessPlan,
+    ProcessRecord, RunDirectives,
 };
 use crate::task::{CgroupLimits, IsolationStep};
 
@@ -59,7 +59,7 @@ impl SupervisedRun<'_> {
 
     /// Reads the agent's directives again, and its plans if those can change.
     pub(super) fn reload_directives(&mut self) -> io::Result<()> {
-        let directives = self.dir.pod_directives()?.unwrap_or_default();
+        let directives = self.dir.directives()?.unwrap_or_default();
         let plans = if self.policy.plans_together {
             None
         } else {
@@ -71,7 +71,7 @@ impl SupervisedRun<'_> {
     /// A container that is missing from `plans` keeps its plan, or waits for its first.
     pub(super) fn apply_directives(
         &mut self,
-        directives: PodDirectives,
+        directives: RunDirectives,
         mut plans: Vec<ProcessPlan>,
     ) -> io::Result<()> {
         for (index, directive) in directives.containers.into_iter().enumerate() {

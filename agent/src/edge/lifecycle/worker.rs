@@ -12,15 +12,15 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::jobs::{PodJobReport, PodJobs};
-use super::{PodServices, records};
+use super::jobs::{LifecycleJobReport, LifecycleJobs};
+use super::{LifecycleServices, records};
 use crate::edge::files::run::RunDir;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::inotify::FileWatcher;
-use crate::edge::prepare::PodProgress;
+use crate::edge::prepare::PrepareProgress;
 use crate::edge::probe::now;
 use crate::edge::process::follow;
-use crate::pod::state::{PodRecords, PodState};
+use crate::lifecycle::state::{LifecycleRecords, LifecycleState};
 use crate::probe::run_prober::ProbeVerdict;
 use crate::task::{
     ContainersReport, Event, ExitCause, RunEvent, RunFailure, RunId, RunNote, RunSpec,
@@ -32,15 +32,15 @@ const RETRY_DELAY_MS: u64 = 2_000;
 
 type SpecUpdates = watch::Receiver<Option<Box<RunSpec>>>;
 
-struct PodWorker {
-    services: Arc<PodServices>,
+struct LifecycleWorker {
+    services: Arc<LifecycleServices>,
     id: RunId,
     dir: RunDir,
     changes: FileWatcher,
-    state: PodState,
-    jobs: PodJobs,
+    state: LifecycleState,
+    jobs: LifecycleJobs,
     /// The agent's own records, as they are on disk.
-    stored: Arc<PodRecords>,
+    stored: Arc<LifecycleRecords>,
     /// What the preparation is doing or waiting for.
     progress: RunNote,
     /// Why the run must be stopped. It is sent after the records are written, so that the reason
@@ -50,11 +50,11 @@ struct PodWorker {
     must_notify: bool,
     /// Whether the run had a supervisor before this worker.
     is_claimed: bool,
-    reported: ReportedPod,
+    reported: ReportedLifecycle,
 }
 
 /// What the worker has last sent to the task manager.
-struct ReportedPod {
+struct ReportedLifecycle {
     status: Option<Arc<ContainersReport>>,
     progress: RunNote,
     can_start: bool,
@@ -63,13 +63,13 @@ struct ReportedPod {
 
 /// Manages a run until `stop` is cancelled. Returns a cause if the run cannot start.
 pub(super) async fn run(
-    services: Arc<PodServices>,
+    services: Arc<LifecycleServices>,
     id: RunId,
     mut updates: SpecUpdates,
     stop: CancellationToken,
 ) -> Option<ExitCause> {
     let mut worker = loop {
-        match PodWorker::open(&services, &id, &stop) {
+        match LifecycleWorker::open(&services, &id, &stop) {
             Ok(worker) => break Box::new(worker),
             Err(error) => warn!(run = %id, %error, "cannot read the run's records; retrying"),
         }
@@ -115,8 +115,12 @@ pub(super) async fn run(
     None
 }
 
-impl PodWorker {
-    fn open(services: &Arc<PodServices>, id: &RunId, stop: &CancellationToken) -> io::Result<Self> {
+impl LifecycleWorker {
+    fn open(
+        services: &Arc<LifecycleServices>,
+        id: &RunId,
+        stop: &CancellationToken,
+    ) -> io::Result<Self> {
         let dir = services.data_dir.run(id);
         dir.ensure_process_dir()?;
         let changes = FileWatcher::new();
@@ -131,8 +135,8 @@ impl PodWorker {
         }
         let mut hasher = DefaultHasher::new();
         id.hash(&mut hasher);
-        let state = PodState::new(stored.clone(), hasher.finish(), now());
-        let jobs = PodJobs::new(services.clone(), id.clone());
+        let state = LifecycleState::new(stored.clone(), hasher.finish(), now());
+        let jobs = LifecycleJobs::new(services.clone(), id.clone());
         if stored.prepared.is_none() && !(is_together && is_claimed) {
             jobs.prepare(&state, stop.child_token());
         }
@@ -149,7 +153,7 @@ impl PodWorker {
             failure: None,
             // The previous agent process may have died between a write and its notification.
             must_notify: is_claimed,
-            reported: ReportedPod {
+            reported: ReportedLifecycle {
                 progress: RunNote::Message(None),
                 can_start: false,
                 status: None,
@@ -265,42 +269,49 @@ impl PodWorker {
     }
 
     /// Returns a cause if the run cannot start.
-    fn on_report(&mut self, report: PodJobReport) -> Option<ExitCause> {
+    fn on_report(&mut self, report: LifecycleJobReport) -> Option<ExitCause> {
         match report {
-            PodJobReport::Progress(_, PodProgress::Event(event)) => self.state.events.push(event),
-            PodJobReport::Progress(Some(name), PodProgress::Blocked(blocker, message)) => {
+            LifecycleJobReport::Progress(_, PrepareProgress::Event(event)) => {
+                self.state.events.push(event)
+            }
+            LifecycleJobReport::Progress(
+                Some(name),
+                PrepareProgress::Blocked(blocker, message),
+            ) => {
                 self.state.set_blocker(&name, Some((blocker, message)));
             }
-            PodJobReport::Progress(None, PodProgress::Blocked(blocker, message))
+            LifecycleJobReport::Progress(None, PrepareProgress::Blocked(blocker, message))
                 if !self.state.spec().policy().reports_as_kubelet =>
             {
                 self.progress = RunNote::Blocked(blocker, message);
             }
-            PodJobReport::Progress(
+            LifecycleJobReport::Progress(
                 _,
-                PodProgress::Message(text) | PodProgress::Blocked(_, text),
+                PrepareProgress::Message(text) | PrepareProgress::Blocked(_, text),
             ) => {
                 self.progress = RunNote::Message(Some(text));
             }
-            PodJobReport::Prepared(Ok(Some(prepared))) => {
+            LifecycleJobReport::Prepared(Ok(Some(prepared))) => {
                 self.progress = RunNote::Message(None);
                 let (resources, plans) = *prepared;
                 self.state.on_prepared(resources, plans);
             }
-            PodJobReport::Prepared(Ok(None)) | PodJobReport::Done => {}
-            PodJobReport::Prepared(Err(cause)) => return Some(cause),
-            PodJobReport::Planned(planned) => {
+            LifecycleJobReport::Prepared(Ok(None)) | LifecycleJobReport::Done => {}
+            LifecycleJobReport::Prepared(Err(cause)) => return Some(cause),
+            LifecycleJobReport::Planned(planned) => {
                 let (request, plan) = *planned;
                 self.state.on_planned(plan, &request.resources);
             }
-            PodJobReport::Probed(due, result) => match self.state.on_probe(&due, result, now()) {
-                Some(ProbeVerdict::StopRun(failure)) => self.failure = Some(failure),
-                Some(ProbeVerdict::RestartContainer { grace_ms, .. }) => {
-                    self.jobs
-                        .stop_undirected(&due, grace_ms.or(self.state.spec().grace_ms));
+            LifecycleJobReport::Probed(due, result) => {
+                match self.state.on_probe(&due, result, now()) {
+                    Some(ProbeVerdict::StopRun(failure)) => self.failure = Some(failure),
+                    Some(ProbeVerdict::RestartContainer { grace_ms, .. }) => {
+                        self.jobs
+                            .stop_undirected(&due, grace_ms.or(self.state.spec().grace_ms));
+                    }
+                    None => {}
                 }
-                None => {}
-            },
+            }
         }
         None
     }

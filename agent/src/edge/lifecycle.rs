@@ -1,5 +1,5 @@
 //! Manages the containers of Tasks, Pods and Mesos tasks. Each run has one worker (`worker.rs`) from
-//! its checkpoint until it ends, unless it is a plain command. The decisions are made in `crate::pod`.
+//! its checkpoint until it ends, unless it is a plain command. The decisions are made in `crate::lifecycle`.
 
 mod event_writer;
 mod jobs;
@@ -18,20 +18,20 @@ use super::files::run::RunDir;
 use super::prepare::RunPreparer;
 use super::probe::{self, Prober};
 use super::volume::LazyClient;
-use crate::pod::state::PodState;
+use crate::lifecycle::state::LifecycleState;
 use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec};
 use event_writer::PodEventWriter;
 
 /// The workers of all runs.
 #[derive(Debug)]
-pub(crate) struct PodWorkers {
-    services: Arc<PodServices>,
-    workers: Mutex<BTreeMap<RunId, PodWorkerHandle>>,
+pub(crate) struct LifecycleWorkers {
+    services: Arc<LifecycleServices>,
+    workers: Mutex<BTreeMap<RunId, LifecycleWorkerHandle>>,
 }
 
 /// What all workers use.
 #[derive(Debug)]
-struct PodServices {
+struct LifecycleServices {
     data_dir: Arc<AgentDataDir>,
     preparer: Arc<RunPreparer>,
     prober: Arc<Prober>,
@@ -40,13 +40,13 @@ struct PodServices {
 }
 
 #[derive(Debug)]
-struct PodWorkerHandle {
+struct LifecycleWorkerHandle {
     /// The latest spec. The worker holds the only receiver.
     wanted: watch::Sender<Option<Box<RunSpec>>>,
     stop: CancellationToken,
 }
 
-impl PodWorkers {
+impl LifecycleWorkers {
     pub(crate) fn new(
         data_dir: Arc<AgentDataDir>,
         preparer: Arc<RunPreparer>,
@@ -54,7 +54,7 @@ impl PodWorkers {
         events: mpsc::Sender<Event>,
         client: LazyClient,
     ) -> Self {
-        let services = PodServices {
+        let services = LifecycleServices {
             data_dir,
             preparer,
             prober,
@@ -72,7 +72,7 @@ impl PodWorkers {
         let (wanted, updates) = watch::channel(None);
         let stop = CancellationToken::new();
         let worker = worker::run(self.services.clone(), id.clone(), updates, stop.clone());
-        let handle = PodWorkerHandle { wanted, stop };
+        let handle = LifecycleWorkerHandle { wanted, stop };
         if let Some(replaced) = self.workers().insert(id.clone(), handle) {
             replaced.stop.cancel();
         }
@@ -108,7 +108,7 @@ impl PodWorkers {
         handle.wanted.closed().await;
     }
 
-    fn workers(&self) -> MutexGuard<'_, BTreeMap<RunId, PodWorkerHandle>> {
+    fn workers(&self) -> MutexGuard<'_, BTreeMap<RunId, LifecycleWorkerHandle>> {
         self.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -118,7 +118,7 @@ impl PodWorkers {
 /// # Errors
 /// The records cannot be read.
 pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
-    if !dir.has_pod_directives() && !dir.has_plans() {
+    if !dir.has_directives() && !dir.has_plans() {
         return Ok(Vec::new());
     }
     let mut stored = records::load(dir)?;
@@ -132,7 +132,7 @@ pub(crate) fn status_notes(dir: &RunDir) -> io::Result<Vec<RunNote>> {
         .take()
         .or(stored.probes.fault.take());
     let failure = failure.map(RunNote::Failure);
-    let mut state = PodState::new(stored, 0, probe::now());
+    let mut state = LifecycleState::new(stored, 0, probe::now());
     records::observe(&mut state, dir)?;
     let status = state.status(dir.exit()?.is_some(), probe::now());
     let status = RunNote::Containers(Arc::new(status));

@@ -2,7 +2,7 @@
 //! what the supervisor must do, each container's status, and a Pod's events. The three differ by
 //! their `LifecyclePolicy`.
 //!
-//! This module is pure. `edge/pod.rs` reads and writes the records, and `ProcessSet` holds the
+//! This module is pure. `edge/lifecycle.rs` reads and writes the records, and `ProcessSet` holds the
 //! decisions that the supervisor makes on its own.
 
 pub(crate) mod events;

@@ -1,16 +1,16 @@
-//! `PodState`: what the agent knows about the containers of one run, and what follows from it.
+//! `LifecycleState`: what the agent knows about the containers of one run, and what follows from it.
 
 use std::collections::BTreeMap;
 
 use manifests::duration::Span;
 
 use super::events::PodEvent;
-use super::status::PodContainerView;
+use super::status::ContainerStatusView;
 use crate::probe::run_prober::{DueProbe, ProbeTime, ProbeVerdict, RunProber, SavedProbeState};
 use crate::probe::spec::ProbeKind;
 use crate::task::container_spec::{
-    ContainerDirective, ContainerRole, PlanOrigin, PodDirectives, PreparedResources, ProcessPlan,
-    ProcessRecord, RunContainer, UnhealthyInstance,
+    ContainerDirective, ContainerRole, PlanOrigin, PreparedResources, ProcessPlan, ProcessRecord,
+    RunContainer, RunDirectives, UnhealthyInstance,
 };
 use crate::task::{ContainersReport, RunFailure, RunSpec, StartBlocker, StopReason};
 
@@ -19,20 +19,20 @@ const PLAN_LEAD_MS: u64 = 1_000;
 
 /// The records of a run that only the agent writes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PodRecords {
+pub(crate) struct LifecycleRecords {
     pub(crate) spec: RunSpec,
     /// The volumes, network and images. `None` until the volumes and the network exist.
     pub(crate) prepared: Option<PreparedResources>,
     /// The plans of the containers that can start.
     pub(crate) plans: Vec<ProcessPlan>,
-    pub(crate) directives: PodDirectives,
+    pub(crate) directives: RunDirectives,
     pub(crate) probes: SavedProbeState,
 }
 
 /// The state of the containers of one run.
 #[derive(Debug)]
-pub(crate) struct PodState {
-    own: PodRecords,
+pub(crate) struct LifecycleState {
+    own: LifecycleRecords,
     /// The supervisor's record of each container.
     processes: BTreeMap<String, ProcessRecord>,
     /// Why containers have no up-to-date plan.
@@ -47,9 +47,9 @@ pub(crate) struct PodState {
     pub(crate) events: Vec<PodEvent>,
 }
 
-impl PodState {
+impl LifecycleState {
     /// Restores a run from its records. `spread` staggers the probes of different runs.
-    pub(crate) fn new(mut own: PodRecords, spread: u64, now: ProbeTime) -> Self {
+    pub(crate) fn new(mut own: LifecycleRecords, spread: u64, now: ProbeTime) -> Self {
         if own.directives.since_us == 0 {
             own.directives.since_us = now.us;
         }
@@ -85,7 +85,7 @@ impl PodState {
     }
 
     /// Returns the records as they must be on disk.
-    pub(crate) fn records(&mut self) -> &PodRecords {
+    pub(crate) fn records(&mut self) -> &LifecycleRecords {
         self.own.probes = self.prober.saved_state();
         &self.own
     }
@@ -272,7 +272,7 @@ impl PodState {
         let statuses = self.containers().iter().map(|container| {
             let (name, role) = (&container.spec.name, container.role);
             let is_due = is_turn || role == ContainerRole::Ephemeral;
-            let view = PodContainerView {
+            let view = ContainerStatusView {
                 policy,
                 image: prepared.and_then(|all| all.images.get(name)),
                 pod_uid: self.own.spec.pod().map_or("", |pod| &pod.uid),

@@ -8,7 +8,7 @@ use client::recorder::{EventGrouping, EventPolicy, event_source};
 
 use crate::edge::kernel::clock;
 use crate::edge::volume::LazyClient;
-use crate::pod::events::PodEvent;
+use crate::lifecycle::events::PodEvent;
 use crate::task::RunSpec;
 
 /// The limit of each type of event of one Pod.

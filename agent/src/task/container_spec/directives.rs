@@ -1,6 +1,6 @@
 //! The records through which the agent and the supervisor of a run cooperate.
 //!
-//! The agent writes `PodDirectives` and a plan for each container that can start. The supervisor
+//! The agent writes `RunDirectives` and a plan for each container that can start. The supervisor
 //! writes each container's `ContainerHistory`. All of them describe a state rather than a change,
 //! so either process can restart and read them again.
 
@@ -20,7 +20,7 @@ use crate::task::limits::CgroupLimits;
 /// What the agent requires of a supervisor: the content of `pod.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct PodDirectives {
+pub struct RunDirectives {
     /// When the agent accepted the run, in Unix microseconds.
     pub since_us: i64,
     /// The containers, in start order. Ephemeral containers are appended.
@@ -180,7 +180,7 @@ pub enum InstanceExitCause {
     Unknown,
 }
 
-impl PodDirectives {
+impl RunDirectives {
     /// Returns the directives of a run for which the agent has written none, such as a plain command.
     #[must_use]
     pub(crate) fn from_plans(plans: &[ProcessPlan]) -> Self {

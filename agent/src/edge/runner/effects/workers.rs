@@ -5,14 +5,14 @@ use std::io;
 use tracing::{info, warn};
 
 use super::{BlockingJobKind, EffectRunner, RETRY_DELAY};
-use crate::edge::pod;
+use crate::edge::lifecycle;
 use crate::edge::process::interrupted;
 use crate::task::{DowntimeCause, Event, RunEvent, RunId, RunSpec};
 
 impl EffectRunner {
     /// Starts a run's worker. It is registered on return, so that the next effect finds it.
-    pub(super) fn manage_pod(&self, id: RunId) {
-        let (this, worker) = (self.clone(), self.pods.manage(&id));
+    pub(super) fn manage_containers(&self, id: RunId) {
+        let (this, worker) = (self.clone(), self.workers.manage(&id));
         tokio::spawn(async move {
             if let Some(cause) = worker.await {
                 this.abort_before_start(id, RunSpec::default(), cause).await;
@@ -24,11 +24,11 @@ impl EffectRunner {
     /// another start and returns true.
     pub(super) async fn reset_if_interrupted(&self, id: &RunId) -> io::Result<bool> {
         let dir = self.data_dir.run(id);
-        if !dir.has_pod_directives() || !interrupted::is_interrupted(&dir)? {
+        if !dir.has_directives() || !interrupted::is_interrupted(&dir)? {
             return Ok(false);
         }
         info!(run = %id, "the Pod's supervisor has exited before the Pod has ended");
-        self.pods.stop(id).await;
+        self.workers.stop(id).await;
         let was_stopped = dir.kill_record()?.is_some();
         self.run_blocking(BlockingJobKind::Exit, move |_| {
             interrupted::reset(&dir, DowntimeCause::Crashed)
@@ -46,7 +46,7 @@ impl EffectRunner {
 
     /// Reports the container status of a run that has no processes.
     pub(super) async fn report_containers(&self, id: &RunId) {
-        match pod::status_notes(&self.data_dir.run(id)) {
+        match lifecycle::status_notes(&self.data_dir.run(id)) {
             Ok(notes) => {
                 for note in notes {
                     self.send(Event::Note(id.clone(), note)).await;
