@@ -6,23 +6,7 @@
     reason = "the I/O layer reads the clock and spawns processes"
 )]
 
-pub(crate) mod kernel;
-
-pub(crate) mod keyed_mutex;
-
-pub(crate) mod agent_condition;
-
-pub(crate) mod files;
-
-pub(crate) mod fetch;
-
-pub(crate) mod image;
-
-pub(crate) mod process;
-
 pub(crate) mod probe;
-
-pub(crate) mod network;
 
 pub(crate) mod service_network;
 

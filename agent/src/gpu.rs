@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use runtime::rootfs::{BindMount, MountSource, RootfsMount};
 use serde_json::Value;
-
-use crate::task::rootfs::{BindMount, MountSource, RootfsMount};
 
 /// The vendor whose GPUs have well-known device file names.
 const NVIDIA: &str = "nvidia.com";

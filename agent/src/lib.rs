@@ -5,8 +5,8 @@
 //! agent, and every exit status is kept until the servers have stored it.
 //!
 //! Start reading at `task/run.rs` (the lifecycle of one run), then `task/task_manager.rs` (all
-//! runs), `task/confine.rs`, `edge/process/supervise.rs` and `edge/runner.rs`. For Pods, start at
-//! `pod.rs`, and for Mesos executors at `executor.rs`.
+//! runs) and `edge/runner.rs`. For containers, start at `lifecycle.rs`, and for Mesos executors at
+//! `executor.rs`. Supervisors, images and networks are in the crates `runtime`, `image` and `network`.
 //!
 //! Tests: the run lifecycle is tested as a table of every state × event. Supervisors, adoption and
 //! kills are tested with real processes in `tests/agent`.
@@ -17,26 +17,21 @@
 
 pub mod task;
 
-mod detect;
-mod disk_space;
 mod edge;
 mod executor;
 mod failback;
-mod fetch;
 mod gpu;
-mod image;
 mod lifecycle;
-mod network;
 mod options;
 mod pressure;
 mod probe;
 mod volume;
 
-pub use edge::kernel::signals::unblock_signals;
-pub use edge::network::NetworkManager;
-pub use edge::network::service_table::can_program_nftables;
-pub use edge::process::supervise::supervise;
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
 pub use image::sources::{RegistryMirror, RegistryOptions};
+pub use network::edge::NetworkManager;
+pub use network::edge::service_table::can_program_nftables;
 pub use network::{NetworkOptions, Subnet};
 pub use options::Options;
+pub use runtime::edge::kernel::signals::unblock_signals;
+pub use runtime::edge::process::supervise::supervise;

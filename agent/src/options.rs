@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use client::edge::join::server_host_port;
+use image::sources::RegistryOptions;
 use manifests::kinds::Reserved;
 use manifests::resources::Resources;
-
-use crate::image::sources::RegistryOptions;
-use crate::network::NetworkOptions;
-use crate::task::LogRotation;
+use network::NetworkOptions;
+use runtime::LogRotation;
 
 /// The options of an agent.
 #[derive(Clone, Debug)]

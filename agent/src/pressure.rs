@@ -14,7 +14,7 @@ mod messages;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::task::RunId;
+use runtime::RunId;
 
 /// A resource that can be under pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

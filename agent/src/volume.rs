@@ -16,19 +16,18 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
+use image::login::PullSecret;
 use k8s_openapi::api::core::v1::Container;
 use manifests::kinds::Volume;
 use manifests::references::TaskReferences;
+use runtime::container_spec::RunContainers;
+use runtime::isolate::{SANDBOX, port_variables};
 
-use crate::image::login::PullSecret;
-use crate::task::container_spec::RunContainers;
-use crate::task::isolate::{SANDBOX, port_variables};
-
-pub(crate) use env::{environment, fill_addresses};
-pub(crate) use files::{VolumeFile, VolumeFiles, files, is_generated, is_secret};
-pub(crate) use mounts::mounts_below;
-pub(crate) use sources::{ConfigSources, DownwardIdentity};
-pub(crate) use tokens::{IssuedTokens, due_tokens};
+pub(crate) use self::env::{environment, fill_addresses};
+pub(crate) use self::files::{VolumeFile, VolumeFiles, files, is_generated, is_secret};
+pub(crate) use self::mounts::mounts_below;
+pub(crate) use self::sources::{ConfigSources, DownwardIdentity};
+pub(crate) use self::tokens::{IssuedTokens, due_tokens};
 
 /// Why an environment or volume cannot be built. The text is shown to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]

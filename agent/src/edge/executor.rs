@@ -23,6 +23,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use manifests::bundle::TransactionOperation;
+use runtime::StopReason;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::write_atomic;
+use runtime::edge::kernel::clock;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -30,18 +34,16 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::files::data_dir::AgentDataDir;
-use super::files::write_atomic;
-use super::kernel::clock;
+use self::api::ExecutorApiState;
+use self::journal::ExecutorJournal;
+pub(crate) use self::streams::ExecutorStreams;
 use super::sync::report::{StatusUpdate, status_patch, submit_batch};
 use crate::executor::{
     CallRejection, Effect, Event, EventTime, ExecutorCallKind, ExecutorManager, ExecutorRecord,
     ExecutorReply, ExecutorStatusWrite, LocalAgentInfo, MesosTaskKey,
 };
-use crate::task::{self, MesosEnvironment, RunEvent, StopReason};
-use api::ExecutorApiState;
-use journal::ExecutorJournal;
-pub(crate) use streams::ExecutorStreams;
+use crate::task;
+use crate::task::{MesosEnvironment, RunEvent};
 
 /// Interval between heartbeats on every JSON stream. Some clients only handle an event once the next one
 /// arrives.

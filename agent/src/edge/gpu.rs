@@ -7,12 +7,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::write_atomic;
 use tracing::{info, warn};
 
-use super::files::data_dir::AgentDataDir;
-use super::files::write_atomic;
 use crate::gpu::{Gpu, GpuDiscoveryInput, GpuEdits, allocate, edits_for, find};
-use crate::task::RunId;
 
 /// The host paths searched for GPUs.
 #[derive(Clone, Debug)]
@@ -186,8 +186,9 @@ impl GpuAllocator {
 
 #[cfg(test)]
 mod tests {
+    use runtime::{ExitCause, RunExit, RunSpec};
+
     use super::*;
-    use crate::task::{ExitCause, RunExit, RunSpec};
 
     /// Creates the files of a fake host with two GPUs.
     fn fake_host(root: &Path) -> GpuSearchPaths {

@@ -21,6 +21,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use jiff::Timestamp;
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::{clock, host};
 use serde::Deserialize;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -29,10 +32,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::debug;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::files::data_dir::AgentDataDir;
-use super::kernel::{clock, host};
-use crate::task::RunId;
-use logs::{LogReadOptions, LogStream, LogStreamSelector};
+use self::logs::{LogReadOptions, LogStream, LogStreamSelector};
 
 /// Maximum concurrent log streams. Each uses a connection, three file descriptors and about 100 KB.
 const LOGS_MAX: usize = 4_096;
@@ -269,11 +269,11 @@ async fn get_log(
 mod tests {
     use axum::http::Request;
     use http_body_util::BodyExt;
+    use runtime::RunSpec;
+    use runtime::edge::files::output::instances::LogInstances;
     use tower::ServiceExt;
 
     use super::*;
-    use crate::edge::files::output::instances::LogInstances;
-    use crate::task::RunSpec;
 
     async fn request(router: &Router, query: &str) -> (StatusCode, String) {
         let request = Request::get(format!("/v1/tasks/u/0/log?{query}"));

@@ -10,17 +10,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::run::RunDir;
+use runtime::{ExitCause, RunId, RunSpec};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::files::data_dir::AgentDataDir;
-use super::files::run::RunDir;
+use self::event_writer::PodEventWriter;
 use super::prepare::RunPreparer;
 use super::probe::{self, Prober};
 use super::volume::LazyClient;
 use crate::lifecycle::state::LifecycleState;
-use crate::task::{Event, ExitCause, RunId, RunNote, RunSpec};
-use event_writer::PodEventWriter;
+use crate::task::{Event, RunNote};
 
 /// The workers of all runs.
 #[derive(Debug)]

@@ -19,22 +19,22 @@ use http::{HeaderMap, Method, StatusCode};
 use manifests::wire::MesosTaskPermission;
 use mesos::wire::MesosMessageType;
 use mesos_listener::{MesosRequest, MesosResponse, Options, RequestBodyStream, Service, text};
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::access::{AccessReviewer, AgentApiClient};
+use self::containers::NestedContainers;
 use super::executor::api::decode_body;
 use super::executor::objects::ExecutorObjects;
 use super::executor::scope::SandboxScope;
 use super::executor::{endpoints, files};
-use super::files::data_dir::AgentDataDir;
 use super::streaming::StreamingState;
 use crate::executor::view::virtual_paths;
 use crate::executor::{LocalAgentInfo, MesosTaskVersion};
-use crate::task::RunId;
-use access::{AccessReviewer, AgentApiClient};
-use containers::NestedContainers;
 
 /// Maximum number of connections. Clients need no credentials to open one, and the agent needs its
 /// file descriptors for tasks.

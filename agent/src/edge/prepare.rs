@@ -6,42 +6,40 @@
 mod containers;
 mod fetched;
 mod images;
-mod network;
 mod parent;
 mod persistent;
+mod run_network;
 mod scrub;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::fs;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, fs, io};
 
+use image::edge::ImageManager;
+use image::edge::fetch::Fetcher;
+use image::edge::fetch::download::DownloadTimeouts;
+use image::image_store::ImageGcPressure;
+use image::sources::RegistryOptions;
 use manifests::resources::Resources;
+use runtime::container_spec::{PreparedResources, RunContainers};
+use runtime::disk_space::{DiskThreshold, shortage};
+use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use runtime::edge::files::disk_space::measure;
+use runtime::edge::keyed_mutex::KeyedMutex;
+use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::fetch::Fetcher;
-use super::fetch::download::DownloadTimeouts;
-use super::files::data_dir::{AgentDataDir, remove_tree};
-use super::files::disk_space::measure;
+pub(crate) use self::containers::{ContainerPlanRequest, PrepareProgress, PreparedRun};
 use super::gpu::{GpuAllocator, GpuSearchPaths};
-use super::image::ImageManager;
-use super::keyed_mutex::KeyedMutex;
-use super::network::NetworkManager;
 use super::service_network::ServiceNetwork;
 use super::volume::{LazyClient, VolumeManager};
-use crate::disk_space::{DiskThreshold, shortage};
-use crate::image::image_store::ImageGcPressure;
-use crate::image::sources::RegistryOptions;
-use crate::network::NetworkOptions;
-use crate::task::container_spec::{PreparedResources, RunContainers};
-use crate::task::{Event, ExitCause, RunId, RunSpec, StartBlocker};
-
-pub(crate) use containers::{ContainerPlanRequest, PrepareProgress, PreparedRun};
+use crate::task::Event;
+use network::NetworkOptions;
+use network::edge::NetworkManager;
 
 /// Interval between disk pressure checks for image garbage collection.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,24 +3,24 @@
 
 mod usage;
 
-use std::fs;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
+use runtime::disk_space::{DiskThreshold, shortage};
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::disk_space::measure;
+use runtime::edge::kernel::clock;
+use runtime::edge::process::freezer;
+use runtime::{RunId, StopReason};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::files::data_dir::AgentDataDir;
-use super::files::disk_space::measure;
-use super::kernel::clock;
-use super::process::freezer;
-use crate::disk_space::{DiskThreshold, shortage};
+use self::usage::RunUsageMeter;
 use crate::pressure::{PressureAction, PressureManager, PressureReadings, parse_psi_avg10};
-use crate::task::{Event, RunFailure, RunId, RunNote, StopReason};
-use usage::RunUsageMeter;
+use crate::task::{Event, RunFailure, RunNote};
 
 /// Interval between pressure checks. A check takes microseconds when there is no pressure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,21 +10,22 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runtime::DEFAULT_GRACE_MS;
+use runtime::container_spec::{HookAction, LifecyclePolicy, RunNetwork};
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::run::RunDir;
+use runtime::edge::kernel::clock;
+use runtime::edge::kernel::readonly_exe::ReadOnlyExe;
+use runtime::edge::process::kill;
 use rustix::process::Signal;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::warn;
 
-use super::files::data_dir::AgentDataDir;
-use super::files::run::RunDir;
-use super::kernel::clock;
-use super::kernel::readonly_exe::ReadOnlyExe;
-use super::process::kill;
+use self::handler::{ProbeEndpoint, ProbeTarget};
 use crate::probe::run_prober::{DueProbe, ProbeTime};
 use crate::probe::spec::{ProbeAction, ProbeKind, ProbeSpec};
-use crate::task::container_spec::{HookAction, LifecyclePolicy, RunNetwork};
-use crate::task::{DEFAULT_GRACE_MS, Event};
-use handler::{ProbeEndpoint, ProbeTarget};
+use crate::task::Event;
 
 /// Maximum concurrent exec probes. Each spawns a process.
 const EXEC_PROBES_MAX: usize = 16;
@@ -191,7 +192,7 @@ async fn stop_process(target: ProbeTarget, running: (i32, u64), grace: Duration)
         }
         last = deadline.max(Instant::now() + GRACE_AFTER_HOOK_MIN);
     }
-    let signal = super::kernel::signals::from_number(plan.stop_signal);
+    let signal = runtime::edge::kernel::signals::from_number(plan.stop_signal);
     if kill::signal_process(running, signal) {
         sleep_until(last).await;
         let _has_ended = kill::signal_process(running, Signal::KILL);
@@ -227,15 +228,15 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::{Child, Command};
 
+    use runtime::container_spec::{LifecycleHooks, ProcessPlan};
+    use runtime::edge::kernel::procs;
+    use runtime::{RunId, RunSpec};
     use serde_json::json;
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
 
     use super::*;
-    use crate::edge::kernel::procs;
     use crate::probe::spec::probe_specs;
-    use crate::task::container_spec::{LifecycleHooks, ProcessPlan};
-    use crate::task::{RunId, RunSpec};
 
     /// A timeout that even a slow host does not reach.
     const TEST_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,22 +12,21 @@ use std::{fmt, io};
 
 use client::SharedServerList;
 use client::edge::join::server_host_port;
+use network::dns::ClusterDns;
+use network::edge::service_table::{ServiceTable, ServiceTableStats};
+use network::local_endpoints::LocalEndpoints;
+use network::service_env::service_variables;
+use network::subnet::Subnet;
+use runtime::RunSpec;
+use runtime::container_spec::RunContainer;
 use services::{ServicePortSpec, ServiceProtocol, ServicesHandle};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::network::service_table::{ServiceTable, ServiceTableStats};
+pub(crate) use self::programming::ServiceNetworkConfig;
 use super::sync::routing::RoutingExchange;
-use crate::network::dns::ClusterDns;
-use crate::network::local_endpoints::LocalEndpoints;
-use crate::network::service_env::service_variables;
-use crate::network::subnet::Subnet;
-use crate::task::RunSpec;
-use crate::task::container_spec::RunContainer;
-
-pub(crate) use programming::ServiceNetworkConfig;
 
 /// How long the start of a run waits for the first list of Services.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -30,15 +30,15 @@ use bytes::Bytes;
 use client::channel::{ChannelFrame, ExecResult, PROTOCOLS, UNVERSIONED_PROTOCOL};
 use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
 use hyper::upgrade::OnUpgrade;
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::run::RunDir;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-use super::files::data_dir::AgentDataDir;
-use super::files::run::RunDir;
+use self::query::StreamRequest;
 use super::http::container;
-use crate::task::RunId;
-use query::StreamRequest;
 
 /// Maximum concurrent streams. Each uses about 100 KB, up to seven file descriptors and one
 /// process.
@@ -385,10 +385,10 @@ impl StreamingClient {
 mod tests {
     use axum::http::Request;
     use http_body_util::BodyExt;
+    use runtime::{RunSpec, Started};
     use tower::ServiceExt;
 
     use super::*;
-    use crate::task::{RunSpec, Started};
 
     async fn request(
         router: &Router,

@@ -27,28 +27,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::Backoff;
+use image::login::PullSecret;
 use manifests::resources::Resources;
+use runtime::container_spec::RunContainers;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::host;
+use runtime::{RunId, RunSpec, StopReason};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+pub(crate) use self::config_client::LazyClient;
+use self::config_client::{ConfigClient, TaskConfigSnapshot};
 use self::csi::CsiVolumes;
-use super::files::data_dir::AgentDataDir;
-use super::kernel::host;
-use crate::image::login::PullSecret;
-use crate::task::container_spec::RunContainers;
-use crate::task::{Event, RunFailure, RunId, RunSpec, StopReason};
+pub(crate) use self::persistent::{PersistentOwner, PersistentVolumes};
+use self::provisioner::{MeasuredVolume, VolumeProvisioner};
+pub(crate) use self::volume_dirs::not_enforced;
+use crate::task::{Event, RunFailure};
 use crate::volume::{
     self, ConfigSources, DownwardIdentity, IssuedTokens, ResolvedContent, VolumeConfigError,
 };
-use config_client::{ConfigClient, TaskConfigSnapshot};
-use provisioner::{MeasuredVolume, VolumeProvisioner};
-
-pub(crate) use config_client::LazyClient;
-pub(crate) use persistent::{PersistentOwner, PersistentVolumes};
-pub(crate) use volume_dirs::not_enforced;
 
 /// Interval between size checks of emptyDir volumes whose limit the kernel does not enforce.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use manifests::kinds::Task;
+use runtime::{CgroupLimits, RunId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::call::CallRejection;
 use super::event::LocalAgentInfo;
 use super::object::MesosTaskKey;
-use crate::task::{CgroupLimits, RunId};
 
 /// The time of an event.
 #[derive(Clone, Copy, Debug, Default)]

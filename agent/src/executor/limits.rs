@@ -1,9 +1,9 @@
 //! The cgroup limits of a custom executor, whose tasks run inside its cgroups.
 
 use manifests::resources::{CPUS, MEM};
+use runtime::CgroupLimits;
 
 use super::object::MesosTaskVersion;
-use crate::task::CgroupLimits;
 
 /// What an executor or one of its tasks adds to the executor's limits.
 #[derive(Clone, Copy, Debug)]

@@ -6,6 +6,7 @@ mod status_writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runtime::{CgroupLimits, RunId};
 use serde_json::Value;
 
 use super::call::{CallRejection, ExecutorCallKind};
@@ -16,7 +17,7 @@ use super::event::LocalAgentInfo;
 use super::executor_task::ExecutorTask;
 use super::instance::ExecutorInstance;
 use super::object::{MesosTaskKey, MesosTaskVersion};
-use crate::task::{CgroupLimits, ReportResponse, RunId};
+use crate::task::ReportResponse;
 
 /// An input: a watch event, an executor call, or a timer.
 #[derive(Debug)]

@@ -5,10 +5,9 @@ use std::sync::{Arc, LazyLock};
 
 use manifests::kinds::{Task, TaskStatus};
 use manifests::lifecycle::TaskState;
+use runtime::RunId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::task::RunId;
 
 /// A task's namespace and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

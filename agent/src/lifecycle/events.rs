@@ -2,11 +2,8 @@
 
 use client::recorder::EventReport;
 use k8s_openapi::api::core::v1::ObjectReference;
-
-use crate::task::RunSpec;
-use crate::task::container_spec::{
-    ContainerHistory, ContainerRole, InstanceExitCause, ProcessRecord,
-};
+use runtime::RunSpec;
+use runtime::container_spec::{ContainerHistory, ContainerRole, InstanceExitCause, ProcessRecord};
 
 /// Maximum length of a message, in characters.
 const MESSAGE_CHARS_MAX: usize = 1_000;

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 
 use manifests::duration::Span;
+use runtime::container_spec::{
+    ContainerDirective, ContainerRole, PlanOrigin, PreparedResources, ProcessPlan, ProcessRecord,
+    RunContainer, RunDirectives, UnhealthyInstance,
+};
+use runtime::{RunSpec, StartBlocker, StopReason};
 
 use super::events::PodEvent;
 use super::status::ContainerStatusView;
 use crate::probe::run_prober::{DueProbe, ProbeTime, ProbeVerdict, RunProber, SavedProbeState};
 use crate::probe::spec::ProbeKind;
-use crate::task::container_spec::{
-    ContainerDirective, ContainerRole, PlanOrigin, PreparedResources, ProcessPlan, ProcessRecord,
-    RunContainer, RunDirectives, UnhealthyInstance,
-};
-use crate::task::{ContainersReport, RunFailure, RunSpec, StartBlocker, StopReason};
+use crate::task::{ContainersReport, RunFailure};
 
 /// How long before a restart its plan is built, if the supervisor does not wait for that plan.
 const PLAN_LEAD_MS: u64 = 1_000;

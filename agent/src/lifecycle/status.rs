@@ -10,14 +10,14 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::duration::Span;
-use sha2::{Digest, Sha256};
-
-use crate::probe::container_prober::ProbeResults;
-use crate::task::StartBlocker;
-use crate::task::container_spec::{
+use runtime::StartBlocker;
+use runtime::container_spec::{
     ContainerRole, InstanceExit, InstanceExitCause, LifecyclePolicy, ProcessRecord, RunContainer,
     UnpackedImage,
 };
+use sha2::{Digest, Sha256};
+
+use crate::probe::container_prober::ProbeResults;
 
 /// Signal n is recorded as this exit code plus n.
 const SIGNAL_BASE: i32 = 128;

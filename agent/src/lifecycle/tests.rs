@@ -1,10 +1,10 @@
 //! Tests of a Task's deadline, and of its status from the records of a supervisor of Stoa 0.1.
 
 use k8s_openapi::api::core::v1::ContainerState;
+use runtime::container_spec::{ContainerRole, ProcessRecord, RunContainer, RunContainers};
 
 use super::state::{LifecycleRecords, LifecycleState};
 use crate::probe::run_prober::ProbeTime;
-use crate::task::container_spec::{ContainerRole, ProcessRecord, RunContainer, RunContainers};
 
 fn at(second: u32) -> ProbeTime {
     ProbeTime {

@@ -1,9 +1,9 @@
 //! Status messages for runs that are frozen or evicted under pressure.
 
 use manifests::resources::Milli;
+use runtime::disk_space;
 
 use super::{PressureResource, UsageAndRequest};
-use crate::disk_space;
 
 /// Returns the `status.message` of a frozen run.
 pub(super) fn frozen(resource: PressureResource, usage: UsageAndRequest) -> String {

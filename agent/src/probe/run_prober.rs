@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use runtime::StopReason;
+use runtime::container_spec::{
+    ContainerRole, ProcessRecord, ProcessRestartPolicy, RunContainer, RunContainers,
+};
 use serde::{Deserialize, Serialize};
 
 use super::container_prober::{ContainerProber, ProbeFailure, ProbeResults};
 use super::spec::{ProbeSpec, probe_specs};
-use crate::task::container_spec::{
-    ContainerRole, ProcessRecord, ProcessRestartPolicy, RunContainer, RunContainers,
-};
-use crate::task::{Readiness, RunFailure, StopReason};
+use crate::task::{Readiness, RunFailure};
 
 /// The current time on the monotonic and wall clocks.
 #[derive(Clone, Copy, Debug)]

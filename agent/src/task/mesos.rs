@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 
 use manifests::kinds::Task;
+use runtime::RunId;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-
-use super::id::RunId;
 
 /// The values that are the same for every run of this agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,9 +2,7 @@
 
 use manifests::kinds::Task;
 use manifests::lifecycle::{TaskState, is_outdated};
-
-use super::id::RunId;
-use super::stop::{DEFAULT_GRACE_MS, StopReason};
+use runtime::{DEFAULT_GRACE_MS, RunId, StopReason};
 
 /// One version of a task, from the watch.
 #[derive(Clone, Debug, PartialEq)]

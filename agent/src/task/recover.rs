@@ -1,8 +1,9 @@
 //! Recovers a run's state from its files after an agent restart.
 
-use super::disk_state::RunDiskState;
+use runtime::RunDiskState;
+use runtime::stop::KillStage;
+
 use super::run::{LAUNCH_TIMEOUT_MS, RunAction, RunState};
-use super::stop::KillStage;
 
 /// Returns the run's recovered state and the actions to take at once. A claimed run that has not
 /// ended must have a live supervisor. If the supervisor is dead, the I/O layer first writes the

@@ -4,12 +4,11 @@ mod enter;
 mod interrupted;
 mod reported;
 
-use super::disk_state::Started;
-use super::exit::{ExitCause, RunExit};
-use super::stop::{Kill, KillStage, StopReason};
-use enter::{abort, fetch, force_kill, launch, terminate};
+use runtime::stop::KillStage;
+use runtime::{ExitCause, Kill, RunExit, Started, StopReason};
 
-pub(super) use enter::LAUNCH_TIMEOUT_MS;
+pub(super) use self::enter::LAUNCH_TIMEOUT_MS;
+use self::enter::{abort, fetch, force_kill, launch, terminate};
 
 /// The state of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,14 +2,12 @@
 
 use manifests::kinds::TaskStatus;
 use manifests::lifecycle::TaskState;
+use runtime::{DEFAULT_GRACE_MS, RunId, RunSpec, StopReason};
 use serde_json::Value;
 
-use super::id::RunId;
 use super::observed::ObservedTask;
 use super::run::RunState;
-use super::spec::RunSpec;
 use super::status::{ObservedStatus, RunNotes, StoredTaskState};
-use super::stop::{DEFAULT_GRACE_MS, StopReason};
 
 /// A status patch for the servers.
 #[derive(Clone, Debug, PartialEq)]

@@ -7,13 +7,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::condition::{self, Condition};
 use manifests::kinds::{RestartPolicy, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
+use runtime::exit::TerminalStatus;
+use runtime::stop::KillStage;
+use runtime::{RunExit, StartBlocker, StopReason};
 use serde_json::{Value, json};
 
 use super::containers_report::ContainersReport;
-use super::exit::{RunExit, TerminalStatus};
 use super::run::RunState;
-use super::start_blocker::StartBlocker;
-use super::stop::{KillStage, StopReason};
 
 /// How long a launch or fetch may take before the agent reports the state Starting. Most runs reach
 /// Running sooner and skip that report. Saving this one write per task doubles the servers' task

@@ -13,21 +13,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::path::PathBuf;
 
-use super::disk_state::RunDiskState;
-use super::exit::ExitCause;
-use super::id::RunId;
+use runtime::{ExitCause, Kill, RunDiskState, RunId, RunSpec, StopReason};
+
+use self::groups::DefaultExecutors;
+pub(crate) use self::launch_queue::LAUNCHES_MAX;
+use self::launch_queue::LaunchQueue;
 use super::mesos::MesosEnvironment;
 use super::observed::ObservedTask;
 use super::recover::recover;
 use super::run::{RunAction, RunEvent, RunState};
 use super::run_entry::{ReportResponse, RunEntry, StatusReport};
-use super::spec::RunSpec;
 use super::status::{RunNote, RunNotes, STARTING_AFTER_MS};
-use super::stop::{Kill, StopReason};
-use groups::DefaultExecutors;
-use launch_queue::LaunchQueue;
-
-pub(crate) use launch_queue::LAUNCHES_MAX;
 
 /// Settings that apply to every run of this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]

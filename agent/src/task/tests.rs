@@ -10,10 +10,14 @@ mod restored;
 
 use std::fmt::Write;
 
+use runtime::stop::KillStage;
+use runtime::{
+    DowntimeCause, Kill, RunDiskState, RunSpec, StartBlocker, StopReason, lost_exit,
+    reinterpret_exit,
+};
 use serde_json::json;
 
 use super::run::RunAction;
-use super::stop::KillStage;
 use super::*;
 
 const STARTED: Started = Started {
@@ -554,7 +558,7 @@ impl ManagerFixture {
         let word = |effect: &Effect| match effect {
             Effect::Checkpoint(id, _) => format!("checkpoint {}", id.attempt()),
             Effect::Fetch(id) => format!("fetch {}", id.attempt()),
-            Effect::ManageContainers(id) => format!("manage pod {}", id.attempt()),
+            Effect::ManageContainers(id) => format!("manage {}", id.attempt()),
             Effect::UpdatePod(id, _) => format!("update pod {}", id.attempt()),
             Effect::Spawn(id) => format!("spawn {}", id.attempt()),
             Effect::Abort(id, _, ExitCause::KilledBeforeStart { stop }) => {

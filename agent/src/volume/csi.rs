@@ -9,10 +9,9 @@ use manifests::kinds::{CsiPlugin, VolumeObject};
 use manifests::resources::Milli;
 use manifests::storage::READ_WRITE_ONCE_POD;
 use manifests::wire::CsiVolumeAccess;
+use runtime::RunId;
+use runtime::container_spec::RunContainers;
 use serde::{Deserialize, Serialize};
-
-use crate::task::RunId;
-use crate::task::container_spec::RunContainers;
 
 /// Starts the key of an inline volume. The key of any other is the name of its PersistentVolume.
 pub(crate) const INLINE_PREFIX: char = '_';

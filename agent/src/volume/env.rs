@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource};
+use runtime::isolate::expand;
 
 use super::VolumeConfigError;
 use super::sources::{ConfigObjectKind, ConfigSources};
-use crate::task::isolate::expand;
 
 /// Placeholder for the run's address until its network exists. No real variable can contain a zero
 /// byte.

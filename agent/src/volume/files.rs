@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::{
     SecretProjection, ServiceAccountTokenProjection, VolumeProjection,
 };
 use manifests::kinds::Volume;
+use runtime::container_spec::RunContainers;
 
 use super::VolumeConfigError;
 use super::sources::{ConfigObjectKind, ConfigSources};
 use super::tokens::{ProjectedToken, token_owner};
-use crate::task::container_spec::RunContainers;
 
 /// The default file mode.
 const DEFAULT_MODE: i32 = 0o644;

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use image::login::{PullSecret, PullSecretContent};
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
 use manifests::resources::{CPUS, DISK, MEM, Milli, Resources};
 use manifests::wire::{ConfigData, config_key};
+use runtime::container_spec::RunContainers;
 
 use super::VolumeConfigError;
 use super::env::{HOST_ADDRESS, RUN_ADDRESS};
 use super::tokens::IssuedTokens;
-use crate::image::login::{PullSecret, PullSecretContent};
-use crate::task::container_spec::RunContainers;
 
 /// The identity of a run's task and agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use k8s_openapi::ByteString;
 use manifests::wire::{ConfigData, config_key};
+use runtime::container_spec::RunContainer;
+use runtime::detect::DetectedResources;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::detect::DetectedResources;
-use crate::task::container_spec::RunContainer;
 
 /// The ConfigMap `c` and the Secret `s`, each with one text key and one binary key.
 fn sources() -> ConfigSources {

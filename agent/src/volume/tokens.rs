@@ -6,9 +6,9 @@ use std::fmt;
 
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccountTokenProjection;
+use runtime::container_spec::RunContainers;
 
 use super::DownwardIdentity;
-use crate::task::container_spec::RunContainers;
 
 /// Kubernetes' default lifetime of a projected token.
 const LIFETIME_DEFAULT_S: i64 = 3_600;

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use agent::task::LogRotation;
+use runtime::LogRotation;
 use serde_json::{Value, json};
 
 use super::test_host::TestHost;

@@ -8,12 +8,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use agent::task::container_spec::{
+use k8s_openapi::api::core::v1::{Capabilities, Container, VolumeMount};
+use runtime::container_spec::{
     ImageConfig, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
-use agent::task::isolate::plans;
-use agent::task::{ExitCause, HostFeatures, RunExit, RunSpec};
-use k8s_openapi::api::core::v1::{Capabilities, Container, VolumeMount};
+use runtime::isolate::plans;
+use runtime::{ExitCause, HostFeatures, RunExit, RunSpec};
 use tempfile::TempDir;
 
 use super::supervisor::SUPERVISOR;

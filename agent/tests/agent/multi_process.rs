@@ -5,11 +5,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use agent::task::container_spec::{
+use runtime::container_spec::{
     ContainerRole, HookAction, LifecycleHooks, PidNamespace, ProcessPlan, ProcessRecord,
     ProcessRestartPolicy,
 };
-use agent::task::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
+use runtime::{ExitCause, IsolationStep, Kill, RunExit, RunSpec, StopReason};
 use tempfile::TempDir;
 
 use super::supervisor::SUPERVISOR;

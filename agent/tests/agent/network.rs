@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use agent::task::RunId;
-use agent::task::container_spec::{NetworkMode, RunContainers, RunNetwork};
 use agent::{NetworkManager, NetworkOptions};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::ContainerPort;
 use nix::sched::{CloneFlags, unshare};
+use runtime::RunId;
+use runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 

@@ -37,7 +37,7 @@ pub(crate) fn crash_until(host: &mut TestHost, is_done: impl Fn(&TestHost) -> bo
 /// Asserts that the ended Pod has left no process, cgroup or mount.
 pub(crate) fn assert_nothing_is_left(host: &TestHost) {
     let spec = fs::read(host.run_dir("p", 0).join("spec.json")).unwrap();
-    let spec: agent::task::RunSpec = serde_json::from_slice(&spec).unwrap();
+    let spec: runtime::RunSpec = serde_json::from_slice(&spec).unwrap();
     let (uid, supervisor) = (host.cluster.uid("p"), pid_of(host, "p", "claim"));
     let has_uid = |path: PathBuf| {
         fs::read(path).is_ok_and(|text| String::from_utf8_lossy(&text).contains(&uid))

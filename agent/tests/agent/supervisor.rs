@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use agent::task::{ExitCause, RunExit, RunSpec, Started, StopReason};
+use runtime::{ExitCause, RunExit, RunSpec, Started, StopReason};
 use tempfile::TempDir;
 
 use super::wait::{until, until_true};

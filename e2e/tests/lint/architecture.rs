@@ -58,7 +58,8 @@ fn cores_are_pure() {
     );
     for path in sources() {
         let inside = cores.iter().any(|core| path.starts_with(core));
-        if !inside || is_test(&path) || path.components().any(|c| c.as_os_str() == "edge") {
+        let is_edge = path.iter().any(|part| part == "edge" || part == "edge.rs");
+        if !inside || is_test(&path) || is_edge {
             continue;
         }
         let text = read(&root().join(&path));

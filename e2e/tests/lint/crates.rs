@@ -71,8 +71,34 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "stoa-runtime",
+        &["stoa-manifests", "stoa-client", "stoa-mesos-listener"],
+    ),
+    (
+        "stoa-image",
+        &[
+            "stoa-manifests",
+            "stoa-client",
+            "stoa-mesos-listener",
+            "stoa-runtime",
+        ],
+    ),
+    (
+        "stoa-network",
+        &[
+            "stoa-manifests",
+            "stoa-client",
+            "stoa-log-throttle",
+            "stoa-services",
+            "stoa-runtime",
+        ],
+    ),
+    (
         "stoa-agent",
         &[
+            "stoa-runtime",
+            "stoa-image",
+            "stoa-network",
             "stoa-csi",
             "stoa-services",
             "stoa-log-throttle",

@@ -157,25 +157,13 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src",
         &[
-            &[
-                "detect",
-                "options",
-                "disk_space",
-                "failback",
-                "task",
-                "fetch",
-                "image",
-                "probe",
-                "network",
-                "gpu",
-                "pressure",
-            ],
+            &["options", "failback", "task", "probe", "gpu", "pressure"],
             &["executor", "volume", "lifecycle"],
             &["edge"],
         ],
     ),
     (
-        "agent/src/task",
+        "agent/runtime/src",
         &[
             &[
                 "id",
@@ -185,10 +173,25 @@ const TABLES: &[LayerTable] = &[
                 "confine",
                 "start_blocker",
                 "requests",
+                "detect",
+                "disk_space",
             ],
-            &["exit", "mesos", "container_spec", "containers_report"],
-            &["disk_state", "run", "observed", "spec"],
-            &["process_set", "isolate", "status", "recover"],
+            &["exit", "container_spec"],
+            &["disk_state", "spec"],
+            &["process_set", "isolate"],
+            &["edge"],
+        ],
+    ),
+    (
+        "agent/runtime/src/edge",
+        &[&["kernel", "keyed_mutex"], &["files"], &["process"]],
+    ),
+    (
+        "agent/src/task",
+        &[
+            &["mesos", "containers_report"],
+            &["run", "observed"],
+            &["status", "recover"],
             &["run_entry"],
             &["task_manager"],
         ],
@@ -208,12 +211,7 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src/edge",
         &[
-            &["kernel", "keyed_mutex", "agent_condition"],
-            &["files"],
-            &[
-                "fetch", "process", "sync", "image", "probe", "network", "volume", "gpu",
-                "pressure",
-            ],
+            &["sync", "probe", "volume", "gpu", "pressure"],
             &["service_network"],
             &["http", "executor", "prepare"],
             &["streaming", "lifecycle"],

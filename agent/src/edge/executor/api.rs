@@ -13,6 +13,8 @@ use mesos_listener::{
     MesosBody, MesosRequest, MesosResponse, Options, RecordStreamLimits, Service, record_stream,
     text,
 };
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
@@ -20,12 +22,11 @@ use tracing::debug;
 use super::peers::PeerResolver;
 use super::streams::{ExecutorStream, ExecutorStreams};
 use super::{PendingCall, endpoints, lock};
-use crate::edge::files::data_dir::AgentDataDir;
 use crate::executor::{
     self, CallRejection, Event, ExecutorCall, ExecutorCallKind, ExecutorManager, ExecutorReply,
     MesosTaskKey,
 };
-use crate::task::{MesosEnvironment, RunId};
+use crate::task::MesosEnvironment;
 
 /// Maximum size of an executor call, in bytes. A larger task status would not fit in an API object.
 const CALL_BYTES_MAX: usize = 8 << 20;

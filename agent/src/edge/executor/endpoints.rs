@@ -5,13 +5,13 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
+use runtime::RunId;
 use serde_json::{Value, json};
 
 use super::api::{self, ExecutorApiState};
 use super::scope::SandboxScope;
 use super::{files, lock, peers};
 use crate::executor::{LocalAgentInfo, MesosTaskVersion, view};
-use crate::task::RunId;
 
 const NO_LOCAL_CLIENT: &str = "these endpoints are only open to tasks and to processes of the user that runs the agent; use the \
      cluster API instead";

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use runtime::edge::files::{sync_dir, write_atomic};
 use tracing::warn;
 
-use crate::edge::files::{sync_dir, write_atomic};
 use crate::executor::ExecutorRecord;
 
 /// Minimum growth, in bytes, before the journal is compacted.

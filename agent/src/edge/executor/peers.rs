@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 
 use mesos_listener::MesosRequest;
 use mesos_listener::owner::{self, ConnectionOrigin, ProcessId, SocketHolder, SocketOwner};
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::process::{cgroup, follow};
 use tokio::task::spawn_blocking;
 
 use super::lock;
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::process::{cgroup, follow};
-use crate::task::RunId;
 
 /// Maximum number of cached connections. A full cache is simply cleared, since identifying a
 /// connection again takes only a millisecond.

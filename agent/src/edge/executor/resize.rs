@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::process::cgroup::executor::resize_pending;
+use runtime::{CgroupLimits, RunId};
 use tokio::task::spawn_blocking;
 use tracing::warn;
-
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::process::cgroup::executor::resize_pending;
-use crate::task::{CgroupLimits, RunId};
 
 /// Sets an executor's limits, or forgets the executor. Without a change, retries the limits that
 /// could not be set before.

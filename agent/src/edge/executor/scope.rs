@@ -7,10 +7,9 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use runtime::edge::kernel;
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
-
-use crate::edge::kernel;
 
 /// The sandboxes that a client may read.
 #[derive(Clone, Debug)]

@@ -6,12 +6,12 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::RecordSender;
+use runtime::RunId;
 use serde_json::Value;
 use tracing::debug;
 
 use super::lock;
 use crate::executor::without_body;
-use crate::task::RunId;
 
 /// The event stream to one executor.
 #[derive(Clone, Debug)]

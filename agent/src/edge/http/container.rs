@@ -2,10 +2,10 @@
 
 use std::io;
 
-use crate::edge::files::output::instances::{LogInstance, LogInstances};
-use crate::edge::files::run::RunDir;
-use crate::edge::files::segments::MAIN_PROCESS;
-use crate::task::container_spec::{ContainerRole, RunContainer};
+use runtime::container_spec::{ContainerRole, RunContainer};
+use runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use runtime::edge::files::run::RunDir;
+use runtime::edge::files::segments::MAIN_PROCESS;
 
 /// Returns the name of the requested container, or of the first main container if the request names
 /// none. Also works before the run has started.

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::Stream;
+use runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use runtime::edge::files::segments::LogSegments;
+use runtime::edge::kernel::inotify::FileWatcher;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 
-use crate::edge::files::output::instances::{LogInstance, LogInstances};
-use crate::edge::files::segments::LogSegments;
-use crate::edge::kernel::inotify::FileWatcher;
-use merge::LogMerger;
+use self::merge::LogMerger;
 
 /// Selects the output streams of a log request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]

@@ -13,13 +13,13 @@ use axum::routing::get;
 use client::SharedServerList;
 use client::clock::Validity;
 use manifests::wire::KnownRun;
+use network::edge::service_table::ServiceTableStats;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::disk_space;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::files::disk_space;
-use crate::edge::network::service_table::ServiceTableStats;
 use crate::edge::service_network::ServiceNetwork;
 use crate::edge::sync::inventory::RunListQuery;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use client::edge::event_writer::{EventPacing, EventWriter};
 use client::rate_limit::EventRate;
 use client::recorder::{EventGrouping, EventPolicy, event_source};
+use runtime::RunSpec;
+use runtime::edge::kernel::clock;
 
-use crate::edge::kernel::clock;
 use crate::edge::volume::LazyClient;
 use crate::lifecycle::events::PodEvent;
-use crate::task::RunSpec;
 
 /// The limit of each type of event of one Pod.
 const POD_RATE: EventRate = EventRate {

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use runtime::container_spec::{PlanOrigin, ProcessPlan};
+use runtime::{ExitCause, RunId};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -13,8 +15,6 @@ use crate::edge::prepare::{ContainerPlanRequest, PrepareProgress, PreparedRun};
 use crate::edge::probe;
 use crate::lifecycle::state::LifecycleState;
 use crate::probe::run_prober::DueProbe;
-use crate::task::container_spec::{PlanOrigin, ProcessPlan};
-use crate::task::{ExitCause, RunId};
 
 /// Capacity of the queue of progress reports. A job sends a few per second at most.
 const PROGRESS_MAX: usize = 256;

@@ -2,9 +2,11 @@
 
 use std::io;
 
-use crate::edge::files::run::RunDir;
+use runtime::edge::files::run::RunDir;
+use runtime::edge::process::follow;
+use runtime::edge::process::follow::unless_corrupt;
+
 use crate::edge::probe;
-use crate::edge::process::follow::{self, unless_corrupt};
 use crate::lifecycle::state::{LifecycleRecords, LifecycleState};
 
 /// Reads the agent's own records. One that a power loss has corrupted counts as missing.

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use runtime::container_spec::{ProcessRecord, RunContainers};
+use runtime::edge::files::run::RunClaim;
+use runtime::edge::kernel::{clock, procs};
+use runtime::{Started, StopReason};
 use rustix::process::getpid;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::*;
-use crate::edge::files::run::RunClaim;
-use crate::edge::kernel::{clock, procs};
 use crate::edge::prepare::PreparerConfig;
-use crate::task::container_spec::{ProcessRecord, RunContainers};
-use crate::task::{Started, StopReason};
 
 /// A timeout that even a slow host does not reach.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -98,8 +98,12 @@ fn is_ready(event: &Event, wanted: bool) -> bool {
 
 #[tokio::test]
 async fn server_is_ready_while_it_responds_and_its_run_fails_when_it_stops() {
-    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = server.local_addr().unwrap().port();
+    // Keeps the port after the server has stopped.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    reserved.set_reuseaddr(true).unwrap();
+    let port = reserved.local_addr().unwrap().port();
+    let server = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let check = json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": 1});
     let container = json!({"name": "main", "readinessProbe": check, "livenessProbe": check});
     let (mut stage, workers) =

@@ -6,6 +6,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runtime::edge::files::run::RunDir;
+use runtime::edge::kernel::clock;
+use runtime::edge::kernel::inotify::FileWatcher;
+use runtime::edge::process::follow;
+use runtime::{ExitCause, RunId, RunSpec, StartBlocker, Started};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -14,18 +19,11 @@ use tracing::warn;
 
 use super::jobs::{LifecycleJobReport, LifecycleJobs};
 use super::{LifecycleServices, records};
-use crate::edge::files::run::RunDir;
-use crate::edge::kernel::clock;
-use crate::edge::kernel::inotify::FileWatcher;
 use crate::edge::prepare::PrepareProgress;
 use crate::edge::probe::now;
-use crate::edge::process::follow;
 use crate::lifecycle::state::{LifecycleRecords, LifecycleState};
 use crate::probe::run_prober::ProbeVerdict;
-use crate::task::{
-    ContainersReport, Event, ExitCause, RunEvent, RunFailure, RunId, RunNote, RunSpec,
-    StartBlocker, Started,
-};
+use crate::task::{ContainersReport, Event, RunEvent, RunFailure, RunNote};
 
 /// Delay before retrying after a host error such as EMFILE or a full disk.
 const RETRY_DELAY_MS: u64 = 2_000;

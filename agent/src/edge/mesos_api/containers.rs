@@ -16,6 +16,8 @@ use mesos_listener::{
     MesosRequest, MesosResponse, RecordSender, RecordStreamLimits, RequestBodyStream,
     record_stream, text,
 };
+use runtime::RunId;
+use runtime::edge::process::follow;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
@@ -26,9 +28,7 @@ use super::calls::{
 };
 use super::{AgentView, ApiResult, CALL_BYTES_MAX, MesosAgentApi, RECORD_IO};
 use crate::edge::executor::endpoints;
-use crate::edge::process::follow;
 use crate::edge::streaming::direct::{ContainerInput, ContainerOutput};
-use crate::task::RunId;
 
 /// How many nested containers the agent remembers. The oldest one that has exited is forgotten first.
 const NESTED_MAX: usize = 1_024;

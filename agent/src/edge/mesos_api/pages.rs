@@ -7,13 +7,13 @@ use http::StatusCode;
 use manifests::resources::{CPUS, DISK, GPUS, MEM};
 use mesos::{amounts, status};
 use mesos_listener::text;
+use runtime::edge::kernel::clock;
+use runtime::edge::process::usage::{field, read_or_empty};
 use serde_json::{Value, json};
 
 use super::statistics::ContainerReport;
 use super::{AgentView, ApiResult, MesosAgentApi};
 use crate::edge::executor::endpoints::{self, json_response};
-use crate::edge::kernel::clock;
-use crate::edge::process::usage::{field, read_or_empty};
 use crate::executor::{MesosTaskVersion, view};
 
 /// The task states that have a metric.

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use manifests::resources::{CPUS, MEM};
 use mesos::amounts;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::{clock, procs};
+use runtime::edge::process::cgroup;
+use runtime::edge::process::usage::{field, read_or_empty};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::{AgentView, MesosAgentApi};
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::kernel::{clock, procs};
-use crate::edge::process::cgroup;
-use crate::edge::process::usage::{field, read_or_empty};
 use crate::executor::MesosTaskVersion;
 
 /// Clock ticks per second in `/proc` and cgroup v1.

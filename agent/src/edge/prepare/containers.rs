@@ -7,6 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Backoff;
+use image::edge::ImageRequest;
+use runtime::container_spec::{
+    PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
+};
+use runtime::edge::kernel::host;
+use runtime::edge::process::interrupted;
+use runtime::isolate::{complete_pod_plan, forbidden_sysctl};
+use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -14,15 +22,7 @@ use tracing::warn;
 
 use super::images::{BACKOFF_INITIAL, BACKOFF_MAX, pull_request};
 use super::{PrepareOutcome, RunPreparer, persistent, prepare_failure};
-use crate::edge::image::ImageRequest;
-use crate::edge::kernel::host;
-use crate::edge::process::interrupted;
 use crate::lifecycle::events::PodEvent;
-use crate::task::container_spec::{
-    PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
-};
-use crate::task::isolate::{complete_pod_plan, forbidden_sysctl};
-use crate::task::{ExitCause, RunId, RunSpec, StartBlocker};
 
 /// Initial and maximum backoff after a failure other than a failed pull, in milliseconds.
 const RETRY_MS: (u64, u64) = (500, 10_000);

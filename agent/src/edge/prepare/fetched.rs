@@ -5,16 +5,17 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::thread;
 
+use image::edge::fetch::FetchOutcome;
+use image::edge::fetch::sandbox::Sandbox;
+use image::fetch::item::{FetchSource, items};
+use runtime::{ExitCause, HostAccount, RunId, RunSpec};
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::{PrepareOutcome, RunPreparer};
-use crate::edge::fetch::FetchOutcome;
-use crate::edge::fetch::sandbox::Sandbox;
-use crate::fetch::item::{FetchSource, items};
-use crate::task::{Event, ExitCause, HostAccount, RunId, RunNote, RunSpec};
+use crate::task::{Event, RunNote};
 
 impl RunPreparer {
     pub(super) async fn fetch_files(

@@ -8,19 +8,19 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use image::edge::fetch::sandbox::Sandbox;
+use image::edge::{ImageRequest, PullProgressFn};
+use image::login::PullSecret;
+use image::name::PullPolicy;
 use k8s_openapi::api::core::v1::Container;
+use runtime::container_spec::{RunContainers, UnpackedImage};
+use runtime::{ExitCause, RunId, StartBlocker};
 use rustix::fs::OFlags;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::containers::{PrepareProgress, ProgressFn};
 use super::{RunPreparer, prepare_failure};
-use crate::edge::fetch::sandbox::Sandbox;
-use crate::edge::image::{ImageRequest, PullProgressFn};
-use crate::image::login::PullSecret;
-use crate::image::name::PullPolicy;
-use crate::task::container_spec::{RunContainers, UnpackedImage};
-use crate::task::{ExitCause, RunId, StartBlocker};
 
 /// Initial backoff after a transient pull failure. It doubles each time, as in the kubelet.
 pub(super) const BACKOFF_INITIAL: Duration = Duration::from_secs(10);
@@ -176,13 +176,13 @@ pub(super) fn pull_request(
 mod tests {
     use std::sync::Arc;
 
+    use runtime::edge::files::data_dir::AgentDataDir;
     use rustix::process::geteuid;
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
 
     use super::super::PreparerConfig;
     use super::*;
-    use crate::edge::files::data_dir::AgentDataDir;
 
     #[test]
     fn logins_are_read_from_the_sandbox_and_not_through_a_symlink() {

@@ -4,9 +4,10 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 
+use runtime::container_spec::PreparedResources;
+use runtime::{RunSpec, parent_volumes};
+
 use super::RunPreparer;
-use crate::task::container_spec::PreparedResources;
-use crate::task::{RunSpec, parent_volumes};
 
 impl RunPreparer {
     /// Adds what the run shares with its executor to `resources`. Returns the spec from which to

@@ -6,15 +6,15 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Component, Path};
 
+use runtime::container_spec::{PreparedResources, ProcessPlan, RunContainers, UnpackedImage};
+use runtime::edge::kernel::{host, resolve};
+use runtime::isolate::{container_plans, find_account};
+use runtime::{IsolationStep, RunId, RunSpec};
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::process::{getegid, geteuid};
 use tokio::task::spawn_blocking;
 
-use crate::edge::kernel::{host, resolve};
 use crate::edge::volume::{PersistentOwner, PersistentVolumes};
-use crate::task::container_spec::{PreparedResources, ProcessPlan, RunContainers, UnpackedImage};
-use crate::task::isolate::{container_plans, find_account};
-use crate::task::{IsolationStep, RunId, RunSpec};
 
 /// Maximum number of bytes to read from `/etc/passwd` or `/etc/group`.
 const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
@@ -200,7 +200,7 @@ mod tests {
             );
             assert!(sandbox.join("db/data/rows").exists());
         }
-        crate::edge::files::data_dir::remove_tree(&sandbox).unwrap();
+        runtime::edge::files::data_dir::remove_tree(&sandbox).unwrap();
         assert!(data.join("rows").exists());
     }
 }

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use crate::edge::files::run::RunDir;
+use runtime::edge::files::run::RunDir;
+
 use crate::volume::references;
 
 /// Scrubs Secret values from the records of a finished run, because those records are kept for

@@ -2,16 +2,16 @@
 //! from the run's cgroups, and disk usage from its files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::{fs, io};
 
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::kernel::clock;
-use crate::edge::process::usage::cgroup_usage;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::clock;
+use runtime::edge::process::usage::cgroup_usage;
+use runtime::{RunId, RunRequests};
+
 use crate::pressure::{PressureResource, RunPressureUsage, UsageAndRequest};
-use crate::task::{RunId, RunRequests};
 
 /// Maximum number of files counted when measuring a run's disk usage. A run with more files is far
 /// over its disk request anyway.
@@ -168,8 +168,9 @@ fn disk_usage(mut dirs: Vec<PathBuf>) -> u64 {
 mod tests {
     use std::fs::File;
 
+    use runtime::RunSpec;
+
     use super::*;
-    use crate::task::RunSpec;
 
     #[test]
     fn cpu_usage_is_a_rate() {

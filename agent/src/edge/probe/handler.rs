@@ -16,6 +16,9 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use runtime::container_spec::RunNetwork;
+use runtime::edge::files::run::RunDir;
+use runtime::edge::kernel::dial;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -25,12 +28,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::namespace;
-use crate::edge::files::run::RunDir;
-use crate::edge::kernel::dial;
 use crate::probe::grpc;
 use crate::probe::redirect::{HttpProbeUrl, REDIRECTS_MAX};
 use crate::probe::spec::{ProbeAction, ProbeSpec};
-use crate::task::container_spec::RunNetwork;
 
 /// The address to which a run's network probes connect, and the network namespace from which they
 /// connect.

@@ -8,16 +8,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use manifests::kinds::{MesosCheck, MesosContainer};
+use runtime::edge::files::run::RunDir;
+use runtime::edge::files::segments::MAIN_PROCESS;
+use runtime::edge::kernel::clock;
+use runtime::{RunId, StopReason};
 use tokio::time::{sleep, timeout};
 
 use super::handler::{ProbeEndpoint, ProbeTarget};
 use super::{Prober, with_permit};
-use crate::edge::files::run::RunDir;
-use crate::edge::files::segments::MAIN_PROCESS;
-use crate::edge::kernel::clock;
 use crate::probe::mesos_health::MesosHealth;
 use crate::probe::redirect::HttpProbeUrl;
-use crate::task::{Event, RunFailure, RunId, RunNote, StopReason};
+use crate::task::{Event, RunFailure, RunNote};
 
 /// The shortest interval between attempts. Mesos allows 0, which would keep a core busy.
 const INTERVAL_MIN_MS: u32 = 50;

@@ -2,11 +2,17 @@
 
 mod workers;
 
-use std::io;
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, mem};
 
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::{clock, host, procs};
+use runtime::edge::process::cgroup::Cgroups;
+use runtime::edge::process::cgroup::executor::resize_before_start;
+use runtime::edge::process::fork_server::ForkServer;
+use runtime::edge::process::{downtime, follow, freezer, kill, prepare};
+use runtime::{DowntimeCause, ExitCause, Kill, RunExit, RunId, RunSpec};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -14,19 +20,11 @@ use tracing::{debug, warn};
 
 use super::slots::{BlockingJobKind, BlockingJobSlots};
 use crate::edge::executor::ExecutorStreams;
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::kernel::{clock, host, procs};
 use crate::edge::lifecycle::LifecycleWorkers;
 use crate::edge::prepare::{PrepareOutcome, RunPreparer};
 use crate::edge::probe::Prober;
-use crate::edge::process::cgroup::Cgroups;
-use crate::edge::process::cgroup::executor::resize_before_start;
-use crate::edge::process::fork_server::ForkServer;
-use crate::edge::process::{downtime, follow, freezer, kill, prepare};
 use crate::edge::volume::LazyClient;
-use crate::task::{
-    DowntimeCause, Effect, Event, ExitCause, Kill, RunEvent, RunExit, RunId, RunNote, RunSpec,
-};
+use crate::task::{Effect, Event, RunEvent, RunNote};
 
 /// Executes the task manager's effects.
 #[derive(Clone, Debug)]
@@ -434,11 +432,11 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::sync::{Mutex, mpsc as threads};
 
+    use runtime::{Started, StopReason};
     use tokio::process::Command;
 
     use super::*;
     use crate::edge::prepare::PreparerConfig;
-    use crate::task::{Started, StopReason};
 
     /// A timeout that even a slow host does not reach. A kill that waited for a slot would block
     /// forever.

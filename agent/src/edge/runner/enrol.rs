@@ -10,14 +10,14 @@ use http::{Request, header};
 use log_throttle::LogThrottle;
 use manifests::token::{JoinRole, JoinToken};
 use manifests::wire::{JoinRequest, JoinResponse};
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::clock;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tower::BoxError;
 use tracing::{debug, info, warn};
 
 use super::AgentRunError;
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::kernel::clock;
 use crate::edge::sync::identity::{self, AgentIdentity};
 use crate::edge::sync::tls::AgentTlsConfigs;
 

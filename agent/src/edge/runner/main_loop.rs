@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use runtime::edge::kernel::clock;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::effects::EffectRunner;
-use crate::edge::kernel::clock;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::task::{Event, StatusReport, TaskManager};
 

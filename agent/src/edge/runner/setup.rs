@@ -5,6 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use client::SharedServerList;
+use network::NetworkOptions;
+use runtime::CgroupVersion;
+use runtime::disk_space::DiskThreshold;
+use runtime::edge::kernel::clock;
+use runtime::edge::process::cgroup;
+use runtime::edge::process::cgroup::Cgroups;
 use services::IngressOptions;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
@@ -12,20 +18,16 @@ use tokio::sync::mpsc;
 use tracing::warn;
 
 use super::{AgentRunError, AgentStartError, Service};
-use crate::disk_space::DiskThreshold;
 use crate::edge::http::metrics::{self, AgentMetricsState};
-use crate::edge::kernel::clock;
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
-use crate::edge::process::cgroup::{self, Cgroups};
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
 use crate::edge::sync::inventory::RunListQuery;
 use crate::edge::sync::register::AgentRegistration;
 use crate::edge::volume::LazyClient;
 use crate::edge::{http, streaming};
 use crate::executor::LocalAgentInfo;
-use crate::network::NetworkOptions;
 use crate::options::Options;
-use crate::task::{CgroupVersion, Event};
+use crate::task::Event;
 
 impl Service {
     /// Creates the preparer, which provides runs with images, volumes and networks.

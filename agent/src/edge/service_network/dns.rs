@@ -4,12 +4,11 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::{fs, io};
 
+use runtime::edge::files::write_atomic;
 use services::{DnsOptions, ServicesHandle, SourceRange};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
 use tracing::warn;
-
-use crate::edge::files::write_atomic;
 
 /// How many ephemeral ports are tried, since one that is free for TCP may be in use for UDP.
 const BIND_TRIES: usize = 16;

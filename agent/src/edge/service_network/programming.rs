@@ -9,6 +9,11 @@ use client::{Backoff, SharedServerList, error_chain};
 use futures::FutureExt;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::Api;
+use network::edge::NetworkManager;
+use network::edge::service_table::{ServiceTable, can_program_nftables};
+use network::service_rules::ServiceHost;
+use network::subnet::Subnet;
+use runtime::edge::kernel::clock;
 use services::{IngressOptions, RouteChanges, ServiceEventRecorder, ServiceProxyOptions};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -16,12 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tracing::{debug, info, warn};
 
 use super::{ServiceMode, ServiceNetwork, dns, lock};
-use crate::edge::kernel::clock;
-use crate::edge::network::NetworkManager;
-use crate::edge::network::service_table::{ServiceTable, can_program_nftables};
 use crate::edge::sync::register::{AgentRegistration, host_ip};
-use crate::network::service_rules::ServiceHost;
-use crate::network::subnet::Subnet;
 
 /// Interval between repairs of the table, and between checks of the ports that the host uses.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use network::local_endpoints::LocalEndpointState;
+use runtime::edge::kernel::clock;
+use runtime::{Kill, RunId, RunSpec, StopReason};
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::ServiceNetwork;
-use crate::edge::kernel::clock;
-use crate::network::local_endpoints::LocalEndpointState;
-use crate::task::{Kill, RunId, RunSpec, StopReason};
 
 /// The longest delay. Only the leader removes an endpoint, so this allows for its replacement.
 const DELAY_MAX_MS: u64 = 30_000;

@@ -12,6 +12,9 @@ use client::edge::socket::WebSocketReader;
 use futures::future::join_all;
 use futures::{Stream, StreamExt};
 use manifests::lifecycle::TaskState;
+use runtime::edge::files::run::RunDir;
+use runtime::edge::process::follow;
+use runtime::{RunExit, StopReason};
 use tokio::net::unix::pipe;
 use tokio::task::spawn_blocking;
 
@@ -19,11 +22,8 @@ use super::exec::{StdinWriter, forward_input};
 use super::query::StdioOptions;
 use super::terminal::Terminal;
 use super::{StreamingClient, StreamingSession};
-use crate::edge::files::run::RunDir;
 use crate::edge::http::container::resolve_log;
 use crate::edge::http::logs::{LogReadOptions, LogStream, LogStreamSelector};
-use crate::edge::process::follow;
-use crate::task::{RunExit, StopReason};
 
 /// Attaches the client until the run or the Pod's container exits. Returns the exit status, or
 /// `None` if the client disconnected.
@@ -147,8 +147,9 @@ async fn copy_output(
 
 #[cfg(test)]
 mod tests {
+    use runtime::ExitCause;
+
     use super::*;
-    use crate::task::ExitCause;
 
     #[test]
     fn only_a_real_exit_code_is_reported_as_an_exit() {

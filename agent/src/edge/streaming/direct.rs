@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures::future::ready;
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, StreamExt};
+use runtime::RunId;
+use runtime::edge::kernel::procs;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Child;
@@ -17,8 +19,6 @@ use super::exec::{self, CHUNK_BYTES, END_OF_INPUT, OutputReader, StdinWriter};
 use super::query::{StdioOptions, StreamRequest};
 use super::terminal::Terminal;
 use super::{StreamRejection, StreamingState, attach};
-use crate::edge::kernel::procs;
-use crate::task::RunId;
 
 /// Chunks of output, each with its channel. No chunk is empty.
 pub(crate) type ContainerOutput = BoxStream<'static, (u8, Bytes)>;

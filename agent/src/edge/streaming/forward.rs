@@ -13,6 +13,7 @@ use bytes::Bytes;
 use client::channel::{ChannelFrame, ExecResult};
 use client::edge::socket::WebSocketReader;
 use futures::future::join_all;
+use runtime::edge::kernel::{dial, procs};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 
 use super::exec::CHUNK_BYTES;
 use super::{StreamingClient, StreamingSession};
-use crate::edge::kernel::{dial, procs};
 use crate::edge::probe::namespace;
 
 /// Timeout for connecting to a task's port. It is short, because the connection is local to the

@@ -5,13 +5,12 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
+use runtime::edge::kernel;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fchown, fstat, major, minor, open};
 use rustix::process::Uid;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::net::unix::pipe;
-
-use crate::edge::kernel;
 
 /// Major and minor number of the `ptmx` device.
 const PTMX_DEVICE: (u32, u32) = (5, 2);

@@ -7,14 +7,14 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use manifests::wire::{AgentUsage, ContainerUsage, TaskUsage};
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::clock;
+use runtime::edge::process::cgroup;
+use runtime::edge::process::usage::{cgroup_usage, host_usage};
 use tokio::task::spawn_blocking;
 
 use super::StreamingState;
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::kernel::clock;
-use crate::edge::process::cgroup;
-use crate::edge::process::usage::{cgroup_usage, host_usage};
-use crate::task::RunId;
 
 /// Handles `GET /v1/usage`.
 pub(super) async fn handle(

@@ -7,16 +7,16 @@ use std::time::Duration;
 use client::{Backoff, error_chain};
 use jiff::Timestamp;
 use manifests::condition::Condition;
+use network::edge::agent_condition::write_condition;
+use runtime::disk_space::{
+    DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
+};
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::disk_space::{measure, reclaim};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
-use crate::disk_space::{
-    DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
-};
-use crate::edge::agent_condition::write_condition;
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::files::disk_space::{measure, reclaim};
 use crate::edge::pressure::PressureMonitor;
 use crate::task::Event;
 

@@ -8,6 +8,7 @@ use client::{Backoff, RequestRouting, SharedServerList, error_chain, random_u64}
 use http::Request;
 use log_throttle::LogThrottle;
 use manifests::wire::{Heartbeat, HeartbeatAck};
+use runtime::edge::kernel::clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
@@ -16,7 +17,6 @@ use tracing::{debug, info, warn};
 use super::inventory::InventoryUploader;
 use super::register::{AgentRegistration, ensure_registered};
 use super::routing::RoutingExchange;
-use crate::edge::kernel::clock;
 use crate::failback::FailbackTimer;
 
 /// Maximum backoff between registration attempts.

@@ -8,11 +8,10 @@ use std::time::Duration;
 use client::clock::Validity;
 use manifests::wire::JoinResponse;
 use rcgen::{CertificateParams, KeyPair};
+use runtime::edge::files::write_atomic;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
-
-use crate::edge::files::write_atomic;
 
 /// The agent's client certificate and key, and the CAs that it trusts.
 #[derive(Debug)]

@@ -13,13 +13,13 @@ use client::{Backoff, error_chain};
 use http::Request;
 use log_throttle::LogThrottle;
 use manifests::wire::{self, INVENTORY_RUNS_MAX, InventoryAck, KnownRun};
+use runtime::edge::files::write_atomic;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
 use super::heartbeat::{self, HEARTBEAT_TIMEOUT_MAX};
 use super::register::AgentRegistration;
-use crate::edge::files::write_atomic;
 
 /// A request to the main loop for the list of runs.
 #[derive(Debug)]

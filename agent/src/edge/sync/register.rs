@@ -8,10 +8,10 @@ use client::edge::join::server_host_port;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
 use manifests::resources::{ResourceList, Resources};
+use runtime::edge::kernel::host;
 use serde_json::{Map, Value, json};
 
 use super::shutdown_notice;
-use crate::edge::kernel::host;
 
 /// Registration waits this long for DNS. Without a result, Mesos tasks report no address.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);

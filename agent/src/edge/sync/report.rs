@@ -4,11 +4,12 @@ use client::transaction::{PATH, UnresolvedTransaction, WrittenObject, WrittenObj
 use client::{Backoff, TransactionOutcome, error_chain, submit_as};
 use manifests::bundle::{Transaction, TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
+use runtime::RunId;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::{debug, info};
 
-use crate::task::{Event, ReportResponse, RunId, StatusReport};
+use crate::task::{Event, ReportResponse, StatusReport};
 
 /// Maximum backoff while no server responds. The statuses of tasks that finish in the meantime are
 /// sent in the next batch.

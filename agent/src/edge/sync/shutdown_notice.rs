@@ -8,10 +8,9 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::condition::Condition;
 use manifests::kinds::{Agent, AgentPhase};
+use network::edge::agent_condition::write_condition;
 use tokio::time::timeout;
 use tracing::{debug, info};
-
-use crate::edge::agent_condition::write_condition;
 
 /// Timeout for the notice. It is short, because the servers may be shutting down too.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use manifests::kinds::Task;
+use network::edge::NetworkManager;
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
 use super::inventory::InventoryUploader;
-use crate::edge::network::NetworkManager;
 use crate::executor::{self, MesosTaskVersion};
 use crate::task::{Event, ObservedTask};
 

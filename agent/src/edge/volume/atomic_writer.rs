@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use runtime::edge::files::tree;
+use runtime::edge::kernel::clock;
 use rustix::fs::{
     AtFlags, Dir, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, open, openat, readlinkat,
     renameat, symlinkat, unlinkat,
@@ -21,8 +23,6 @@ use rustix::fs::{
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-use crate::edge::files::tree;
-use crate::edge::kernel::clock;
 use crate::volume::{VolumeFile, VolumeFiles};
 
 /// The symlink to the current files.

@@ -9,14 +9,14 @@ use client::error_chain;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult};
+use runtime::container_spec::RunContainers;
+use runtime::edge::kernel::clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::timeout;
 
-use crate::edge::kernel::clock;
-use crate::task::container_spec::RunContainers;
 use crate::volume::{DownwardIdentity, IssuedTokens, VolumeConfigError, due_tokens};
 
 /// Maximum tasks per request. The servers accept twice as many.

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use runtime::container_spec::{RunContainer, RunContainers};
+use runtime::{RunId, RunSpec};
 use tokio_util::sync::CancellationToken;
 
 use super::config_client::TaskConfigSnapshot;
 use super::{PreparedVolumes, VolumeManager, task_ref};
-use crate::task::container_spec::{RunContainer, RunContainers};
-use crate::task::{RunId, RunSpec};
 use crate::volume::{self, IssuedTokens, ResolvedContent, VolumeConfigError};
 
 impl VolumeManager {

@@ -22,14 +22,14 @@ use futures::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::SecretReference;
 use manifests::csi::CsiSecret;
 use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse};
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::{Notify, Semaphore};
 use tracing::warn;
 
+use self::plugins::PluginClient;
 use super::config_client::{LazyClient, post};
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::edge::keyed_mutex::KeyedMutex;
-use crate::task::RunId;
-use plugins::PluginClient;
 
 /// Initial and maximum backoff between the attempts at one piece of work, in milliseconds.
 const BACKOFF_MS: (u64, u64) = (100, 10_000);

@@ -15,15 +15,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
 use manifests::resources::Milli;
+use runtime::disk_space::FilesystemStats;
+use runtime::edge::files::disk_space::measure;
+use runtime::edge::kernel;
 use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, chown, open, openat};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount};
 use tracing::{info, warn};
 
 use super::volume_dirs::{create_dir, is_mounted};
-use crate::disk_space::FilesystemStats;
-use crate::edge::files::disk_space::measure;
-use crate::edge::kernel;
 
 /// Minimum size of a loop-mounted file system. A smaller one would be mostly metadata.
 const LOOP_FS_BYTES_MIN: u64 = 4 << 20;

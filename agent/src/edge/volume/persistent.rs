@@ -19,20 +19,20 @@ use std::time::Duration;
 
 use manifests::kinds::VolumeObject;
 use manifests::storage::VOLUME_NAMESPACE;
+use runtime::container_spec::RunContainers;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::{RunId, RunSpec};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
+use self::directory::{PersistentDir, PersistentUser};
+pub(super) use self::reconcile::{VolumeReport, send_report};
 use super::empty_dir::disk_usage;
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::task::container_spec::RunContainers;
-use crate::task::{RunId, RunSpec};
 use crate::volume::persistent::{
     PersistentBacking, PersistentDiskState, PersistentStep, next_step, size_text, wait_reason,
 };
-use directory::{PersistentDir, PersistentUser};
-pub(super) use reconcile::{VolumeReport, send_report};
 
 /// Interval at which a waiting run tries again after an I/O error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::EmptyDirVolumeSource;
 use manifests::kinds::Volume;
+use runtime::RunId;
+use runtime::container_spec::{RunContainers, SHM_VOLUME};
+use runtime::edge::files::data_dir::AgentDataDir;
 use tracing::info;
 
 use super::empty_dir::{EmptyDirOwner, EmptyDirProvisioner};
 use super::volume_dirs::{VolumeDirs, create_dir};
 use super::{atomic_writer, empty_dir, host_path, sandbox_path};
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::task::RunId;
-use crate::task::container_spec::{RunContainers, SHM_VOLUME};
 use crate::volume::{self, ConfigSources, VolumeConfigError, VolumeFiles};
 
 /// Mode of the directory of a volume with projected files.

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use client::Backoff;
+use image::login::PullSecret;
 use manifests::wire::TaskConfigResult;
+use runtime::RunId;
+use runtime::container_spec::RunContainers;
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
 use super::config_client::{TASKS_MAX, TaskConfigSnapshot, request_entry, task_config};
 use super::{MISSING_BACKOFF_MS, TrackedVolumes, VolumeManager, task_ref};
-use crate::image::login::PullSecret;
-use crate::task::RunId;
-use crate::task::container_spec::RunContainers;
 use crate::volume::{self, IssuedTokens, VolumeConfigError};
 
 impl VolumeManager {

@@ -3,13 +3,12 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use image::edge::fetch::sandbox::Sandbox;
+use image::fetch::sandbox_path::SandboxPath;
 use manifests::kinds::SandboxVolume;
+use runtime::RunId;
+use runtime::edge::files::data_dir::AgentDataDir;
 use rustix::fs::OFlags;
-
-use crate::edge::fetch::sandbox::Sandbox;
-use crate::edge::files::data_dir::AgentDataDir;
-use crate::fetch::sandbox_path::SandboxPath;
-use crate::task::RunId;
 
 /// Creates the path if it is missing, and returns the sandbox that it is in. The mount resolves the
 /// path inside that sandbox, because a task may have put symlinks there.

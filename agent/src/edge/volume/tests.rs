@@ -10,11 +10,11 @@ use http_body_util::{BodyExt, Full};
 use k8s_openapi::api::core::v1::Container;
 use kube::client::Body;
 use manifests::wire::{ConfigData, ConfigRequest, ConfigResponse, TaskConfigResult, config_key};
+use runtime::container_spec::{ContainerRole, RunContainer};
+use runtime::{ExitCause, RunExit};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::task::container_spec::{ContainerRole, RunContainer};
-use crate::task::{ExitCause, RunExit};
 
 type FakeConfigStore = Arc<Mutex<BTreeMap<String, ConfigData>>>;
 

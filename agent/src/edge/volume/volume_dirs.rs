@@ -7,12 +7,12 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use runtime::RunId;
+use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use rustix::io::Errno;
 use rustix::mount::{FsOpenFlags, MountFlags, UnmountFlags, fsopen, mount, unmount};
 use tracing::warn;
 
-use crate::edge::files::data_dir::{AgentDataDir, remove_tree};
-use crate::task::RunId;
 use crate::volume::mounts_below;
 
 /// `TMPFS_MAGIC` of statfs(2).

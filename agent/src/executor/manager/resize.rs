@@ -1,10 +1,11 @@
 //! Keeps the cgroup limits of each executor in step with its tasks.
 
+use runtime::{CgroupLimits, RunId};
+
 use super::{Event, ExecutorManager};
 use crate::executor::context::Effect;
 use crate::executor::limits::ResourceShare;
 use crate::executor::object::MesosTaskKey;
-use crate::task::{CgroupLimits, RunId};
 
 impl ExecutorManager {
     /// Returns the executors whose limits an event may change.

@@ -1,7 +1,8 @@
 //! Scenarios in which an executor's limits follow its tasks, or it fails to start.
 
+use runtime::CgroupLimits;
+
 use super::*;
-use crate::task::CgroupLimits;
 
 /// Describes limits, unless the executor and its tasks request nothing.
 pub(super) fn describe(limits: CgroupLimits) -> Option<String> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use runtime::RunId;
+
 use super::{LocalAgentInfo, MesosTaskVersion, views_by_framework};
-use crate::task::RunId;
 
 /// Returns the run behind each virtual path. A task of a default executor is at `tasks/ID` below
 /// each path of that executor.

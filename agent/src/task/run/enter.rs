@@ -1,8 +1,9 @@
 //! State entry helpers: each returns a state and the actions that entering it requires.
 
+use runtime::stop::KillStage;
+use runtime::{ExitCause, Kill, StopReason};
+
 use super::{RunAction, RunState, Started};
-use crate::task::exit::ExitCause;
-use crate::task::stop::{Kill, KillStage, StopReason};
 
 /// A launch normally takes milliseconds. After this long it counts as hung, for example on an
 /// unresponsive file system.

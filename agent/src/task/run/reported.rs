@@ -1,8 +1,9 @@
 //! The transitions into and out of `Reported`. A run leaves that state if the servers lose its
 //! terminal status in a restore from a snapshot.
 
+use runtime::ExitCause;
+
 use super::{RunAction, RunState};
-use crate::task::exit::ExitCause;
 
 impl RunState {
     pub(super) fn on_acknowledged(self) -> (Self, Vec<RunAction>) {

@@ -1,7 +1,8 @@
 //! Garbage collection of the files of ended runs.
 
+use runtime::RunId;
+
 use super::{Effect, TaskManager};
-use crate::task::id::RunId;
 use crate::task::run::RunState;
 
 impl TaskManager {

@@ -4,15 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::Task;
+use runtime::stop::KillStage;
+use runtime::{ExitCause, RunId, StopReason};
 
 use super::{Effect, TaskManager};
-use crate::task::exit::ExitCause;
-use crate::task::id::RunId;
 use crate::task::observed::ObservedTask;
 use crate::task::run::{RunEvent, RunState};
 use crate::task::run_entry::RunEntry;
 use crate::task::status::RunNote;
-use crate::task::stop::{KillStage, StopReason};
 
 /// How long an executor waits for its first task, and a task for its executor. One write binds
 /// both, but the watch delivers them one by one.

@@ -3,15 +3,12 @@
 use std::collections::BTreeSet;
 
 use manifests::lifecycle::TaskState;
+use runtime::{ExitCause, RunId, RunSpec, StopReason};
 
 use super::{ABANDON_GRACE_MS, Effect, TaskManager, TaskManagerSettings};
-use crate::task::exit::ExitCause;
-use crate::task::id::RunId;
 use crate::task::observed::ObservedTask;
 use crate::task::run::{RunEvent, RunState};
 use crate::task::run_entry::RunEntry;
-use crate::task::spec::RunSpec;
-use crate::task::stop::StopReason;
 
 impl TaskManager {
     pub(super) fn on_synced(

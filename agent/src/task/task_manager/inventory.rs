@@ -2,9 +2,9 @@
 //! older than the agent's.
 
 use manifests::wire::KnownRun;
+use runtime::RunId;
 
 use super::TaskManager;
-use crate::task::id::RunId;
 use crate::task::run::RunState;
 use crate::task::run_entry::RunEntry;
 

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use runtime::RunId;
+
 use super::{Effect, TaskManager};
-use crate::task::id::RunId;
 use crate::task::run::{LAUNCH_TIMEOUT_MS, RunEvent, RunState};
 
 /// Maximum number of concurrent launches. A launch lasts from writing the checkpoint until the

@@ -1,13 +1,12 @@
 //! What the task manager does for runs with containers: it starts their workers, passes a Pod's
 //! spec changes on, and starts an interrupted Pod again.
 
+use runtime::{Kill, RunId, RunSpec, StopReason};
+
 use super::{Effect, TaskManager};
-use crate::task::id::RunId;
 use crate::task::observed::ObservedTask;
 use crate::task::run::{RunEvent, RunState};
 use crate::task::run_entry::RunEntry;
-use crate::task::spec::RunSpec;
-use crate::task::stop::{Kill, StopReason};
 
 impl TaskManager {
     pub(super) fn has_containers(&self, id: &RunId) -> bool {

@@ -1,7 +1,8 @@
 //! Batches status reports to the servers and handles their responses.
 
+use runtime::RunId;
+
 use super::{Effect, TaskManager};
-use crate::task::id::RunId;
 use crate::task::run::RunEvent;
 use crate::task::run_entry::{ReportDue, ReportResponse, StatusReport};
 

@@ -4,11 +4,11 @@ use std::io;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use runtime::edge::files::output::instances::{LogInstance, LogInstances};
+use runtime::edge::files::segments::LogSegments;
 
 use super::reader::SegmentReader;
 use super::{CHUNK_BYTES, LogReadOptions, LogStreamSelector};
-use crate::edge::files::output::instances::{LogInstance, LogInstances};
-use crate::edge::files::segments::LogSegments;
 
 /// Reads the selected output streams of one process as a single log. All methods block.
 #[derive(Debug)]

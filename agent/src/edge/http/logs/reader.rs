@@ -2,15 +2,14 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io;
-use std::mem;
 use std::os::unix::fs::FileExt;
+use std::{io, mem};
 
 use bytes::Bytes;
+use runtime::edge::files::segments::{LogPosition, LogSegments};
+use runtime::edge::files::time_index;
 
 use super::{CHUNK_BYTES, LogReadOptions};
-use crate::edge::files::segments::{LogPosition, LogSegments};
-use crate::edge::files::time_index;
 
 /// A read position in one rotated log.
 #[derive(Debug)]

@@ -4,12 +4,12 @@ use std::fs;
 use std::io::Write;
 
 use futures::StreamExt;
+use runtime::LogRotation;
+use runtime::edge::files::output::LogWriter;
+use runtime::edge::files::output::pump::LogPump;
+use runtime::edge::files::segments::MAIN_PROCESS;
 
 use super::*;
-use crate::edge::files::output::LogWriter;
-use crate::edge::files::output::pump::LogPump;
-use crate::edge::files::segments::MAIN_PROCESS;
-use crate::task::LogRotation;
 
 const SECOND_US: i64 = 1_000_000;
 

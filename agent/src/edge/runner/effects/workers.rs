@@ -2,12 +2,13 @@
 
 use std::io;
 
+use runtime::edge::process::interrupted;
+use runtime::{DowntimeCause, RunId, RunSpec};
 use tracing::{info, warn};
 
 use super::{BlockingJobKind, EffectRunner, RETRY_DELAY};
 use crate::edge::lifecycle;
-use crate::edge::process::interrupted;
-use crate::task::{DowntimeCause, Event, RunEvent, RunId, RunSpec};
+use crate::task::{Event, RunEvent};
 
 impl EffectRunner {
     /// Starts a run's worker. It is registered on return, so that the next effect finds it.

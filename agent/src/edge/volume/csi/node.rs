@@ -17,17 +17,17 @@ use csi::message::{
 use manifests::csi::{CsiSecret, RESERVED_PREFIX};
 use manifests::storage::READ_WRITE_ONCE_POD;
 use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
+use runtime::container_spec::RunContainers;
+use runtime::edge::files::{sync_dir, write_atomic};
+use runtime::edge::kernel::clock;
+use runtime::{RunId, RunSpec};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use super::plugins::PluginClient;
 use super::{BACKOFF_MS, CsiVolumes, CsiWork, secrets};
-use crate::edge::files::{sync_dir, write_atomic};
-use crate::edge::kernel::clock;
 use crate::edge::volume::fs_group;
 use crate::edge::volume::provisioner::volume_gid;
-use crate::task::container_spec::RunContainers;
-use crate::task::{RunId, RunSpec};
 use crate::volume::csi::{
     CsiPublication, CsiRecord, CsiUser, INLINE_PREFIX, is_read_only, takes_fs_group, wanted_volumes,
 };

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use csi::message::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest};
 use manifests::wire::CsiRequest;
+use runtime::RunId;
 use tokio::time::sleep;
 
 use super::node::{CsiVolumeDir, path_text, removed};
 use super::{CsiVolumes, CsiWork};
-use crate::task::RunId;
 use crate::volume::csi::{CsiPublication, INLINE_PREFIX};
 
 /// Interval between two searches for the records of runs that have ended unnoticed.

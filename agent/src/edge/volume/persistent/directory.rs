@@ -13,15 +13,15 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use runtime::RunId;
+use runtime::edge::files::data_dir::remove_tree;
+use runtime::edge::files::{sync_dir, write_atomic};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::filesystem::VolumeImage;
-use crate::edge::files::data_dir::remove_tree;
-use crate::edge::files::{sync_dir, write_atomic};
 use crate::edge::volume::empty_dir::disk_usage;
 use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
-use crate::task::RunId;
 use crate::volume::persistent::{
     PersistentBacking, PersistentDiskState, PersistentRecord, size_text,
 };

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use runtime::edge::files::disk_space::measure;
+use runtime::edge::files::write_atomic;
+use runtime::edge::kernel::host;
 use rustix::fs::{FallocateFlags, fallocate, statvfs, syncfs};
 
-use crate::edge::files::disk_space::measure;
-use crate::edge::files::write_atomic;
-use crate::edge::kernel::host;
 use crate::edge::volume::empty_dir::PATH;
 use crate::edge::volume::volume_dirs::{create_dir, is_mounted, unmount_below};
 use crate::volume::persistent::{PersistentBacking, size_text};

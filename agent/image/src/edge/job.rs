@@ -1,0 +1,223 @@
+//! Fetches the layers of one image. Layers are downloaded and unpacked concurrently, then committed
+//! from the base layer up.
+//!
+//! If another pull is already fetching a layer, this pull waits for that layer. Committing in order
+//! prevents a deadlock between pulls that share layers.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::{StreamExt, stream};
+use runtime::edge::keyed_mutex::KeyedMutex;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedMutexGuard, Semaphore};
+use tokio::task::{JoinError, spawn_blocking};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::image_store::{ImageStore, StagingPath, with_store};
+use super::layer::{LayerLimits, unpack};
+use super::local::FileRangeReader;
+use super::origin::{LayerOrigin, ResolvedImage};
+use crate::digest::{Digest, chain_ids};
+use crate::edge::fetch::disk_budget::DiskBudget;
+use crate::edge::fetch::sink::{DownloadSink, FetchMeter};
+use crate::error::ImageErrorKind;
+use crate::fetch::error::FetchError;
+use crate::fetch::progress::{FetchProgress, FetchStage};
+
+/// Maximum number of layers of one image fetched concurrently.
+const CONCURRENCY: usize = 4;
+
+/// State shared by all layer fetches of one image.
+pub(super) struct LayerPullJob {
+    pub(super) store: Arc<ImageStore>,
+    pub(super) image: ResolvedImage,
+    /// Per-layer locks, keyed by chain ID.
+    pub(super) layer_locks: Arc<KeyedMutex<()>>,
+    /// Limits concurrent layer extractions across all images.
+    pub(super) extraction_slots: Arc<Semaphore>,
+    pub(super) budget: Arc<DiskBudget>,
+    pub(super) progress: Arc<Mutex<FetchProgress>>,
+    pub(super) stop: CancellationToken,
+}
+
+/// A layer that is unpacked but not yet committed.
+struct StagedLayer {
+    /// The directory that holds the unpacked layer. `None` once the layer's commit has started.
+    staging: Option<StagingPath>,
+    implied: BTreeSet<PathBuf>,
+    _lock: OwnedMutexGuard<()>,
+}
+
+/// Deletes an abandoned layer on a blocking thread, because it may have many files and would stall
+/// the async runtime.
+impl Drop for StagedLayer {
+    fn drop(&mut self) {
+        if let (Some(staging), Ok(runtime)) = (self.staging.take(), Handle::try_current()) {
+            drop(runtime.spawn_blocking(move || drop(staging)));
+        }
+    }
+}
+
+impl LayerPullJob {
+    /// Fetches all missing layers.
+    pub(super) async fn run(self: &Arc<Self>) -> Result<(), ImageErrorKind> {
+        let chains = chain_ids(&self.image.diff_ids);
+        let pending = stream::iter(chains.clone().into_iter().enumerate());
+        let pending = pending.map(|(index, chain)| {
+            let job = Arc::clone(self);
+            // Spawn the fetch, so that it continues while another layer is being committed.
+            let staged = tokio::spawn(async move { job.stage_layer(index, &chain).await });
+            AbortOnDropHandle::new(staged)
+        });
+        let mut pending = pending.buffered(CONCURRENCY);
+        let mut index = 0;
+        while let Some(staged) = pending.next().await {
+            if let Some(unpacked) = staged.map_err(from_panic)?? {
+                self.commit(unpacked, &chains[..=index]).await?;
+            }
+            self.meter(index).set(FetchStage::Done);
+            index += 1;
+        }
+        Ok(())
+    }
+
+    /// Downloads and unpacks a layer. Returns `None` if it is already in the store.
+    async fn stage_layer(
+        &self,
+        index: usize,
+        chain: &Digest,
+    ) -> Result<Option<StagedLayer>, ImageErrorKind> {
+        let path = self.store.layer_path(chain);
+        let lock = self.layer_locks.lock(chain.hex()).await;
+        let is_there = with_store(&self.store, move |_| Ok(path.is_dir())).await;
+        if is_there.map_err(ImageErrorKind::host("look up a layer"))? {
+            return Ok(None);
+        }
+        let from = self.fetch_blob(index).await?;
+        // The semaphore is never closed.
+        let permit = Arc::clone(&self.extraction_slots)
+            .acquire_owned()
+            .await
+            .ok();
+        self.meter(index).set(FetchStage::Unpacking);
+        let staging = self.store.staging_path();
+        let content = self.image.diff_ids.get(index).cloned();
+        let content =
+            content.ok_or_else(|| ImageErrorKind::Malformed("a layer is missing".to_owned()))?;
+        let (budget, stop) = (Arc::clone(&self.budget), self.stop.clone());
+        let unpacked = spawn_blocking(move || -> Result<StagedLayer, FetchError> {
+            // Hold the permit until the thread finishes, even if the pull is cancelled first.
+            let _permit = permit;
+            let created = std::fs::create_dir(staging.path());
+            created.map_err(FetchError::disk("create a directory for a layer"))?;
+            let limits = LayerLimits {
+                budget: &budget,
+                stop: &stop,
+            };
+            let LayerBlob { reader, download } = from;
+            let implied = unpack(reader, &content, staging.path(), limits)?;
+            drop(download);
+            Ok(StagedLayer {
+                staging: Some(staging),
+                implied,
+                _lock: lock,
+            })
+        });
+        let unpacked = unpacked.await.map_err(from_panic)?;
+        unpacked.map(Some).map_err(|error| self.image_error(&error))
+    }
+
+    /// Returns the compressed layer, downloading it first if it is in a registry.
+    async fn fetch_blob(&self, index: usize) -> Result<LayerBlob, ImageErrorKind> {
+        let missing = || ImageErrorKind::Malformed("a layer is missing".to_owned());
+        match &self.image.origin {
+            LayerOrigin::Local(source, layers) => {
+                let (name, _) = layers.get(index).ok_or_else(missing)?.clone();
+                let source = Arc::clone(source);
+                let reader = spawn_blocking(move || source.open_file(&name)).await;
+                let reader = reader.map_err(from_panic)??;
+                Ok(LayerBlob {
+                    reader,
+                    download: None,
+                })
+            }
+            LayerOrigin::Registry(registry, layers) => {
+                let digest = &layers.get(index).ok_or_else(missing)?.digest;
+                let staging = self.store.staging_path();
+                let downloaded = async {
+                    let mut sink = self.create_sink(index, staging.path()).await?;
+                    registry.download(digest, &mut sink).await?;
+                    let file = sink.finish(Some(digest.hex())).await?;
+                    FileRangeReader::from_file(file).map_err(FetchError::disk("read a layer"))
+                };
+                let reader = downloaded
+                    .await
+                    .map_err(|error| registry.image_error(&error))?;
+                let download = Some(staging);
+                Ok(LayerBlob { reader, download })
+            }
+        }
+    }
+
+    async fn create_sink(&self, index: usize, path: &Path) -> Result<DownloadSink, FetchError> {
+        DownloadSink::create(path, Arc::clone(&self.budget), self.meter(index)).await
+    }
+
+    async fn commit(&self, unpacked: StagedLayer, chains: &[Digest]) -> Result<(), ImageErrorKind> {
+        let Some((own, below)) = chains.split_last() else {
+            return Ok(());
+        };
+        let own = own.clone();
+        let below: Vec<PathBuf> = below
+            .iter()
+            .rev()
+            .map(|one| self.store.layer_path(one))
+            .collect();
+        let committed = with_store(&self.store, move |store| {
+            // Move the whole `StagedLayer` into the closure. Its layer lock is then held until this
+            // thread finishes, even if the pull is cancelled.
+            let mut unpacked = unpacked;
+            let staging = unpacked.staging.take();
+            staging.map_or(Ok(()), |staging| {
+                store.commit_layer(&staging, &unpacked.implied, &own, &below)
+            })
+        });
+        committed
+            .await
+            .map_err(ImageErrorKind::host("store a layer"))
+    }
+
+    fn meter(&self, index: usize) -> FetchMeter {
+        let progress = Arc::clone(&self.progress);
+        FetchMeter { progress, index }
+    }
+
+    /// Returns the size and progress of each layer.
+    pub(super) fn stages(&self) -> Vec<(u64, FetchStage)> {
+        let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let sizes = self.image.origin.sizes().into_iter();
+        sizes.zip(progress.stages()).collect()
+    }
+
+    fn image_error(&self, error: &FetchError) -> ImageErrorKind {
+        match &self.image.origin {
+            LayerOrigin::Registry(registry, _) => registry.image_error(error),
+            LayerOrigin::Local(..) => ImageErrorKind::from_fetch_error(error, "this host"),
+        }
+    }
+}
+
+/// A compressed layer on local disk.
+struct LayerBlob {
+    reader: FileRangeReader,
+    /// The downloaded file, deleted once the layer is unpacked.
+    download: Option<StagingPath>,
+}
+
+fn from_panic(panic: JoinError) -> ImageErrorKind {
+    ImageErrorKind::host("finish the pull")(io::Error::other(panic))
+}

@@ -1,0 +1,334 @@
+//! Registry client: the pull side of the OCI distribution protocol.
+//!
+//! See <https://github.com/opencontainers/distribution-spec/blob/main/spec.md> and, for token
+//! authentication, <https://distribution.github.io/distribution/spec/auth/token/>.
+
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http::header::{ACCEPT, HeaderMap, WWW_AUTHENTICATE};
+use http::{Request, Response, StatusCode};
+use kube::client::Body;
+use tokio::time::sleep;
+use tracing::debug;
+
+use super::origin::{LayerOrigin, ResolvedImage, verify_digest};
+use crate::digest::Digest;
+use crate::edge::fetch::download::{DownloadRequest, Downloader, REDIRECTS_MAX, follow_redirect};
+use crate::edge::fetch::sink::DownloadSink;
+use crate::error::ImageErrorKind;
+use crate::fetch::address::FetchUrl;
+use crate::fetch::error::FetchError;
+use crate::fetch::response::{DownloadAction, classify, status_error};
+use crate::login::{Challenge, parse_token, token_url};
+use crate::manifest::{
+    ACCEPT_HEADER, DOCUMENT_MAX, ImageDocument, ImageManifest, Platform, select_for_platform,
+};
+use crate::name::RegistryReference;
+
+/// Maximum nesting depth of image indexes.
+const INDEXES_MAX: usize = 3;
+
+/// Maximum size of a token response, in bytes.
+const TOKEN_BYTES_MAX: usize = 1 << 20;
+
+/// A registry client for one image.
+pub(super) struct RegistryClient {
+    downloader: Downloader,
+    image: RegistryReference,
+    /// The registry credentials, as `user:password`.
+    credentials: Option<String>,
+    /// True if plain HTTP is allowed for this registry.
+    allows_http: bool,
+    retry_delays: Vec<Duration>,
+    session: Mutex<RegistrySession>,
+}
+
+/// The URL scheme and credentials negotiated with the registry.
+#[derive(Clone, Default)]
+struct RegistrySession {
+    is_secure: bool,
+    user: Option<String>,
+    token: Option<String>,
+}
+
+impl fmt::Debug for RegistryClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Registry({})", self.image)
+    }
+}
+
+impl RegistryClient {
+    pub(super) fn new(
+        downloader: Downloader,
+        image: RegistryReference,
+        credentials: Option<String>,
+        allows_http: bool,
+        retry_delays: Vec<Duration>,
+    ) -> Self {
+        let session = RegistrySession {
+            is_secure: !allows_http,
+            ..RegistrySession::default()
+        };
+        Self {
+            downloader,
+            image,
+            credentials,
+            allows_http,
+            retry_delays,
+            session: Mutex::new(session),
+        }
+    }
+
+    /// Detects whether the registry uses HTTP or HTTPS. Does nothing unless plain HTTP is allowed
+    /// for this registry.
+    pub(super) async fn detect_scheme(&self) {
+        if !self.allows_http {
+            return;
+        }
+        let Ok(address) = FetchUrl::parse(&format!("http://{}/v2/", self.image.server())) else {
+            return;
+        };
+        let response = self
+            .downloader
+            .send(&address, Request::get(address.path()))
+            .await;
+        // HTTPS servers respond to a plain HTTP request with 400.
+        let is_secure = response.is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST);
+        self.session().is_secure = is_secure;
+    }
+
+    /// Returns the digest that the image reference currently resolves to, if the registry reports
+    /// it. Sends a HEAD request, which uses less of the registry's rate limit than a pull.
+    pub(super) async fn current_digest(&self) -> Option<Digest> {
+        let path = format!("manifests/{}", self.image.digest_or_tag());
+        let (response, _) = self.request_object(&path, true).await.ok()?;
+        let digest = response
+            .headers()
+            .get("docker-content-digest")?
+            .to_str()
+            .ok()?;
+        Digest::parse(digest).ok()
+    }
+
+    /// Resolves the image for this host's platform.
+    pub(super) async fn resolve(
+        self,
+        platform: &Platform,
+    ) -> Result<ResolvedImage, ImageErrorKind> {
+        let mut wanted = self.image.digest.clone();
+        let mut path = self.image.digest_or_tag();
+        let mut version = None;
+        for _ in 0..=INDEXES_MAX {
+            let bytes = self.read(&format!("manifests/{path}")).await?;
+            if let Some(wanted) = &wanted {
+                verify_digest("its manifest", &bytes, wanted)?;
+            }
+            version.get_or_insert_with(|| Digest::compute(&bytes));
+            match ImageDocument::parse(&bytes)? {
+                ImageDocument::Manifest(ImageManifest { config, layers }) => {
+                    let bytes = self.read(&format!("blobs/{}", config.digest)).await?;
+                    verify_digest("its configuration", &bytes, &config.digest)?;
+                    let origin = LayerOrigin::Registry(Box::new(self), layers);
+                    return ResolvedImage::new(bytes, platform, version, origin);
+                }
+                ImageDocument::Index(images) => {
+                    let digest = select_for_platform(&images, platform)?.digest.clone();
+                    path = digest.to_string();
+                    wanted = Some(digest);
+                }
+            }
+        }
+        Err(ImageErrorKind::Malformed(
+            "its image indexes are nested too deeply".to_owned(),
+        ))
+    }
+
+    /// Downloads a layer blob into `sink`.
+    pub(super) async fn download(
+        &self,
+        digest: &Digest,
+        sink: &mut DownloadSink,
+    ) -> Result<(), FetchError> {
+        let path = format!("blobs/{digest}");
+        let first = self.attempt(&self.object_url(&path)?, sink).await;
+        if !matches!(first, Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED))) {
+            return first;
+        }
+        // The bearer token may have expired, as tokens last only minutes, or the target of a
+        // redirect needs its own. A HEAD request returns the challenge needed to get one.
+        let (_, authenticated) = self.request_object(&path, true).await?;
+        self.attempt(&authenticated, sink).await
+    }
+
+    /// Converts a download error into an image pull error.
+    pub(super) fn image_error(&self, error: &FetchError) -> ImageErrorKind {
+        ImageErrorKind::from_fetch_error(error, &self.image.host)
+    }
+
+    async fn attempt(&self, address: &FetchUrl, sink: &mut DownloadSink) -> Result<(), FetchError> {
+        let request = DownloadRequest {
+            address,
+            cached: None,
+            has_digest: true,
+        };
+        self.downloader.download(request, sink).await.map(|_got| ())
+    }
+
+    /// Reads a manifest or config, retrying transient errors.
+    async fn read(&self, path: &str) -> Result<Vec<u8>, ImageErrorKind> {
+        let mut delays = self.retry_delays.iter();
+        loop {
+            let error = match self.read_once(path).await {
+                Ok(bytes) => return Ok(bytes),
+                Err(error) => error,
+            };
+            let delay = delays.next().and_then(|delay| error.retry_delay(*delay));
+            let Some(delay) = delay else {
+                return Err(self.image_error(&error));
+            };
+            debug!(image = %self.image, %error, "retrying image pull");
+            sleep(delay).await;
+        }
+    }
+
+    async fn read_once(&self, path: &str) -> Result<Vec<u8>, FetchError> {
+        let (response, _) = self.request_object(path, false).await?;
+        let max = usize::try_from(DOCUMENT_MAX).unwrap_or(usize::MAX);
+        let bytes = self.downloader.read(response.into_body(), max).await?;
+        Ok(bytes.to_vec())
+    }
+
+    /// Requests a manifest or blob. Follows redirects, and responds to one challenge at each URL.
+    /// Also returns the last URL that sent a challenge, or else the first, with its authorization.
+    async fn request_object(
+        &self,
+        path: &str,
+        only_head: bool,
+    ) -> Result<(Response<Body>, FetchUrl), FetchError> {
+        let mut address = self.object_url(path)?;
+        let mut authenticated = address.clone();
+        for redirects in 0..=REDIRECTS_MAX {
+            let mut response = self.send(&address, only_head).await?;
+            if response.status() == StatusCode::UNAUTHORIZED
+                && let Some(challenge) = parse_challenge(response.headers())
+            {
+                address = self.authenticate(address, challenge, redirects > 0).await?;
+                authenticated.clone_from(&address);
+                response = self.send(&address, only_head).await?;
+            }
+            let status = response.status();
+            match classify(status, response.headers(), 0)? {
+                DownloadAction::Start(_) => return Ok((response, authenticated)),
+                DownloadAction::Redirect(place) => {
+                    address = follow_redirect(&address, &place, false)?;
+                }
+                DownloadAction::Resume(_)
+                | DownloadAction::Restart
+                | DownloadAction::NotModified => {
+                    return Err(FetchError::HttpStatus(status));
+                }
+            }
+        }
+        let reason = "too many redirects";
+        Err(FetchError::Invalid(reason.to_owned()))
+    }
+
+    async fn send(
+        &self,
+        address: &FetchUrl,
+        only_head: bool,
+    ) -> Result<Response<Body>, FetchError> {
+        let request = if only_head {
+            Request::head(address.path())
+        } else {
+            Request::get(address.path())
+        };
+        let request = request.header(ACCEPT, ACCEPT_HEADER);
+        self.downloader.send(address, request).await
+    }
+
+    /// Returns `address` with the credentials or token that its `WWW-Authenticate` challenge
+    /// requires. Another server than the registry only gets an anonymous token.
+    async fn authenticate(
+        &self,
+        address: FetchUrl,
+        challenge: Challenge,
+        is_redirected: bool,
+    ) -> Result<FetchUrl, FetchError> {
+        let is_registry = address.origin() == self.object_url("")?.origin();
+        let credentials = self.credentials.clone().filter(|_| is_registry);
+        let (user, token) = match challenge {
+            Challenge::Basic if credentials.is_none() => {
+                return Err(FetchError::HttpStatus(StatusCode::UNAUTHORIZED));
+            }
+            Challenge::Basic => (credentials, None),
+            Challenge::Bearer {
+                realm,
+                service,
+                scope,
+            } => {
+                // After a redirect, the repository may have another name.
+                let scope = scope.filter(|_| is_redirected);
+                let own = || format!("repository:{}:pull", self.image.repository);
+                let url = token_url(&realm, service.as_deref(), &scope.unwrap_or_else(own));
+                (None, Some(self.fetch_token(&url, credentials).await?))
+            }
+        };
+        if !is_redirected {
+            let mut session = self.session();
+            (session.user, session.token) = (user.clone(), token.clone());
+        }
+        Ok(address.with_credentials(user).with_token(token))
+    }
+
+    async fn fetch_token(
+        &self,
+        address: &str,
+        credentials: Option<String>,
+    ) -> Result<String, FetchError> {
+        let address = FetchUrl::parse(address).map_err(FetchError::Invalid)?;
+        if !address.is_secure() && !self.allows_http {
+            return Err(FetchError::Invalid(format!(
+                "refusing to send credentials to {address} over plain HTTP"
+            )));
+        }
+        let address = address.with_credentials(credentials);
+        let response = self
+            .downloader
+            .send(&address, Request::get(address.path()))
+            .await?;
+        if response.status() != StatusCode::OK {
+            return Err(status_error(response.status(), response.headers()));
+        }
+        let bytes = self
+            .downloader
+            .read(response.into_body(), TOKEN_BYTES_MAX)
+            .await?;
+        let token = parse_token(&bytes);
+        let none = || FetchError::Invalid(format!("{address} returned no token"));
+        token.ok_or_else(none)
+    }
+
+    /// Returns the URL of a manifest or blob.
+    fn object_url(&self, path: &str) -> Result<FetchUrl, FetchError> {
+        let session = self.session().clone();
+        let scheme = if session.is_secure { "https" } else { "http" };
+        let (server, repository) = (self.image.server(), &self.image.repository);
+        let address = FetchUrl::parse(&format!("{scheme}://{server}/v2/{repository}/{path}"));
+        let address = address.map_err(FetchError::Invalid)?;
+        Ok(address
+            .with_credentials(session.user)
+            .with_token(session.token))
+    }
+
+    fn session(&self) -> MutexGuard<'_, RegistrySession> {
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn parse_challenge(headers: &HeaderMap) -> Option<Challenge> {
+    let values = headers.get_all(WWW_AUTHENTICATE).iter();
+    Challenge::preferred(values.filter_map(|value| value.to_str().ok()))
+}

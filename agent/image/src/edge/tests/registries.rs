@@ -1,0 +1,197 @@
+//! Pulls from registries that need credentials, redirect, limit the rate, are mirrored or have a
+//! private CA.
+
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rustls_pki_types::PrivateKeyDer;
+use tokio_rustls::TlsAcceptor;
+
+use super::*;
+use crate::login::PullSecretContent;
+
+fn login(name: &str, host: &str, password: &str) -> PullSecret {
+    let config = json!({"auths": {host: {"username": "u", "password": password}}});
+    PullSecret::parse(name, config.to_string().as_bytes())
+}
+
+fn missing(name: &str) -> PullSecret {
+    PullSecret {
+        name: name.to_owned(),
+        content: PullSecretContent::Missing,
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn as_root_every_matching_secret_is_tried_and_a_missing_one_is_skipped() {
+    let (pushed, user) = (TestImage::new("one"), STANDARD.encode("u:right"));
+    let (host, _) = server(move |path, head| {
+        if path.contains("/open/") || head.contains(&user) {
+            return pushed.response(path);
+        }
+        let challenge = "WWW-Authenticate: Basic realm=r\r\n".to_owned();
+        ("401 Unauthorized", challenge, vec![])
+    })
+    .await;
+    let fixture = ImageFixture::new();
+    let [open, private] = ["open", "private"].map(|name| format!("{host}/{name}:1"));
+    let (wrong, right) = (login("old", &host, "wrong"), login("new", &host, "right"));
+    fixture
+        .pull_with("r", &open, vec![missing("gone")])
+        .await
+        .unwrap();
+    let secrets = vec![missing("gone"), wrong.clone(), right];
+    fixture.pull_with("r", &private, secrets).await.unwrap();
+
+    let secrets = vec![wrong, login("far", "other.io", "right")];
+    let refused = fixture.pull_with("r", &private, secrets).await.unwrap_err();
+    let tried = "(the pull Secret \"old\" was tried; the pull Secret \"far\" has no entry";
+    assert!(refused.to_string().contains(tried), "{refused}");
+    assert!(!refused.is_transient());
+    let waits = fixture
+        .pull_with("r", &private, vec![missing("late")])
+        .await
+        .unwrap_err();
+    assert!(
+        waits.to_string().ends_with("\"late\" does not exist)"),
+        "{waits}"
+    );
+    assert!(waits.is_transient());
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn as_root_a_challenge_after_a_redirect_gets_an_anonymous_token() {
+    let pushed = TestImage::new("one");
+    let (tokens, issued) =
+        server(|_, _| ("200 OK", String::new(), br#"{"token": "T"}"#.to_vec())).await;
+    let (back, received) = server(move |path, head| {
+        if head.contains("Bearer T\r\n") {
+            return pushed.response(path);
+        }
+        let challenge = format!(
+            "WWW-Authenticate: Bearer realm=\"http://{tokens}/t\",scope=\"repository:real:pull\"\r\n"
+        );
+        ("401 Unauthorized", challenge, vec![])
+    })
+    .await;
+    let (front, _) = server(move |path, _| {
+        let location = format!("Location: http://{back}{}\r\n", path.replace("app", "real"));
+        ("307 Temporary Redirect", location, vec![])
+    })
+    .await;
+    let (name, secrets) = (format!("{front}/app:1"), vec![login("s", &front, "p")]);
+    let fixture = ImageFixture::new();
+    let image = fixture.pull_with("r", &name, secrets).await.unwrap();
+    assert_eq!(image.layers.len(), 2);
+    let (issued, received) = (issued.lock().unwrap(), received.lock().unwrap());
+    assert!(
+        issued
+            .iter()
+            .all(|head| head.contains("scope=repository:real:pull"))
+    );
+    assert!(
+        !issued
+            .iter()
+            .chain(&*received)
+            .any(|head| head.contains("Basic"))
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn as_root_a_long_retry_after_is_left_to_the_backoff() {
+    let (host, received) = server(|_, _| {
+        (
+            "429 Too Many Requests",
+            "Retry-After: 90\r\n".to_owned(),
+            vec![],
+        )
+    })
+    .await;
+    let (fixture, name) = (ImageFixture::new(), format!("{host}/app:1"));
+    let error = fixture.pull_with("r", &name, vec![]).await.unwrap_err();
+    assert!(error.is_transient());
+    assert_eq!(error.retry_after(), Duration::from_secs(90));
+    let received = received.lock().unwrap();
+    assert_eq!(
+        received
+            .iter()
+            .filter(|head| head.contains("/manifests/"))
+            .count(),
+        1
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn as_root_a_mirror_is_tried_before_the_registry() {
+    let (own, copy) = (TestImage::new("own"), TestImage::new("copy"));
+    let digest = Digest::compute(&copy.manifest);
+    let (host, received) = server(move |path, _| own.response(path)).await;
+    let (mirror, _) = server(
+        move |path, _| match path.starts_with("/v2/cache/mirrored/") {
+            true => copy.response(path),
+            false => ("404 Not Found", String::new(), vec![]),
+        },
+    )
+    .await;
+    let mut fixture = ImageFixture::new();
+    fixture.store.registries.mirrors = vec![format!("{host}={mirror}/cache").parse().unwrap()];
+    let image = fixture.pull("r", &format!("{host}/mirrored:1"), None).await;
+    assert_eq!(image.unwrap().id, format!("{host}/mirrored@{digest}"));
+    assert!(received.lock().unwrap().is_empty());
+    let image = fixture.pull("r", &format!("{host}/other:1"), None).await;
+    let content = fs::read_to_string(image.unwrap().layers[0].join("app"));
+    assert_eq!(content.unwrap(), "own");
+}
+
+/// Returns the PEM of a new CA, and a TLS server configuration for 127.0.0.1 that it has signed.
+fn private_ca() -> (String, TlsAcceptor) {
+    let mut ca = CertificateParams::default();
+    ca.distinguished_name.push(DnType::CommonName, "private CA");
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let own = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let chain = vec![own.signed_by(&key, &ca).unwrap().der().clone()];
+    let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = config.with_single_cert(chain, key).unwrap();
+    (ca.pem(), TlsAcceptor::from(Arc::new(config)))
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn as_root_a_registry_is_verified_with_its_private_ca() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let host = listener.local_addr().unwrap().to_string();
+    let ((ca, tls), pushed) = (private_ca(), Arc::new(TestImage::new("one")));
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (accepted, pushed) = (tls.accept(stream), Arc::clone(&pushed));
+            tokio::spawn(
+                async move { respond(accepted.await?, |path, _| pushed.response(path)).await },
+            );
+        }
+    });
+    let mut fixture = ImageFixture::new();
+    fixture.store.registries.certs_dir = fixture.root.path().to_path_buf();
+    let (file, name) = (
+        fixture.root.path().join(&host).join("ca.crt"),
+        format!("{host}/app:1"),
+    );
+    fs::create_dir(file.parent().unwrap()).unwrap();
+    for (content, expected) in [
+        ("text".to_owned(), "ca.crt: it has no PEM certificate"),
+        (private_ca().0, "certificate is not trusted"),
+    ] {
+        fs::write(&file, content).unwrap();
+        let error = fixture.pull("r", &name, None).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    fs::write(&file, ca).unwrap();
+    assert_eq!(
+        fixture.pull("r", &name, None).await.unwrap().layers.len(),
+        2
+    );
+}

@@ -1,0 +1,553 @@
+//! Parses OCI and Docker image indexes, manifests and configurations.
+//!
+//! See <https://github.com/opencontainers/image-spec>. Docker's manifest version 2, schema 2 has
+//! the same fields. Tools often omit `mediaType`, so the document type is inferred from the fields
+//! present.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runtime::container_spec::ImageConfig;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::digest::Digest;
+use super::error::ImageErrorKind;
+use super::name::ImageName;
+
+/// Size limit of an index, manifest or configuration.
+pub(crate) const DOCUMENT_MAX: u64 = 4 << 20;
+
+/// Maximum number of layers, which is the overlayfs limit.
+const LAYERS_MAX: usize = 500;
+
+/// The `Accept` header of a manifest request.
+pub(crate) const ACCEPT_HEADER: &str = "application/vnd.oci.image.index.v1+json, \
+     application/vnd.docker.distribution.manifest.list.v2+json, \
+     application/vnd.oci.image.manifest.v1+json, \
+     application/vnd.docker.distribution.manifest.v2+json, */*";
+
+/// The annotation that holds the tag in an OCI layout.
+const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
+
+/// An OCI content descriptor: a reference to a blob or manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub(crate) struct OciDescriptor {
+    /// The digest of the referenced content.
+    pub(crate) digest: Digest,
+    /// The size of the referenced content, in bytes.
+    #[serde(default)]
+    pub(crate) size: u64,
+    /// The platform that the referenced image is built for.
+    #[serde(default)]
+    platform: Option<Platform>,
+    #[serde(default)]
+    annotations: Option<BTreeMap<String, String>>,
+}
+
+impl OciDescriptor {
+    /// Returns the image's tag in an OCI layout.
+    fn tag(&self) -> Option<&str> {
+        self.annotations
+            .as_ref()?
+            .get(TAG_ANNOTATION)
+            .map(String::as_str)
+    }
+}
+
+/// An OS, architecture and variant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Platform {
+    os: String,
+    architecture: String,
+    variant: Option<String>,
+}
+
+/// The manifest of an image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ImageManifest {
+    /// The image's configuration. Its digest is the image ID.
+    pub(crate) config: OciDescriptor,
+    /// The image's layers, the lowest first.
+    pub(crate) layers: Vec<OciDescriptor>,
+}
+
+/// The document that a digest or tag resolves to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ImageDocument {
+    /// An index of several images, typically one per platform.
+    Index(Vec<OciDescriptor>),
+    /// One image.
+    Manifest(ImageManifest),
+}
+
+/// An entry of an index. One whose digest is not SHA-256 must not invalidate the others
+/// (`descriptor.md`).
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum OciIndexEntry {
+    Supported(OciDescriptor),
+    Other { digest: String },
+}
+
+/// Returns the entries of an index that the agent can use.
+fn supported_entries(entries: Vec<OciIndexEntry>) -> Result<Vec<OciDescriptor>, ImageErrorKind> {
+    let (mut supported, mut other) = (Vec::new(), None);
+    for entry in entries {
+        match entry {
+            OciIndexEntry::Supported(descriptor) => supported.push(descriptor),
+            OciIndexEntry::Other { digest } => other = Some(digest),
+        }
+    }
+    match other.filter(|_| supported.is_empty()) {
+        Some(digest) => Err(ImageErrorKind::Malformed(format!(
+            "its index has no valid entry with a sha256 digest, only {digest:?}"
+        ))),
+        None => Ok(supported),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ImageDocumentFields {
+    #[serde(default)]
+    manifests: Option<Vec<OciIndexEntry>>,
+    #[serde(default)]
+    config: Option<OciDescriptor>,
+    #[serde(default)]
+    layers: Option<Vec<OciDescriptor>>,
+    /// Only present in schema 1.
+    #[serde(default)]
+    fs_layers: Option<IgnoredAny>,
+}
+
+impl ImageDocument {
+    /// Parses an index or manifest.
+    ///
+    /// # Errors
+    /// The document does not describe a runnable image.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ImageErrorKind> {
+        let fields: ImageDocumentFields = serde_json::from_slice(bytes).map_err(|error| {
+            ImageErrorKind::Malformed(format!("its manifest cannot be read: {error}"))
+        })?;
+        match fields {
+            ImageDocumentFields {
+                manifests: Some(manifests),
+                ..
+            } => supported_entries(manifests).map(Self::Index),
+            ImageDocumentFields {
+                config: Some(config),
+                layers,
+                ..
+            } => Ok(Self::Manifest(ImageManifest {
+                config,
+                layers: layers.unwrap_or_default(),
+            })),
+            ImageDocumentFields {
+                fs_layers: Some(_), ..
+            } => Err(ImageErrorKind::Malformed(
+                "its manifest uses schema 1, which has been obsolete since 2016".to_owned(),
+            )),
+            ImageDocumentFields { .. } => Err(ImageErrorKind::Malformed(
+                "it is not a container image".to_owned(),
+            )),
+        }
+    }
+}
+
+impl Platform {
+    /// Returns the platform for a Rust architecture name.
+    pub(crate) fn from_rust_arch(architecture: &str) -> Self {
+        let (architecture, variant) = match architecture {
+            "x86_64" => ("amd64", None),
+            "x86" => ("386", None),
+            "aarch64" => ("arm64", Some("v8")),
+            "arm" => ("arm", Some("v7")),
+            "powerpc64" => ("ppc64le", None),
+            other => (other, None),
+        };
+        Self {
+            os: "linux".to_owned(),
+            architecture: architecture.to_owned(),
+            variant: variant.map(str::to_owned),
+        }
+    }
+
+    /// Sets the x86-64 level of an amd64 host's CPU, from 1 to 4.
+    pub(crate) fn with_amd64_level(self, level: u8) -> Self {
+        let variant = Some(format!("v{level}"));
+        Self { variant, ..self }
+    }
+
+    /// Ranks an image's platform for this host; lower is better. Returns `None` if the image cannot
+    /// run on this host.
+    fn rank(&self, offered: &Self) -> Option<usize> {
+        if offered.os != self.os || offered.architecture != self.architecture {
+            return None;
+        }
+        let variants: &[&str] = match self.architecture.as_str() {
+            "amd64" => {
+                // A CPU runs the images of its own level and of all lower ones.
+                const LEVELS: [&str; 5] = ["v4", "v3", "v2", "v1", ""];
+                let own = self.variant.as_deref().unwrap_or("v1");
+                &LEVELS[LEVELS.iter().position(|level| *level == own)?..]
+            }
+            "arm64" => &["v8", "v8.0", "8", ""],
+            "arm" => &["v7", "", "v6", "v5"],
+            _ => &[""],
+        };
+        let variant = offered.variant.as_deref().unwrap_or_default();
+        variants.iter().position(|known| *known == variant)
+    }
+
+    fn display_name(&self) -> String {
+        let Self {
+            os, architecture, ..
+        } = self;
+        match &self.variant {
+            Some(variant) => format!("{os}/{architecture}/{variant}"),
+            None => format!("{os}/{architecture}"),
+        }
+    }
+}
+
+/// Picks the image for this host from an index. If the index has only one entry and that entry
+/// names no platform, it is accepted. Its platform is checked later, from the image configuration.
+///
+/// # Errors
+/// No image matches.
+pub(crate) fn select_for_platform<'a>(
+    offered: &'a [OciDescriptor],
+    host_platform: &Platform,
+) -> Result<&'a OciDescriptor, ImageErrorKind> {
+    let rank = |one: &&OciDescriptor| {
+        one.platform
+            .as_ref()
+            .and_then(|platform| host_platform.rank(platform))
+    };
+    let fitting = offered.iter().filter(|one| rank(one).is_some());
+    if let Some(best) = fitting.min_by_key(rank) {
+        return Ok(best);
+    }
+    if let [one] = offered
+        && one.platform.is_none()
+    {
+        return Ok(one);
+    }
+    let platforms = offered.iter().filter_map(|one| one.platform.as_ref());
+    // Signatures and attestations use the platform `unknown`.
+    let platforms = platforms.filter(|platform| platform.os != "unknown");
+    let mut texts: Vec<String> = platforms.map(Platform::display_name).collect();
+    texts.sort();
+    texts.dedup();
+    texts.truncate(10);
+    Err(ImageErrorKind::OtherPlatform {
+        offered: if texts.is_empty() {
+            "unspecified platforms".to_owned()
+        } else {
+            texts.join(", ")
+        },
+        here: host_platform.display_name(),
+    })
+}
+
+/// Returns the images of an OCI layout that have this tag, or all images if no tag is given.
+pub(crate) fn filter_by_tag(images: Vec<OciDescriptor>, tag: Option<&str>) -> Vec<OciDescriptor> {
+    let Some(tag) = tag else {
+        return images;
+    };
+    let has_tag = |image: &OciDescriptor| image.tag() == Some(tag);
+    images.into_iter().filter(has_tag).collect()
+}
+
+/// Whether the images have different tags, so that the user must choose one. Images with the same
+/// tag differ only by platform.
+pub(crate) fn is_ambiguous(images: &[OciDescriptor]) -> bool {
+    let names: BTreeSet<Option<&str>> = images.iter().map(OciDescriptor::tag).collect();
+    names.len() > 1
+}
+
+/// The configuration of an image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ParsedImageConfig {
+    /// The diff IDs: digests of the uncompressed layers, the lowest first.
+    pub(crate) diff_ids: Vec<Digest>,
+    /// The defaults for the container's process.
+    pub(crate) process: ImageConfig,
+}
+
+#[derive(Deserialize)]
+struct ConfigFields {
+    #[serde(default)]
+    os: String,
+    #[serde(default)]
+    architecture: String,
+    rootfs: RootFs,
+    #[serde(default)]
+    config: Option<OciProcessConfig>,
+}
+
+#[derive(Deserialize)]
+struct RootFs {
+    #[serde(default)]
+    diff_ids: Option<Vec<Digest>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct OciProcessConfig {
+    entrypoint: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
+    env: Option<Vec<String>>,
+    user: Option<String>,
+    working_dir: Option<String>,
+    stop_signal: Option<String>,
+    volumes: Option<BTreeMap<String, serde_json::Value>>,
+}
+
+impl ParsedImageConfig {
+    /// Parses an image configuration.
+    ///
+    /// # Errors
+    /// It is malformed, or the image is for another platform.
+    pub(crate) fn parse(bytes: &[u8], host_platform: &Platform) -> Result<Self, ImageErrorKind> {
+        let fields: ConfigFields = serde_json::from_slice(bytes).map_err(|error| {
+            ImageErrorKind::Malformed(format!("its configuration cannot be read: {error}"))
+        })?;
+        let platform = Platform {
+            os: fields.os,
+            architecture: fields.architecture,
+            variant: None,
+        };
+        let is_known = !platform.os.is_empty() && !platform.architecture.is_empty();
+        if is_known
+            && (&platform.os, &platform.architecture)
+                != (&host_platform.os, &host_platform.architecture)
+        {
+            return Err(ImageErrorKind::OtherPlatform {
+                offered: platform.display_name(),
+                here: host_platform.display_name(),
+            });
+        }
+        let diff_ids = fields.rootfs.diff_ids.unwrap_or_default();
+        if diff_ids.len() > LAYERS_MAX {
+            let count = diff_ids.len();
+            return Err(ImageErrorKind::Malformed(format!(
+                "it has {count} layers, but the kernel supports at most {LAYERS_MAX}"
+            )));
+        }
+        Ok(Self {
+            diff_ids,
+            process: fields.config.unwrap_or_default().into(),
+        })
+    }
+}
+
+impl From<OciProcessConfig> for ImageConfig {
+    fn from(process: OciProcessConfig) -> Self {
+        let variable = |text: String| match text.split_once('=') {
+            Some((name, value)) => (name.to_owned(), value.to_owned()),
+            None => (text, String::new()),
+        };
+        let env = process.env.unwrap_or_default();
+        Self {
+            entrypoint: process.entrypoint.unwrap_or_default(),
+            cmd: process.cmd.unwrap_or_default(),
+            env: env.into_iter().map(variable).collect(),
+            user: process.user.unwrap_or_default(),
+            working_dir: process.working_dir.unwrap_or_default(),
+            stop_signal: process.stop_signal.unwrap_or_default(),
+            volumes: process.volumes.unwrap_or_default().into_keys().collect(),
+        }
+    }
+}
+
+/// An entry in the `manifest.json` of a `docker save` archive.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct DockerArchiveEntry {
+    /// Path of the image's configuration file.
+    pub(crate) config: String,
+    /// The image's names.
+    #[serde(default)]
+    repo_tags: Option<Vec<String>>,
+    /// Paths of the image's layers, the lowest first.
+    #[serde(default)]
+    pub(crate) layers: Option<Vec<String>>,
+}
+
+impl DockerArchiveEntry {
+    /// Whether the image has this name. The default tag and the default registry may be omitted
+    /// from the name.
+    pub(crate) fn is_named(&self, name: &str) -> bool {
+        let wanted = ImageName::parse(name).ok();
+        let mut tags = self.repo_tags.iter().flatten();
+        tags.any(|tag| tag == name || (wanted.is_some() && ImageName::parse(tag).ok() == wanted))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn digest(of: &str) -> String {
+        Digest::compute(of.as_bytes()).to_string()
+    }
+
+    #[test]
+    fn the_document_type_is_inferred_from_its_fields() {
+        let part = json!({"digest": digest("a"), "size": 1});
+        for (document, expected) in [
+            (
+                json!({"manifests": [part], "annotations": null}),
+                Ok("index"),
+            ),
+            (json!({"config": part, "layers": [part]}), Ok("manifest")),
+            (json!({"config": part, "layers": null}), Ok("manifest")),
+            (json!({"fsLayers": []}), Err("schema 1")),
+            (json!({"a": 1}), Err("not a container image")),
+            (
+                json!({"config": {"digest": "sha512:00"}}),
+                Err("not a digest"),
+            ),
+        ] {
+            match (
+                ImageDocument::parse(document.to_string().as_bytes()),
+                expected,
+            ) {
+                (Ok(ImageDocument::Index(_)), Ok("index"))
+                | (Ok(ImageDocument::Manifest(_)), Ok("manifest")) => {}
+                (Err(fault), Err(part)) if fault.to_string().contains(part) => {}
+                (found, _) => panic!("{document}: {found:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn the_image_for_this_platform_is_picked() {
+        let offer = |os: &str, architecture: &str, variant: Option<&str>| {
+            let name = format!("{os}{architecture}{variant:?}");
+            json!({"digest": digest(&name), "platform": {"os": os, "architecture": architecture, "variant": variant}})
+        };
+        let all = json!([
+            offer("windows", "amd64", None),
+            offer("linux", "amd64", Some("v3")),
+            offer("linux", "amd64", None),
+            offer("linux", "arm", Some("v6")),
+            offer("linux", "arm", Some("v7")),
+            offer("linux", "arm64", None),
+            offer("unknown", "unknown", None),
+        ]);
+        let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
+        for (host_platform, index) in [("x86_64", 2), ("arm", 4), ("aarch64", 5)] {
+            let found =
+                select_for_platform(&all, &Platform::from_rust_arch(host_platform)).unwrap();
+            assert_eq!(*found, all[index], "{host_platform}");
+        }
+        let fault = select_for_platform(&all, &Platform::from_rust_arch("riscv64"))
+            .unwrap_err()
+            .to_string();
+        let offered =
+            "linux/amd64, linux/amd64/v3, linux/arm/v6, linux/arm/v7, linux/arm64, windows/amd64";
+        assert!(
+            fault.contains(offered) && fault.contains("linux/riscv64"),
+            "{fault}"
+        );
+        let silent: Vec<OciDescriptor> =
+            serde_json::from_value(json!([{"digest": digest("a")}])).unwrap();
+        assert!(select_for_platform(&silent, &Platform::from_rust_arch("arm")).is_ok());
+        assert!(select_for_platform(&[], &Platform::from_rust_arch("arm")).is_err());
+    }
+
+    #[test]
+    fn the_highest_amd64_level_that_the_cpu_has_is_picked() {
+        let offer = |digest: String, variant: &str| json!({"digest": digest, "platform": {"os": "linux", "architecture": "amd64", "variant": variant}});
+        let foreign = offer(format!("sha512:{}", "0".repeat(128)), "v1");
+        let index =
+            json!({"manifests": [foreign, offer(digest("2"), "v2"), offer(digest("3"), "v3")]});
+        let Ok(ImageDocument::Index(all)) = ImageDocument::parse(index.to_string().as_bytes())
+        else {
+            panic!("an entry with another digest algorithm invalidates the index");
+        };
+        for (level, expected) in [(1, None), (2, Some("2")), (3, Some("3")), (4, Some("3"))] {
+            let host = Platform::from_rust_arch("x86_64").with_amd64_level(level);
+            let found = select_for_platform(&all, &host).ok();
+            assert_eq!(
+                found.map(|one| one.digest.to_string()),
+                expected.map(digest)
+            );
+        }
+        let only = json!({"manifests": [foreign]}).to_string();
+        let error = ImageDocument::parse(only.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("only \"sha512:"), "{error}");
+    }
+
+    #[test]
+    fn images_of_a_layout_have_names() {
+        let image =
+            |tag: &str| json!({"digest": digest(tag), "annotations": {TAG_ANNOTATION: tag}});
+        let all = json!([image("a"), image("b"), image("b")]);
+        let all: Vec<OciDescriptor> = serde_json::from_value(all).unwrap();
+        for (tag, count, must_choose) in [
+            (None, 3, true),
+            (Some("a"), 1, false),
+            (Some("b"), 2, false),
+            (Some("c"), 0, false),
+        ] {
+            let found = filter_by_tag(all.clone(), tag);
+            assert_eq!(
+                (found.len(), is_ambiguous(&found)),
+                (count, must_choose),
+                "{tag:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_process_configuration_is_parsed() {
+        let config = json!({
+            "os": "linux", "architecture": "amd64", "rootfs": {"type": "layers", "diff_ids": [digest("a")]},
+            "config": {
+                "Entrypoint": ["/run"], "Cmd": null, "Env": ["PATH=/bin", "A=b=c"], "User": "1:2",
+                "WorkingDir": "/w", "StopSignal": "SIGQUIT", "Volumes": {"/data": {}},
+            },
+        });
+        let bytes = config.to_string();
+        let found = ParsedImageConfig::parse(bytes.as_bytes(), &Platform::from_rust_arch("x86_64"))
+            .unwrap();
+        let expected = ImageConfig {
+            entrypoint: vec!["/run".to_owned()],
+            cmd: vec![],
+            env: [("PATH", "/bin"), ("A", "b=c")]
+                .map(|(n, v)| (n.to_owned(), v.to_owned()))
+                .to_vec(),
+            user: "1:2".to_owned(),
+            working_dir: "/w".to_owned(),
+            stop_signal: "SIGQUIT".to_owned(),
+            volumes: vec!["/data".to_owned()],
+        };
+        assert_eq!(
+            (found.process, found.diff_ids),
+            (expected, vec![Digest::compute(b"a")])
+        );
+        let fault =
+            ParsedImageConfig::parse(bytes.as_bytes(), &Platform::from_rust_arch("aarch64"))
+                .unwrap_err();
+        assert!(fault.to_string().contains("is for linux/amd64"), "{fault}");
+    }
+
+    #[test]
+    fn saved_images_have_names() {
+        let saved = json!({"Config": "c.json", "RepoTags": ["t/bb:1"], "Layers": ["a/layer.tar"]});
+        let saved: DockerArchiveEntry = serde_json::from_value(saved).unwrap();
+        for (name, expected) in [
+            ("t/bb:1", true),
+            ("docker.io/t/bb:1", true),
+            ("t/bb", false),
+        ] {
+            assert_eq!(saved.is_named(name), expected, "{name}");
+        }
+    }
+}

@@ -1,0 +1,416 @@
+//! A Linux bridge of the agent. A host-local bridge is created for the first run that needs it and
+//! removed after the last such run has finished. `cluster.rs` creates and removes the other kind.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+use runtime::RunId;
+use rustix::io::Errno;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::namespace::NamespaceHandles;
+use super::socket::{NetlinkSocket, is_errno};
+use super::{flows, ports};
+use crate::link::{InterfaceIndex, Mac};
+use crate::nftables::{BridgeRules, DnatEntry};
+use crate::peers::is_free;
+use crate::port::PublishedPort;
+use crate::subnet::{IpLeases, Subnet, local_blocks};
+use crate::{NetworkOptions, link, nftables};
+
+/// The bridge and the runs connected to it.
+#[derive(Debug)]
+pub(super) struct BridgeManager {
+    options: NetworkOptions,
+    /// The MAC address by which the agent distinguishes its bridge from those of other agents.
+    mac: Mac,
+    /// The subnet of each of the agent's bridges, by name.
+    bridges: watch::Sender<BTreeMap<String, Subnet>>,
+    device: Option<BridgeDevice>,
+    endpoints: BTreeMap<RunId, BridgeEndpoint>,
+}
+
+/// An existing bridge device.
+#[derive(Debug)]
+struct BridgeDevice {
+    name: String,
+    subnet: Subnet,
+    index: InterfaceIndex,
+    leases: IpLeases,
+}
+
+/// A run connected to the bridge.
+#[derive(Debug)]
+pub(super) struct BridgeEndpoint {
+    pub(super) address: Ipv4Addr,
+    pub(super) ports: Vec<PublishedPort>,
+    /// Sockets that reserve the run's host ports. Otherwise another program could bind one of these
+    /// ports and never receive its traffic.
+    pub(super) reserved_ports: Vec<OwnedFd>,
+}
+
+/// A run's IP address lease and the bridge it belongs to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct IpLease {
+    pub(super) bridge: String,
+    pub(super) subnet: Subnet,
+    pub(super) index: InterfaceIndex,
+    pub(super) address: Ipv4Addr,
+    /// `None` keeps the kernel's default.
+    pub(super) mtu: Option<u32>,
+}
+
+impl BridgeManager {
+    pub(super) fn new(
+        options: NetworkOptions,
+        mac: Mac,
+        bridges: watch::Sender<BTreeMap<String, Subnet>>,
+    ) -> Self {
+        Self {
+            options,
+            mac,
+            bridges,
+            device: None,
+            endpoints: BTreeMap::new(),
+        }
+    }
+
+    pub(super) const fn owner(&self) -> Mac {
+        self.mac
+    }
+
+    /// Returns the subnet of the bridge, if there is a bridge.
+    pub(super) fn subnet(&self) -> Option<Subnet> {
+        self.device.as_ref().map(|device| device.subnet)
+    }
+
+    /// Returns the address of each connected run.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = (RunId, Ipv4Addr)> {
+        let endpoints = self.endpoints.iter();
+        endpoints.map(|(id, endpoint)| (id.clone(), endpoint.address))
+    }
+
+    /// Returns true if no run is connected.
+    pub(super) fn is_idle(&self) -> bool {
+        self.endpoints.is_empty()
+    }
+
+    /// Returns true if the bridge exists. Another program may have deleted it.
+    pub(super) fn is_present(&self) -> io::Result<bool> {
+        let Some(device) = &self.device else {
+            return Ok(false);
+        };
+        let link = NetlinkSocket::route()?.find_link(&device.name)?;
+        Ok(link.is_some_and(|link| link.index == device.index))
+    }
+
+    /// Recovers the bridge and its endpoints after an agent restart. Removes a host-local bridge
+    /// that has no runs.
+    pub(super) fn recover(
+        &mut self,
+        names: &[(String, Subnet)],
+        endpoints: BTreeMap<RunId, BridgeEndpoint>,
+    ) -> io::Result<()> {
+        let outer = NetlinkSocket::route()?;
+        for (name, subnet) in names {
+            let is_known = self
+                .device
+                .as_ref()
+                .is_some_and(|device| device.name == *name);
+            let link = outer.find_link(name)?;
+            let Some(link) = link.filter(|link| !is_known && link.mac == Some(self.mac)) else {
+                continue;
+            };
+            let addresses = endpoints.values().map(|endpoint| endpoint.address);
+            let leases = IpLeases::new(*subnet, addresses);
+            if self.device.is_some() || (leases.is_idle() && self.options.is_host_local) {
+                remove(name)?;
+                continue;
+            }
+            outer.request(&link::filter_bridged_traffic(link.index))?;
+            self.set_device(Some(BridgeDevice {
+                name: name.clone(),
+                subnet: *subnet,
+                index: link.index,
+                leases,
+            }));
+        }
+        // After a reboot the bridge is gone, and the runs' records are stale.
+        if self.device.is_some() {
+            self.endpoints = endpoints;
+        }
+        self.write_rules()
+    }
+
+    /// Allocates an IP address for a run, creating a host-local bridge if needed.
+    pub(super) fn allocate(
+        &mut self,
+        id: &RunId,
+        ports: Vec<PublishedPort>,
+        reserved_ports: Vec<OwnedFd>,
+    ) -> io::Result<IpLease> {
+        if self.options.is_host_local && !self.is_present()? {
+            self.create_local_device()?;
+        }
+        let device = self.device.as_mut().ok_or(io::ErrorKind::NotFound)?;
+        let address = device.leases.allocate().ok_or_else(|| {
+            io::Error::other(format!("all addresses of {} are in use", device.subnet))
+        })?;
+        let lease = IpLease {
+            bridge: device.name.clone(),
+            subnet: device.subnet,
+            index: device.index,
+            address,
+            mtu: None,
+        };
+        let endpoint = BridgeEndpoint {
+            address,
+            ports,
+            reserved_ports,
+        };
+        self.endpoints.insert(id.clone(), endpoint);
+        Ok(lease)
+    }
+
+    /// Creates the bridge with the first address block that is unused on this host.
+    fn create_local_device(&mut self) -> io::Result<()> {
+        for (name, subnet) in local_blocks(self.options.subnet) {
+            if self.create_device(&name, subnet)? {
+                return Ok(());
+            }
+        }
+        let reason = format!(
+            "all of {} is already in use on this host (see `ip address`); configure another \
+             subnet for the agent",
+            self.options.subnet
+        );
+        Err(io::Error::other(reason))
+    }
+
+    /// Creates the bridge. Returns false if its name or addresses are in use on this host.
+    pub(super) fn create_device(&mut self, name: &str, subnet: Subnet) -> io::Result<bool> {
+        let outer = NetlinkSocket::route()?;
+        if !is_free(subnet, &outer.host_addresses()?) {
+            return Ok(false);
+        }
+        match outer.request(&link::create_bridge(name, self.mac)) {
+            // Another agent created this bridge first.
+            Err(error) if is_errno(&error, Errno::EXIST) => return Ok(false),
+            created => created?,
+        };
+        let addresses = self.endpoints.values().map(|endpoint| endpoint.address);
+        self.set_device(Some(BridgeDevice {
+            index: outer.link_index(name)?,
+            leases: IpLeases::new(subnet, addresses),
+            name: name.to_owned(),
+            subnet,
+        }));
+        let configured = self.configure(&outer);
+        if configured.is_err() {
+            self.remove_device().ok();
+        }
+        configured.map(|()| true)
+    }
+
+    fn set_device(&mut self, device: Option<BridgeDevice>) -> Option<BridgeDevice> {
+        self.bridges.send_modify(|bridges| {
+            if let Some(old) = &self.device {
+                bridges.remove(&old.name);
+            }
+            bridges.extend(device.iter().map(|new| (new.name.clone(), new.subnet)));
+        });
+        std::mem::replace(&mut self.device, device)
+    }
+
+    fn configure(&self, outer: &NetlinkSocket) -> io::Result<()> {
+        let Some(device) = &self.device else {
+            return Ok(());
+        };
+        outer.request(&link::set_alias(device.index, "tasks of a Stoa agent"))?;
+        outer.request(&link::add_address(
+            device.index,
+            device.subnet.gateway(),
+            device.subnet,
+        ))?;
+        load_bridge_netfilter();
+        outer.request(&link::filter_bridged_traffic(device.index))?;
+        enable_sysctl("ip_forward")?;
+        // Ports are also published on 127.0.0.1.
+        enable_sysctl(&format!("conf/{}/route_localnet", device.name))?;
+        self.write_rules()
+    }
+
+    /// Publishes the ports of a run that has an address.
+    pub(super) fn publish(&self, id: &RunId) -> io::Result<()> {
+        let (Some(device), Some(endpoint)) = (&self.device, self.endpoints.get(id)) else {
+            return Ok(());
+        };
+        // The forward to the agent's executor port already exists. Add it again anyway, because the
+        // request fails if the nftables table was deleted.
+        let forwards: Vec<_> = forwards(endpoint)
+            .chain(self.executor_forward(device))
+            .collect();
+        if forwards.is_empty() {
+            return Ok(());
+        }
+        if let Err(error) =
+            NetlinkSocket::netfilter()?.request(&nftables::publish_ports(&device.name, &forwards))
+        {
+            warn!(%error, bridge = %device.name, "the nftables table was modified externally; recreating it");
+            self.write_rules()?;
+        }
+        endpoint
+            .reserved_ports
+            .iter()
+            .for_each(ports::close_pending);
+        if let Err(error) = flows::flush_conntrack(&endpoint.ports) {
+            warn!(%error, run = %id, "cannot flush conntrack entries; existing UDP senders may not reach the task \
+                 until their entries expire");
+        }
+        Ok(())
+    }
+
+    /// Unpublishes a finished run's ports and frees its address. Removes a host-local bridge if no
+    /// other run is connected to it.
+    pub(super) fn release(&mut self, id: &RunId) -> io::Result<()> {
+        let (Some(endpoint), Some(device)) = (self.endpoints.remove(id), self.device.as_mut())
+        else {
+            return Ok(());
+        };
+        device.leases.release(endpoint.address);
+        if self.endpoints.is_empty() && self.options.is_host_local {
+            return self.remove_device();
+        }
+        let forwards: Vec<_> = forwards(&endpoint).collect();
+        if forwards.is_empty() {
+            return Ok(());
+        }
+        match NetlinkSocket::netfilter()?
+            .request(&nftables::unpublish_ports(&device.name, &forwards))
+        {
+            Ok(_) => Ok(()),
+            // One of the ports was not published, so rewrite all rules. Either the run's setup
+            // never completed, or the nftables table was modified externally.
+            Err(_) => self.write_rules(),
+        }
+    }
+
+    pub(super) fn remove_device(&mut self) -> io::Result<()> {
+        let device = self.set_device(None);
+        device.map_or(Ok(()), |device| remove(&device.name))
+    }
+
+    /// Returns the name of the host end of the run's veth pair, if the run is on the bridge.
+    pub(super) fn veth_name(&self, id: &RunId) -> Option<String> {
+        let (device, endpoint) = (self.device.as_ref()?, self.endpoints.get(id)?);
+        Some(veth_name(&device.name, device.subnet, endpoint.address))
+    }
+
+    /// Rewrites the whole nftables table from the in-memory state.
+    fn write_rules(&self) -> io::Result<()> {
+        let Some(device) = &self.device else {
+            return Ok(());
+        };
+        let all = self.endpoints.values().flat_map(forwards);
+        let all: Vec<_> = all.chain(self.executor_forward(device)).collect();
+        let settings = BridgeRules {
+            bridge: &device.name,
+            subnet: device.subnet,
+            is_host_local: self.options.is_host_local,
+            is_filtered: is_bridged_traffic_filtered(),
+        };
+        let written = NetlinkSocket::netfilter()?.request(&nftables::replace_table(settings, &all));
+        written.map(|_nothing| ()).map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("nftables (nf_tables) rejected the rules: {error}"),
+            )
+        })
+    }
+
+    /// Returns the DNAT entry that forwards connections to the agent's executor API.
+    fn executor_forward(&self, device: &BridgeDevice) -> Option<DnatEntry> {
+        let port = self.options.executor_port?;
+        Some(DnatEntry::to_loopback(device.subnet.gateway(), port))
+    }
+}
+
+fn forwards(endpoint: &BridgeEndpoint) -> impl Iterator<Item = DnatEntry> {
+    let address = endpoint.address;
+    endpoint
+        .ports
+        .iter()
+        .map(move |port| DnatEntry::to_run(port, address))
+}
+
+/// Returns true if the kernel can pass traffic between the ports of a bridge through netfilter.
+pub(super) fn is_bridged_traffic_filtered() -> bool {
+    Path::new("/proc/sys/net/bridge").exists()
+}
+
+/// The kernel does not load this module on demand. If it stays missing, `policies.rs` reports that.
+fn load_bridge_netfilter() {
+    if !is_bridged_traffic_filtered() {
+        let mut modprobe = Command::new("modprobe");
+        let _reported_later = modprobe.arg("br_netfilter").stderr(Stdio::null()).status();
+    }
+}
+
+/// Enables an IPv4 sysctl unless it is already on. Inside a container, the sysctl is often
+/// read-only but may already have the right value.
+fn enable_sysctl(name: &str) -> io::Result<()> {
+    let path = format!("/proc/sys/net/ipv4/{name}");
+    if fs::read_to_string(&path).is_ok_and(|text| text.trim() == "1") {
+        return Ok(());
+    }
+    fs::write(&path, "1").map_err(|e| io::Error::new(e.kind(), format!("cannot set {path}: {e}")))
+}
+
+/// Returns the name of the host end of a run's veth pair.
+fn veth_name(bridge: &str, subnet: Subnet, address: Ipv4Addr) -> String {
+    format!("{bridge}-{:04x}", subnet.offset(address).unwrap_or(0))
+}
+
+/// Connects a new network namespace to the bridge with a veth pair.
+pub(super) fn connect(handles: &NamespaceHandles, lease: &IpLease) -> io::Result<()> {
+    let name = veth_name(&lease.bridge, lease.subnet, lease.address);
+    // Remove a stale interface that an earlier run left under this name.
+    handles.outer.remove_link(&name)?;
+    let namespace = u32::try_from(handles.namespace.as_raw_fd()).map_err(io::Error::other)?;
+    let mac = link::mac_for(lease.address);
+    let pair = link::create_veth_pair(&name, lease.index, namespace, mac, lease.mtu);
+    handles.outer.request(&pair)?;
+    // Runs could otherwise bypass NetworkPolicies with link-local addresses. This thread is in the
+    // run's namespace, and a kernel without IPv6 has no such file.
+    let _missing = fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "1");
+    handles
+        .outer
+        .request(&link::enable_hairpin(handles.outer.link_index(&name)?))?;
+    let inside = handles.inner.link_index(link::CONTAINER_INTERFACE)?;
+    handles.inner.request(&link::set_up(inside))?;
+    handles
+        .inner
+        .request(&link::add_address(inside, lease.address, lease.subnet))?;
+    handles
+        .inner
+        .request(&link::add_default_route(inside, lease.subnet.gateway()))?;
+    Ok(())
+}
+
+/// Deletes a run's veth pair explicitly, because an exiting process may still keep the run's
+/// network namespace alive.
+pub(super) fn disconnect(veth: &str) -> io::Result<()> {
+    NetlinkSocket::route()?.remove_link(veth)
+}
+
+/// Removes a bridge and its nftables table. The bridge is removed last: if the agent crashes
+/// between the two steps, it finds the bridge after restarting and finishes the cleanup.
+fn remove(bridge: &str) -> io::Result<()> {
+    NetlinkSocket::netfilter()?.request(&nftables::delete_table(bridge))?;
+    NetlinkSocket::route()?.remove_link(bridge)
+}

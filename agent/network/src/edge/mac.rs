@@ -1,0 +1,35 @@
+//! The MAC address that identifies this agent's bridge.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use runtime::edge::files::write_atomic;
+use runtime::edge::kernel::clock;
+use tracing::warn;
+
+use crate::link::Mac;
+
+/// Returns the MAC address of this agent's bridge. It is derived from a key in the data directory,
+/// so it is stable across restarts.
+pub(super) fn bridge_mac(dir: &Path) -> io::Result<Mac> {
+    let path = dir.join("key");
+    let before = fs::read_to_string(&path).ok();
+    if let Some(owner) = before.as_deref().and_then(mac_from_key) {
+        return Ok(owner);
+    }
+    let new_key = clock::uuid()?;
+    // The agent still starts on a full disk, but will not recognize this bridge after a restart.
+    if let Err(error) = write_atomic(&path, new_key.as_bytes()) {
+        warn!(%error, "cannot write {}", path.display());
+    }
+    mac_from_key(&new_key).ok_or_else(|| ErrorKind::InvalidData.into())
+}
+
+fn mac_from_key(key: &str) -> Option<Mac> {
+    let number = u32::from_str_radix(key.get(..8)?, 16).ok()?;
+    let [a, b, c, d] = number.to_be_bytes();
+    // 0x02 marks a locally administered MAC address. The second byte distinguishes the bridge from
+    // runs, whose MAC addresses have 0 there.
+    Some([0x02, 0x53, a, b, c, d])
+}

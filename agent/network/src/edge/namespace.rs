@@ -1,0 +1,78 @@
+//! Network namespaces. Each is pinned by a bind mount, so that it exists before its first process
+//! and outlives the agent.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::{io, thread};
+
+use nix::sched::{CloneFlags, unshare};
+use rustix::io::Errno;
+use rustix::mount::{UnmountFlags, mount_bind, unmount};
+
+use super::socket::NetlinkSocket;
+use crate::link::{LOOPBACK, set_up};
+
+/// The calling thread's network namespace.
+const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
+
+/// Sysctls that let unprivileged users bind any port and use ping in a run's network namespace, as
+/// in Docker.
+const UNPRIVILEGED_SYSCTLS: [(&str, &str); 2] = [
+    ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
+    ("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
+];
+
+/// Handles for configuring a new network namespace, from the host and from inside the namespace.
+#[derive(Debug)]
+pub(super) struct NamespaceHandles {
+    /// Netlink socket in the host's namespace.
+    pub(super) outer: NetlinkSocket,
+    /// Netlink socket in the new namespace.
+    pub(super) inner: NetlinkSocket,
+    /// The new namespace's file.
+    pub(super) namespace: File,
+}
+
+/// Creates a network namespace with loopback up, pins it at `path`, and calls `configure` to finish
+/// its setup.
+pub(super) fn create(
+    path: &Path,
+    configure: impl FnOnce(&NamespaceHandles) -> io::Result<()> + Send,
+) -> io::Result<()> {
+    // Use a throwaway thread, because a thread that has left the host's namespace cannot be reused.
+    let work = || {
+        let outer = NetlinkSocket::route()?;
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        for (path, value) in UNPRIVILEGED_SYSCTLS {
+            // Ignore a read-only sysctl. Programs in the namespace then need capabilities to bind
+            // low ports or use ping.
+            let _read_only = fs::write(path, value);
+        }
+        let handles = NamespaceHandles {
+            outer,
+            inner: NetlinkSocket::route()?,
+            namespace: File::open(THREAD_NETNS)?,
+        };
+        File::create(path)?;
+        mount_bind(THREAD_NETNS, path)?;
+        handles.inner.request(&set_up(LOOPBACK))?;
+        configure(&handles)
+    };
+    thread::scope(|scope| {
+        let thread = scope.spawn(work).join();
+        thread.unwrap_or_else(|_panic| Err(io::Error::other("the network setup thread panicked")))
+    })
+}
+
+/// Removes the bind mount that pins a network namespace. The kernel destroys the namespace when its
+/// last process exits.
+pub(super) fn release(path: &Path) -> io::Result<()> {
+    if !path.exists() {
+        return Ok(());
+    }
+    match unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+        // EINVAL: nothing is mounted there after a reboot.
+        Ok(()) | Err(Errno::INVAL) => fs::remove_file(path),
+        Err(error) => Err(error.into()),
+    }
+}

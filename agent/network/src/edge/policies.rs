@@ -1,0 +1,226 @@
+//! Enforces NetworkPolicies on this agent's bridged runs. The agent starts to watch policies when it
+//! has the first such run. The table outlives the agent, and a restarted agent changes it only
+//! after it has listed everything that the table depends on.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::{ListWatchUpdate, Reflector};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::ResourceExt;
+use kube::api::{Api, ListParams};
+use manifests::kinds::Task;
+use manifests::kinds::peer_set::PeerSet;
+use runtime::RunId;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::bridge::is_bridged_traffic_filtered;
+use super::mirror::{self, KindMirror};
+use super::problem::{NetworkProblem, RESYNC_INTERVAL};
+use super::socket::NetlinkSocket;
+use crate::link::Mac;
+use crate::nftables::batch::NftBatch;
+use crate::policy::{PolicyTable, PolicyTarget};
+
+/// How long a new run waits for the newest policies. After that, the known ones apply.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The policies, the runs that they may select, and the table that results.
+#[derive(Debug)]
+pub(super) struct PolicyEnforcer {
+    table: String,
+    /// True once a run has needed the policies.
+    is_needed: watch::Sender<bool>,
+    /// This agent's bridged tasks, by uid.
+    tasks: watch::Sender<Reflector<PolicyTarget, String>>,
+    policies: KindMirror<NetworkPolicy>,
+    peer_sets: KindMirror<PeerSet>,
+    state: Mutex<EnforcerState>,
+    problem: NetworkProblem,
+}
+
+#[derive(Debug, Default)]
+struct EnforcerState {
+    /// Each run's address and its last known task. A run stays isolated after its task is deleted.
+    runs: BTreeMap<RunId, (Ipv4Addr, Option<PolicyTarget>)>,
+    /// What the kernel has. `None` if that is unknown.
+    installed: Option<PolicyTable>,
+}
+
+impl PolicyEnforcer {
+    /// `runs` are those of an earlier agent process.
+    pub(super) fn new(owner: Mac, runs: BTreeMap<RunId, Ipv4Addr>) -> Self {
+        let [_, _, id @ ..] = owner;
+        let has_runs = !runs.is_empty();
+        let runs = runs.into_iter().map(|(id, address)| (id, (address, None)));
+        Self {
+            table: format!("stoa-policy-{:08x}", u32::from_be_bytes(id)),
+            is_needed: watch::Sender::new(has_runs),
+            tasks: watch::Sender::default(),
+            policies: KindMirror::default(),
+            peer_sets: KindMirror::default(),
+            state: Mutex::new(EnforcerState {
+                runs: runs.collect(),
+                installed: (!has_runs).then(PolicyTable::default),
+            }),
+            problem: NetworkProblem::new("NetworkPolicyUnenforced"),
+        }
+    }
+
+    /// Records an update of the agent's task watch.
+    pub(super) fn observe(&self, update: &ListWatchUpdate<Task>) {
+        let uid = |task: &kube::core::ObjectMeta| task.uid.clone().unwrap_or_default();
+        self.tasks.send_if_modified(|tasks| {
+            let changes = tasks.apply_by(update, uid, PolicyTarget::from_task);
+            !changes.is_empty() || matches!(update, ListWatchUpdate::Synced(_))
+        });
+    }
+
+    /// Keeps the table up to date, forever.
+    pub(super) async fn run(self: &Arc<Self>, client: &kube::Client, agent: &str) {
+        wait_for(&self.is_needed, |is_needed| *is_needed).await;
+        let enforce = async {
+            let mut tasks = self.tasks.subscribe();
+            let mut policies = self.policies.subscribe();
+            let mut peer_sets = self.peer_sets.subscribe();
+            loop {
+                let is_resync = tokio::select! {
+                    _changed = tasks.changed() => false,
+                    _changed = policies.changed() => false,
+                    _changed = peer_sets.changed() => false,
+                    () = sleep(RESYNC_INTERVAL) => true,
+                };
+                let this = Arc::clone(self);
+                // `enforce` reports a failure in the Agent's condition.
+                let _reported =
+                    spawn_blocking(move || this.enforce(&mut this.state(), is_resync)).await;
+            }
+        };
+        tokio::join!(
+            enforce,
+            mirror::follow(client, &self.policies),
+            mirror::follow(client, &self.peer_sets),
+            self.problem.report(client, agent),
+        );
+    }
+
+    /// Waits until the agent knows the policies that existed in a run's namespace before this call.
+    /// The task's watch can be ahead of the policies' watch.
+    pub(super) async fn catch_up(&self, client: &kube::Client, id: &RunId) {
+        self.is_needed.send_replace(true);
+        wait_for(&self.tasks, Reflector::is_synced).await;
+        wait_for(&self.policies, Reflector::is_synced).await;
+        wait_for(&self.peer_sets, Reflector::is_synced).await;
+        let Some(target) = self.target(id) else {
+            return;
+        };
+        let newest = async {
+            let api = Api::<NetworkPolicy>::namespaced(client.clone(), &target.namespace);
+            let listed = api.list_metadata(&ListParams::default()).await;
+            for policy in listed.into_iter().flatten() {
+                let key = (target.namespace.clone(), policy.name_any());
+                let is_known = |mirror: &Reflector<NetworkPolicy>| {
+                    let known = mirror.records().get(&key);
+                    known.is_some_and(|known| revision(known) >= revision(&policy))
+                };
+                wait_for(&self.policies, is_known).await;
+            }
+        };
+        let _known_ones_apply = timeout(CATCH_UP_TIMEOUT, newest).await;
+    }
+
+    /// Isolates a new run as the policies demand.
+    pub(super) fn add_run(&self, id: &RunId, address: Ipv4Addr) -> io::Result<()> {
+        let mut state = self.state();
+        state.runs.insert(id.clone(), (address, None));
+        self.enforce(&mut state, false)
+    }
+
+    /// Removes the rules of a run that has ended.
+    pub(super) fn remove_run(&self, id: &RunId) -> io::Result<()> {
+        let mut state = self.state();
+        match state.runs.remove(id) {
+            Some(_) => self.enforce(&mut state, false),
+            None => Ok(()),
+        }
+    }
+
+    fn target(&self, id: &RunId) -> Option<PolicyTarget> {
+        self.tasks.borrow().synced_records()?.get(id.uid()).cloned()
+    }
+
+    fn state(&self) -> MutexGuard<'_, EnforcerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the wanted table, or `None` while its inputs are unknown.
+    fn compile(&self, state: &mut EnforcerState) -> Option<PolicyTable> {
+        if state.runs.is_empty() {
+            return Some(PolicyTable::default());
+        }
+        let tasks = self.tasks.borrow();
+        let tasks = tasks.synced_records()?;
+        let mut runs = Vec::new();
+        for (id, (address, known)) in &mut state.runs {
+            let newest = tasks.get(id.uid());
+            if newest.is_some() && newest != known.as_ref() {
+                *known = newest.cloned();
+            }
+            runs.extend(known.as_ref().map(|target| (*address, target)));
+        }
+        let (policies, peer_sets) = (self.policies.borrow(), self.peer_sets.borrow());
+        let (policies, peer_sets) = (policies.synced_records()?, peer_sets.synced_records()?);
+        Some(PolicyTable::compile(&runs, policies, peer_sets))
+    }
+
+    /// Writes what has changed. A resync also restores a table that another program has deleted.
+    fn enforce(&self, state: &mut EnforcerState, is_resync: bool) -> io::Result<()> {
+        let Some(wanted) = self.compile(state) else {
+            return Ok(());
+        };
+        if state.installed.as_ref() == Some(&wanted) && (wanted.is_empty() || !is_resync) {
+            return Ok(());
+        }
+        let written = self.write(&wanted, state.installed.take().as_ref());
+        self.problem.set(match &written {
+            Err(error) => Some(("RulesRejected", error.to_string())),
+            Ok(()) if wanted.is_empty() || is_bridged_traffic_filtered() => None,
+            Ok(()) => Some((
+                "NoBridgeNetfilter",
+                "NetworkPolicies do not apply between the Pods of this agent: load the kernel \
+                 module br_netfilter"
+                    .to_owned(),
+            )),
+        });
+        state.installed = written.is_ok().then_some(wanted);
+        written
+    }
+
+    fn write(&self, wanted: &PolicyTable, before: Option<&PolicyTable>) -> io::Result<()> {
+        let send = |batch: Vec<u8>| NetlinkSocket::netfilter()?.request(&batch).map(drop);
+        let written = match before.filter(|before| !before.is_empty()) {
+            _ if wanted.is_empty() => send(NftBatch::delete_table(&self.table)),
+            Some(before) if send(wanted.update(&self.table, before)).is_ok() => Ok(()),
+            Some(_) | None => send(wanted.replace(&self.table)),
+        };
+        written.map_err(|error| {
+            let text = format!("nftables rejected the rules of NetworkPolicies: {error}");
+            io::Error::new(error.kind(), text)
+        })
+    }
+}
+
+/// Waits until the value has a property.
+pub(super) async fn wait_for<T>(value: &watch::Sender<T>, has_property: impl FnMut(&T) -> bool) {
+    // Waiting fails only without a sender.
+    drop(value.subscribe().wait_for(has_property).await);
+}
+
+fn revision(object: &impl ResourceExt) -> Option<u64> {
+    object.resource_version()?.parse().ok()
+}

@@ -1,0 +1,100 @@
+//! Reserves published host ports, so that no other program can bind a port whose traffic is
+//! forwarded to a run.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use rustix::net::{SocketFlags, accept_with};
+use tokio::time::sleep;
+
+use crate::port::{PortProtocol, PublishedPort};
+
+/// Maximum number of attempts to bind a host port, and the interval between them. Retrying helps
+/// because the task's previous run may be about to release its ports.
+const BIND_TRIES: u32 = 30;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Binds these ports. They stay reserved until the returned sockets are dropped.
+///
+/// # Errors
+/// A port cannot be bound, usually because it is in use. The message names the port.
+pub(super) async fn reserve(ports: &[PublishedPort]) -> Result<Vec<OwnedFd>, String> {
+    let mut tries = 0;
+    loop {
+        let held = ports
+            .iter()
+            .map(|port| bind(port).map_err(|error| (port, error)));
+        let (port, error) = match held.collect::<Result<Vec<_>, _>>() {
+            Ok(held) => return Ok(held),
+            Err(refused) => refused,
+        };
+        let is_taken = error.kind() == ErrorKind::AddrInUse;
+        if !is_taken {
+            return Err(format!("cannot publish {}: {error}", describe(port)));
+        }
+        tries += 1;
+        if tries == BIND_TRIES {
+            return Err(format!(
+                "cannot publish {}: it is in use by another task or program on this host. Choose \
+                 another hostPort",
+                describe(port)
+            ));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn describe(port: &PublishedPort) -> String {
+    format!("port {}/{}", port.outside, port.protocol)
+}
+
+/// Binds one port. Once the port is published the socket receives nothing, because nftables
+/// redirects the traffic to the run.
+pub(super) fn bind(port: &PublishedPort) -> io::Result<OwnedFd> {
+    let address = (port.address.unwrap_or(Ipv4Addr::UNSPECIFIED), port.outside);
+    Ok(match port.protocol {
+        PortProtocol::Tcp => {
+            let listener = TcpListener::bind(address)?;
+            listener.set_nonblocking(true)?;
+            listener.into()
+        }
+        PortProtocol::Udp => UdpSocket::bind(address)?.into(),
+    })
+}
+
+/// Closes the connections that reached the reserving socket before the port was forwarded to the
+/// run. Their clients can then reconnect instead of waiting forever.
+pub(super) fn close_pending(held: &OwnedFd) {
+    while accept_with(held, SocketFlags::CLOEXEC).is_ok() {}
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[test]
+    fn connections_made_before_publishing_are_closed() {
+        let port = PublishedPort {
+            protocol: PortProtocol::Tcp,
+            address: Some(Ipv4Addr::LOCALHOST),
+            outside: 0,
+            inside: 1,
+        };
+        let held = bind(&port).unwrap();
+        let listener = TcpListener::from(held.try_clone().unwrap());
+        let mut caller = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let pause = Some(Duration::from_millis(100));
+        caller.set_read_timeout(pause).unwrap();
+        // The connection may take a moment to arrive.
+        let has_ended = (0..100).any(|_| {
+            close_pending(&held);
+            caller.read(&mut [0]).is_ok_and(|count| count == 0)
+        });
+        assert!(has_ended);
+    }
+}

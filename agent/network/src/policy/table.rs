@@ -1,0 +1,142 @@
+//! Encodes a [`PolicyTable`] for nftables.
+//!
+//! ```text
+//! table ip stoa-policy-1a2b3c4d {
+//!   map ingress { type ipv4_addr : verdict; elements = { 10.192.0.2 : goto ingress-10.192.0.2 } }
+//!   set peers-0f3e... { type ipv4_addr; flags interval }
+//!   chain ingress { type filter hook forward priority filter; policy accept;
+//!     ct state established,related accept
+//!     ip daddr vmap @ingress }
+//!   chain ingress-10.192.0.2 {
+//!     ip saddr 10.192.0.2 accept
+//!     ip saddr @peers-0f3e... tcp dport 80-80 accept
+//!     drop }
+//!   (and the same for egress)
+//! }
+//! ```
+//!
+//! The forward hook runs after the DNAT of Services and before masquerading, so it sees the
+//! addresses of both Pods. It does not see connections between a Pod and its own host, such as
+//! probes and DNS queries.
+
+use std::net::Ipv4Addr;
+
+use super::{AllowRule, PolicyTable, TrafficDirection};
+use crate::nftables::batch::{BaseChain, NetfilterHook, NftBatch};
+use crate::nftables::expressions as nft;
+use crate::nftables::expressions::{NftVerdict, PacketField};
+use crate::nftables::sets::{NftElement, NftKey, NftSet, NftType};
+
+/// A chain without rules. Flushing it changes nothing, but fails if the table is missing.
+const MARKER: &str = "marker";
+
+impl TrafficDirection {
+    /// The name of its base chain and of its verdict map.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Ingress => "ingress",
+            Self::Egress => "egress",
+        }
+    }
+
+    /// The addresses of the isolated run and of its peer.
+    const fn fields(self) -> (PacketField, PacketField) {
+        match self {
+            Self::Ingress => (PacketField::Destination, PacketField::Source),
+            Self::Egress => (PacketField::Source, PacketField::Destination),
+        }
+    }
+}
+
+impl PolicyTable {
+    /// Builds a batch that creates or replaces the table.
+    pub(crate) fn replace(&self, table: &str) -> Vec<u8> {
+        let mut batch = NftBatch::replace(table);
+        batch.add_chain(MARKER);
+        for direction in [TrafficDirection::Ingress, TrafficDirection::Egress] {
+            let (name, (own, _peer)) = (direction.name(), direction.fields());
+            batch.add_set(name, &NftSet::Verdicts(&[NftType::Address]));
+            batch.add_base_chain(name, BaseChain::Filter(NetfilterHook::Forward, 0));
+            batch.add_rule(name, &[nft::ct_established(), nft::accept()]);
+            batch.add_rule(name, &[nft::verdict_map(&[own], name)]);
+        }
+        self.add_changes(batch, &Self::default())
+    }
+
+    /// Builds a batch that turns the table of `before` into this one. It fails if the table is
+    /// missing, even if nothing has changed.
+    pub(crate) fn update(&self, table: &str, before: &Self) -> Vec<u8> {
+        let mut batch = NftBatch::update(table);
+        batch.flush_chain(MARKER);
+        self.add_changes(batch, before)
+    }
+
+    fn add_changes(&self, mut batch: NftBatch, before: &Self) -> Vec<u8> {
+        for (name, ranges) in &self.sets {
+            if !before.sets.contains_key(name) {
+                let ranges = ranges.iter();
+                let bounds = ranges.flat_map(|one| NftElement::address_range(one.first, one.last));
+                batch.add_set(name, &NftSet::Intervals(&[NftType::Address]));
+                batch.add_elements(name, &bounds.collect::<Vec<_>>());
+            }
+        }
+        for (&(direction, address), rules) in &self.chains {
+            let (chain, element) = chain_of(direction, address);
+            match before.chains.get(&(direction, address)) {
+                Some(old) if old == rules => continue,
+                Some(_) => batch.flush_chain(&chain),
+                None => {
+                    batch.add_chain(&chain);
+                    batch.add_elements(direction.name(), &[element]);
+                }
+            }
+            add_rules(&mut batch, &chain, (direction, address), rules);
+        }
+        for &(direction, address) in before.chains.keys() {
+            if !self.chains.contains_key(&(direction, address)) {
+                let (chain, element) = chain_of(direction, address);
+                batch.delete_elements(direction.name(), &[element]);
+                batch.delete_chain(&chain);
+            }
+        }
+        for name in before.sets.keys() {
+            if !self.sets.contains_key(name) {
+                batch.delete_set(name);
+            }
+        }
+        batch.finish()
+    }
+}
+
+/// Returns the name of an address's chain, and the map element that leads to it.
+fn chain_of(direction: TrafficDirection, address: Ipv4Addr) -> (String, NftElement) {
+    let chain = format!("{}-{address}", direction.name());
+    let element = NftElement::new(NftKey::default().address(address));
+    let element = element.with_verdict(NftVerdict::Goto(&chain));
+    (chain, element)
+}
+
+fn add_rules(
+    batch: &mut NftBatch,
+    chain: &str,
+    (direction, address): (TrafficDirection, Ipv4Addr),
+    rules: &[AllowRule],
+) {
+    let (_own, peer) = direction.fields();
+    // A Pod can always reach itself, also through a Service.
+    let itself = nft::address_in(peer, (address, 32), true);
+    batch.add_rule(chain, &[itself, nft::accept()]);
+    for rule in rules {
+        let mut parts = Vec::new();
+        if let Some(set) = &rule.peers {
+            parts.push(nft::in_set(&[peer], set, true));
+        }
+        if let Some(ports) = rule.ports {
+            parts.push(nft::protocol_is(ports.protocol));
+            parts.push(nft::port_in(&(ports.first..=ports.last)));
+        }
+        parts.push(nft::accept());
+        batch.add_rule(chain, &parts);
+    }
+    batch.add_rule(chain, &[nft::drop()]);
+}

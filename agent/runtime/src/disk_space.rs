@@ -1,0 +1,211 @@
+//! Disk pressure: whether the agent's file system has enough free space and inodes for more tasks.
+
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::condition::Condition;
+use manifests::resources::Milli;
+
+/// File system statistics, from `statvfs`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FilesystemStats {
+    /// The total size.
+    pub bytes: u64,
+    /// The space that is still available.
+    pub free_bytes: u64,
+    /// The total number of inodes, or 0 if there is no limit.
+    pub(crate) inodes: u64,
+    pub(crate) free_inodes: u64,
+}
+
+/// The disk space and inodes to keep free. The effective threshold is a tenth of the file system,
+/// capped at these values. A fixed amount alone would be too high for a small disk, and a tenth
+/// alone would waste a large disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskThreshold {
+    /// The space to keep free.
+    pub bytes: u64,
+    /// The number of inodes to keep free.
+    pub inodes: u64,
+}
+
+impl DiskThreshold {
+    /// Creates a threshold that keeps `bytes` bytes free, along with enough inodes for a few
+    /// hundred tasks.
+    pub const fn from_bytes(bytes: u64) -> Self {
+        Self {
+            bytes,
+            inodes: 10_000,
+        }
+    }
+
+    fn capped_for(self, stats: FilesystemStats) -> Self {
+        Self {
+            bytes: self.bytes.min(stats.bytes / 10),
+            inodes: self.inodes.min(stats.inodes / 10),
+        }
+    }
+}
+
+/// What the disk is short of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskShortage {
+    /// Bytes.
+    Space,
+    /// Inodes.
+    Inodes,
+}
+
+/// Returns what the disk is short of, if anything. Disk pressure clears at 1.5 times the threshold,
+/// so that the condition does not flap.
+pub fn shortage(
+    stats: FilesystemStats,
+    threshold: DiskThreshold,
+    was_short: bool,
+) -> Option<DiskShortage> {
+    let threshold = threshold.capped_for(stats);
+    let wanted = |threshold: u64| {
+        if was_short {
+            threshold + threshold / 2
+        } else {
+            threshold
+        }
+    };
+    if stats.free_bytes < wanted(threshold.bytes) {
+        Some(DiskShortage::Space)
+    } else if stats.free_inodes < wanted(threshold.inodes) {
+        Some(DiskShortage::Inodes)
+    } else {
+        None
+    }
+}
+
+/// Builds the Agent's `DiskPressure` condition.
+pub fn condition(
+    shortage: Option<DiskShortage>,
+    stats: FilesystemStats,
+    threshold: DiskThreshold,
+    path: &str,
+    now: Timestamp,
+) -> Condition {
+    let threshold = threshold.capped_for(stats);
+    let (status, reason, message) = match shortage {
+        None => (
+            "False",
+            "EnoughSpace",
+            format!("the file system of {path} has enough free space"),
+        ),
+        Some(DiskShortage::Space) => (
+            "True",
+            "SpaceShort",
+            format!(
+                "the file system of {path} is {} % full: {} of {} are free, and the agent takes new tasks once {} are",
+                percent_used(stats.bytes, stats.free_bytes),
+                format_bytes(stats.free_bytes),
+                format_bytes(stats.bytes),
+                format_bytes(threshold.bytes + threshold.bytes / 2),
+            ),
+        ),
+        Some(DiskShortage::Inodes) => (
+            "True",
+            "FilesShort",
+            format!(
+                "the file system of {path} has {} of {} inodes free, and the agent takes new \
+                 tasks once {} are",
+                stats.free_inodes,
+                stats.inodes,
+                threshold.inodes + threshold.inodes / 2,
+            ),
+        ),
+    };
+    Condition {
+        kind: "DiskPressure".to_owned(),
+        status: status.to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message),
+        last_transition_time: Some(Time(now)),
+    }
+}
+
+fn percent_used(total: u64, free: u64) -> u64 {
+    total.saturating_sub(free).saturating_mul(100) / total.max(1)
+}
+
+/// Formats a byte count, rounded down to a binary unit that leaves at least two digits.
+pub fn format_bytes(bytes: u64) -> String {
+    let unit = [1 << 40, 1 << 30, 1 << 20, 1 << 10];
+    let unit = unit.into_iter().find(|unit| bytes >= 10 * unit);
+    let rounded = unit.map_or(bytes, |unit| bytes - bytes % unit);
+    let whole = i64::try_from(rounded).ok().and_then(Milli::from_units);
+    whole.unwrap_or(Milli::MAX).bytes_text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn disk(bytes: u64, free_bytes: u64) -> FilesystemStats {
+        FilesystemStats {
+            bytes,
+            free_bytes,
+            inodes: 1_000_000,
+            free_inodes: 900_000,
+        }
+    }
+
+    #[test]
+    fn the_threshold_is_capped_at_a_tenth_of_the_disk() {
+        let threshold = DiskThreshold::from_bytes(GIB);
+        let files = |free_inodes| FilesystemStats {
+            free_inodes,
+            ..disk(100 * GIB, 50 * GIB)
+        };
+        let unbounded = FilesystemStats {
+            inodes: 0,
+            ..files(0)
+        };
+        for (stats, was_short, expected) in [
+            (disk(100 * GIB, GIB), false, None),
+            (disk(100 * GIB, GIB - 1), false, Some(DiskShortage::Space)),
+            (disk(100 * GIB, GIB), true, Some(DiskShortage::Space)),
+            (disk(100 * GIB, GIB + GIB / 2), true, None),
+            (disk(12_000_000, 1_200_000), false, None),
+            (
+                disk(12_000_000, 1_199_999),
+                false,
+                Some(DiskShortage::Space),
+            ),
+            (disk(12_000_000, 1_800_000), true, None),
+            (files(9_999), false, Some(DiskShortage::Inodes)),
+            (files(10_000), false, None),
+            (files(14_999), true, Some(DiskShortage::Inodes)),
+            (unbounded, true, None),
+            (FilesystemStats::default(), false, None),
+        ] {
+            let found = shortage(stats, threshold, was_short);
+            assert_eq!(found, expected, "{stats:?} {was_short}");
+        }
+    }
+
+    #[test]
+    fn the_message_names_the_file_system_and_its_usage() {
+        let full = disk(12 << 20, 300_000);
+        let threshold = DiskThreshold::from_bytes(GIB);
+        let reported = condition(
+            Some(DiskShortage::Space),
+            full,
+            threshold,
+            "/data",
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(reported.status, "True");
+        let message = reported.message.unwrap();
+        assert!(
+            message.starts_with("the file system of /data is 97 % full: 292Ki of 12Mi are free"),
+            "{message}"
+        );
+        let reported = condition(None, full, threshold, "/data", Timestamp::UNIX_EPOCH);
+        assert_eq!(reported.status, "False");
+    }
+}

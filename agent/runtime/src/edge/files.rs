@@ -1,0 +1,116 @@
+//! The agent's on-disk state, and helpers for atomic and durable writes.
+
+pub mod data_dir;
+pub mod run;
+
+pub mod segments;
+pub mod time_index;
+
+pub mod output;
+
+pub mod disk_space;
+
+pub mod tree;
+
+pub(crate) mod user_ids;
+
+pub(crate) mod executor_limits;
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use nix::libc;
+
+/// Replaces a file atomically: after a crash it has either the old or the new content.
+pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".draft");
+    write_private(Path::new(&temp_path), bytes)?.sync_all()?;
+    fs::rename(&temp_path, path)?;
+    path.parent().map_or(Ok(()), sync_dir)
+}
+
+/// Writes a file with mode 0600, because run specs contain environment variables with secrets. The
+/// file is truncated only after the write, so that an existing file keeps its allocated blocks.
+fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    let mut file = options
+        .create(true)
+        .write(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(bytes)?;
+    // Truncating costs a journal entry even if the length stays the same.
+    if file.metadata()?.len() > bytes.len() as u64 {
+        file.set_len(bytes.len() as u64)?;
+    }
+    Ok(file)
+}
+
+/// Preallocates the temporary file that [`write_atomic`] or a record write will use for `path`, so
+/// that the write succeeds on a full disk.
+///
+/// A single reserve file for all records would not work, because tasks could take the space as soon
+/// as it is freed.
+fn preallocate(path: &Path) -> io::Result<()> {
+    /// One block on most file systems, which is enough for most records.
+    const RESERVED_BYTES: usize = 4_096;
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".draft");
+    write_private(Path::new(&temp_path), &[b' '; RESERVED_BYTES]).map(|_file| ())
+}
+
+/// Opens a file in a sandbox, and fails unless it is a regular file.
+///
+/// The run's processes can replace the file, and they may have a different user or mount namespace
+/// than the agent. A symlink must not redirect the agent to a host file, and a FIFO must not block
+/// the agent.
+fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    let not_regular = || io::Error::new(ErrorKind::InvalidInput, "it is no longer a regular file");
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let file = match options.custom_flags(flags).open(path) {
+        Err(e) if e.raw_os_error() == Some(libc::ELOOP) => return Err(not_regular()),
+        opened => opened?,
+    };
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(not_regular())
+    }
+}
+
+/// Fsyncs a directory, which makes its entries durable.
+pub fn sync_dir(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use rustix::fs::{CWD, Mode, mkfifoat};
+
+    use super::*;
+
+    #[test]
+    fn open_regular_rejects_other_file_types() {
+        let root = tempfile::tempdir().unwrap();
+        let [plain, link, pipe] = ["plain", "link", "pipe"].map(|name| root.path().join(name));
+        fs::write(&plain, "text").unwrap();
+        symlink(&plain, &link).unwrap();
+        mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
+        let mut reading = File::options();
+        reading.read(true);
+        let mut appending = File::options();
+        appending.create(true).append(true);
+        for options in [&mut reading, &mut appending] {
+            assert!(open_regular(options, &plain).is_ok());
+            assert!(open_regular(options, &link).is_err());
+            assert!(open_regular(options, &pipe).is_err());
+        }
+        assert_eq!(fs::read_to_string(plain).unwrap(), "text");
+    }
+}

@@ -1,0 +1,80 @@
+//! Records which part of a log belongs to which instance of a Pod's container, that is, to which
+//! of its starts. All instances write to the same log files.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::edge::files::segments::LogPosition;
+use crate::edge::files::write_private;
+
+/// Number of instances in a record. Clients can request the last two. The others let a slow client
+/// finish the log that it has started to read.
+const INSTANCES_MAX: usize = 8;
+
+/// The output of one instance of a container. Each pair holds stdout, then stderr.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogInstance {
+    /// Counts the container's starts from 0.
+    pub number: u32,
+    /// Where the instance begins in stdout and stderr.
+    pub start: [LogPosition; 2],
+    /// `None` until the instance has exited.
+    pub end: Option<[LogPosition; 2]>,
+}
+
+/// The record of a container's latest instances: `NAME.instances` in the run's record directory.
+#[derive(Clone, Debug)]
+pub struct LogInstances(PathBuf);
+
+impl LogInstances {
+    /// Names a container's marks in its run's record directory.
+    pub fn new(records: &Path, container: &str) -> Self {
+        Self(records.join(format!("{container}.instances")))
+    }
+
+    /// Returns the instances, oldest first.
+    pub fn read(&self) -> io::Result<Vec<LogInstance>> {
+        match fs::read(&self.0) {
+            // The record is not fsynced, so a power loss can corrupt it.
+            Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Records that a new instance starts at these positions.
+    pub fn record_start(&self, start: [LogPosition; 2]) -> io::Result<()> {
+        let mut all = self.read()?;
+        let number = all.last_mut().map_or(0, |last| {
+            // An instance that ran when the host went down has no end yet.
+            last.end.get_or_insert(start);
+            last.number + 1
+        });
+        all.push(LogInstance {
+            number,
+            start,
+            end: None,
+        });
+        self.write(&all[all.len().saturating_sub(INSTANCES_MAX)..])
+    }
+
+    /// Records that the latest instance ends at these positions.
+    pub fn record_end(&self, end: [LogPosition; 2]) -> io::Result<()> {
+        let mut all = self.read()?;
+        let Some(last) = all.last_mut().filter(|last| last.end.is_none()) else {
+            return Ok(());
+        };
+        last.end = Some(end);
+        self.write(&all)
+    }
+
+    /// Replaces the record by a rename, which wakes the clients that follow the log.
+    fn write(&self, all: &[LogInstance]) -> io::Result<()> {
+        let staging = self.0.with_extension("instances.draft");
+        write_private(&staging, &serde_json::to_vec(all)?)?;
+        fs::rename(staging, &self.0)
+    }
+}

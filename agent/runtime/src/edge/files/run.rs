@@ -1,0 +1,384 @@
+//! The on-disk records of one run, shared by the agent and the supervisor.
+//!
+//! - `spec.json`: the checkpointed spec
+//! - `claim`: which process may start the run
+//! - `pid`: the command's process
+//! - `killing`: the reason and deadline of a kill
+//! - `exit`: the exit status
+//! - `reported`: the servers have the final status
+//! - `paused`: the freezer cgroup
+//!
+//! A run that is more than a plain command also has `plans.json` (how to start each process) and
+//! `members/NAME.json` (the status of each process). For such a run, `pid` names the supervisor,
+//! which stops the processes in order.
+//!
+//! Only the directory's creation (before anything starts) and the exit status are fsynced. The
+//! other records are only needed while the run's processes exist, and those do not survive a power
+//! loss either. If a directory from an earlier boot has no exit status, its run may have started.
+//!
+//! Space for the later records is preallocated before the run starts, so that a full disk cannot
+//! prevent stopping, finishing or deleting the run.
+
+mod directives;
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+use rustix::io::Errno;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{preallocate, sync_dir, write_atomic, write_private};
+use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
+use crate::edge::kernel::{clock, procs};
+use crate::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
+
+/// Records which process decided whether a run starts: either a supervisor that starts the run, or
+/// the agent that forbids the start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunClaim {
+    /// PID of the claiming process.
+    pub pid: i32,
+    /// Start time of the claiming process, in clock ticks since boot.
+    pub ticks: u64,
+    /// True if the claim prevents the run from starting.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forbids: bool,
+}
+
+impl RunClaim {
+    /// Returns a claim by the current process, to start the run or to forbid its start.
+    pub fn for_current_process(forbids: bool) -> io::Result<Self> {
+        let pid = rustix::process::getpid().as_raw_nonzero().get();
+        let ticks = procs::stat(pid)?.start_ticks;
+        Ok(Self {
+            pid,
+            ticks,
+            forbids,
+        })
+    }
+}
+
+/// The record of a frozen (paused) run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FreezeRecord {
+    /// The freezer cgroup that contains the run's processes.
+    pub(crate) group: PathBuf,
+    /// The original cgroup, if the processes were moved in order to freeze them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<PathBuf>,
+}
+
+/// The record directory of one run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunDir(PathBuf);
+
+impl RunDir {
+    /// Names a directory, which may not exist.
+    pub const fn new(path: PathBuf) -> Self {
+        Self(path)
+    }
+
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns the directory of the containers' writable layers.
+    pub fn writable_layers(&self) -> PathBuf {
+        self.0.join("changes")
+    }
+
+    /// Creates the directory and preallocates the records that are written after the run starts.
+    pub(crate) fn preallocate(&self) -> io::Result<()> {
+        match fs::create_dir(&self.0) {
+            Err(e) if e.kind() == ErrorKind::AlreadyExists => {}
+            created => created?,
+        }
+        let later = ["exit", "killing", "reported", "forbid"];
+        later
+            .into_iter()
+            .try_for_each(|name| preallocate(&self.0.join(name)))
+    }
+
+    /// Creates the run's directory and checkpoints the spec. The directory entry is durable on
+    /// return. Runs that are created concurrently share one fsync of the parent directory.
+    pub fn create(&self, spec: &RunSpec) -> io::Result<()> {
+        match fs::create_dir(&self.0) {
+            Err(e) if e.kind() == ErrorKind::AlreadyExists && self.spec()?.is_none() => {}
+            other => other?,
+        }
+        self.write_record("spec.json", spec)?;
+        self.0.parent().map_or(Ok(()), sync_dir)
+    }
+
+    /// Reads the checkpoint.
+    pub fn spec(&self) -> io::Result<Option<RunSpec>> {
+        self.read("spec.json")
+    }
+
+    /// Claims the run. Returns false if it is already claimed. At most one claim succeeds, because
+    /// `link` never overwrites.
+    pub fn claim(&self, claim: &RunClaim) -> io::Result<bool> {
+        // When the agent forbids a start, it stages its claim in a preallocated file. Each
+        // supervisor uses its own staging file, because several supervisors may race.
+        let staging = self.0.join(if claim.forbids {
+            "forbid.draft".to_owned()
+        } else {
+            format!("claim.{}", claim.pid)
+        });
+        write_private(&staging, &to_json(claim)?)?;
+        let linked = fs::hard_link(&staging, self.0.join("claim"));
+        fs::remove_file(&staging)?;
+        match linked {
+            Ok(()) => Ok(true),
+            Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Reads the claim. Returns `None` while any supervisor may still start the run.
+    pub fn read_claim(&self) -> io::Result<Option<RunClaim>> {
+        self.read("claim")
+    }
+
+    /// Records the run's start.
+    pub fn write_pid(&self, started: &Started) -> io::Result<()> {
+        self.write_record("pid", started)
+    }
+
+    /// Reads the run's start. Returns `None` before it.
+    pub fn started(&self) -> io::Result<Option<Started>> {
+        self.read("pid")
+    }
+
+    /// Writes the launch plans. Call it before the supervisor starts. The plans' environment
+    /// variables may contain secrets.
+    pub fn write_plans(&self, plans: &[ProcessPlan]) -> io::Result<()> {
+        self.write_record(PLANS_FILE, &plans)
+    }
+
+    /// Reads the launch plans. Returns `None` for a plain command.
+    pub fn plans(&self) -> io::Result<Option<Vec<ProcessPlan>>> {
+        self.read(PLANS_FILE)
+    }
+
+    /// Returns true if the run has launch plans, that is, if it is not a plain command.
+    pub fn has_plans(&self) -> bool {
+        self.0.join(PLANS_FILE).exists()
+    }
+
+    /// Creates the directory for per-process records.
+    pub fn ensure_process_dir(&self) -> io::Result<()> {
+        match fs::create_dir(self.0.join(PROCESS_DIR)) {
+            Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(e),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Reads the status of the named process. Returns `None` before its first start.
+    pub fn process_record(&self, process: &str) -> io::Result<Option<ProcessRecord>> {
+        self.read(&process_record_path(process)?)
+    }
+
+    /// Replaces the status of the named process.
+    pub fn write_process_record(&self, process: &str, progress: &ProcessRecord) -> io::Result<()> {
+        self.write_record(&process_record_path(process)?, progress)
+    }
+
+    /// Creates the stdin FIFOs of containers with `stdin: true`.
+    pub fn create_stdin_fifos(&self, pod: &RunContainers) -> io::Result<()> {
+        let processes = pod.containers.iter().map(|process| &process.spec);
+        for container in processes.filter(|container| container.stdin == Some(true)) {
+            process_record_path(&container.name)?;
+            self.ensure_process_dir()?;
+            let path = self.stdin_fifo(&container.name);
+            match mknodat(CWD, &path, FileType::Fifo, Mode::from_raw_mode(0o600), 0) {
+                Ok(()) | Err(Errno::EXIST) => {}
+                Err(e) => return Err(e.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the path of a process's stdin FIFO, which may not exist.
+    pub fn stdin_fifo(&self, process: &str) -> PathBuf {
+        self.0.join(PROCESS_DIR).join(format!("{process}.stdin"))
+    }
+
+    /// Returns the path of a process's failure marker. The agent creates this file when it kills
+    /// the process because of a failure. The exit then counts as failed, whatever the exit code.
+    /// The supervisor removes the file.
+    pub fn failure_marker(&self, process: &str) -> PathBuf {
+        self.0.join(PROCESS_DIR).join(format!("{process}.fault"))
+    }
+
+    /// Writes the exit record, which is durable on return.
+    pub fn write_exit(&self, end: &RunExit) -> io::Result<()> {
+        write_atomic(&self.0.join("exit"), &to_json(end)?)
+    }
+
+    /// Like [`Self::write_exit`], for a run whose supervisor may be writing its own exit record at
+    /// the same time. The two must not share a temporary file.
+    pub(crate) fn write_exit_concurrently(&self, end: &RunExit) -> io::Result<()> {
+        let own = self.0.join("exit.inferred");
+        write_atomic(&own, &to_json(end)?)?;
+        fs::rename(own, self.0.join("exit"))
+    }
+
+    /// Reads the exit record. Returns `None` until the run has ended.
+    pub fn exit(&self) -> io::Result<Option<RunExit>> {
+        self.read("exit")
+    }
+
+    /// Returns true if the run has exited or its directory no longer exists.
+    pub fn is_finished(&self) -> io::Result<bool> {
+        Ok(!self.0.exists() || self.exit()?.is_some())
+    }
+
+    /// Records the freezer cgroup, before the run is frozen.
+    pub(crate) fn write_paused(&self, paused: &FreezeRecord) -> io::Result<()> {
+        self.write_record(PAUSED_FILE, paused)
+    }
+
+    /// Reads the freeze record, if the run is frozen.
+    pub(crate) fn paused(&self) -> io::Result<Option<FreezeRecord>> {
+        self.read(PAUSED_FILE)
+    }
+
+    /// Returns true while the run is frozen.
+    pub fn is_paused(&self) -> bool {
+        self.0.join(PAUSED_FILE).exists()
+    }
+
+    /// Removes the freeze record.
+    pub(crate) fn clear_paused(&self) -> io::Result<()> {
+        match fs::remove_file(self.0.join(PAUSED_FILE)) {
+            Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Records a kill. Call it before any signal is sent.
+    pub fn write_kill(&self, kill: &Kill) -> io::Result<()> {
+        self.write_record("killing", kill)
+    }
+
+    /// Reads the kill in progress, in any format that it has had.
+    pub fn kill_record(&self) -> io::Result<Option<Kill>> {
+        Ok(self
+            .read::<KillRecord>("killing")?
+            .map(KillRecord::into_kill))
+    }
+
+    /// Records that the servers have the final status.
+    pub fn mark_reported(&self) -> io::Result<()> {
+        self.write_record("reported", &true)
+    }
+
+    pub(crate) fn is_reported(&self) -> io::Result<bool> {
+        Ok(self.read::<bool>("reported")?.unwrap_or(false))
+    }
+
+    /// Reads the resources that were prepared for the run before it started.
+    pub fn prepared(&self) -> io::Result<Option<PreparedResources>> {
+        self.read("gathered.json")
+    }
+
+    /// Records the prepared resources, which may contain secrets.
+    pub fn write_prepared(&self, prepared: &PreparedResources) -> io::Result<()> {
+        self.write_record("gathered.json", prepared)
+    }
+
+    /// Reads the probe results of the run's processes.
+    pub fn probe_state<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
+        self.read("health.json")
+    }
+
+    /// Saves the probe results for the next agent process.
+    pub fn write_probe_state(&self, health: &impl Serialize) -> io::Result<()> {
+        self.write_record("health.json", health)
+    }
+
+    /// Permanently forbids the run's start and writes its exit record. Returns false if a
+    /// supervisor claimed the run first.
+    pub fn abort_before_start(
+        &self,
+        spec: &RunSpec,
+        cause: ExitCause,
+        now_us: i64,
+    ) -> io::Result<bool> {
+        if self.spec()?.is_none() {
+            self.create(spec)?;
+        }
+        if !self.claim(&RunClaim::for_current_process(true)?)? {
+            return Ok(false);
+        }
+        self.write_exit(&RunExit::without_start(cause, now_us))
+            .map(|()| true)
+    }
+
+    /// Replaces a record atomically but without fsync, so a power loss may revert or corrupt it.
+    fn write_record<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
+        let staging = self.0.join(format!("{name}.draft"));
+        write_private(&staging, &to_json(value)?)?;
+        fs::rename(staging, self.0.join(name))
+    }
+
+    fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {
+        match fs::read(self.0.join(name)) {
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+            Err(e) => Err(e),
+        }
+    }
+}
+
+const PLANS_FILE: &str = "plans.json";
+
+const PAUSED_FILE: &str = "paused";
+
+const PROCESS_DIR: &str = "members";
+
+/// Returns the relative path of a process's record. Validates the process name, because it comes
+/// from the servers and must not lead outside the run's directory.
+fn process_record_path(process: &str) -> io::Result<String> {
+    if process.is_empty() || process.starts_with('.') || process.contains(['/', '\0']) {
+        let message = format!("{process:?} is not a valid process name");
+        return Err(io::Error::new(ErrorKind::InvalidInput, message));
+    }
+    Ok(format!("{PROCESS_DIR}/{process}.json"))
+}
+
+/// Every format that the `killing` file has had.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum KillRecord {
+    Kill(Kill),
+    /// The format of release 59ace76: the SIGKILL deadline in Unix milliseconds.
+    At(i64),
+}
+
+impl KillRecord {
+    fn into_kill(self) -> Kill {
+        match self {
+            Self::Kill(kill) => kill,
+            Self::At(at_ms) => {
+                let rest_ms = at_ms.saturating_sub(clock::now_us() / 1_000);
+                let rest_ms = u64::try_from(rest_ms).unwrap_or(0);
+                Kill {
+                    deadline_ms: clock::now_ms().saturating_add(rest_ms),
+                    stop: StopReason::Requested,
+                }
+            }
+        }
+    }
+}
+
+fn to_json<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(value)?)
+}

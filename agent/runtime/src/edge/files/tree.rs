@@ -1,0 +1,105 @@
+//! Removes directory trees of any depth. The removal does not use recursion, because a task could
+//! nest directories deeply enough to overflow the agent's stack.
+
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, fchmod, open, openat, renameat, unlinkat};
+use rustix::io::Errno;
+
+const DIR_FLAGS: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::NOFOLLOW)
+    .union(OFlags::CLOEXEC);
+
+/// Removes a directory tree, including read-only directories. Does not follow symlinks.
+///
+/// # Errors
+/// `NotFound` if `path` does not exist, `DirectoryNotEmpty` if files are still being created in the
+/// tree.
+pub fn remove(path: &Path) -> io::Result<()> {
+    let top = open(path, DIR_FLAGS, Mode::empty())?;
+    fchmod(&top, Mode::RWXU)?;
+    let mut lifted = 0_u64;
+    loop {
+        let mut dirs = Vec::new();
+        for entry in Dir::read_from(&top)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            if !matches!(name.to_bytes(), b"." | b"..") && !unlink(&top, name)? {
+                dirs.push(name.to_owned());
+            }
+        }
+        if dirs.is_empty() {
+            return fs::remove_dir(path);
+        }
+        for name in dirs {
+            let dir = openat(&top, &name, DIR_FLAGS, Mode::empty())?;
+            fchmod(&dir, Mode::RWXU)?;
+            flatten_into(&dir, &top, &mut lifted)?;
+            unlinkat(&top, &name, AtFlags::REMOVEDIR)?;
+        }
+    }
+}
+
+/// Unlinks the files in `dir` and moves its subdirectories into `top`.
+fn flatten_into(dir: &OwnedFd, top: &OwnedFd, lifted: &mut u64) -> io::Result<()> {
+    for entry in Dir::read_from(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if matches!(name.to_bytes(), b"." | b"..") || unlink(dir, name)? {
+            continue;
+        }
+        // Renaming a directory requires write permission on it.
+        let inner = openat(dir, name, DIR_FLAGS, Mode::empty())?;
+        fchmod(&inner, Mode::RWXU)?;
+        loop {
+            *lifted += 1;
+            match renameat(dir, name, top, format!(".removed-{lifted}")) {
+                // The task already created a file or directory with this name, so try the next
+                // number.
+                Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR) => {}
+                done => break done?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes `name` from `dir`. Returns false if it is a directory that must be emptied first.
+fn unlink(dir: &OwnedFd, name: &std::ffi::CStr) -> io::Result<bool> {
+    match unlinkat(dir, name, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => Ok(true),
+        Err(Errno::ISDIR) => Ok(unlinkat(dir, name, AtFlags::REMOVEDIR).is_ok()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{CWD, mkdirat};
+
+    use super::*;
+
+    #[test]
+    fn removes_a_tree_of_any_depth() {
+        let root = tempfile::tempdir().unwrap();
+        let tree = root.path().join("tree");
+        fs::create_dir(&tree).unwrap();
+        let outside = root.path().join("outside");
+        fs::write(&outside, "text").unwrap();
+        std::os::unix::fs::symlink(root.path(), tree.join("link")).unwrap();
+        let mut dir = openat(CWD, &tree, DIR_FLAGS, Mode::empty()).unwrap();
+        // Deep enough to exceed PATH_MAX and to overflow the stack if removal were recursive.
+        for _ in 0..20_000 {
+            mkdirat(&dir, "d", Mode::RWXU).unwrap();
+            dir = openat(&dir, "d", DIR_FLAGS, Mode::empty()).unwrap();
+        }
+        mkdirat(&dir, ".removed-3", Mode::empty()).unwrap();
+        remove(&tree).unwrap();
+        assert!(!tree.exists() && outside.exists());
+        assert_eq!(remove(&tree).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+}

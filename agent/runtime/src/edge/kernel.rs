@@ -1,0 +1,14 @@
+//! Thin wrappers around Linux interfaces: clocks, host information, processes, signals and inotify.
+
+pub mod clock;
+pub mod dial;
+pub(crate) mod exec;
+pub(crate) mod fork;
+pub mod host;
+pub mod inotify;
+pub mod procs;
+pub(crate) mod raw;
+pub mod readonly_exe;
+pub(crate) mod ready;
+pub mod resolve;
+pub mod signals;

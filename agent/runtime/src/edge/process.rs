@@ -1,0 +1,26 @@
+//! Processes of runs: preparation, launch, supervision, killing, and recovery after an agent
+//! restart.
+
+pub mod cgroup;
+mod container;
+pub mod downtime;
+mod enter;
+mod exit_status;
+pub mod follow;
+pub mod fork_server;
+pub mod freezer;
+mod init;
+pub mod interrupted;
+pub mod kill;
+mod launch;
+mod mesos_user;
+mod namespace_user;
+mod pid_namespace;
+mod plain;
+pub mod prepare;
+mod process_set;
+mod program;
+pub mod recover;
+mod steps;
+pub mod supervise;
+pub mod usage;

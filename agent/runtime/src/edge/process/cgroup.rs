@@ -1,0 +1,490 @@
+//! Cgroups (v1 and v2): finds the controllers, and creates and removes the cgroups of each run.
+
+pub mod container;
+pub mod delegation;
+pub mod executor;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use crate::{
+    CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, OomScope, oom_scope, settings,
+};
+
+/// The parent cgroup of all runs, for each usable controller.
+#[derive(Clone, Debug, Default)]
+pub struct Cgroups {
+    parents: Vec<(CgroupController, CgroupVersion, PathBuf)>,
+    /// Descriptions of the limits that this host cannot enforce.
+    pub not_enforced: Vec<String>,
+}
+
+/// The mount point of a cgroup controller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CgroupMount {
+    /// The controller.
+    pub controller: CgroupController,
+    /// The cgroup version of its hierarchy.
+    pub hierarchy: CgroupVersion,
+    /// Its directory.
+    pub path: PathBuf,
+}
+
+/// Finds the controllers in the content of `/proc/self/mounts`. A v1 mount takes precedence,
+/// because a controller mounted there is unavailable in v2.
+pub fn parse_mounts(text: &str) -> Vec<CgroupMount> {
+    let mut found: Vec<CgroupMount> = Vec::new();
+    let lines = || text.lines().map(|line| line.split(' ').collect::<Vec<_>>());
+    for fields in lines() {
+        if let [_, path, "cgroup", options, ..] = fields[..] {
+            for controller in CgroupController::ALL {
+                if options.split(',').any(|option| option == controller.name()) {
+                    let path = PathBuf::from(path);
+                    found.push(CgroupMount {
+                        controller,
+                        hierarchy: CgroupVersion::V1,
+                        path,
+                    });
+                }
+            }
+        }
+    }
+    for fields in lines() {
+        if let [_, path, "cgroup2", ..] = fields[..] {
+            let offered = fs::read_to_string(Path::new(path).join("cgroup.controllers"));
+            let offered = offered.unwrap_or_default();
+            for controller in CgroupController::ALL {
+                let known = found.iter().any(|mount| mount.controller == controller);
+                if !known
+                    && offered
+                        .split_whitespace()
+                        .any(|name| name == controller.name())
+                {
+                    let path = PathBuf::from(path);
+                    found.push(CgroupMount {
+                        controller,
+                        hierarchy: CgroupVersion::V2,
+                        path,
+                    });
+                }
+            }
+        }
+    }
+    found
+}
+
+impl Cgroups {
+    /// Creates `<mount>/stoa/<name>` for every controller.
+    pub fn open(mounts: &[CgroupMount], name: &str) -> Self {
+        let mut cgroups = Self::default();
+        for controller in CgroupController::ALL {
+            let mount = mounts.iter().find(|mount| mount.controller == controller);
+            let parent = mount
+                .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the controller is not mounted"))
+                .and_then(|mount| Ok((mount.hierarchy, create_parent(mount, name)?)));
+            match parent {
+                Ok((hierarchy, parent)) => cgroups.parents.push((controller, hierarchy, parent)),
+                // These are not reported as missing. cgroup v2 has neither, and containers only have
+                // the allowed device nodes anyway.
+                Err(_) if controller.is_for_containers() => {}
+                Err(e) => cgroups
+                    .not_enforced
+                    .push(describe_unenforced(controller, &e)),
+            }
+        }
+        cgroups
+    }
+
+    /// Creates a run's cgroups. Returns their directories and descriptions of the limits that could
+    /// not be set.
+    pub fn prepare(&self, run: &str, limits: &CgroupLimits) -> (Vec<PathBuf>, Vec<String>) {
+        let (mut directories, mut not_enforced) = (Vec::new(), self.not_enforced.clone());
+        for (controller, hierarchy, parent) in &self.parents {
+            if controller.is_for_containers() && !limits.few_devices && !limits.per_container {
+                continue;
+            }
+            let directory = parent.join(run);
+            match create_cgroup(&directory, *controller, *hierarchy, limits) {
+                Ok(()) if directories.contains(&directory) => {}
+                Ok(()) => directories.push(directory),
+                Err(e) => {
+                    not_enforced.push(describe_unenforced(*controller, &e));
+                    if !directories.contains(&directory) {
+                        // No process will join this cgroup, so no supervisor would remove it.
+                        let _never_created = fs::remove_dir(&directory);
+                    }
+                }
+            }
+        }
+        (directories, not_enforced)
+    }
+
+    /// Returns the agent's parent cgroup under the first controller.
+    pub(super) fn parent(&self) -> Option<&Path> {
+        self.parents.first().map(|(_, _, parent)| parent.as_path())
+    }
+
+    /// Removes the agent's parent cgroups if they are empty.
+    pub fn close(&self) {
+        if let Some(parent) = self.parent() {
+            super::freezer::remove_leftovers(parent);
+        }
+        for (_, _, parent) in &self.parents {
+            let _occupied = fs::remove_dir(parent);
+        }
+    }
+
+    /// Returns leftover cgroups: those whose run is unknown according to `is_known`.
+    pub(crate) fn orphans(&self, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+        let mut found = Vec::new();
+        for (_, _, parent) in &self.parents {
+            for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+                let is_cgroup = entry.file_type().is_ok_and(|kind| kind.is_dir());
+                let name = entry.file_name();
+                if is_cgroup && !is_known(&name.to_string_lossy()) && !found.contains(&entry.path())
+                {
+                    found.push(entry.path());
+                }
+            }
+        }
+        found
+    }
+}
+
+fn describe_unenforced(controller: CgroupController, error: &io::Error) -> String {
+    let what = match controller {
+        CgroupController::Cpu => "cpus: no CPU shares or limits",
+        CgroupController::Memory => "mem: no memory limit",
+        CgroupController::Devices => {
+            "devices: access is only restricted by their absence from /dev"
+        }
+        CgroupController::Pids => "pids: no process limit",
+        CgroupController::CpuAccounting => "cpus: usage omits processes that have exited",
+    };
+    format!("{what} ({error})")
+}
+
+fn create_parent(mount: &CgroupMount, name: &str) -> io::Result<PathBuf> {
+    let parent = mount.path.join("stoa").join(name);
+    if mount.controller.is_for_containers() {
+        // This parent cgroup is created later, for the first run that needs it.
+        return Ok(parent);
+    }
+    fs::create_dir_all(&parent)?;
+    if mount.hierarchy == CgroupVersion::V2 {
+        delegation::move_processes_to_leaf(&mount.path)?;
+        // Every ancestor of a cgroup must enable the controller for its children.
+        let all_runs = mount.path.join("stoa");
+        for level in [&mount.path, &all_runs, &parent] {
+            enable_for_children(level, mount.controller)?;
+        }
+        if mount.controller == CgroupController::Cpu {
+            // With the default weight, all runs together would compete as one core does.
+            let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+            let limits = CgroupLimits {
+                cpu_request: cores * 1_000,
+                ..CgroupLimits::default()
+            };
+            write_settings(
+                &all_runs,
+                &settings(mount.controller, mount.hierarchy, &limits),
+            )?;
+        }
+    }
+    Ok(parent)
+}
+
+fn enable_for_children(cgroup: &Path, controller: CgroupController) -> io::Result<()> {
+    let enable = format!("+{}", controller.name());
+    fs::write(cgroup.join("cgroup.subtree_control"), enable)
+}
+
+fn create_cgroup(
+    dir: &Path,
+    controller: CgroupController,
+    hierarchy: CgroupVersion,
+    limits: &CgroupLimits,
+) -> io::Result<()> {
+    if controller.is_for_containers()
+        && let Some(parent) = dir.parent()
+    {
+        fs::create_dir_all(parent)?;
+    }
+    ensure_dir(dir)?;
+    if limits.per_container && hierarchy == CgroupVersion::V2 {
+        enable_for_children(dir, controller)?;
+    }
+    write_settings(dir, &settings(controller, hierarchy, limits))
+}
+
+fn write_settings(cgroup: &Path, settings: &[CgroupSetting]) -> io::Result<()> {
+    for CgroupSetting {
+        file,
+        value,
+        required,
+    } in settings
+    {
+        match fs::write(cgroup.join(file), value) {
+            Err(e) if *required => {
+                return Err(io::Error::new(e.kind(), format!("{file}={value}: {e}")));
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Whether a cgroup belongs to cgroup v2.
+pub(super) fn is_v2(cgroup: &Path) -> bool {
+    cgroup.join("cgroup.controllers").exists()
+}
+
+fn ensure_dir(path: &Path) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(()),
+        other => other,
+    }
+}
+
+/// Moves this single-threaded process into a cgroup.
+///
+/// On cgroup v1, this moves only the calling thread, because that is faster. To move a whole
+/// process, the kernel waits milliseconds for all CPUs and blocks every fork and exit on the host
+/// in the meantime.
+pub(crate) fn join(cgroup: &Path) -> io::Result<()> {
+    match File::options().write(true).open(cgroup.join("tasks")) {
+        Err(e) if e.kind() == ErrorKind::NotFound => fs::write(cgroup.join("cgroup.procs"), "0"),
+        threads => threads?.write_all(b"0"),
+    }
+}
+
+/// Returns the PIDs in a cgroup and its descendants.
+pub fn pids(cgroup: &Path) -> Vec<i32> {
+    subtree(cgroup)
+        .iter()
+        .flat_map(|one| own_pids(one))
+        .collect()
+}
+
+/// Returns the cgroup at or below `top` that holds a process.
+pub(super) fn find_process(top: &Path, pid: i32) -> Option<PathBuf> {
+    subtree(top)
+        .into_iter()
+        .find(|one| own_pids(one).contains(&pid))
+}
+
+/// Returns a cgroup and its descendants, parents before children.
+fn subtree(cgroup: &Path) -> Vec<PathBuf> {
+    let mut all = vec![cgroup.to_path_buf()];
+    let mut next = 0;
+    while let Some(parent) = all.get(next) {
+        all.extend(children(parent));
+        next += 1;
+    }
+    all
+}
+
+fn children(cgroup: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(cgroup).into_iter().flatten().flatten();
+    let cgroups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    cgroups.map(|entry| entry.path()).collect()
+}
+
+/// Returns the memory that a cgroup uses, without inactive page cache. `read` returns the content
+/// of one of its files.
+pub(super) fn working_set(read: &impl Fn(&str) -> String) -> u64 {
+    let number = |file: &str| read(file).trim().parse::<u64>().unwrap_or(0);
+    let memory = number("memory.current").max(number("memory.usage_in_bytes"));
+    let stat = read("memory.stat");
+    let field = |name: &str| {
+        let mut lines = stat.lines();
+        lines.find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+    };
+    // Cgroup v1 calls the value that includes child cgroups `total_inactive_file`. Cgroup v2 calls
+    // it `inactive_file`.
+    let files = field("total_inactive_file ").or_else(|| field("inactive_file "));
+    memory.saturating_sub(files.unwrap_or(0))
+}
+
+fn own_pids(cgroup: &Path) -> Vec<i32> {
+    let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+/// Returns the scope of the memory shortage if the OOM killer killed a process in the cgroup, or
+/// `None` otherwise.
+pub(crate) fn oom_cause(cgroup: &Path) -> Option<OomScope> {
+    if oom_kills(cgroup) == 0 {
+        return None;
+    }
+    let text = |file: &str| fs::read_to_string(cgroup.join(file)).unwrap_or_default();
+    let number = |file: &str| text(file).trim().parse::<u64>().unwrap_or(0);
+    // With swap accounting, a v1 cgroup hits the combined memory and swap limit first. Some kernels
+    // then increment neither of the two `failcnt` counters, but the peak usage still shows that the
+    // limit was reached.
+    let limit = number("memory.limit_in_bytes");
+    let is_reached = limit > 0 && number("memory.max_usage_in_bytes") + CHARGE_BATCH_BYTES >= limit;
+    let hits = number("memory.failcnt") + number("memory.memsw.failcnt") + u64::from(is_reached);
+    oom_scope(&text("memory.events"), 0).or_else(|| oom_scope(&text("memory.oom_control"), hits))
+}
+
+/// Returns the number of OOM kills in the cgroup.
+pub(crate) fn oom_kills(cgroup: &Path) -> u64 {
+    let count = |file: &str| {
+        let text = fs::read_to_string(cgroup.join(file)).ok()?;
+        let mut lines = text.lines();
+        lines.find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
+    };
+    let count = count("memory.events").or_else(|| count("memory.oom_control"));
+    count.unwrap_or(0)
+}
+
+/// The size of the batches in which the kernel charges memory (64 pages). The peak usage of a
+/// cgroup that hit its limit can be this far below the limit.
+const CHARGE_BATCH_BYTES: u64 = 64 * 4_096;
+
+/// Number of attempts to remove a busy cgroup, and the interval between attempts. A killed process
+/// leaves its cgroup shortly after it is reaped.
+const REMOVE_TRIES: u32 = 50;
+const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Kills the remaining processes in these cgroups and removes the cgroups. A cgroup that stays busy
+/// is left until the agent restarts.
+pub(crate) fn destroy(cgroups: &[PathBuf]) {
+    for cgroup in cgroups {
+        // Most are empty by now.
+        if fs::remove_dir(cgroup).is_ok() {
+            continue;
+        }
+        for attempt in 0..REMOVE_TRIES {
+            super::kill::kill_all(&own_pids(cgroup));
+            match fs::remove_dir(cgroup) {
+                Err(e) if e.kind() != ErrorKind::NotFound && attempt + 1 < REMOVE_TRIES => {
+                    destroy_children(cgroup);
+                    thread::sleep(REMOVE_RETRY_INTERVAL);
+                }
+                Ok(()) | Err(_) => break,
+            }
+        }
+    }
+}
+
+/// Makes one attempt to remove the child cgroups that the run created, deepest first. Kills their
+/// processes before each removal.
+fn destroy_children(cgroup: &Path) {
+    for inner in subtree(cgroup).iter().skip(1).rev() {
+        super::kill::kill_all(&own_pids(inner));
+        let _occupied = fs::remove_dir(inner);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: CgroupLimits = CgroupLimits {
+        cpu_request: 500,
+        cpu_limit: Some(250),
+        memory_bytes: Some(1 << 26),
+        pids_max: 64,
+        few_devices: false,
+        oom_group: false,
+        per_container: false,
+    };
+
+    fn read(path: &Path) -> String {
+        fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
+    }
+
+    #[test]
+    fn controllers_are_found_in_v1_and_v2() {
+        let root = tempfile::tempdir().unwrap();
+        let unified = root.path().join("unified");
+        fs::create_dir(&unified).unwrap();
+        fs::write(unified.join("cgroup.controllers"), "cpu io pids\n").unwrap();
+        let text = format!(
+            "tmpfs /sys tmpfs rw 0 0\ncgroup /c/cpu cgroup rw,cpu,cpuacct 0 0\n\
+             cgroup /c/cpuset cgroup rw,cpuset 0 0\ncgroup2 {} cgroup2 rw 0 0\n",
+            unified.display()
+        );
+        let found = parse_mounts(&text);
+        let brief: Vec<_> = found.iter().map(|m| (m.controller, m.hierarchy)).collect();
+        assert_eq!(
+            brief,
+            [
+                (CgroupController::Cpu, CgroupVersion::V1),
+                (CgroupController::CpuAccounting, CgroupVersion::V1),
+                (CgroupController::Pids, CgroupVersion::V2)
+            ]
+        );
+        let cgroups = Cgroups::open(&found[2..], "a1");
+        assert_eq!(cgroups.not_enforced.len(), 2, "{:?}", cgroups.not_enforced);
+        assert!(cgroups.not_enforced[0].starts_with("cpus:"));
+    }
+
+    #[test]
+    fn v1_files_hold_the_limits() {
+        let root = tempfile::tempdir().unwrap();
+        let mount = |controller: CgroupController| CgroupMount {
+            controller,
+            hierarchy: CgroupVersion::V1,
+            path: root.path().join(controller.name()),
+        };
+        let cgroups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
+        let (directories, not_enforced) = cgroups.prepare("u.0", &LIMITS);
+        assert!(not_enforced.is_empty(), "{not_enforced:?}");
+        assert_eq!(directories.len(), 3);
+        assert_eq!(read(&directories[0].join("cpu.shares")), "512");
+        assert_eq!(read(&directories[0].join("cpu.cfs_quota_us")), "25000");
+        assert_eq!(
+            read(&directories[1].join("memory.limit_in_bytes")),
+            "67108864"
+        );
+        assert_eq!(read(&directories[2].join("pids.max")), "64");
+        assert_eq!(cgroups.orphans(|name| name == "u.0"), Vec::<PathBuf>::new());
+        assert_eq!(cgroups.orphans(|_| false), directories);
+    }
+
+    #[test]
+    fn child_cgroups_are_removed_with_the_run() {
+        let root = tempfile::tempdir().unwrap();
+        let cgroup = root.path().join("u.0");
+        for inner in ["a/b/c", "d"] {
+            fs::create_dir_all(cgroup.join(inner)).unwrap();
+        }
+        destroy(std::slice::from_ref(&cgroup));
+        assert!(!cgroup.exists());
+    }
+
+    #[test]
+    fn v2_has_one_directory_and_enables_subtree_controllers() {
+        let root = tempfile::tempdir().unwrap();
+        let mount = |controller| {
+            let path = root.path().to_path_buf();
+            CgroupMount {
+                controller,
+                hierarchy: CgroupVersion::V2,
+                path,
+            }
+        };
+        let cgroups = Cgroups::open(&CgroupController::ALL.map(mount), "a1");
+        let (directories, not_enforced) = cgroups.prepare("u.0", &LIMITS);
+        assert_eq!((directories.len(), not_enforced.len()), (1, 0));
+        assert_eq!(read(&directories[0].join("cpu.max")), "25000 100000");
+        assert_eq!(read(&directories[0].join("memory.max")), "67108864");
+        assert_eq!(
+            read(&root.path().join("stoa/cgroup.subtree_control")),
+            "+pids"
+        );
+        fs::write(
+            directories[0].join("memory.events"),
+            "low 0\noom 2\noom_kill 1\n",
+        )
+        .unwrap();
+        assert_eq!(oom_cause(&directories[0]), Some(OomScope::Limit));
+        assert_eq!(oom_kills(&directories[0]), 1);
+    }
+}

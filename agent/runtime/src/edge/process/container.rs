@@ -1,0 +1,218 @@
+//! The supervisor's state for one container (process) of a run.
+
+use std::io::{self, ErrorKind, PipeReader, Read};
+use std::mem;
+use std::path::PathBuf;
+
+use rustix::process::{Pid, kill_process_group};
+
+use super::exit_status::ProcessExit;
+use super::{cgroup, kill, program};
+use crate::container_spec::{ProcessPlan, ProcessRecord};
+use crate::edge::kernel::signals;
+use crate::program::{NOT_EXECUTABLE, NOT_FOUND};
+use crate::{ExitCause, OomScope};
+
+/// One container of a run, across restarts.
+#[derive(Debug)]
+pub(super) struct SupervisedContainer {
+    pub(super) plan: ProcessPlan,
+    pub(super) record: ProcessRecord,
+    /// The current process, while it is alive.
+    pub(super) process: Option<ContainerProcess>,
+    /// How the last process terminated.
+    pub(super) termination: Option<ContainerTermination>,
+}
+
+/// A live process of a container.
+#[derive(Debug)]
+pub(super) struct ContainerProcess {
+    /// The supervisor's child: the command itself, or the init process of its PID namespace.
+    pub(super) pid: Pid,
+    /// Time of the fork, in Unix microseconds.
+    pub(super) started_us: i64,
+    /// The pipe for launch errors. It stays open until the process has executed the command or
+    /// reported an error.
+    pub(super) error_pipe: Option<PipeReader>,
+    /// The error message read from `error_pipe`.
+    pub(super) message: Vec<u8>,
+    /// The pipe on which the init process reports the command's exit status.
+    pub(super) status_pipe: Option<PipeReader>,
+    /// The lifecycle hook that is currently running, if any.
+    pub(super) hook: Option<(Pid, HookKind)>,
+    /// The reason why the container's start counts as failed, even though its process was created.
+    pub(super) start_error: Option<String>,
+}
+
+/// The kind of a lifecycle hook.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HookKind {
+    /// The postStart hook.
+    PostStart,
+    /// The preStop hook.
+    PreStop,
+}
+
+/// How a container's process terminated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ContainerTermination {
+    /// The process could not be created.
+    SpawnFailed(String),
+    /// The process failed to start the command, with this exit code and message.
+    StartFailed(i32, String),
+    /// The command ran and terminated.
+    Terminated(ProcessExit),
+}
+
+impl SupervisedContainer {
+    pub(super) fn new(plan: ProcessPlan) -> Self {
+        Self {
+            plan,
+            record: ProcessRecord::default(),
+            process: None,
+            termination: None,
+        }
+    }
+
+    /// Cleans up after the container's process has exited: removes the container's own cgroups, with
+    /// any processes left in them. Returns true if the process had an OOM kill.
+    ///
+    /// The containers of a task share their cgroups, so only OOM kills since the previous exit count.
+    /// `run_oom_kills` holds the count at that exit.
+    pub(super) fn release_cgroups(&self, run_oom_kills: &mut u64) -> bool {
+        let groups = self.plan.cgroups();
+        let oom_kills: u64 = groups.iter().map(|group| cgroup::oom_kills(group)).sum();
+        if self.plan.limits.is_some() {
+            cgroup::destroy(&groups);
+            return oom_kills > 0;
+        }
+        let is_limit = |group: &PathBuf| cgroup::oom_cause(group) == Some(OomScope::Limit);
+        mem::replace(run_oom_kills, oom_kills) < oom_kills && groups.iter().any(is_limit)
+    }
+
+    /// Sends the container's stop signal.
+    pub(super) fn request_stop(&self) {
+        let signal = signals::from_number(self.plan.stop_signal);
+        let Some(command) = self.record.running else {
+            return self.kill();
+        };
+        // In an image, signal only the command and let it stop its children, as other container
+        // runtimes do. Otherwise signal the whole process group.
+        let is_container = self.plan.own_pids || self.plan.has_image();
+        let group = Pid::from_raw(command.0).filter(|_| !is_container);
+        if group.is_none_or(|group| kill_process_group(group, signal).is_err()) {
+            let _has_ended = kill::signal_process(command, signal);
+        }
+    }
+
+    /// Sends SIGKILL, which also kills everything in the container's PID namespace.
+    pub(super) fn kill(&self) {
+        if let Some(process) = &self.process {
+            kill::kill_all(&[process.pid.as_raw_nonzero().get()]);
+        }
+    }
+}
+
+impl ContainerProcess {
+    /// Reads the launch error pipe. Returns true at EOF, which means that the process has either
+    /// executed the command or reported an error.
+    pub(super) fn poll_launch(&mut self) -> bool {
+        let Some(failure) = &mut self.error_pipe else {
+            return false;
+        };
+        let mut buffer = [0; 512];
+        loop {
+            match failure.read(&mut buffer) {
+                Ok(0) => break,
+                Ok(count) => self.message.extend_from_slice(&buffer[..count]),
+                Err(e) if e.kind() == ErrorKind::Interrupted => {}
+                Err(e) if e.kind() == ErrorKind::WouldBlock => return false,
+                Err(_broken) => break,
+            }
+        }
+        self.error_pipe = None;
+        true
+    }
+
+    /// Returns how the container terminated, given the wait status of the supervisor's child.
+    pub(super) fn termination(&mut self, status: ProcessExit) -> ContainerTermination {
+        let reported = self
+            .status_pipe
+            .as_mut()
+            .and_then(|status_pipe| read_exit_status(status_pipe).ok());
+        let status = reported.unwrap_or(status);
+        match (self.start_error.take(), status) {
+            (None, status) => ContainerTermination::Terminated(status),
+            (Some(reason), ProcessExit::Exited(code)) if code != 0 => {
+                ContainerTermination::StartFailed(code, reason)
+            }
+            (Some(reason), ProcessExit::Exited(_) | ProcessExit::Signaled(_)) => {
+                ContainerTermination::StartFailed(NOT_EXECUTABLE.into(), reason)
+            }
+        }
+    }
+}
+
+fn read_exit_status(status_pipe: &mut PipeReader) -> io::Result<ProcessExit> {
+    let mut bytes = [0; 2];
+    status_pipe.read_exact(&mut bytes)?;
+    Ok(ProcessExit::from_bytes(bytes))
+}
+
+impl ContainerTermination {
+    /// Returns true if the command exited with code 0.
+    pub(super) fn is_success(&self) -> bool {
+        *self == Self::Terminated(ProcessExit::Exited(0))
+    }
+
+    /// Returns the exit code that a shell would report.
+    pub(super) fn code(&self) -> i32 {
+        match self {
+            Self::SpawnFailed(_) => NOT_EXECUTABLE.into(),
+            Self::StartFailed(code, _) => *code,
+            Self::Terminated(status) => status.code(),
+        }
+    }
+
+    /// Returns the error message if the process failed to start.
+    pub(super) fn start_error(&self) -> Option<&str> {
+        match self {
+            Self::SpawnFailed(reason) | Self::StartFailed(_, reason) => Some(reason),
+            Self::Terminated(_) => None,
+        }
+    }
+
+    /// Converts this termination to the exit cause of the run, for the case that this container
+    /// ended the run.
+    pub(super) fn cause(&self, out_of_memory: bool) -> ExitCause {
+        match self {
+            Self::SpawnFailed(message) => ExitCause::NotPrepared {
+                message: message.clone(),
+            },
+            Self::StartFailed(code, message) => ExitCause::NotLaunched {
+                code: *code,
+                message: message.clone(),
+            },
+            &Self::Terminated(ProcessExit::Signaled(signal)) => ExitCause::Signaled {
+                signal,
+                out_of_memory,
+            },
+            &Self::Terminated(ProcessExit::Exited(code)) => ExitCause::Exited {
+                code,
+                out_of_memory: out_of_memory && code != 0,
+            },
+        }
+    }
+
+    /// Turns exit code 127 (command not found) into a start error, if inspecting the command's
+    /// script file reveals the actual cause.
+    pub(super) fn diagnosed(self, plan: &ProcessPlan) -> Self {
+        if self != Self::Terminated(ProcessExit::Exited(NOT_FOUND.into())) {
+            return self;
+        }
+        match program::diagnose_not_found(plan) {
+            Some(message) => Self::StartFailed(NOT_FOUND.into(), message),
+            None => self,
+        }
+    }
+}

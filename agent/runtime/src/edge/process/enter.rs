@@ -1,0 +1,210 @@
+//! Runs a command in the namespaces and cgroups of a running container, like `nsenter`. Used for
+//! exec, exec probes and lifecycle hooks.
+
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::process::ExitCode;
+
+use rustix::process::{
+    Pid, PidfdFlags, Signal, ioctl_tiocsctty, kill_process, kill_process_group, pidfd_open,
+};
+use rustix::stdio;
+use rustix::termios::isatty;
+use rustix::thread::{ThreadNameSpaceType, move_into_thread_name_spaces};
+
+use super::steps::UserNamespace;
+use super::{cgroup, init, launch, plain, program, steps};
+use crate::IsolationStep;
+use crate::container_spec::ProcessPlan;
+use crate::edge::files::run::RunDir;
+use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::edge::kernel::procs;
+use crate::edge::kernel::signals::{SupervisorSignal, SupervisorSignals};
+use crate::program::NOT_EXECUTABLE;
+
+/// The namespaces to join, by their names in `/proc/PID/ns`. The PID namespace is handled
+/// separately, because joining it only affects later children.
+const NAMESPACES: [(&str, ThreadNameSpaceType); 6] = [
+    ("user", ThreadNameSpaceType::USER),
+    ("mnt", ThreadNameSpaceType::MOUNT),
+    ("cgroup", ThreadNameSpaceType::CONTROL_GROUP),
+    ("uts", ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME),
+    ("ipc", ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION),
+    ("net", ThreadNameSpaceType::NETWORK),
+];
+
+/// A command to run inside a running container.
+#[derive(Debug)]
+pub(super) struct ContainerExec {
+    /// The container's launch plan, with the command replaced.
+    pub(super) plan: ProcessPlan,
+    /// The target process's PID and its start time in clock ticks.
+    pub(super) target: (i32, u64),
+}
+
+/// Runs a command in the named container of a run, with this process's stdio. Returns the command's
+/// exit code.
+///
+/// # Errors
+/// The container is not running or cannot be entered.
+pub(super) fn enter(
+    dir: &RunDir,
+    container: &str,
+    command: Vec<String>,
+    single_threaded: SingleThreaded,
+) -> io::Result<ExitCode> {
+    let mut exec = find_target(dir, container, command)?;
+    if isatty(stdio::stdin()) {
+        // Full-screen programs need TERM, and every current terminal is xterm-compatible.
+        let kind = exec.plan.env.entry("TERM".to_owned());
+        kind.or_insert_with(|| "xterm".to_owned());
+    }
+    exec.run(single_threaded)
+}
+
+fn find_target(dir: &RunDir, container: &str, command: Vec<String>) -> io::Result<ContainerExec> {
+    let (plan, target) = if let Some(plans) = dir.plans()? {
+        let plan = plans.into_iter().find(|plan| plan.name == container);
+        (
+            plan,
+            dir.process_record(container)?.and_then(|now| now.running),
+        )
+    } else {
+        let spec = dir.spec()?;
+        let plan = spec.map(|spec| plain::plan(&spec)).transpose()?;
+        let started = dir.started()?.map(|started| (started.pid, started.ticks));
+        (plan.filter(|plan| plan.name == container), started)
+    };
+    let missing = || {
+        io::Error::new(
+            ErrorKind::NotFound,
+            format!("there is no process {container:?}"),
+        )
+    };
+    let plan = plan.ok_or_else(missing)?;
+    let plan = ProcessPlan { command, ..plan };
+    let target = target.ok_or_else(|| not_running(container))?;
+    Ok(ContainerExec { plan, target })
+}
+
+fn not_running(container: &str) -> io::Error {
+    io::Error::new(ErrorKind::NotFound, format!("{container:?} is not running"))
+}
+
+impl ContainerExec {
+    /// Enters the container, runs the command and waits for it.
+    pub(super) fn run(self, single_threaded: SingleThreaded) -> io::Result<ExitCode> {
+        let (pid, ticks) = self.target;
+        let gone = || not_running(&self.plan.name);
+        // Open the pidfd before checking the start time, so that it cannot refer to a process that
+        // reused the PID.
+        let pidfd = pidfd_open(Pid::from_raw(pid).ok_or_else(gone)?, PidfdFlags::empty())?;
+        if !procs::is_alive(pid, ticks)? {
+            return Err(gone());
+        }
+        // The user namespace is joined last, by a step of the plan, because the earlier steps need
+        // root on the host.
+        let has_users = self.plan.steps.contains(&IsolationStep::Users);
+        let users = has_users
+            .then(|| UserNamespace::of_process(pid))
+            .transpose()?;
+        let namespaces = NAMESPACES
+            .iter()
+            .filter(|(name, _)| !has_users || *name != "user");
+        let namespaces = namespaces.filter(|(name, _)| has_other_namespace(pid, name));
+        let namespaces = namespaces.fold(ThreadNameSpaceType::empty(), |all, one| all | one.1);
+        // If the target process is exiting, it no longer has namespaces. Fail in that case, so that
+        // the command does not run in the host's namespaces.
+        let has_root = self
+            .plan
+            .steps
+            .iter()
+            .any(|step| matches!(step, IsolationStep::Root(_)));
+        if has_root && !namespaces.contains(ThreadNameSpaceType::MOUNT) {
+            return Err(gone());
+        }
+        if has_other_namespace(pid, "pid") {
+            move_into_thread_name_spaces(pidfd.as_fd(), ThreadNameSpaceType::PROCESS_ID)?;
+        }
+        let (parent, signals) = (ParentProcess::current()?, SupervisorSignals::block()?);
+        if let Some(command) = single_threaded.fork()? {
+            return wait_for_command(command, &signals);
+        }
+        drop(signals);
+        let join = || {
+            parent.die_with_parent()?;
+            self.join(pidfd.as_fd(), namespaces, users.as_ref())?;
+            launch::restore_death_signal(&parent)
+        };
+        let (code, message) = match join() {
+            Ok(()) => program::exec_plan(&self.plan, None),
+            Err(e) => (NOT_EXECUTABLE, format!("cannot enter the container: {e}")),
+        };
+        let _nobody_listens = writeln!(io::stderr(), "{message}");
+        Ok(ExitCode::from(code))
+    }
+
+    /// Gives this process the target's cgroups, namespaces, working directory and identity.
+    fn join(
+        &self,
+        target: BorrowedFd<'_>,
+        namespaces: ThreadNameSpaceType,
+        users: Option<&UserNamespace>,
+    ) -> io::Result<()> {
+        // Join the cgroups first, because their paths are only valid in the host's mount namespace.
+        for path in self.plan.cgroups() {
+            match cgroup::join(&path) {
+                // The container has enabled controllers for child cgroups of its own, as systemd
+                // does. Its cgroup v2 then accepts no process.
+                Err(e) if e.kind() == ErrorKind::ResourceBusy => {
+                    cgroup::join(&cgroup::find_process(&path, self.target.0).ok_or(e)?)?;
+                }
+                joined => joined?,
+            }
+        }
+        launch::set_non_dumpable()?;
+        if !namespaces.is_empty() {
+            move_into_thread_name_spaces(target, namespaces)?;
+        }
+        if self.plan.has_image() {
+            steps::reopen_dev_null()?;
+        }
+        if self.plan.runs_as_namespace_user() {
+            launch::restore_huge_pages();
+            // Drop privileges before chdir. The task controls the path and its symlinks, and root
+            // would bypass directory permissions.
+            launch::apply_steps(&self.plan, users, IsolationStep::is_per_process)?;
+            launch::enter_working_dir(&self.plan)?;
+        } else {
+            launch::apply_process_steps(&self.plan, users)?;
+        }
+        if isatty(stdio::stdin()) {
+            // A controlling terminal enables job control in a shell.
+            ioctl_tiocsctty(stdio::stdin())?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns true if process `pid` and this process are in different namespaces of the kind `space`.
+/// Callers check this because joining one's own namespace is an error.
+fn has_other_namespace(pid: i32, space: &str) -> bool {
+    let link = |process: &str| fs::read_link(format!("/proc/{process}/ns/{space}")).ok();
+    let theirs = link(&pid.to_string());
+    theirs.is_some() && theirs != link("self")
+}
+
+/// Waits for the command to exit. On SIGTERM or SIGINT, kills the command's whole process group,
+/// because no other process would kill it.
+fn wait_for_command(command: Pid, signals: &SupervisorSignals) -> io::Result<ExitCode> {
+    loop {
+        if let Some(status) = init::reap(command)? {
+            return Ok(ExitCode::from(status.exit_code()));
+        }
+        if signals.next(None)? == Some(SupervisorSignal::Stop) {
+            let _leads_none_yet = kill_process_group(command, Signal::KILL);
+            let _has_ended = kill_process(command, Signal::KILL);
+        }
+    }
+}

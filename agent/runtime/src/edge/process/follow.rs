@@ -1,0 +1,402 @@
+//! Spawns a run's supervisor, or finds the supervisor again after an agent restart. Tracks the
+//! supervisor until the run finishes.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+use tracing::warn;
+
+use super::{cgroup, freezer, kill};
+use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::kernel::inotify::FileWatcher;
+use crate::edge::kernel::readonly_exe::ReadOnlyExe;
+use crate::edge::kernel::ready::PollableFd;
+use crate::edge::kernel::{clock, procs};
+use crate::{DowntimeCause, ExitCause, RunExit, RunSpec, Started, StopReason, lost_exit};
+
+/// A supervisor started by this agent process.
+#[derive(Debug)]
+pub struct Supervisor {
+    /// The read end of the supervisor's stdout. The supervisor closes its stdout once the command
+    /// is running.
+    started_pipe: Option<OwnedFd>,
+    origin: SupervisorOrigin,
+}
+
+#[derive(Debug)]
+enum SupervisorOrigin {
+    /// Forked by the fork server. The supervisor holds this pipe open until it exits.
+    Pipe(OwnedFd),
+    /// Spawned directly as a child of the agent.
+    Child(Child),
+}
+
+impl Supervisor {
+    /// Wraps a supervisor from the fork server, given the read ends of its pipes.
+    pub(super) const fn from_fork_server(started_pipe: OwnedFd, exit_pipe: OwnedFd) -> Self {
+        Self {
+            started_pipe: Some(started_pipe),
+            origin: SupervisorOrigin::Pipe(exit_pipe),
+        }
+    }
+
+    /// Returns true if the supervisor was requested from the fork server.
+    pub const fn is_from_fork_server(&self) -> bool {
+        matches!(self.origin, SupervisorOrigin::Pipe(_))
+    }
+
+    /// Waits until the command is running or the supervisor has exited.
+    pub async fn wait_for_start(&mut self) -> io::Result<()> {
+        match self.started_pipe.take() {
+            Some(noted) => wait_until_closed(noted).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the supervisor has exited.
+    pub async fn wait_for_exit(self) -> io::Result<()> {
+        let mut child = match self.origin {
+            SupervisorOrigin::Pipe(over) => return wait_until_closed(over).await,
+            SupervisorOrigin::Child(child) => child,
+        };
+        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
+        let pid = pid.ok_or_else(|| io::Error::other("the supervisor has an invalid PID"))?;
+        wait_until_readable(pidfd_open(pid, PidfdFlags::empty())?).await?;
+        child.wait().map(|_status| ())
+    }
+}
+
+async fn wait_until_closed(pipe: OwnedFd) -> io::Result<()> {
+    let mut receiver = pipe::Receiver::from_owned_fd(pipe)?;
+    let mut rest = [0_u8; 16];
+    while receiver.read(&mut rest).await? > 0 {}
+    Ok(())
+}
+
+/// Spawns a supervisor by executing it, without the fork server.
+pub fn spawn(supervisor: &[String], dir: &RunDir) -> io::Result<Supervisor> {
+    let (program, leading) = split_program(supervisor)?;
+    // Use a read-only mount, because the init process of every container is a fork of this
+    // executable.
+    let exe = ReadOnlyExe::new(Path::new(program));
+    let mut command = Command::new(exe.path());
+    command
+        .arg0(program)
+        .args(leading)
+        .arg("--dir")
+        .arg(dir.path())
+        .env_clear()
+        .current_dir("/");
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(open_log(dir)?)
+        .spawn()?;
+    Ok(Supervisor {
+        started_pipe: child.stdout.take().map(OwnedFd::from),
+        origin: SupervisorOrigin::Child(child),
+    })
+}
+
+/// Splits the supervisor command into the executable and its leading arguments.
+pub(super) fn split_program(supervisor: &[String]) -> io::Result<(&String, &[String])> {
+    let missing = || io::Error::other("no supervisor executable is configured");
+    supervisor.split_first().ok_or_else(missing)
+}
+
+/// Opens the run's `supervisor.log`, the supervisor's stderr.
+pub(super) fn open_log(dir: &RunDir) -> io::Result<File> {
+    let mut options = File::options();
+    let path = dir.path().join("supervisor.log");
+    options.create(true).append(true).open(path)
+}
+
+/// Waits until the process that claimed the run has exited. Returns immediately if it already has.
+pub async fn wait_for_claimant_exit(claim: &RunClaim) -> io::Result<()> {
+    let Some(descriptor) = claimant_pidfd(claim)? else {
+        return Ok(());
+    };
+    wait_until_readable(descriptor).await
+}
+
+/// Waits until the command is running and returns its process. Returns `None` if the supervisor
+/// exits first.
+pub async fn wait_until_started(dir: &RunDir, claim: &RunClaim) -> io::Result<Option<Started>> {
+    if let Some(started) = dir.started()? {
+        return Ok(Some(started));
+    }
+    let changes = FileWatcher::new();
+    changes.add_dir(dir.path())?;
+    let Some(descriptor) = claimant_pidfd(claim)? else {
+        return dir.started();
+    };
+    let end = wait_until_readable(descriptor);
+    tokio::pin!(end);
+    loop {
+        if let Some(started) = dir.started()? {
+            return Ok(Some(started));
+        }
+        tokio::select! {
+            () = changes.wait() => {}
+            ended = &mut end => {
+                ended?;
+                return dir.started();
+            }
+        }
+    }
+}
+
+/// Opens a pidfd for the supervisor that claimed the run, if that supervisor is alive.
+///
+/// Liveness is tested twice. The first test skips a PID that now belongs to a thread or to another
+/// user, because `pidfd_open` would fail for it. The second test, after the open, guards against
+/// PID reuse.
+fn claimant_pidfd(claim: &RunClaim) -> io::Result<Option<OwnedFd>> {
+    let Some(pid) = Pid::from_raw(claim.pid).filter(|_| !claim.forbids) else {
+        return Ok(None);
+    };
+    if !procs::is_alive(claim.pid, claim.ticks)? {
+        return Ok(None);
+    }
+    let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
+        Ok(descriptor) => descriptor,
+        // Depending on the kernel, a process that is being reaped gives ESRCH, EINVAL or ENOENT.
+        Err(Errno::SRCH) => return Ok(None),
+        Err(_) if !procs::is_alive(claim.pid, claim.ticks)? => return Ok(None),
+        // An error such as EMFILE does not mean that the supervisor has exited.
+        Err(e) => return Err(e.into()),
+    };
+    let is_alive = procs::is_alive(claim.pid, claim.ticks)?;
+    Ok(is_alive.then_some(descriptor))
+}
+
+/// Returns true while the supervisor that claimed the run is alive.
+pub fn is_supervised(claim: &RunClaim) -> io::Result<bool> {
+    Ok(claimant_pidfd(claim)?.is_some())
+}
+
+/// Sends SIGKILL to the supervisor that claimed the run. Any process that it was launching dies
+/// with it.
+pub fn kill_claimant(claim: &RunClaim) -> io::Result<()> {
+    if let Some(descriptor) = claimant_pidfd(claim)? {
+        pidfd_send_signal(&descriptor, Signal::KILL)?;
+    }
+    Ok(())
+}
+
+/// Makes a supervisor read its directives again. A supervisor that has not claimed the run
+/// yet will read them anyway.
+pub fn notify_supervisor(dir: &RunDir) -> io::Result<()> {
+    let claim = dir.read_claim()?;
+    let descriptor = claim.as_ref().map(claimant_pidfd).transpose()?.flatten();
+    match descriptor.map(|descriptor| pidfd_send_signal(&descriptor, Signal::USR1)) {
+        None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
+        Some(Err(e)) => Err(e.into()),
+    }
+}
+
+async fn wait_until_readable(descriptor: OwnedFd) -> io::Result<()> {
+    PollableFd::new(descriptor)?.readable().await
+}
+
+/// Returns a run's exit record, or `None` while its supervisor is alive. If the supervisor died
+/// without writing the record, infers the record from `downtime`.
+///
+/// An inferred record is written to disk. If the disk is full, the record is only kept in memory,
+/// and a restarted agent infers the same result.
+pub fn resolve_exit(dir: &RunDir, downtime: DowntimeCause) -> io::Result<Option<RunExit>> {
+    let claim = dir.read_claim()?;
+    if claim.as_ref().map_or(Ok(false), is_supervised)? {
+        return Ok(None);
+    }
+    let spec = spec_or_default(dir)?;
+    if let Some(end) = dir.exit()? {
+        // A run that never started has no supervisor to remove its cgroups.
+        cgroup::destroy(&spec.cgroups);
+        return Ok(Some(end));
+    }
+    let now_us = clock::now_us();
+    let end = match claim {
+        None => {
+            let claimed = RunClaim::for_current_process(true).and_then(|claim| dir.claim(&claim));
+            if !unless_disk_full(claimed, true)? {
+                return Ok(None); // A supervisor claimed the run first.
+            }
+            let message =
+                "the supervisor exited before starting the task (see supervisor.log)".to_owned();
+            RunExit::without_start(ExitCause::NotPrepared { message }, now_us)
+        }
+        // The agent died after forbidding the start but before writing the exit record. Report an
+        // agent stop as the reason: if a user had requested the kill, the servers would already
+        // know.
+        Some(claim) if claim.forbids => {
+            let stop = StopReason::AgentStopped;
+            RunExit::without_start(ExitCause::KilledBeforeStart { stop }, now_us)
+        }
+        Some(_) => {
+            let started = dir.started()?;
+            // Kill any processes that the run left behind.
+            freezer::resume(dir)?;
+            kill::kill_orphans(started.as_ref(), &spec)?;
+            lost_exit(downtime, started, now_us)
+        }
+    };
+    cgroup::destroy(&spec.cgroups);
+    unless_disk_full(dir.write_exit(&end), ())?;
+    Ok(Some(end))
+}
+
+/// Prevents a run from starting, by deleting the checkpointed spec that a supervisor needs. This
+/// needs no free disk space. Returns false if a supervisor has already claimed the run.
+pub fn forbid_start(dir: &RunDir) -> io::Result<bool> {
+    if dir.read_claim()?.is_some_and(|claim| !claim.forbids) {
+        return Ok(false);
+    }
+    let spec = spec_or_default(dir)?;
+    cgroup::destroy(&spec.cgroups);
+    match fs::remove_file(dir.path().join("spec.json")) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
+        Ok(()) | Err(_) => Ok(true),
+    }
+}
+
+/// Reads a run's checkpointed spec. Returns an empty spec if it is missing or corrupt.
+pub fn spec_or_default(dir: &RunDir) -> io::Result<RunSpec> {
+    Ok(unless_corrupt(dir.spec())?.flatten().unwrap_or_default())
+}
+
+/// Maps a corrupt record (from a power loss or a manual edit) to `None`.
+pub fn unless_corrupt<T>(record: io::Result<T>) -> io::Result<Option<T>> {
+    match record {
+        Ok(record) => Ok(Some(record)),
+        Err(e) if matches!(e.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+/// Returns the result of a write, or `otherwise` if the disk is full.
+pub(crate) fn unless_disk_full<T>(written: io::Result<T>, otherwise: T) -> io::Result<T> {
+    match written {
+        Err(error) if is_disk_full(&error) => {
+            warn!(%error, "cannot write a run record");
+            Ok(otherwise)
+        }
+        other => other,
+    }
+}
+
+/// Returns true if `error` means that the disk is full or read-only. A disk can become read-only
+/// after file system errors.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::ReadOnlyFilesystem
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::sync::mpsc;
+
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    use super::*;
+
+    fn new_dir(root: &tempfile::TempDir, spec: &RunSpec) -> RunDir {
+        std::fs::create_dir(root.path().join("tasks")).unwrap();
+        let dir = RunDir::new(root.path().join("tasks/u.0"));
+        dir.create(spec).unwrap();
+        dir
+    }
+
+    /// The file descriptor limit is per process, so the test runs in its own process.
+    #[test]
+    fn fd_exhaustion_is_not_treated_as_an_exit() {
+        const IS_CHILD: &str = "STOA_TEST_ALONE";
+        if std::env::var_os(IS_CHILD).is_none() {
+            let path = std::any::type_name_of_val(&fd_exhaustion_is_not_treated_as_an_exit);
+            let (_crate, name) = path.split_once("::").unwrap();
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            let output = child
+                .args(["--exact", name])
+                .env(IS_CHILD, "1")
+                .output()
+                .unwrap();
+            let report = String::from_utf8_lossy(&output.stdout);
+            assert!(report.contains("test result: ok. 1 passed"), "{report}");
+            return;
+        }
+        let claim = RunClaim::for_current_process(false).unwrap();
+        let before = getrlimit(Resource::Nofile);
+        let none = Rlimit {
+            current: Some(0),
+            ..before
+        };
+        setrlimit(Resource::Nofile, none).unwrap();
+        let (attended, is_alive) = (
+            is_supervised(&claim),
+            procs::is_alive(claim.pid, claim.ticks),
+        );
+        setrlimit(Resource::Nofile, before).unwrap();
+        assert!(
+            attended.is_err() && is_alive.is_err(),
+            "{attended:?} {is_alive:?}"
+        );
+        assert!(is_supervised(&claim).unwrap());
+    }
+
+    /// PIDs start over in a restarted container.
+    #[test]
+    fn supervisor_pid_reused_by_a_thread_counts_as_exited() {
+        let (report, reported) = mpsc::channel();
+        let (hold, held) = mpsc::channel::<()>();
+        let thread = std::thread::spawn(move || {
+            let number = rustix::thread::gettid().as_raw_nonzero().get();
+            report.send(number).unwrap();
+            let _hung_up = held.recv();
+        });
+        let pid = reported.recv().unwrap();
+        let claim = RunClaim {
+            pid,
+            ticks: procs::stat(pid).unwrap().start_ticks,
+            forbids: false,
+        };
+        let root = tempfile::tempdir().unwrap();
+        let dir = new_dir(&root, &RunSpec::default());
+        assert!(dir.claim(&claim).unwrap());
+        let end = resolve_exit(&dir, DowntimeCause::Crashed).unwrap().unwrap();
+        assert_eq!(end.cause, ExitCause::SupervisorLost);
+        drop(hold);
+        thread.join().unwrap();
+    }
+
+    #[test]
+    fn cgroups_of_a_run_that_never_started_are_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let group = root.path().join("group");
+        std::fs::create_dir(&group).unwrap();
+        let spec = RunSpec {
+            cgroups: vec![group.clone()],
+            ..RunSpec::default()
+        };
+        let dir = new_dir(&root, &spec);
+        let stop = StopReason::Requested;
+        let cause = ExitCause::KilledBeforeStart { stop };
+        assert!(dir.abort_before_start(&spec, cause, 1).unwrap());
+        assert!(
+            resolve_exit(&dir, DowntimeCause::Crashed)
+                .unwrap()
+                .is_some()
+        );
+        assert!(!group.exists());
+    }
+}

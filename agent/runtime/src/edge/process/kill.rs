@@ -1,0 +1,249 @@
+//! Sends signals to the processes of a run.
+
+use std::io;
+
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
+
+use super::{cgroup, follow, freezer};
+use crate::edge::files::run::RunDir;
+use crate::edge::kernel::procs;
+use crate::{RunSpec, Started};
+
+/// Sends SIGKILL to each of these processes.
+pub(crate) fn kill_all(pids: &[i32]) {
+    for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
+        let _already_gone = kill_process(pid, Signal::KILL);
+    }
+}
+
+/// Stops a run gracefully with SIGTERM. If the run has launch plans (it is not a plain command),
+/// the signal goes to its supervisor, which stops the containers in order.
+pub fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
+    if dir.has_plans() {
+        let _has_ended = signal_leader(started, Signal::TERM);
+    } else {
+        terminate(started, &follow::spec_or_default(dir)?);
+    }
+    freezer::resume(dir)
+}
+
+/// Kills a run with SIGKILL. If the run's `pid` file names the supervisor, the supervisor is spared
+/// so that it can record the exit.
+pub fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
+    let spec = follow::spec_or_default(dir)?;
+    if dir.has_plans() {
+        let is_alive = procs::is_alive(started.pid, started.ticks)?;
+        let mut members = pids(&spec, is_alive.then_some(started));
+        members.retain(|pid| *pid != started.pid);
+        kill_all(&members);
+    } else {
+        kill_run(started, &spec);
+    }
+    freezer::resume(dir)
+}
+
+/// Sends SIGTERM to every process of a run. The run's command is expected to be alive.
+pub(crate) fn terminate(started: &Started, spec: &RunSpec) {
+    signal_run(started, spec, Signal::TERM);
+}
+
+/// Sends SIGKILL to every process of a run. The supervisor kills any processes that are forked in
+/// the meantime.
+fn kill_run(started: &Started, spec: &RunSpec) {
+    signal_run(started, spec, Signal::KILL);
+}
+
+fn signal_run(started: &Started, spec: &RunSpec, signal: Signal) {
+    // The session ID is only known to belong to this run while the command is alive.
+    let leader = signal_leader(started, signal).then_some(started);
+    let mut members = pids(spec, leader);
+    members.retain(|pid| *pid != started.pid);
+    for pid in members.iter().filter_map(|pid| Pid::from_raw(*pid)) {
+        let _already_gone = kill_process(pid, signal);
+    }
+}
+
+/// Returns the PIDs of a run's processes. `leader` is the run's command, if that is still alive. It
+/// is used to find the processes when the run has no cgroups.
+pub(crate) fn pids(spec: &RunSpec, leader: Option<&Started>) -> Vec<i32> {
+    let mut pids: Vec<i32> = spec
+        .cgroups
+        .iter()
+        .flat_map(|group| cgroup::pids(group))
+        .collect();
+    if let Some(started) = leader.filter(|_| spec.cgroups.is_empty()) {
+        // Children that started their own session are identified by their environment variables.
+        let markers = RunEnvMarkers::from_spec(spec);
+        let all = procs::list().unwrap_or_default();
+        pids.extend(
+            all.iter()
+                .filter(|p| p.session == started.pid || markers.matches_process(p.pid))
+                .map(|p| p.pid),
+        );
+    }
+    pids.sort_unstable();
+    pids.dedup();
+    pids
+}
+
+/// Signals only the run's command. Returns true if the command was alive.
+fn signal_leader(started: &Started, signal: Signal) -> bool {
+    signal_process((started.pid, started.ticks), signal)
+}
+
+/// Signals the process with this PID and start time. Opens a pidfd before checking the start time,
+/// which guards against PID reuse. Returns true if the process was alive.
+pub fn signal_process((raw_pid, ticks): (i32, u64), signal: Signal) -> bool {
+    let Some(pid) = Pid::from_raw(raw_pid) else {
+        return false;
+    };
+    let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty()) else {
+        return false;
+    };
+    let is_alive = procs::is_alive(raw_pid, ticks);
+    is_alive.unwrap_or(false) && pidfd_send_signal(&descriptor, signal).is_ok()
+}
+
+/// The environment variables that identify a run's processes, even those that started their own
+/// session.
+struct RunEnvMarkers(Vec<String>);
+
+impl RunEnvMarkers {
+    const NAMES: [&str; 2] = ["STOA_TASK_UID", "STOA_ATTEMPT"];
+
+    fn from_spec(spec: &RunSpec) -> Self {
+        let mark = |name: &str| Some(format!("{name}={}", spec.env.get(name)?));
+        Self(Self::NAMES.into_iter().filter_map(mark).collect())
+    }
+
+    /// Returns true if the process has the run's environment variables. If their values are
+    /// unknown, returns false, so that no unrelated process is killed.
+    fn matches_process(&self, pid: i32) -> bool {
+        self.0.len() == Self::NAMES.len() && procs::has_env_vars(pid, &self.0)
+    }
+}
+
+/// Maximum number of scans of `/proc` when killing orphans. Several scans are needed, because
+/// processes fork during a scan. Processes that survive all scans are stuck in the kernel or fork
+/// faster than the agent can kill them.
+const SCANS_MAX: u32 = 100;
+
+/// Sends SIGKILL to the orphans of a dead supervisor: the command and every process that has the
+/// run's environment variables. Once the command has exited, processes are no longer matched by its
+/// session ID, because that PID may have been reused.
+pub(crate) fn kill_orphans(started: Option<&Started>, spec: &RunSpec) -> io::Result<()> {
+    if let Some(started) = started {
+        kill_run(started, spec);
+    }
+    let markers = RunEnvMarkers::from_spec(spec);
+    for _ in 0..SCANS_MAX {
+        let mut left = procs::list()?;
+        left.retain(|process| !process.is_zombie && markers.matches_process(process.pid));
+        if left.is_empty() {
+            break;
+        }
+        for process in &left {
+            kill_if_matching(process, &markers);
+        }
+    }
+    Ok(())
+}
+
+/// Kills a process through a pidfd. Verifies the process's identity after opening the pidfd, to
+/// guard against PID reuse.
+fn kill_if_matching(process: &procs::ProcStat, markers: &RunEnvMarkers) {
+    let Some(descriptor) =
+        Pid::from_raw(process.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
+    else {
+        return;
+    };
+    let is_alive = procs::is_alive(process.pid, process.start_ticks).unwrap_or(false);
+    if is_alive && markers.matches_process(process.pid) {
+        let _already_gone = pidfd_send_signal(&descriptor, Signal::KILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Read};
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    fn spec(attempt: &str) -> RunSpec {
+        let env = [("STOA_TASK_UID", "kill-test"), ("STOA_ATTEMPT", attempt)];
+        let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        RunSpec {
+            env: env.into(),
+            ..RunSpec::default()
+        }
+    }
+
+    /// Starts a command that exits and leaves a child behind. Returns the command, the child's PID,
+    /// and the child's stdout, which closes when it exits.
+    fn spawn_orphan(child: &str, attempt: &str) -> (Started, i32, impl Read) {
+        let mut command = Command::new("setsid");
+        command.args(["sh", "-c", &format!("{child} & exit 0")]);
+        command.envs(&spec(attempt).env).stdout(Stdio::piped());
+        let mut leader = command.spawn().unwrap();
+        let pid = i32::try_from(leader.id()).unwrap();
+        let mut output = BufReader::new(leader.stdout.take().unwrap());
+        let mut line = String::new();
+        output.read_line(&mut line).unwrap();
+        leader.wait().unwrap();
+        let started = Started {
+            pid,
+            ticks: 0,
+            at_us: 0,
+        };
+        (started, line.trim().parse().unwrap(), output)
+    }
+
+    #[test]
+    fn orphans_are_identified_only_by_environment_variables() {
+        let same = "sh -c 'echo $$; exec sleep 1000'";
+        let own = "setsid sh -c 'echo $$; exec sleep 1000'";
+        let cleared = "env -i sh -c 'echo $$; exec sleep 1000'";
+        for (child, attempt, dies) in [
+            (same, "sweep", true),
+            (own, "sweep", true),
+            (same, "another", false),
+            (cleared, "sweep", false),
+        ] {
+            let (started, pid, mut output) = spawn_orphan(child, attempt);
+            let is_of_session = procs::stat(pid).unwrap().session == started.pid;
+            assert_eq!(is_of_session, child != own, "{child}");
+            kill_orphans(Some(&started), &RunSpec::default()).unwrap();
+            assert!(procs::find(pid).unwrap().is_some(), "unknown variables");
+            kill_orphans(Some(&started), &spec("sweep")).unwrap();
+            if !dies {
+                assert!(!procs::stat(pid).unwrap().is_zombie, "{child} {attempt}");
+                kill_all(&[pid]);
+            }
+            output.read_to_end(&mut vec![]).unwrap();
+        }
+    }
+
+    #[test]
+    fn process_that_reuses_a_dead_session_id_is_not_killed() {
+        let mut command = Command::new("setsid");
+        command.args(["sh", "-c", "echo up; exec sleep 1000"]);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut up = [0; 3];
+        child.stdout.take().unwrap().read_exact(&mut up).unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        let stat = procs::stat(pid).unwrap();
+        assert_eq!(stat.session, pid);
+        let started = |ticks| Started {
+            pid,
+            ticks,
+            at_us: 0,
+        };
+        kill_orphans(Some(&started(stat.start_ticks - 1)), &spec("0")).unwrap();
+        assert!(procs::is_alive(pid, stat.start_ticks).unwrap());
+        assert_eq!(child.try_wait().unwrap(), None);
+        kill_orphans(Some(&started(stat.start_ticks)), &spec("0")).unwrap();
+        assert_eq!(child.wait().unwrap().signal(), Some(9));
+    }
+}

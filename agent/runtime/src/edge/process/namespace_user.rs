@@ -1,0 +1,87 @@
+//! Prepares a run to execute as its namespace's unprivileged user: allocates the UID, chowns the
+//! sandbox, and writes passwd and group files.
+
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{PermissionsExt, lchown};
+use std::path::Path;
+
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::kernel::host;
+use crate::{NamespaceUser, RunId, RunSpec};
+
+/// Allocates the UID for a run that executes as its namespace's unprivileged user. If the agent
+/// cannot switch to such users, no UID is allocated. The run then fails later, when its isolation
+/// steps are planned.
+pub(super) fn allocate(data_dir: &AgentDataDir, run: &RunId, spec: &mut RunSpec) -> io::Result<()> {
+    if spec.namespace_user.is_none() || !host::features().has_namespace_users() {
+        return Ok(());
+    }
+    let id = data_dir.user_ids.get_or_allocate(&spec.namespace);
+    let id = id.map_err(|e| {
+        io::Error::new(
+            e.kind(),
+            format!("cannot allocate the namespace's user: {e}"),
+        )
+    })?;
+    spec.namespace_user = Some(NamespaceUser {
+        id: Some(id),
+        hidden: outermost_private_dir(data_dir.root()).to_path_buf(),
+        accounts: data_dir.run(run).path().to_path_buf(),
+    });
+    if let Some(pod) = &mut spec.container_spec {
+        pod.volume_group = Some(id);
+    }
+    Ok(())
+}
+
+/// Returns the outermost ancestor of the data directory that other users cannot enter, or the data
+/// directory itself if there is none.
+///
+/// The run's mounts mask this directory. That makes the path to the sandbox traversable, and hides
+/// no file that other users could access.
+fn outermost_private_dir(data_dir: &Path) -> &Path {
+    let is_private = |path: &&Path| {
+        fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o001 == 0)
+    };
+    let ancestors = data_dir.ancestors().filter(|path| path.parent().is_some());
+    ancestors.filter(is_private).last().unwrap_or(data_dir)
+}
+
+/// Chowns the new sandbox to the namespace's user, and writes passwd and group files that list this
+/// user. Call it before any process of the run exists.
+pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
+    let Some(NamespaceUser {
+        id: Some(id),
+        accounts,
+        ..
+    }) = &spec.namespace_user
+    else {
+        return Ok(());
+    };
+    let sandbox = &spec.sandbox;
+    for path in [&sandbox.join("stdout"), &sandbox.join("stderr"), sandbox] {
+        lchown(path, Some(*id), Some(*id))?;
+    }
+    let mut containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
+    if containers.any(|container| container.spec.image.is_some()) {
+        // Containers with an image run as different users, so make the sandbox world-writable. Its
+        // parent directories keep out users from outside the run.
+        fs::set_permissions(sandbox, Permissions::from_mode(0o1777))?;
+    }
+    let (name, home_dir) = (NamespaceUser::name(&spec.namespace), sandbox.display());
+    let entries = [
+        format!("{name}:x:{id}:{id}::{home_dir}:/bin/sh\n"),
+        format!("{name}:x:{id}:\n"),
+    ];
+    for (file, entry) in NamespaceUser::ACCOUNT_FILES.into_iter().zip(entries) {
+        let of_host = match fs::read(Path::new("/etc").join(file)) {
+            Err(e) if e.kind() == ErrorKind::NotFound => continue,
+            read => read?,
+        };
+        let copy = accounts.join(file);
+        fs::write(&copy, [entry.into_bytes(), of_host].concat())?;
+        fs::set_permissions(&copy, Permissions::from_mode(0o644))?;
+    }
+    Ok(())
+}

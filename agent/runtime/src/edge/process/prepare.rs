@@ -1,0 +1,87 @@
+//! Creates a run's sandbox, cgroups and checkpoint before it starts.
+
+use std::fs::{DirBuilder, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+
+use super::cgroup::{self, Cgroups};
+use super::{mesos_user, namespace_user};
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::kernel::host;
+use crate::isolate::command_steps;
+use crate::{RunId, RunSpec};
+
+/// Creates the sandbox with empty log files, the cgroups and the checkpoint. Returns the limits
+/// that are not enforced.
+///
+/// # Errors
+/// The host cannot provide what the run needs. Nothing has been started.
+pub fn prepare(
+    data_dir: &AgentDataDir,
+    id: &RunId,
+    mut spec: RunSpec,
+    cgroups: &Cgroups,
+) -> io::Result<Vec<String>> {
+    let sandbox = data_dir.sandbox(id);
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&sandbox)?;
+    for name in ["stdout", "stderr"] {
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .mode(0o644)
+            .open(sandbox.join(name))?;
+    }
+    namespace_user::allocate(data_dir, id, &mut spec)?;
+    spec.log_rotation = data_dir.log_limits();
+    let is_guarded = spec
+        .container_spec
+        .as_ref()
+        .is_some_and(|pod| pod.needs_only_standard_devices());
+    // The containers of a Pod have these settings in their own cgroups. Those of a task share one
+    // cgroup, in which an OOM kill of the whole group would end the other containers too.
+    spec.limits.few_devices = is_guarded && !spec.limits.per_container;
+    let containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
+    spec.limits.oom_group = spec.limits.few_devices && containers.count() == 1;
+    (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.limits);
+    let planned = mesos_user::provision(data_dir.root(), &mut spec)
+        .and_then(|()| command_steps(&spec, &host::features()).map_err(io::Error::other));
+    let written = planned.and_then(|steps| {
+        spec.steps = steps;
+        data_dir.run(id).preallocate()?;
+        namespace_user::provision(&spec)?;
+        spec.container_spec
+            .iter()
+            .try_for_each(|pod| data_dir.run(id).create_stdin_fifos(pod))?;
+        data_dir.run(id).create(&spec)
+    });
+    if written.is_err() {
+        cgroup::destroy(&spec.cgroups);
+    }
+    written.map(|()| spec.not_enforced)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_that_the_host_cannot_confine_is_not_started() {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = AgentDataDir::open(root.path()).unwrap();
+        let id = RunId::new("u", 0).unwrap();
+        let spec = RunSpec {
+            open_files: Some(u64::MAX),
+            ..RunSpec::default()
+        };
+        let refused = prepare(&data_dir, &id, spec, &Cgroups::default()).unwrap_err();
+        let message = refused.to_string();
+        assert!(
+            message.contains("open files: this host allows"),
+            "{message}"
+        );
+        assert!(!data_dir.run(&id).path().exists());
+    }
+}

@@ -1,0 +1,404 @@
+//! Runs the containers of one run inside the supervisor, from the first start to the last exit. A
+//! state machine in `crate` decides when to start and stop each container.
+
+mod children;
+mod directives;
+mod exits;
+mod hooks;
+mod http_hook;
+mod log_instances;
+mod signals;
+mod stdio;
+mod termination_message;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::process::ExitCode;
+use std::rc::Rc;
+use std::time::Duration;
+
+use rustix::io::{Errno, ioctl_fionbio};
+use rustix::process::{Pid, WaitOptions, wait};
+
+use self::directives::DirectedRun;
+use self::hooks::HookProcess;
+use self::stdio::{ContainerStdio, StdioOverride};
+use super::container::{ContainerProcess, ContainerTermination, HookKind, SupervisedContainer};
+use super::exit_status::ProcessExit;
+use super::launch::LaunchStage;
+use super::pid_namespace::PidNamespaces;
+use super::steps::UserNamespace;
+use super::supervise::log_error;
+use super::{plain, steps};
+use crate::container_spec::{LifecyclePolicy, RunDirectives};
+use crate::edge::files::output::pump::LogPump;
+use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
+use crate::edge::kernel::signals::SupervisorSignals;
+use crate::edge::kernel::{clock, procs};
+use crate::{IsolationStep, ProcessAction, ProcessSet, RunSpec, Started};
+
+/// How soon input is offered again to a terminal whose buffer is full.
+const TERMINAL_RETRY_MS: u64 = 20;
+
+/// The processes of one run, as managed by its supervisor.
+#[derive(Debug)]
+pub(super) struct SupervisedRun<'a> {
+    dir: &'a RunDir,
+    spec: &'a RunSpec,
+    single_threaded: SingleThreaded,
+    this_process: Rc<ParentProcess>,
+    users: Option<Rc<UserNamespace>>,
+    pid_namespaces: PidNamespaces,
+    signals: SupervisorSignals,
+    pub(super) pump: LogPump,
+    pub(super) lifecycle: ProcessSet,
+    pub(super) containers: Vec<SupervisedContainer>,
+    /// Whether the run has launch plans. False for a plain command, which has no per-process
+    /// records and is signalled directly by the agent.
+    pub(super) has_plans: bool,
+    /// The content of the run's `pid` file, once written.
+    pub(super) started: Option<Started>,
+    /// Whether the host or the agent's service is shutting down.
+    pub(super) is_shutting_down: bool,
+    /// The time at which to send the stop signal to the run's processes. Set when a shutdown
+    /// starts.
+    stop_at_ms: Option<u64>,
+    /// Hooks that are due to run.
+    hooks: Vec<(usize, HookKind)>,
+    /// The run's OOM kill count at the previous process exit.
+    oom_kills: u64,
+    policy: &'static LifecyclePolicy,
+    directed: DirectedRun,
+    /// The standard streams of a Mesos task, which has one process.
+    terminal: ContainerStdio,
+}
+
+/// The role of a forked child of the supervisor.
+#[derive(Debug)]
+pub(super) enum ForkedChild {
+    /// A container's process.
+    Command(Box<LaunchStage>),
+    /// A lifecycle hook.
+    Hook(Box<HookProcess>),
+}
+
+impl ForkedChild {
+    /// Runs the child. Returns when it has finished or failed to exec.
+    pub(super) fn run(self) -> ExitCode {
+        let done = match self {
+            Self::Command(stage) => return stage.run(),
+            Self::Hook(hook) => hook.run(),
+        };
+        done.unwrap_or_else(|error| {
+            log_error(&format!("lifecycle hook failed: {error}"));
+            ExitCode::FAILURE
+        })
+    }
+}
+
+impl<'a> SupervisedRun<'a> {
+    /// Opens the logs of all processes of a run, without starting any.
+    pub(super) fn new(
+        dir: &'a RunDir,
+        spec: &'a RunSpec,
+        single_threaded: SingleThreaded,
+        signals: SupervisorSignals,
+    ) -> io::Result<Self> {
+        let planned = dir.plans()?;
+        let has_plans = planned.is_some();
+        let mut plans = match planned {
+            Some(plans) => plans,
+            None => vec![plain::plan(spec)?],
+        };
+        let written = if has_plans {
+            dir.ensure_process_dir()?;
+            dir.directives()?
+        } else {
+            None
+        };
+        let directives = written.unwrap_or_else(|| RunDirectives::from_plans(&plans));
+        let has_users = plans
+            .iter()
+            .any(|plan| plan.steps.contains(&IsolationStep::Users));
+        // Create the user namespace before leaving the host's network namespace, because runs
+        // reserve their ID ranges with abstract sockets in that network namespace.
+        let users = has_users
+            .then(|| UserNamespace::new(single_threaded))
+            .transpose();
+        let users = users.map_err(|e| {
+            io::Error::new(e.kind(), format!("cannot create a user namespace: {e}"))
+        })?;
+        let policy = spec.policy();
+        if policy.plans_together {
+            steps::apply_shared(&mut plans)?;
+        }
+        let mut run = Self {
+            dir,
+            spec,
+            single_threaded,
+            this_process: Rc::new(ParentProcess::current()?),
+            users: users.map(Rc::new),
+            pid_namespaces: PidNamespaces::default(),
+            signals,
+            pump: LogPump::default(),
+            lifecycle: ProcessSet::new(policy, spec.grace_ms),
+            terminal: ContainerStdio::for_mesos(&plans, dir)?,
+            containers: Vec::with_capacity(plans.len()),
+            has_plans,
+            started: None,
+            is_shutting_down: false,
+            stop_at_ms: None,
+            hooks: Vec::new(),
+            oom_kills: 0,
+            policy,
+            directed: DirectedRun::default(),
+        };
+        run.apply_directives(directives, plans)?;
+        Ok(run)
+    }
+
+    /// Supervises the run until it has finished. In a forked child, returns the child's role
+    /// immediately, so that the child drops the supervisor's state and closes its file descriptors.
+    pub(super) fn run(&mut self) -> io::Result<Option<ForkedChild>> {
+        loop {
+            let actions = self.lifecycle.take_actions(clock::now_ms());
+            if self.lifecycle.is_over() {
+                return Ok(None);
+            }
+            for action in &actions {
+                if let Some(child) = self.execute(*action) {
+                    return Ok(Some(child));
+                }
+            }
+            while let Some((index, hook)) = self.hooks.pop() {
+                if let Some(child) = self.start_hook(index, hook) {
+                    return Ok(Some(child));
+                }
+            }
+            if actions.is_empty() {
+                if self.has_plans && self.containers.iter().all(|one| one.process.is_none()) {
+                    // Let the agent stop a run whose containers are all waiting.
+                    self.record_supervisor_pid(clock::now_us())?;
+                }
+                self.wait()?;
+            }
+        }
+    }
+
+    fn execute(&mut self, action: ProcessAction) -> Option<ForkedChild> {
+        match action {
+            ProcessAction::Start(index) => match self.start(index) {
+                Ok(stage) => return stage.map(|stage| ForkedChild::Command(Box::new(stage))),
+                Err(e) => {
+                    let message = format!("the supervisor cannot start a process: {e}");
+                    self.record_termination(index, ContainerTermination::SpawnFailed(message));
+                }
+            },
+            ProcessAction::Terminate(index) => self.request_stop(index),
+            ProcessAction::Signal(index) => self.request_late_stop(index),
+            ProcessAction::Kill(index) => self.containers[index].kill(),
+        }
+        None
+    }
+
+    /// Forks a container's process. In the child, no operation between the fork and the return may
+    /// fail.
+    fn start(&mut self, index: usize) -> io::Result<Option<LaunchStage>> {
+        self.mark_log_start(index);
+        self.begin_instance(index)?;
+        let own = match self.containers[index].plan.terminal {
+            Some(_) => &self.terminal,
+            None => &self.directed.containers[index].stdio,
+        };
+        let StdioOverride { stdin, outputs } = own.for_child()?;
+        let container = &mut self.containers[index];
+        let (failure, failure_writer) = io::pipe()?;
+        ioctl_fionbio(&failure, true)?;
+        let has_pid_namespace = container.plan.own_pids;
+        let (status_reader, status_pipe) = if has_pid_namespace {
+            let (status_reader, status_pipe) = io::pipe()?;
+            (Some(status_reader), Some(status_pipe))
+        } else {
+            (None, None)
+        };
+        let outputs = outputs.map_or_else(|| self.pump.write_ends(index), Ok)?;
+        let started_us = clock::now_us();
+        let forked = self
+            .pid_namespaces
+            .fork(&container.plan, self.dir, self.single_threaded)?;
+        let Some(pid) = forked else {
+            return Ok(Some(LaunchStage {
+                stdin_fifo: self.dir.stdin_fifo(&container.plan.name),
+                stdin,
+                plan: container.plan.clone(),
+                single_threaded: self.single_threaded,
+                parent: Rc::clone(&self.this_process),
+                users: self.users.clone(),
+                outputs,
+                error_pipe: failure_writer,
+                status_pipe,
+            }));
+        };
+        container.process = Some(ContainerProcess {
+            pid,
+            started_us,
+            error_pipe: Some(failure),
+            message: Vec::new(),
+            status_pipe: status_reader,
+            hook: None,
+            start_error: None,
+        });
+        Ok(None)
+    }
+
+    /// Waits for the next event and handles it.
+    fn wait(&mut self) -> io::Result<()> {
+        let now_ms = clock::now_ms();
+        let streams = || self.directed.containers.iter().map(|own| &own.stdio);
+        let has_input = streams().any(|stdio| stdio.has_pending_input());
+        let retry_ms = has_input.then_some(now_ms + TERMINAL_RETRY_MS);
+        let wake_ms = [
+            self.lifecycle.wake_ms(),
+            self.stop_at_ms,
+            retry_ms,
+            self.directed.resize_at_ms,
+        ];
+        let wake_ms = wake_ms.into_iter().flatten().min();
+        let timeout = wake_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)));
+        let processes = self
+            .containers
+            .iter()
+            .filter_map(|one| one.process.as_ref());
+        let failures = processes.filter_map(|process| process.error_pipe.as_ref());
+        let others = failures.map(AsFd::as_fd).chain([self.signals.as_fd()]);
+        let others = others.chain(streams().flat_map(|stdio| stdio.watched()));
+        let others = others.chain(self.terminal.watched());
+        self.pump.wait(&others.collect::<Vec<_>>(), timeout);
+        self.terminal.copy(&mut self.pump, 0);
+        for (index, own) in self.directed.containers.iter_mut().enumerate() {
+            own.stdio.copy(&mut self.pump, index);
+        }
+        for index in 0..self.containers.len() {
+            self.check_launch(index);
+        }
+        if self.handle_signals()? {
+            self.reap()?;
+        }
+        let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= clock::now_ms());
+        if is_due(self.directed.resize_at_ms) {
+            self.resize();
+        }
+        if is_due(self.stop_at_ms) {
+            self.stop_at_ms = None;
+            self.stop_all();
+        }
+        Ok(())
+    }
+
+    /// Checks whether a process has executed its command or reported a launch error.
+    fn check_launch(&mut self, index: usize) {
+        let Some(process) = &mut self.containers[index].process else {
+            return;
+        };
+        if !process.poll_launch() {
+            return;
+        }
+        if process.message.is_empty() {
+            if let Err(e) = self.on_started(index) {
+                // Kill the container: without a record of its start, the agent could not find the
+                // command to stop it.
+                let container = &mut self.containers[index];
+                container.kill();
+                if let Some(process) = &mut container.process {
+                    let message = format!("cannot record the command's start: {e}");
+                    process.start_error = Some(message);
+                }
+            }
+        } else {
+            process.start_error = Some(String::from_utf8_lossy(&process.message).into_owned());
+        }
+    }
+
+    fn on_started(&mut self, index: usize) -> io::Result<()> {
+        let container = &mut self.containers[index];
+        let Some(process) = &container.process else {
+            return Ok(());
+        };
+        let (child_pid, at_us) = (process.pid.as_raw_nonzero().get(), process.started_us);
+        let child = if container.plan.own_pids {
+            procs::first_child(child_pid)
+        } else {
+            None
+        };
+        // A command that has already exited may be missing from `/proc`. Fall back to its init
+        // process. If that has just been reaped too, the start time 0 matches no process.
+        let command = child.and_then(|pid| procs::stat(pid).ok());
+        let command = command.map_or_else(|| procs::stat(child_pid), Ok);
+        let (pid, ticks) = match command {
+            Ok(stat) => (stat.pid, stat.start_ticks),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => (child_pid, 0),
+            Err(e) => return Err(e),
+        };
+        container.record.running = Some((pid, ticks));
+        container.record.started_us = Some(at_us);
+        if self.has_plans {
+            self.dir
+                .write_process_record(&container.plan.name, &container.record)?;
+            self.record_supervisor_pid(at_us)?;
+        } else {
+            self.record_start(Started { pid, ticks, at_us })?;
+        }
+        self.lifecycle.on_started(index);
+        if self.containers[index].plan.hooks.started.is_some() {
+            self.hooks.push((index, HookKind::PostStart));
+        }
+        Ok(())
+    }
+
+    /// Writes the supervisor's own PID to the run's `pid` file, so that the agent signals the
+    /// supervisor to stop the run.
+    fn record_supervisor_pid(&mut self, at_us: i64) -> io::Result<()> {
+        if self.started.is_some() {
+            return Ok(());
+        }
+        let RunClaim { pid, ticks, .. } = RunClaim::for_current_process(false)?;
+        self.record_start(Started { pid, ticks, at_us })
+    }
+
+    /// Records the run's start, and notifies a waiting agent by closing stdout.
+    fn record_start(&mut self, started: Started) -> io::Result<()> {
+        self.dir.write_pid(&started)?;
+        rustix::stdio::dup2_stdout(File::options().write(true).open("/dev/null")?)?;
+        self.started = Some(started);
+        Ok(())
+    }
+
+    /// Reaps all exited children.
+    fn reap(&mut self) -> io::Result<()> {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => self.on_child_exit(pid, status.into()),
+                Err(Errno::INTR) => {}
+                // The supervisor may have no children while a container is waiting to restart.
+                Ok(None) | Err(Errno::CHILD) => return Ok(()),
+                Err(e) => return Err(e.into()),
+            }
+        }
+    }
+
+    fn on_child_exit(&mut self, pid: Pid, status: ProcessExit) {
+        for index in 0..self.containers.len() {
+            let Some(process) = &mut self.containers[index].process else {
+                continue;
+            };
+            if let Some((_, hook)) = process.hook.take_if(|hook| hook.0 == pid) {
+                return self.on_hook_exit(index, hook, Ok(status));
+            }
+            if process.pid == pid {
+                return self.on_container_exit(index, status);
+            }
+        }
+    }
+}

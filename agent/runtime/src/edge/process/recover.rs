@@ -1,0 +1,186 @@
+//! Recovery after an agent restart: reads the records of all runs and removes leftovers.
+
+use std::path::Path;
+use std::{fs, io};
+
+use tracing::{info, warn};
+
+use super::cgroup::{self, Cgroups};
+use super::follow::{self, unless_corrupt, unless_disk_full};
+use super::{downtime, freezer, interrupted, kill};
+use crate::edge::files::data_dir::AgentDataDir;
+use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::files::tree;
+use crate::edge::kernel::clock;
+use crate::{DowntimeCause, RunDiskState, RunExit, RunId, RunSpec, lost_exit, reinterpret_exit};
+
+/// A run recovered from disk.
+#[derive(Debug)]
+pub struct RecoveredRun {
+    /// The run.
+    pub id: RunId,
+    /// Its checkpoint, or an empty spec if that is lost.
+    pub spec: RunSpec,
+    /// What its other records show.
+    pub disk_state: RunDiskState,
+}
+
+/// Recovers every run on disk. For each run whose supervisor is dead, determines how the run
+/// exited. Call this before starting any run.
+pub fn recover_runs(data_dir: &AgentDataDir) -> io::Result<Vec<RecoveredRun>> {
+    let downtime = downtime::detect(data_dir.root())?;
+    info!(?downtime, "recovering runs from disk");
+    let mut found = Vec::new();
+    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if let Some(id) = name.to_str().and_then(|name| name.parse().ok()) {
+            found.extend(recover_run(id, &RunDir::new(entry.path()), downtime)?);
+        }
+    }
+    downtime::record_start(data_dir.root())?;
+    Ok(found)
+}
+
+/// Recovers one run. Returns `None` if the agent died before checkpointing the run, which means
+/// that no process was started.
+fn recover_run(
+    id: RunId,
+    dir: &RunDir,
+    downtime: DowntimeCause,
+) -> io::Result<Option<RecoveredRun>> {
+    // Thaw the run. If the host is still under resource pressure, the run will be frozen again.
+    if let Err(error) = freezer::resume(dir) {
+        warn!(run = %id, %error, "cannot resume a paused run");
+    }
+    let spec = unless_corrupt(dir.spec())?;
+    let is_claim_lost = remove_corrupt_records(dir)?;
+    let is_lost = downtime == DowntimeCause::Rebooted || is_claim_lost;
+    if !is_lost && spec == Some(None) {
+        discard(dir.path());
+        return Ok(None);
+    }
+    let spec = spec.flatten().unwrap_or_default();
+    // After a reboot, even a Pod that had no supervisor yet has lost its mounts and its network.
+    let is_host_reset = is_lost || downtime == DowntimeCause::Restarted;
+    if interrupted::may_resume(dir, &spec)? && (is_host_reset || interrupted::is_interrupted(dir)?)
+    {
+        interrupted::reset(dir, downtime)?;
+    }
+    let (claimed, kill, reported) = (dir.read_claim()?, dir.kill_record()?, dir.is_reported()?);
+    let end = match dir.exit()? {
+        Some(end) if reported || kill.is_some() => Some(end),
+        Some(end) => Some(revise_exit(dir, &end, downtime)?),
+        // If a Pod's supervisor has died just now, the run's monitor finds that out.
+        None if interrupted::may_resume(dir, &spec)? => None,
+        None if is_lost => Some(mark_lost(dir, &spec, downtime)?),
+        None if claimed.is_some() => follow::resolve_exit(dir, downtime)?,
+        None => None,
+    };
+    if end.is_some() && dir.writable_layers().exists() {
+        // The writable layers are no longer accessible and may be large.
+        discard(&dir.writable_layers());
+    }
+    let since_us = end.as_ref().map(|end| clock::now_us() - end.finished_us);
+    let disk_state = RunDiskState {
+        claimed: claimed.is_some(),
+        started: dir.started()?,
+        ended_for_ms: since_us.map_or(0, |us| u64::try_from(us / 1_000).unwrap_or(0)),
+        end,
+        kill,
+        reported,
+    };
+    Ok(Some(RecoveredRun {
+        id,
+        spec,
+        disk_state,
+    }))
+}
+
+/// Removes a run's corrupt records. Returns true if the claim record was corrupt; it is then
+/// unknown whether the run has a supervisor.
+fn remove_corrupt_records(dir: &RunDir) -> io::Result<bool> {
+    let is_claim_lost = unless_corrupt(dir.read_claim())?.is_none();
+    for (name, is_damaged) in [
+        ("exit", unless_corrupt(dir.exit())?.is_none()),
+        ("claim", is_claim_lost),
+        ("pid", unless_corrupt(dir.started())?.is_none()),
+        ("killing", unless_corrupt(dir.kill_record())?.is_none()),
+        ("reported", unless_corrupt(dir.is_reported())?.is_none()),
+    ] {
+        if is_damaged {
+            warn!(run = %dir.path().display(), name, "removing a corrupt run record");
+            fs::remove_file(dir.path().join(name))?;
+        }
+    }
+    Ok(is_claim_lost)
+}
+
+/// Removes the leftovers of unknown or finished runs. Every host resource of a run is named after
+/// the run, so unrelated resources are not touched. This list shows each resource and the function
+/// that removes it:
+///
+/// - `tasks/RUN` and `sandboxes/RUN` in the data directory: this function if there is no
+///   checkpoint, otherwise [`AgentDataDir::remove`];
+/// - a cgroup per controller, plus a freezer cgroup while paused: this function;
+/// - `networks/RUN`, with a namespace, an address and ports: `NetworkManager::collect_garbage`;
+/// - `volumes/RUN` and `memory/RUN`, with mounts: `VolumeManager::run_maintenance`;
+/// - `images/runs/RUN`, which pins images: `ImageManager::open`;
+/// - `gpus/RUN`: `GpuAllocator::open`.
+///
+/// Namespaces and mounts that belong to a run's processes disappear when those processes exit.
+pub fn remove_leftovers(parent: &AgentDataDir, cgroups: &Cgroups) -> io::Result<()> {
+    let tasks = parent.root().join("tasks");
+    let is_known = |name: &str| tasks.join(name).exists();
+    // A finished run needs no cgroups, but its supervisor may have been killed before it could
+    // remove them.
+    let may_run = |name: &str| is_known(name) && !tasks.join(name).join("exit").exists();
+    cgroup::destroy(&cgroups.orphans(may_run));
+    if let Some(parent) = cgroups.parent() {
+        freezer::remove_leftovers(parent);
+    }
+    for entry in fs::read_dir(parent.sandboxes())? {
+        let entry = entry?;
+        if !is_known(&entry.file_name().to_string_lossy()) {
+            discard(&entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Removes leftover files. A failure is harmless and only logged.
+fn discard(path: &Path) {
+    if let Err(error) = tree::remove(path) {
+        warn!(%error, "cannot remove {}", path.display());
+    }
+}
+
+/// Marks a run as lost because its supervisor is dead or cannot be identified. The run may already
+/// have started, so it is not started again.
+fn mark_lost(dir: &RunDir, spec: &RunSpec, downtime: DowntimeCause) -> io::Result<RunExit> {
+    let started = dir.started()?;
+    if downtime != DowntimeCause::Rebooted {
+        kill::kill_orphans(started.as_ref(), spec)?;
+    }
+    let claimed = RunClaim::for_current_process(true).and_then(|claim| dir.claim(&claim));
+    unless_disk_full(claimed, true)?;
+    let end = lost_exit(downtime, started, clock::now_us());
+    let written = if downtime == DowntimeCause::Rebooted {
+        dir.write_exit(&end)
+    } else {
+        // A supervisor whose claim is corrupt may be alive, and record the kill above right now.
+        dir.write_exit_concurrently(&end)
+    };
+    unless_disk_full(written, ())?;
+    Ok(end)
+}
+
+/// Reinterprets a supervisor's exit record in light of `downtime`, the reason why the agent was
+/// down. Writes the result to disk, because that reason is no longer known after the next restart.
+fn revise_exit(dir: &RunDir, end: &RunExit, downtime: DowntimeCause) -> io::Result<RunExit> {
+    let revised = reinterpret_exit(end.clone(), downtime);
+    if revised != *end {
+        unless_disk_full(dir.write_exit(&revised), ())?;
+    }
+    Ok(revised)
+}

@@ -1,0 +1,159 @@
+//! Populates a container's `/dev` with only the standard devices and those assigned to the run.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, major, makedev, minor, mknodat,
+    open, symlinkat,
+};
+use rustix::io::Errno;
+use rustix::mount::MountFlags;
+use rustix::stdio;
+
+use super::mount_points::{ContainerRoot, MountPointKind};
+use crate::edge::kernel::raw;
+use crate::edge::process::cgroup;
+use crate::{DeviceRule, device_filter};
+
+/// Names and fixed major and minor numbers of the standard devices.
+const NODES: [(&str, u32, u32); 6] = [
+    ("null", 1, 3),
+    ("zero", 1, 5),
+    ("full", 1, 7),
+    ("random", 1, 8),
+    ("urandom", 1, 9),
+    ("tty", 5, 0),
+];
+
+const LINKS: [(&str, &str); 5] = [
+    ("fd", "/proc/self/fd"),
+    ("stdin", "/proc/self/fd/0"),
+    ("stdout", "/proc/self/fd/1"),
+    ("stderr", "/proc/self/fd/2"),
+    ("ptmx", "pts/ptmx"),
+];
+
+/// Mounts and populates `/dev`. Returns the rules that allow access to the `extra` devices.
+pub(super) fn populate(
+    rootfs: &ContainerRoot,
+    at: &Path,
+    extra: &[PathBuf],
+) -> io::Result<Vec<DeviceRule>> {
+    rootfs.mount(at, "tmpfs", MountFlags::NOSUID, c"mode=755,size=64m")?;
+    let dir = rootfs.ensure(at, MountPointKind::Directory)?;
+    for (name, major, minor) in NODES {
+        let mode = Mode::from_raw_mode(0o666);
+        let device = makedev(major, minor);
+        mknodat(dir.as_fd(), name, FileType::CharacterDevice, mode, device)?;
+    }
+    for (name, target) in LINKS {
+        symlinkat(target, dir.as_fd(), name)?;
+    }
+    let restricted = MountFlags::NOSUID | MountFlags::NOEXEC;
+    let terminals = c"newinstance,ptmxmode=0666,mode=0620,gid=5";
+    rootfs.mount(&at.join("pts"), "devpts", restricted, terminals)?;
+    let restricted = restricted | MountFlags::NODEV;
+    rootfs.mount(&at.join("shm"), "tmpfs", restricted, c"mode=1777,size=64m")?;
+    match rootfs.mount(&at.join("mqueue"), "mqueue", restricted, c"") {
+        // The kernel has no POSIX message queue support.
+        Err(e) if e.raw_os_error() == Some(Errno::NODEV.raw_os_error()) => {}
+        created => created?,
+    }
+    let add = |device: &PathBuf| {
+        add_device(rootfs, at, device)
+            .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", device.display())))
+    };
+    extra.iter().map(add).collect()
+}
+
+/// Replaces the host's `/dev/null` in stdin, stdout and stderr with the container's `/dev/null`.
+/// Otherwise root in the container could `chmod` the host's device through its stdin, and make the
+/// device unusable for all other users.
+pub(in crate::edge::process) fn reopen_dev_null() -> io::Result<()> {
+    if is_dev_null(stdio::stdin())? {
+        stdio::dup2_stdin(open_dev_null()?)?;
+    }
+    if is_dev_null(stdio::stdout())? {
+        stdio::dup2_stdout(open_dev_null()?)?;
+    }
+    if is_dev_null(stdio::stderr())? {
+        stdio::dup2_stderr(open_dev_null()?)?;
+    }
+    Ok(())
+}
+
+fn open_dev_null() -> io::Result<OwnedFd> {
+    // A volume may have replaced `/dev/null`, for example with a FIFO, and opening a FIFO could
+    // block.
+    let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let opened = open("/dev/null", flags, Mode::empty());
+    let opened = opened.map_err(|e| io::Error::new(e.kind(), format!("/dev/null: {e}")))?;
+    if is_dev_null(&opened)? {
+        Ok(opened)
+    } else {
+        Err(io::Error::other("/dev/null is not the null device"))
+    }
+}
+
+fn is_dev_null(file: impl AsFd) -> io::Result<bool> {
+    let found = fstat(file)?;
+    let is_device = FileType::from_raw_mode(found.st_mode) == FileType::CharacterDevice;
+    Ok(is_device && (major(found.st_rdev), minor(found.st_rdev)) == (1, 3))
+}
+
+/// Creates a node for a host device in the container, under the same name.
+fn add_device(rootfs: &ContainerRoot, at: &Path, device: &Path) -> io::Result<DeviceRule> {
+    let found = fs::metadata(device)?;
+    let kind = FileType::from_raw_mode(found.mode());
+    let name = device.strip_prefix("/dev").ok();
+    let (Some(name), FileType::CharacterDevice | FileType::BlockDevice) = (name, kind) else {
+        return Err(io::Error::new(
+            ErrorKind::InvalidInput,
+            "it is not a device under /dev",
+        ));
+    };
+    let at = at.join(name);
+    let (Some(parent), Some(name)) = (at.parent(), at.file_name()) else {
+        return Err(ErrorKind::InvalidInput.into());
+    };
+    let parent = rootfs.ensure(parent, MountPointKind::Directory)?;
+    let mode = Mode::from_raw_mode(found.mode() & 0o777);
+    mknodat(parent.as_fd(), name, kind, mode, found.rdev())?;
+    let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
+    let flags = AtFlags::SYMLINK_NOFOLLOW;
+    chownat(parent.as_fd(), name, Some(user), Some(group), flags)?;
+    Ok(DeviceRule {
+        is_block: kind == FileType::BlockDevice,
+        major: major(found.rdev()),
+        minor: Some(minor(found.rdev())),
+    })
+}
+
+/// Allows the container's cgroups to use the `extra` devices. On cgroup v1 the agent has already
+/// denied all but the standard devices. On cgroup v2 this function does that, if `filtered` is set.
+pub(super) fn allow(extra: &[DeviceRule], groups: &[PathBuf], filtered: bool) -> io::Result<()> {
+    for group in groups {
+        let list = group.join("devices.allow");
+        if list.exists() {
+            let mut rules = extra.iter();
+            rules.try_for_each(|rule| fs::write(&list, rule.to_string()))?;
+        } else if filtered && cgroup::is_v2(group) {
+            match raw::attach_device_filter(File::open(group)?, &device_filter(extra)) {
+                // The kernel lacks cgroup BPF, or the agent's own container forbids it. As on a host
+                // without the devices controller, the container then only lacks the device nodes.
+                Err(e) if is_unsupported(&e) => {}
+                attached => attached?,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_unsupported(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::NOSYS | Errno::PERM | Errno::INVAL))
+}

@@ -1,0 +1,235 @@
+//! Switches a process's user and groups, and drops its capabilities.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+
+use rustix::fs::{FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chmod, chown, fchown, fstat};
+use rustix::process::{DumpableBehavior, getegid, geteuid, set_dumpable_behavior};
+use rustix::stdio;
+use rustix::thread::{
+    CapabilitySet, CapabilitySets, capabilities, capability_is_in_bounding_set,
+    configure_capability_in_ambient_set, remove_capability_from_bounding_set, set_capabilities,
+    set_keep_capabilities, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+};
+
+use crate::ProcessIdentity;
+use crate::edge::kernel::resolve;
+use crate::isolate::{ResolvedUser, find_account};
+
+/// Maximum number of bytes to read from `/etc/passwd` or `/etc/group`. This is enough for any real
+/// file, and small enough to fit within any process's memory limit.
+const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
+
+pub(super) fn switch_to(identity: &ProcessIdentity) -> io::Result<()> {
+    let account = resolve_user(identity)?;
+    if identity.not_root && account.uid == 0 {
+        return Err(io::Error::new(
+            ErrorKind::PermissionDenied,
+            "runAsNonRoot is set, but the container would run as root; specify another user",
+        ));
+    }
+    let kept = identity.capabilities.map(CapabilitySet::from_bits_retain);
+    kept.map_or(Ok(()), restrict_bounding_set)?;
+    if identity.user.is_some() || identity.group.is_some() || !identity.groups.is_empty() {
+        chown_for_user(&account, identity.sandbox.as_deref())?;
+        if let Some(entry) = &identity.passwd_entry {
+            // Most programs run without it, and the root file system may be read-only.
+            let _stays_unnamed = ensure_passwd_entry(account.uid, entry);
+        }
+        if identity.ambient != 0 && account.uid != 0 {
+            set_keep_capabilities(true)?;
+            become_user(&account)?;
+            return raise_ambient(CapabilitySet::from_bits_retain(identity.ambient));
+        }
+        become_user(&account)?;
+    }
+    kept.map_or(Ok(()), restrict_capabilities)
+}
+
+/// Adds a line to the image's `/etc/passwd` if the uid has none, because programs such as Hadoop
+/// fail without it. Never writes to a file of another mount.
+fn ensure_passwd_entry(uid: u32, entry: &str) -> io::Result<()> {
+    let (users, uid) = (read_account_file("/etc/passwd")?, uid.to_string());
+    if users
+        .lines()
+        .any(|line| line.split(':').nth(2) == Some(&uid))
+    {
+        return Ok(());
+    }
+    let root = rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let rules = ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
+    let mut file = File::from(resolve::open(root, Path::new("etc/passwd"), flags, rules)?);
+    let separator = if users.ends_with('\n') { "" } else { "\n" };
+    writeln!(file, "{separator}{entry}")
+}
+
+/// Leaves this process only these capabilities, in such a way that they survive exec.
+fn raise_ambient(wanted: CapabilitySet) -> io::Result<()> {
+    let kept = capabilities(None)?.permitted & wanted;
+    let sets = CapabilitySets {
+        effective: kept,
+        permitted: kept,
+        inheritable: kept,
+    };
+    set_capabilities(None, sets)?;
+    let mut all = kept.iter();
+    Ok(all.try_for_each(|one| configure_capability_in_ambient_set(one, true))?)
+}
+
+/// Switches to the UID `id`, with the GID `id` as the only group, and permanently drops all
+/// capabilities.
+pub(super) fn become_unprivileged(id: u32) -> io::Result<()> {
+    chown_pipes(id, Some(id))?;
+    drop_privileges(id)
+}
+
+/// Like [`become_unprivileged`], for a process that does not use its stdio.
+pub(in crate::edge::process) fn drop_privileges(id: u32) -> io::Result<()> {
+    restrict_bounding_set(CapabilitySet::empty())?;
+    become_user(&ResolvedUser {
+        uid: id,
+        gid: id,
+        groups: vec![],
+        home: None,
+    })?;
+    restrict_capabilities(CapabilitySet::empty())?;
+    // Changing the user reset the dumpable flag to the host's default. Clear it again, because the
+    // supervisor's file descriptors are still open in this process.
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+}
+
+/// Resolves the requested identity to numeric IDs.
+fn resolve_user(identity: &ProcessIdentity) -> io::Result<ResolvedUser> {
+    let mut account = match &identity.user {
+        Some(user) => {
+            let (users, groups) = (
+                read_account_file("/etc/passwd")?,
+                read_account_file("/etc/group")?,
+            );
+            let found = find_account(user, &users, &groups);
+            found.map_err(|error| io::Error::new(ErrorKind::NotFound, error))?
+        }
+        None => ResolvedUser {
+            uid: geteuid().as_raw(),
+            gid: getegid().as_raw(),
+            groups: vec![],
+            home: None,
+        },
+    };
+    account.gid = identity.group.unwrap_or(account.gid);
+    if identity.strict_groups {
+        account.groups.clear();
+    }
+    account.groups.extend(&identity.groups);
+    // As after a login, so that a setgid program does not take the user out of its own group.
+    account.groups.push(account.gid);
+    account.groups.sort_unstable();
+    account.groups.dedup();
+    Ok(account)
+}
+
+/// Reads a passwd or group file. Returns an empty string if the image does not have the file.
+fn read_account_file(path: &str) -> io::Result<String> {
+    // Opening a FIFO would block without O_NONBLOCK.
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let file = match rustix::fs::open(path, flags, Mode::empty()) {
+        Err(rustix::io::Errno::NOENT) => return Ok(String::new()),
+        opened => File::from(opened?),
+    };
+    let mut text = Vec::new();
+    if file.metadata()?.is_file() {
+        file.take(ACCOUNT_FILE_BYTES_MAX).read_to_end(&mut text)?;
+    }
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Returns the home directory of this process's user.
+pub(in crate::edge::process) fn home_dir() -> Option<String> {
+    let users = read_account_file("/etc/passwd").ok()?;
+    let user = geteuid().as_raw().to_string();
+    find_account(&user, &users, "").ok()?.home
+}
+
+/// Chowns the stdio pipes and the sandbox to the user.
+fn chown_for_user(account: &ResolvedUser, sandbox: Option<&Path>) -> io::Result<()> {
+    if account.uid == 0 {
+        return Ok(());
+    }
+    chown_pipes(account.uid, None)?;
+    if let Some(sandbox) = sandbox {
+        chown(sandbox, Some(Uid::from_raw(account.uid)), None)?;
+        // Other containers of the run may run as different users, so make the sandbox
+        // world-writable. Its parent directories keep out users from outside the run.
+        chmod(sandbox, Mode::from_raw_mode(0o1777))?;
+    }
+    Ok(())
+}
+
+/// Chowns the stdio pipes, because programs that open `/dev/stdout` by name need permission on
+/// them.
+pub(super) fn chown_pipes(user: u32, group: Option<u32>) -> io::Result<()> {
+    let (user, group) = (Some(Uid::from_raw(user)), group.map(Gid::from_raw));
+    let all = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
+    let mut pipes = all.into_iter().filter(|file| is_pipe(*file));
+    Ok(pipes.try_for_each(|pipe| fchown(pipe, user, group))?)
+}
+
+/// Switches to root in the user namespace that this process has joined.
+pub(super) fn become_root() -> io::Result<()> {
+    become_user(&ResolvedUser {
+        uid: 0,
+        gid: 0,
+        groups: vec![],
+        home: None,
+    })
+}
+
+fn is_pipe(file: BorrowedFd<'_>) -> bool {
+    fstat(file).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Fifo)
+}
+
+/// Switches to the account's groups and user. The groups come first, because only root may change
+/// them.
+fn become_user(account: &ResolvedUser) -> io::Result<()> {
+    let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
+    set_thread_groups(&groups)?;
+    let group = Gid::from_raw(account.gid);
+    set_thread_res_gid(group, group, group)?;
+    let user = Uid::from_raw(account.uid);
+    Ok(set_thread_res_uid(user, user, user)?)
+}
+
+/// Restricts the capability bounding set, which limits every program that this process executes.
+fn restrict_bounding_set(kept: CapabilitySet) -> io::Result<()> {
+    for bit in 0..u64::BITS {
+        let one = CapabilitySet::from_bits_retain(1 << bit);
+        match capability_is_in_bounding_set(one) {
+            Ok(true) if !kept.contains(one) => remove_capability_from_bounding_set(one)?,
+            Ok(_) => {}
+            Err(_the_kernel_has_no_more) => break,
+        }
+    }
+    Ok(())
+}
+
+/// Drops all capabilities of a container's init process except CAP_KILL. The init process lives as
+/// long as the command, so the command could otherwise gain those capabilities through ptrace.
+pub(in crate::edge::process) fn drop_init_capabilities() -> io::Result<()> {
+    restrict_bounding_set(CapabilitySet::KILL)?;
+    restrict_capabilities(CapabilitySet::KILL)
+}
+
+/// Restricts this process's own capability sets to `kept`. A process that has switched to a
+/// non-root user has already lost all capabilities.
+fn restrict_capabilities(kept: CapabilitySet) -> io::Result<()> {
+    let held = capabilities(None)?;
+    let sets = CapabilitySets {
+        effective: held.effective & kept,
+        permitted: held.permitted & kept,
+        inheritable: CapabilitySet::empty(),
+    };
+    Ok(set_capabilities(None, sets)?)
+}

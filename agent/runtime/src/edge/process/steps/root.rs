@@ -1,0 +1,319 @@
+//! Builds a container's root file system: mounts the image's layers with overlayfs, adds the other
+//! mounts, and calls `pivot_root`.
+
+use std::ffi::CString;
+use std::fs::DirBuilder;
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount,
+};
+use rustix::process::{chdir, fchdir, pivot_root, umask};
+use rustix::thread::UnshareFlags;
+
+use super::mount_points::{
+    self, ContainerRoot, MountPointKind, attach_at, clone_tree, fd_path, mount_point_kind,
+    read_only,
+};
+use super::user_namespace::UserNamespace;
+use super::{cgroup_mounts, devices, writable_layer};
+use crate::edge::files::tree;
+use crate::edge::kernel::raw::{self, MountChange};
+use crate::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
+
+/// The kernel accepts at most one page of mount options.
+const OPTIONS_BYTES_MAX: usize = 4_095;
+
+/// Builds the mount tree in a new mount namespace and moves this process into it.
+pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
+    let mask = umask(Mode::empty());
+    let built = build(tree, users);
+    umask(mask);
+    built
+}
+
+/// Moves this process into a new mount namespace whose root is an empty, read-only directory.
+pub(in crate::edge::process) fn enter_empty_root() -> io::Result<()> {
+    unshare_mounts()?;
+    // Any directory that every host has can be the mount point.
+    mount("tmpfs", "/proc", "tmpfs", MountFlags::RDONLY, c"size=4k")?;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    pivot_into(&rustix::fs::open("/proc", flags, Mode::empty())?)
+}
+
+fn unshare_mounts() -> io::Result<()> {
+    raw::unshare_namespaces(UnshareFlags::NEWNS)?;
+    // Slave propagation keeps new mounts from reaching the host.
+    let inward = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
+    Ok(mount_change("/", inward)?)
+}
+
+fn build(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
+    // Only a clone that is made in the host's namespace is a peer of the host's mount.
+    let shared = tree.mounts.iter().map(|mount| {
+        if let MountSource::Bind(bind) = &mount.source
+            && bind.shared
+        {
+            return mount_points::check_shared(&bind.path).and_then(|()| open_source(mount, users));
+        }
+        Ok(None)
+    });
+    let shared: Vec<Option<OwnedFd>> = shared.collect::<io::Result<_>>()?;
+    unshare_mounts()?;
+    // Open the bind sources first, before any mount can hide them.
+    let opened = tree
+        .mounts
+        .iter()
+        .zip(shared)
+        .map(|(mount, shared)| match shared {
+            Some(opened) => Ok(Some(opened)),
+            None => open_source(mount, users),
+        });
+    let opened: Vec<Option<OwnedFd>> = opened.collect::<io::Result<_>>()?;
+    match users {
+        Some(own) => own.as_namespace_root(|| mount_all(tree, &opened, users)),
+        None => mount_all(tree, &opened, None),
+    }
+}
+
+fn mount_all(
+    tree: &MountTree,
+    opened: &[Option<OwnedFd>],
+    users: Option<&UserNamespace>,
+) -> io::Result<()> {
+    let mut rootfs = open_base(&tree.base, users)?;
+    if tree.read_only && !tree.has_layers() {
+        raw::mount_setattr(&rootfs.root, read_only(true))?;
+    }
+    let changes = match &tree.base {
+        RootfsBase::Layers { changes, .. } => Some(changes.as_path()),
+        RootfsBase::Host => None,
+    };
+    if let Some(changes) = changes {
+        for (index, at) in tree.image_volumes.iter().enumerate() {
+            let backing = changes.join(format!("volume-{index}"));
+            let mounted = writable_layer::mount_image_volume(&rootfs, at, &backing);
+            mounted.map_err(|e| with_path(at, &e))?;
+        }
+    }
+    for (mount, opened) in tree.mounts.iter().zip(opened) {
+        let mounted = apply_mount(&rootfs, mount, opened.as_ref(), changes);
+        mounted.map_err(|e| with_path(&mount.at, &e))?;
+        let top = match opened {
+            Some(opened) => Some(opened.try_clone()?),
+            // Opening the tmpfs by path is safe: the agent chose this path, and the task cannot
+            // modify any of its components.
+            None if matches!(mount.source, MountSource::Tmpfs { .. }) => rootfs.find(&mount.at)?,
+            None => None,
+        };
+        if let Some(own) = &mut rootfs.private_mounts {
+            own.extend(top.map(|top| (mount.at.clone(), top)));
+        }
+    }
+    for dir in &tree.dirs {
+        let created = rootfs.ensure(dir, MountPointKind::Directory);
+        created.map_err(|e| with_path(dir, &e))?;
+    }
+    for (mount, opened) in tree.mounts.iter().zip(opened) {
+        if let (MountSource::Bind(bind), Some(opened)) = (&mount.source, opened)
+            && bind.read_only
+            && bind.has_mount_points
+        {
+            raw::mount_setattr(opened, read_only(false))?;
+        }
+    }
+    if tree.has_layers() {
+        if tree.read_only {
+            raw::mount_setattr(&rootfs.root, read_only(false))?;
+        }
+        pivot_into(&rootfs.root)?;
+    }
+    Ok(())
+}
+
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+fn open_source(mount: &RootfsMount, users: Option<&UserNamespace>) -> io::Result<Option<OwnedFd>> {
+    let MountSource::Bind(bind) = &mount.source else {
+        return Ok(None);
+    };
+    mount_points::open_bind(bind, users).map_err(|e| with_path(&bind.path.join(&bind.inner), &e))
+}
+
+/// Opens the base root file system: the host's root, or an overlay of the image's layers.
+fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<ContainerRoot> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let open = |path: &Path| rustix::fs::open(path, flags, Mode::empty());
+    let RootfsBase::Layers { layers, changes } = base else {
+        let private_mounts = Some(vec![]);
+        let root = open(Path::new("/"))?;
+        return Ok(ContainerRoot {
+            root,
+            private_mounts,
+        });
+    };
+    let [upper, work, root] = reset_overlay_dirs(changes)?;
+    // overlayfs needs a lower layer, and the mount point is an empty directory.
+    let none = vec![root.clone()];
+    let lower = if layers.is_empty() { &none } else { layers };
+    // Refer to the layers by `/proc/self/fd` paths. These are short enough for about 200 layers to
+    // fit in the mount options, and they need no escaping. They also hide the layers' host paths
+    // from the container.
+    let lower: io::Result<Vec<OwnedFd>> = lower
+        .iter()
+        .map(|layer| idmap_layer(open(layer), users).map_err(|e| with_path(layer, &e)))
+        .collect();
+    let lower = lower?;
+    let links: Vec<String> = lower.iter().map(fd_path).collect();
+    if let Some(top) = lower.first().filter(|_| !layers.is_empty()) {
+        writable_layer::inherit_root_attributes(&upper, top)?;
+    }
+    let (upper, work) = (open(&upper)?, open(&work)?);
+    // `volatile` skips fsync, since the writable layer is not needed after a host crash.
+    let options = format!(
+        "lowerdir={},upperdir={},workdir={},volatile",
+        links.join(":"),
+        fd_path(&upper),
+        fd_path(&work)
+    );
+    if options.len() > OPTIONS_BYTES_MAX {
+        let message = format!(
+            "the image has {} layers, too many for the kernel",
+            links.len()
+        );
+        return Err(io::Error::other(message));
+    }
+    let options = CString::new(options)?;
+    let flags = MountFlags::NODEV;
+    match mount("overlay", &root, "overlay", flags, options.as_c_str()) {
+        Err(Errno::INVAL) => {
+            return Err(io::Error::other(
+                "cannot mount overlayfs in the agent's data directory; if the agent itself runs \
+                 in a container, that directory must be a volume",
+            ));
+        }
+        mounted => mounted?,
+    }
+    let root = open(&root)?;
+    Ok(ContainerRoot {
+        root,
+        private_mounts: None,
+    })
+}
+
+/// ID-maps an image layer to the run's user namespace, if the run has one. Before Linux 6.15,
+/// overlayfs only accepts attached mounts, so the ID-mapped mount is attached on top of the
+/// original layer.
+fn idmap_layer(
+    layer: rustix::io::Result<OwnedFd>,
+    users: Option<&UserNamespace>,
+) -> io::Result<OwnedFd> {
+    let layer = layer?;
+    let Some(users) = users else {
+        return Ok(layer);
+    };
+    let idmapped = clone_tree(&layer, MountChange::default())?;
+    mount_points::idmap(&idmapped, users)?;
+    attach_at(&idmapped, &layer).map(|()| idmapped)
+}
+
+/// Creates the directories `upper`, `work` and `root`, after removing those of an earlier start.
+fn reset_overlay_dirs(changes: &Path) -> io::Result<[PathBuf; 3]> {
+    match tree::remove(changes) {
+        Err(e) if e.kind() != ErrorKind::NotFound => return Err(with_path(changes, &e)),
+        Ok(()) | Err(_) => {}
+    }
+    let dirs = ["upper", "work", "root"].map(|name| changes.join(name));
+    for dir in &dirs {
+        let created = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+        created.map_err(|e| with_path(dir, &e))?;
+    }
+    Ok(dirs)
+}
+
+/// Performs one mount. `changes` is the directory of the writable layer, if there is one.
+fn apply_mount(
+    rootfs: &ContainerRoot,
+    mount: &RootfsMount,
+    opened: Option<&OwnedFd>,
+    changes: Option<&Path>,
+) -> io::Result<()> {
+    let at = &mount.at;
+    let restricted = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    match &mount.source {
+        MountSource::Bind(bind) => match changes.zip(at.file_name()).filter(|_| bind.copied) {
+            Some((changes, name)) => {
+                writable_layer::mount_copy(rootfs, at, &bind.path, &changes.join(name))
+            }
+            None => opened.map_or(Ok(()), |opened| rootfs.attach(at, opened)),
+        },
+        MountSource::Proc => rootfs.mount(at, "proc", restricted, c""),
+        MountSource::ProcHidePid => rootfs.mount(at, "proc", restricted, c"hidepid=2"),
+        MountSource::Sysfs { read_only: true } => {
+            rootfs.mount(at, "sysfs", restricted | MountFlags::RDONLY, c"")
+        }
+        MountSource::Sysfs { read_only: false } => rootfs.mount(at, "sysfs", restricted, c""),
+        MountSource::Devices {
+            extra,
+            groups,
+            filtered,
+        } => devices::allow(&devices::populate(rootfs, at, extra)?, groups, *filtered),
+        MountSource::Cgroups { groups, writable } => {
+            cgroup_mounts::mount(rootfs, at, groups, *writable)
+        }
+        MountSource::Tmpfs { bytes } => {
+            let options = CString::new(format!("mode=755,size={bytes}"))?;
+            rootfs.mount(at, "tmpfs", restricted, &options)
+        }
+        MountSource::Masked => mask_path(rootfs, at),
+        MountSource::ReadOnly => remount_read_only(rootfs, at),
+    }
+}
+
+fn mask_path(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
+    let Some(found) = rootfs.find(at)? else {
+        return Ok(());
+    };
+    if mount_point_kind(&found)? == MountPointKind::Directory {
+        let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+        return Ok(mount(
+            "tmpfs",
+            fd_path(&found),
+            "tmpfs",
+            flags,
+            c"mode=755,size=4k",
+        )?);
+    }
+    // Mount `/dev/null` read-only, because root in the container could otherwise chmod the host's
+    // device. Reads and writes on the device still work.
+    let dev_null = BindMount {
+        read_only: true,
+        devices: true,
+        ..BindMount::from_path(Path::new("/dev/null"))
+    };
+    let dev_null = mount_points::open_bind(&dev_null, None)?;
+    dev_null.map_or(Ok(()), |dev_null| attach_at(&dev_null, &found))
+}
+
+fn remount_read_only(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
+    let Some(found) = rootfs.find(at)? else {
+        return Ok(());
+    };
+    attach_at(&clone_tree(&found, read_only(true))?, &found)
+}
+
+/// Makes `root` the root directory with `pivot_root(".", ".")`. That call stacks the old root on
+/// top of the new one until it is unmounted, so the image needs no directory to hold the old root.
+fn pivot_into(root: &OwnedFd) -> io::Result<()> {
+    fchdir(root)?;
+    pivot_root(".", ".")?;
+    unmount(".", UnmountFlags::DETACH)?;
+    Ok(chdir("/")?)
+}

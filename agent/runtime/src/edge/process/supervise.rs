@@ -1,0 +1,245 @@
+//! The supervisor: one small process per run. It keeps running when the agent exits.
+//!
+//! The supervisor claims the run, starts the run's processes and waits for them. It also copies
+//! their output to log files, kills leftover processes, and writes the exit record.
+//!
+//! Every task has a supervisor, so it is kept small: it is single-threaded and has no async
+//! runtime. It starts processes by forking (`process/launch.rs`), and is itself normally forked by
+//! `process/fork_server.rs`.
+
+use std::ffi::OsString;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+use std::{io, mem, thread};
+
+use nix::sys::signal::Signal;
+use rustix::io::Errno;
+use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
+
+use super::process_set::{ForkedChild, SupervisedRun};
+use super::{cgroup, enter, follow, fork_server, kill};
+use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::kernel::fork::SingleThreaded;
+use crate::edge::kernel::signals::{self, SupervisorSignals};
+use crate::edge::kernel::{clock, procs, readonly_exe};
+use crate::{ExitCause, OomScope, RunExit, StopReason};
+
+/// Exit code if another supervisor has claimed the run.
+const EXIT_ALREADY_CLAIMED: u8 = 75;
+
+/// Runs the hidden `supervise` subcommand, given the arguments after its name:
+///
+/// - `--dir RUN` supervises a run;
+/// - `--nursery DATA-DIRECTORY` runs the fork server, which reads the agent's requests from stdin;
+/// - `--enter --dir RUN --member NAME -- COMMAND...` runs a command in a container of a run.
+///
+/// Call it first in `main`, before any thread is started.
+pub fn supervise(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let args: Vec<OsString> = args.collect();
+    // Rust ignores SIGPIPE at startup. Keep it ignored, so that writing to a closed pipe is an
+    // ordinary error.
+    let reset = signals::reset(&[Signal::SIGPIPE]);
+    let done = reset
+        .and_then(|()| SingleThreaded::check())
+        .and_then(|single_threaded| dispatch(&args, single_threaded));
+    done.unwrap_or_else(|error| {
+        log_error(&error.to_string());
+        ExitCode::FAILURE
+    })
+}
+
+fn dispatch(args: &[OsString], single_threaded: SingleThreaded) -> io::Result<ExitCode> {
+    let dir = |number: usize| RunDir::new(PathBuf::from(&args[number]));
+    match args.iter().map(|arg| arg.to_str()).collect::<Vec<_>>()[..] {
+        [Some("--dir"), _] => Ok(run(&dir(1), None, single_threaded)),
+        [Some("--nursery"), _] => fork_server::serve(single_threaded),
+        [
+            Some("--enter"),
+            Some("--dir"),
+            _,
+            Some("--member"),
+            Some(container),
+            Some("--"),
+            ..,
+        ] => {
+            readonly_exe::ensure_read_only();
+            let command = args.iter().skip(6).cloned().map(OsString::into_string);
+            let command: Result<Vec<String>, OsString> = command.collect();
+            let not_utf8 =
+                |word: OsString| io::Error::other(format!("argument {word:?} is not valid UTF-8"));
+            enter::enter(
+                &dir(2),
+                container,
+                command.map_err(not_utf8)?,
+                single_threaded,
+            )
+        }
+        _ => {
+            log_error("expected the arguments --dir RUN-DIRECTORY");
+            Ok(ExitCode::from(2))
+        }
+    }
+}
+
+/// Supervises a run. `exit_pipe` is held open until this process exits, so that EOF on the pipe
+/// notifies the agent of the exit.
+pub(super) fn run(
+    dir: &RunDir,
+    exit_pipe: Option<OwnedFd>,
+    single_threaded: SingleThreaded,
+) -> ExitCode {
+    match supervise_run(dir, exit_pipe, single_threaded) {
+        Ok(SuperviseOutcome::Finished) => ExitCode::SUCCESS,
+        Ok(SuperviseOutcome::Claimed) => ExitCode::from(EXIT_ALREADY_CLAIMED),
+        Ok(SuperviseOutcome::Forked(child)) => child.run(),
+        Err(e) => {
+            log_error(&format!("{}: {e}", dir.path().display()));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The reason why `supervise_run` returned in this process.
+enum SuperviseOutcome {
+    /// The run has finished and its exit record is written, or it is a Pod that starts again later.
+    Finished,
+    /// Another supervisor has claimed the run.
+    Claimed,
+    /// This process is a forked child of the supervisor.
+    Forked(ForkedChild),
+}
+
+/// Writes a line to the run's `supervisor.log`.
+pub(super) fn log_error(message: &str) {
+    use io::Write;
+    let _nobody_listens = writeln!(io::stderr(), "stoa supervise: {message}");
+}
+
+fn supervise_run(
+    dir: &RunDir,
+    exit_pipe: Option<OwnedFd>,
+    single_threaded: SingleThreaded,
+) -> io::Result<SuperviseOutcome> {
+    // `setsid` fails if this process is a process group leader. Ignore that: such a supervisor
+    // already has its own session.
+    let _already_leads = setsid();
+    set_child_subreaper(Some(getpid()))?;
+    let signals = SupervisorSignals::block()?;
+    let spec = dir
+        .spec()?
+        .ok_or_else(|| io::Error::other("spec.json is missing"))?;
+    if !dir.claim(&RunClaim::for_current_process(false)?)? {
+        return Ok(SuperviseOutcome::Claimed);
+    }
+    let end = match SupervisedRun::new(dir, &spec, single_threaded, signals) {
+        Ok(mut process_set) => {
+            if let Some(child) = process_set.run()? {
+                return Ok(SuperviseOutcome::Forked(child));
+            }
+            process_set.wait_for_children();
+            let is_suspended = process_set.is_suspended()?;
+            let end = finish(process_set, &spec.cgroups)?;
+            (!is_suspended).then_some(end)
+        }
+        Err(e) => {
+            let message = format!("the supervisor cannot start a process: {e}");
+            let cause = ExitCause::NotPrepared { message };
+            Some(RunExit::without_start(cause, clock::now_us()))
+        }
+    };
+    if let Some(end) = end {
+        write_exit_record(dir, &end)?;
+    }
+    // The agent reads the exit record when `exit_pipe` closes, but only trusts the record once this
+    // process is gone. Leak the pipe, so that the kernel closes it at process exit.
+    mem::forget(exit_pipe);
+    Ok(SuperviseOutcome::Finished)
+}
+
+/// Kills all leftover processes and returns the run's exit record.
+fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<RunExit> {
+    // The cgroups of individual containers are nested in the run's cgroups, so they must be removed
+    // first.
+    let own = process_set
+        .containers
+        .iter()
+        .flat_map(|container| container.plan.cgroups());
+    let own = own.filter(|group| !groups.contains(group));
+    let all: Vec<PathBuf> = own.chain(groups.iter().cloned()).collect();
+    kill_descendants(&all);
+    let oom = groups.iter().find_map(|group| cgroup::oom_cause(group));
+    cgroup::destroy(&all);
+    // Handle pending signals once more. During a host shutdown, SIGTERM may reach the supervisor
+    // slightly later than it reaches the command.
+    let _all_have = process_set.handle_signals()?;
+    let last = process_set
+        .lifecycle
+        .deciding_process()
+        .and_then(|index| process_set.containers.get(index));
+    let is_limit = match last {
+        Some(last) if process_set.has_plans => last.record.out_of_memory,
+        Some(_) | None => oom == Some(OomScope::Limit),
+    };
+    let cause = last.and_then(|last| Some(last.termination.as_ref()?.cause(is_limit)));
+    let cause = cause.unwrap_or_else(|| ExitCause::NotPrepared {
+        message: "the run has no main process".to_owned(),
+    });
+    let started_us = process_set.started.as_ref().map(|started| started.at_us);
+    let end = RunExit {
+        stopped: process_set
+            .is_shutting_down
+            .then_some(StopReason::AgentStopped),
+        host_out_of_memory: oom == Some(OomScope::Host),
+        ..RunExit::new(cause, started_us, clock::now_us())
+    };
+    process_set.pump.finish();
+    Ok(end)
+}
+
+/// Kills processes until this process has no descendants left.
+///
+/// This process is a subreaper, so it inherits all orphans. Once it has no children, it therefore
+/// has no descendants in any session or process group.
+fn kill_descendants(cgroups: &[PathBuf]) {
+    let me = getpid().as_raw_nonzero().get();
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) | Err(Errno::INTR) => continue,
+            Ok(None) => {}
+            Err(_no_child) => return,
+        }
+        let Ok(all) = procs::list() else {
+            // `/proc` cannot be scanned right now, so sleep and retry. Waiting for children without
+            // killing them first could hang forever.
+            thread::sleep(RETRY_INTERVAL);
+            continue;
+        };
+        let mut rest: Vec<i32> = cgroups
+            .iter()
+            .flat_map(|group| cgroup::pids(group))
+            .collect();
+        let children = all.iter().filter(|process| process.parent == me);
+        rest.extend(children.map(|process| process.pid));
+        kill::kill_all(&rest);
+        let _one_of_them = wait(WaitOptions::empty());
+    }
+}
+
+/// Retry interval after a resource shortage on the host.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Maximum number of attempts to write the exit record. If the disk is full, the agent frees space
+/// between attempts.
+const WRITE_TRIES: u32 = 100;
+
+fn write_exit_record(dir: &RunDir, end: &RunExit) -> io::Result<()> {
+    for _ in 1..WRITE_TRIES {
+        match dir.write_exit(end) {
+            Err(e) if follow::is_disk_full(&e) => thread::sleep(RETRY_INTERVAL),
+            other => return other,
+        }
+    }
+    dir.write_exit(end)
+}

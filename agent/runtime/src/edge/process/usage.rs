@@ -1,0 +1,196 @@
+//! Resource usage of runs and of the host. A run's usage is read from its cgroups. If a controller
+//! is missing, the usage is summed over the cgroup's processes instead.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use manifests::wire::ResourceUsageSample;
+
+use super::cgroup;
+
+/// Microseconds per clock tick in `/proc`. USER_HZ is 100 on every host.
+const TICK_US: u64 = 10_000;
+
+/// Returns the usage of a run's cgroups.
+pub fn cgroup_usage(groups: &[PathBuf]) -> ResourceUsageSample {
+    let read = |file: &str| {
+        let mut texts = groups.iter().map(|group| read_or_empty(&group.join(file)));
+        texts.find(|text| !text.is_empty()).unwrap_or_default()
+    };
+    let mut usage = parse_cgroup_usage(&read);
+    let Some(first) = groups.first() else {
+        return usage;
+    };
+    let is_cpu_known = usage.cpu_us > 0;
+    let is_io_known = !read("io.stat").is_empty();
+    if is_cpu_known && is_io_known {
+        return usage;
+    }
+    for pid in cgroup::pids(first) {
+        let process = parse_process_usage(&|file: &str| {
+            read_or_empty(&Path::new("/proc").join(pid.to_string()).join(file))
+        });
+        if !is_cpu_known {
+            usage.cpu_us += process.cpu_us;
+        }
+        if !is_io_known {
+            usage.read_bytes += process.read_bytes;
+            usage.written_bytes += process.written_bytes;
+        }
+    }
+    usage
+}
+
+/// Parses usage from cgroup v1 or v2 files.
+fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
+    let number = |file: &str| read(file).trim().parse::<u64>().unwrap_or(0);
+    let cpu_us = field(&read("cpu.stat"), "usage_usec");
+    let io = read("io.stat");
+    let sum = |name: &str| -> u64 {
+        let words = io.split_whitespace();
+        let values = words.filter_map(|word| word.strip_prefix(name)?.parse::<u64>().ok());
+        values.sum()
+    };
+    ResourceUsageSample {
+        cpu_us: cpu_us.unwrap_or_else(|| number("cpuacct.usage") / 1_000),
+        memory_bytes: cgroup::working_set(read),
+        read_bytes: sum("rbytes="),
+        written_bytes: sum("wbytes="),
+    }
+}
+
+/// Parses a process's resource usage from its `/proc` files. The result includes the usage of
+/// children that the process has reaped.
+fn parse_process_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
+    let stat = read("stat");
+    // Split at the last `)`, because the command name before it may contain any character.
+    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
+    let times = fields.split_whitespace().skip(11).take(4);
+    let ticks: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
+    let io = read("io");
+    ResourceUsageSample {
+        cpu_us: ticks * TICK_US,
+        read_bytes: field(&io, "read_bytes:").unwrap_or(0),
+        written_bytes: field(&io, "write_bytes:").unwrap_or(0),
+        ..ResourceUsageSample::default()
+    }
+}
+
+/// Returns the usage of the whole host.
+pub fn host_usage() -> ResourceUsageSample {
+    parse_host_usage(&read_or_empty)
+}
+
+fn parse_host_usage(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
+    let stat = read(Path::new("/proc/stat"));
+    let times = stat.lines().next().unwrap_or_default();
+    let times = times.split_whitespace().skip(1);
+    // The first eight fields are user, nice, system, idle, iowait, irq, softirq and steal. The
+    // times in the later fields are already included in these eight.
+    let busy = times
+        .take(8)
+        .enumerate()
+        .filter(|(index, _)| !matches!(index, 3 | 4));
+    let ticks: u64 = busy.filter_map(|(_, time)| time.parse::<u64>().ok()).sum();
+    let memory = read(Path::new("/proc/meminfo"));
+    let total = field(&memory, "MemTotal:").unwrap_or(0);
+    let free = field(&memory, "MemAvailable:").unwrap_or(total);
+    let pages = read(Path::new("/proc/vmstat"));
+    ResourceUsageSample {
+        cpu_us: ticks * TICK_US,
+        memory_bytes: total.saturating_sub(free) << 10,
+        read_bytes: field(&pages, "pgpgin").unwrap_or(0) << 10,
+        written_bytes: field(&pages, "pgpgout").unwrap_or(0) << 10,
+    }
+}
+
+/// Returns the value of a `name value` line.
+pub fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| {
+        let mut words = line.split_whitespace();
+        (words.next()? == name).then(|| words.next()?.parse().ok())?
+    })
+}
+
+/// Reads a kernel file. One that cannot be read counts as empty.
+pub fn read_or_empty(path: &Path) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files<'a>(all: &'a [(&'a str, &'a str)]) -> impl Fn(&str) -> String + 'a {
+        move |name: &str| {
+            let found = all.iter().find(|(file, _)| *file == name);
+            found.map_or(String::new(), |(_, text)| (*text).to_owned())
+        }
+    }
+
+    #[test]
+    fn parses_cgroup_v1_and_v2_usage() {
+        let second = files(&[
+            ("cpu.stat", "usage_usec 1500\nuser_usec 1000\n"),
+            ("memory.current", "5000\n"),
+            ("memory.stat", "anon 1\ninactive_file 1000\n"),
+            (
+                "io.stat",
+                "8:0 rbytes=10 wbytes=20 rios=1\n8:16 rbytes=1 wbytes=2 rios=1\n",
+            ),
+        ]);
+        let expected = ResourceUsageSample {
+            cpu_us: 1_500,
+            memory_bytes: 4_000,
+            read_bytes: 11,
+            written_bytes: 22,
+        };
+        assert_eq!(parse_cgroup_usage(&second), expected);
+        let first = files(&[
+            ("cpu.stat", "nr_periods 0\n"),
+            ("cpuacct.usage", "1500000\n"),
+            ("memory.usage_in_bytes", "5000\n"),
+            ("memory.stat", "inactive_file 7\ntotal_inactive_file 1000\n"),
+        ]);
+        let expected = ResourceUsageSample {
+            read_bytes: 0,
+            written_bytes: 0,
+            ..expected
+        };
+        assert_eq!(parse_cgroup_usage(&first), expected);
+        assert_eq!(
+            parse_cgroup_usage(&files(&[])),
+            ResourceUsageSample::default()
+        );
+    }
+
+    #[test]
+    fn parses_process_and_host_usage() {
+        let one = files(&[
+            (
+                "stat",
+                "7 (a ) b) S 1 7 7 0 -1 4194560 1 0 0 0 3 4 1 2 20 0 1 0 5\n",
+            ),
+            ("io", "rchar: 9\nread_bytes: 4096\nwrite_bytes: 8192\n"),
+        ]);
+        let usage = parse_process_usage(&one);
+        assert_eq!(usage.cpu_us, 100_000);
+        assert_eq!((usage.read_bytes, usage.written_bytes), (4_096, 8_192));
+        let proc = files(&[
+            ("/proc/stat", "cpu  1 2 3 400 500 6 7 8 9 10\ncpu0 1\n"),
+            (
+                "/proc/meminfo",
+                "MemTotal: 100 kB\nMemFree: 1 kB\nMemAvailable: 60 kB\n",
+            ),
+            ("/proc/vmstat", "pgpgin 3\npgpgout 4\n"),
+        ]);
+        let usage = parse_host_usage(&|path: &Path| proc(path.to_str().unwrap()));
+        let expected = ResourceUsageSample {
+            cpu_us: 270_000,
+            memory_bytes: 40 << 10,
+            read_bytes: 3 << 10,
+            written_bytes: 4 << 10,
+        };
+        assert_eq!(usage, expected);
+    }
+}

@@ -1,0 +1,315 @@
+//! The ways in which a run can end, and the terminal task state that results from each.
+
+use manifests::lifecycle::{self, TaskState};
+use serde::{Deserialize, Serialize};
+
+use super::limits::OomScope;
+use super::start_blocker::StartBlocker;
+use super::stop::StopReason;
+
+/// How a run ended: the content of its `exit` file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunExit {
+    /// What ended the run.
+    pub cause: ExitCause,
+    /// Set if the command was stopped by something other than this agent, as part of a host-wide
+    /// shutdown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<StopReason>,
+    /// Whether the OOM killer killed one of the run's processes because the host ran out of memory,
+    /// although the run was within its own memory limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "machineOutOfMemory")]
+    pub host_out_of_memory: bool,
+    /// The time at which the command started, in Unix microseconds. `None` if it never started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_us: Option<i64>,
+    /// The time at which the run ended, in Unix microseconds.
+    pub finished_us: i64,
+}
+
+/// What ended a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    tag = "type",
+    rename_all = "camelCase",
+    rename_all_fields = "camelCase"
+)]
+pub enum ExitCause {
+    /// The command exited.
+    Exited {
+        /// The exit code.
+        code: i32,
+        /// Whether one of the run's processes was OOM-killed because the run reached its memory
+        /// limit.
+        out_of_memory: bool,
+    },
+    /// The command was killed by a signal.
+    Signaled {
+        /// The signal number.
+        signal: i32,
+        /// Whether the command was OOM-killed because the run reached its memory limit.
+        out_of_memory: bool,
+    },
+    /// The command could not be started.
+    NotLaunched {
+        /// 127 if the program does not exist, otherwise 126, as in shells.
+        code: i32,
+        /// The program and the OS error.
+        message: String,
+    },
+    /// The run was stopped before the command started.
+    KilledBeforeStart {
+        /// Why the run was stopped.
+        #[serde(default)]
+        stop: StopReason,
+    },
+    /// The supervisor died, so the command's exit status is unknown.
+    SupervisorLost,
+    /// The host rebooted during the run.
+    AgentRebooted,
+    /// The servers refer to a run of which the agent has no record.
+    Forgotten,
+    /// The task's spec cannot be run.
+    Invalid {
+        /// What is wrong.
+        message: String,
+    },
+    /// The agent could not prepare the run.
+    NotPrepared {
+        /// What went wrong.
+        message: String,
+    },
+    /// A file that the command needs could not be fetched.
+    NotFetched {
+        /// A message that names the file, the cause and the remedy.
+        message: String,
+    },
+    /// Another prerequisite, such as an image, could not be provided.
+    #[serde(rename = "notGathered")]
+    NotProvisioned {
+        /// The kind of failure.
+        obstacle: StartBlocker,
+        /// A message that names the prerequisite, the cause and the remedy.
+        message: String,
+    },
+    /// The agent's disk has no space for the run.
+    #[serde(rename = "noRoom")]
+    DiskFull {
+        /// The OS error.
+        message: String,
+    },
+}
+
+/// The task's terminal state, and its explanation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TerminalStatus {
+    /// The terminal state.
+    pub state: TaskState,
+    /// The reason, as one CamelCase word.
+    pub reason: Option<&'static str>,
+    /// A human-readable message.
+    pub message: Option<String>,
+    /// Exit code, 128 + n for signal n.
+    pub exit_code: Option<i32>,
+    /// Signal that ended the command.
+    pub signal: Option<i32>,
+}
+
+/// Added to a signal's number in an exit code, as shells do.
+const SIGNAL_BASE: i32 = 128;
+
+/// The signal with which a seccomp filter kills a process.
+const SIGSYS: i32 = 31;
+
+impl RunExit {
+    /// Creates an exit with this cause, for a run that was affected by neither a host shutdown nor
+    /// a host-wide OOM kill.
+    #[must_use]
+    pub const fn new(cause: ExitCause, started_us: Option<i64>, now_us: i64) -> Self {
+        Self {
+            cause,
+            stopped: None,
+            host_out_of_memory: false,
+            started_us,
+            finished_us: now_us,
+        }
+    }
+
+    /// Creates the exit of a command that never started.
+    #[must_use]
+    pub const fn without_start(cause: ExitCause, now_us: i64) -> Self {
+        Self::new(cause, None, now_us)
+    }
+
+    /// Whether the command exited with 0.
+    #[must_use]
+    pub fn is_success(&self) -> bool {
+        matches!(self.cause, ExitCause::Exited { code: 0, .. })
+    }
+
+    /// Returns the terminal status. If this agent stopped the run, `killed` holds the reason.
+    ///
+    /// A command that exits with 0 counts as finished even if a user requested the stop
+    /// ([`lifecycle::state_after_exit`]). A command that only exited because its agent stopped
+    /// counts as incomplete, whatever its exit code.
+    #[must_use]
+    pub fn terminal_status(&self, killed: Option<StopReason>) -> TerminalStatus {
+        let status = self.cause.terminal_status(self.host_out_of_memory);
+        let Some(stop) = killed.or_else(|| self.stop_reason()) else {
+            return status;
+        };
+        let state = match stop {
+            StopReason::Requested => lifecycle::state_after_exit(status.exit_code, true),
+            StopReason::SpecChanged | StopReason::AgentStopped | StopReason::AgentRebooted => {
+                TaskState::Killed
+            }
+            StopReason::Unhealthy
+            | StopReason::DeadlineExceeded
+            | StopReason::Evicted
+            | StopReason::ExecutorTerminated => TaskState::Failed,
+        };
+        let message = if matches!(self.cause, ExitCause::KilledBeforeStart { .. }) {
+            stop.message_before_start()
+        } else {
+            stop.message()
+        };
+        TerminalStatus {
+            state,
+            reason: Some(stop.reason()),
+            message: Some(message.to_owned()),
+            ..status
+        }
+    }
+
+    /// Returns why the run was stopped, as far as the exit record shows.
+    pub const fn stop_reason(&self) -> Option<StopReason> {
+        match self.cause {
+            ExitCause::KilledBeforeStart { stop } => Some(stop),
+            ExitCause::AgentRebooted => Some(StopReason::AgentRebooted),
+            ExitCause::Exited { .. }
+            | ExitCause::Signaled { .. }
+            | ExitCause::NotLaunched { .. }
+            | ExitCause::SupervisorLost
+            | ExitCause::Forgotten
+            | ExitCause::Invalid { .. }
+            | ExitCause::NotPrepared { .. }
+            | ExitCause::NotFetched { .. }
+            | ExitCause::NotProvisioned { .. }
+            | ExitCause::DiskFull { .. } => self.stopped,
+        }
+    }
+
+    /// Whether the command failed to start for a reason on the agent's side: a full disk, an agent
+    /// shutdown or a missing executor. Another agent or a later attempt may be able to start it.
+    pub const fn is_refusal(&self) -> bool {
+        matches!(
+            self.cause,
+            ExitCause::DiskFull { .. }
+                | ExitCause::KilledBeforeStart {
+                    stop: StopReason::AgentStopped | StopReason::ExecutorTerminated
+                }
+        )
+    }
+}
+
+impl ExitCause {
+    fn terminal_status(&self, host_out_of_memory: bool) -> TerminalStatus {
+        let host_scope = host_out_of_memory.then_some(OomScope::Host);
+        let scope = |limit: bool| limit.then_some(OomScope::Limit).or(host_scope);
+        match self {
+            Self::Exited { code: 0, .. } => TerminalStatus {
+                state: TaskState::Finished,
+                exit_code: Some(0),
+                ..TerminalStatus::default()
+            },
+            Self::Exited {
+                code,
+                out_of_memory,
+            } => exited(*code, scope(*out_of_memory)),
+            Self::Signaled {
+                signal,
+                out_of_memory,
+            } => signaled(*signal, scope(*out_of_memory)),
+            Self::NotLaunched { code, message } => TerminalStatus {
+                exit_code: Some(*code),
+                ..failed("LaunchFailed", message)
+            },
+            Self::KilledBeforeStart { stop } => failed(stop.reason(), stop.message_before_start()),
+            Self::SupervisorLost => failed(
+                "SupervisorLost",
+                "the supervisor of the run died; how the command ended is not known",
+            ),
+            Self::AgentRebooted => failed(
+                StopReason::AgentRebooted.reason(),
+                StopReason::AgentRebooted.message(),
+            ),
+            Self::Forgotten => TerminalStatus {
+                state: TaskState::Lost,
+                ..failed("TaskUnknown", "the agent has no record of this run")
+            },
+            Self::Invalid { message } => TerminalStatus {
+                state: TaskState::Error,
+                ..failed("TaskInvalid", message)
+            },
+            Self::NotPrepared { message } => failed("LaunchFailed", message),
+            Self::NotFetched { message } => failed("FetchFailed", message),
+            Self::NotProvisioned { obstacle, message } => failed(obstacle.reason(), message),
+            Self::DiskFull { message } => failed("DiskFull", message),
+        }
+    }
+}
+
+/// Builds the status of a failed command. `how` completes the sentence "the command ...".
+fn command_failure(
+    how: &str,
+    oom_scope: Option<OomScope>,
+    default_reason: &'static str,
+) -> TerminalStatus {
+    match oom_scope {
+        None => failed(default_reason, &format!("the command {how}")),
+        Some(OomScope::Limit) => failed(
+            "MemoryLimit",
+            &format!("used more memory than its limit; the command {how}"),
+        ),
+        Some(OomScope::Host) => failed(
+            "MachineOutOfMemory",
+            &format!(
+                "the host ran out of memory, though the task was within its limit; the command {how}"
+            ),
+        ),
+    }
+}
+
+fn failed(reason: &'static str, message: &str) -> TerminalStatus {
+    TerminalStatus {
+        state: TaskState::Failed,
+        reason: Some(reason),
+        message: Some(message.to_owned()),
+        ..TerminalStatus::default()
+    }
+}
+
+fn exited(code: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
+    let how = format!("exited with code {code}");
+    TerminalStatus {
+        exit_code: Some(code),
+        ..command_failure(&how, oom_scope, "CommandFailed")
+    }
+}
+
+fn signaled(signal: i32, oom_scope: Option<OomScope>) -> TerminalStatus {
+    let hint = if signal == SIGSYS {
+        ", which the seccomp profile sends for a forbidden system call; a 32-bit program needs \
+         seccompProfile: {type: Unconfined}"
+    } else {
+        ""
+    };
+    let how = format!("was ended by signal {signal}{hint}");
+    TerminalStatus {
+        exit_code: Some(SIGNAL_BASE + signal),
+        signal: Some(signal),
+        ..command_failure(&how, oom_scope, "CommandSignaled")
+    }
+}

@@ -1,0 +1,206 @@
+//! Builds the plan of each container from the run's spec and its prepared resources.
+//!
+//! `command.rs` decides what runs, `files.rs` its mounts, and `privileges.rs` its user and
+//! privileges. `pod.rs` has what differs in a Pod. The steps themselves are defined in `confine.rs`.
+
+mod account;
+mod command;
+mod expand;
+mod files;
+mod mesos;
+mod namespace_user;
+mod pod;
+mod pod_lifecycle;
+mod privileges;
+mod profile;
+
+use std::path::Path;
+
+pub(crate) use self::account::ResolvedUser;
+pub use self::account::find as find_account;
+pub use self::command::port_variables;
+pub use self::expand::expand;
+pub use self::files::SANDBOX;
+pub(crate) use self::namespace_user::command_steps;
+pub use self::pod::forbidden_sysctl;
+pub use self::pod_lifecycle::complete_pod_plan;
+use self::privileges::ContainerPrivileges;
+use super::confine::{self, HostFeatures, IsolationStep, UnsharedNamespace};
+use super::container_spec::{
+    LifecycleHooks, PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers,
+    UnpackedImage,
+};
+use super::spec::{NamespaceUser, RunSpec};
+
+/// The name of the only process of a task with `command`.
+const MAIN: &str = "main";
+
+/// The inputs to the plan of one container.
+#[derive(Clone, Copy)]
+struct PlanContext<'a> {
+    spec: &'a RunSpec,
+    pod: &'a RunContainers,
+    prepared: &'a PreparedResources,
+    container: &'a RunContainer,
+    /// The container's image, or `None` if the container uses the host's file system.
+    image: Option<&'a UnpackedImage>,
+}
+
+/// Returns the plan of each container of a run.
+///
+/// # Errors
+/// One message that lists everything in the task that this host cannot provide.
+pub fn plans(
+    spec: &RunSpec,
+    prepared: &PreparedResources,
+    features: &HostFeatures,
+) -> Result<Vec<ProcessPlan>, String> {
+    let Some(pod) = &spec.container_spec else {
+        return Ok(vec![plain_command_plan(spec, features)?]);
+    };
+    container_plans(spec, &pod.containers, prepared, features)
+}
+
+/// Like [`plans`], for some of the run's containers.
+pub fn container_plans(
+    spec: &RunSpec,
+    containers: &[RunContainer],
+    prepared: &PreparedResources,
+    features: &HostFeatures,
+) -> Result<Vec<ProcessPlan>, String> {
+    let pod = spec
+        .container_spec
+        .as_ref()
+        .ok_or("the task has no containers")?;
+    let (mut plans, mut problems) = (Vec::new(), Vec::new());
+    for container in containers {
+        let name = &container.spec.name;
+        let context = PlanContext {
+            spec,
+            pod,
+            prepared,
+            container,
+            image: prepared.images.get(name),
+        };
+        match context.plan(features) {
+            Ok(plan) => plans.push(plan),
+            Err(problem) if name == MAIN || !pod.policy().plans_together => problems.push(problem),
+            Err(problem) => problems.push(format!("{name}: {problem}")),
+        }
+    }
+    if problems.is_empty() {
+        Ok(plans)
+    } else {
+        Err(problems.join("; "))
+    }
+}
+
+/// Builds the plan of a plain command without container settings.
+fn plain_command_plan(spec: &RunSpec, features: &HostFeatures) -> Result<ProcessPlan, String> {
+    Ok(ProcessPlan {
+        name: MAIN.to_owned(),
+        command: spec.command.clone(),
+        env: spec.env.clone(),
+        working_dir: spec.sandbox.clone(),
+        steps: command_steps(spec, features)?,
+        stop_signal: command::SIGTERM,
+        argv0: spec.mesos.as_ref().and_then(|run| run.argv0.clone()),
+        ..ProcessPlan::default()
+    })
+}
+
+impl PlanContext<'_> {
+    /// Returns the unprivileged user of the task's Kubernetes namespace, if this process runs as
+    /// that user.
+    fn namespace_user(&self) -> Option<&NamespaceUser> {
+        self.spec
+            .namespace_user
+            .as_ref()
+            .filter(|_| self.image.is_none())
+    }
+
+    fn plan(&self, features: &HostFeatures) -> Result<ProcessPlan, String> {
+        let container = &self.container.spec;
+        let env = self.env();
+        let privileges = self.privileges()?;
+        let working_dir = self.working_dir();
+        let steps = self.steps(&privileges, &working_dir, features)?;
+        let command = self.command(&env)?;
+        let own_pids = self.has_init_process(&command);
+        let mesos = self.spec.mesos.as_ref().filter(|_| container.name == MAIN);
+        Ok(ProcessPlan {
+            name: container.name.clone(),
+            role: self.container.role,
+            command,
+            working_dir,
+            steps,
+            own_pids,
+            pid_namespace: self.pid_namespace().filter(|_| !own_pids),
+            limits: self.own_limits(privileges.privileged),
+            stop_signal: self.stop_signal()?,
+            restart: self.pod.restart_rules(self.container).policy,
+            hooks: self.hooks()?,
+            origin: PlanOrigin::default(),
+            argv0: mesos.and_then(|run| run.argv0.clone()),
+            terminal: self.mesos_settings().and_then(|own| own.terminal),
+            stops_children: mesos.is_some(),
+            env,
+        })
+    }
+
+    /// Returns the container's isolation steps. Their order matters: after dropping privileges, a
+    /// process cannot apply steps that need those privileges.
+    fn steps(
+        &self,
+        privileges: &ContainerPrivileges,
+        working_dir: &Path,
+        features: &HostFeatures,
+    ) -> Result<Vec<IsolationStep>, String> {
+        let mut steps = self.spec.plan_in(&self.cgroups(), features)?;
+        let priority = self.oom_priority();
+        steps.extend(priority.map(|priority| IsolationStep::OomScore { priority }));
+        steps.push(IsolationStep::Descriptors);
+        if self.has_own_ipc() {
+            let of = vec![UnsharedNamespace::Ipc];
+            steps.push(IsolationStep::Namespaces { of });
+        }
+        if let Some(network) = &self.prepared.network {
+            let path = network.namespace.clone();
+            steps.push(IsolationStep::Network { path });
+        }
+        if let Some(name) = self.pod.hostname.clone() {
+            steps.push(IsolationStep::Hostname { name });
+        }
+        steps.extend(self.sysctls()?);
+        if self.image.is_some() {
+            // The container sees its cgroups as the root of the cgroup hierarchy.
+            let of = vec![UnsharedNamespace::Cgroup];
+            steps.push(IsolationStep::Namespaces { of });
+        }
+        steps.extend(
+            self.mount_tree(privileges, working_dir)?
+                .map(IsolationStep::Root),
+        );
+        steps.extend(self.rlimit_steps());
+        steps.extend(self.pod.own_users.then_some(IsolationStep::Users));
+        steps.extend(privileges.steps());
+        confine::check_supported(&steps, features).map(|()| steps)
+    }
+
+    fn hooks(&self) -> Result<LifecycleHooks, String> {
+        let lifecycle = self.container.spec.lifecycle.as_ref();
+        let started = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref());
+        let stopping = lifecycle.and_then(|lifecycle| lifecycle.pre_stop.as_ref());
+        Ok(LifecycleHooks {
+            started: started
+                .map(|hook| self.hook("postStart", hook))
+                .transpose()?,
+            stopping: stopping
+                .map(|hook| self.hook("preStop", hook))
+                .transpose()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

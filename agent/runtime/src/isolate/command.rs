@@ -1,0 +1,250 @@
+//! A container's command, environment, working directory and stop signal.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::ContainerPort;
+
+use super::PlanContext;
+use super::expand::expand;
+use super::files::SANDBOX;
+use crate::spec::MESOS_SANDBOX;
+
+/// The default stop signal.
+pub(super) const SIGTERM: i32 = 15;
+
+/// The kernel's size limit for one argument.
+const ARG_BYTES_MAX: usize = 128 << 10;
+
+/// The kernel's size limit for all arguments. It also keeps variable expansion from exhausting
+/// memory.
+const ARGS_BYTES_MAX: usize = 6 << 20;
+
+/// The default `PATH` for an image that sets none.
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Returns one environment variable per named port, such as `PORT_WEB` for `web`. Each value is the
+/// port number at which clients reach the task.
+pub fn port_variables(ports: &[ContainerPort]) -> impl Iterator<Item = (String, String)> {
+    ports.iter().filter_map(|port| {
+        let name = port.name.as_ref()?.to_ascii_uppercase().replace('-', "_");
+        let number = port.host_port.filter(|port| *port != 0);
+        let number = number.unwrap_or(port.container_port);
+        Some((format!("PORT_{name}"), number.to_string()))
+    })
+}
+
+impl PlanContext<'_> {
+    /// Returns the program and its arguments. The task's `command` replaces the image's entrypoint
+    /// and cmd; `args` alone replaces only the cmd.
+    pub(super) fn command(&self, env: &BTreeMap<String, String>) -> Result<Vec<String>, String> {
+        let container = &self.container.spec;
+        let command = container.command.as_deref().unwrap_or_default();
+        let args = container.args.as_deref().unwrap_or_default();
+        let config = self.image.map(|image| &image.config);
+        let (entry, cmd) = match config {
+            Some(config) if command.is_empty() => (&config.entrypoint[..], &config.cmd[..]),
+            Some(_) | None => (command, Default::default()),
+        };
+        let rest = if args.is_empty() { cmd } else { args };
+        let entry = entry.iter().map(|word| (word, !command.is_empty()));
+        let rest = rest.iter().map(|word| (word, !args.is_empty()));
+        let (mut words, mut bytes) = (Vec::new(), 0);
+        let value = |name: &str| {
+            let value = env.get(name).filter(|_| self.is_expandable(name));
+            value.map(String::as_str)
+        };
+        for (word, is_own) in entry.chain(rest) {
+            // Variables are not expanded in the image's own entrypoint and cmd.
+            let word = if is_own {
+                expand(word, value)
+            } else {
+                Some(word.clone())
+            };
+            let word = word.filter(|word| word.len() <= ARG_BYTES_MAX);
+            bytes += word.as_ref().map_or(0, String::len);
+            let Some(word) = word.filter(|_| bytes <= ARGS_BYTES_MAX) else {
+                let reason =
+                    "the kernel allows 128 KiB for one argument, and 6 MiB for all arguments";
+                return Err(format!(
+                    "its command is too long after variable expansion: {reason}"
+                ));
+            };
+            words.push(word);
+        }
+        if words.first().is_none_or(String::is_empty) {
+            return Err(match self.image {
+                Some(image) => format!(
+                    "the image {} names no command; set the task's command",
+                    image.name
+                ),
+                None => "spec.command: names no program".to_owned(),
+            });
+        }
+        Ok(words)
+    }
+
+    /// Whether `$(name)` in the command refers to a variable. In a Pod, the variables of the image
+    /// and `HOSTNAME` do not count, because the kubelet does not know them.
+    fn is_expandable(&self, name: &str) -> bool {
+        let Some(image) = self.image.filter(|_| self.pod.pod.is_some()) else {
+            return true;
+        };
+        let declared = self.prepared.env.get(&self.container.spec.name);
+        let is_from_runtime = matches!(name, "PATH" | "HOSTNAME")
+            || image.config.env.iter().any(|(own, _)| own == name);
+        !is_from_runtime || declared.is_some_and(|env| env.contains_key(name))
+    }
+
+    /// Returns the whole environment. Later sources override earlier ones: the image, the ports,
+    /// the task, and finally Stoa's `STOA_*` variables.
+    pub(super) fn env(&self) -> BTreeMap<String, String> {
+        let mut env = BTreeMap::new();
+        match self.image {
+            Some(image) => {
+                env.insert("PATH".to_owned(), DEFAULT_PATH.to_owned());
+                env.extend(image.config.env.iter().cloned());
+            }
+            None => {
+                let user = self.namespace_user().map(|_| ["USER", "LOGNAME"]);
+                let basic = ["PATH", "HOME"]
+                    .into_iter()
+                    .chain(user.into_iter().flatten());
+                let basic = basic.filter_map(|name| Some((name, self.spec.env.get(name)?)));
+                env.extend(basic.map(|(name, value)| (name.to_owned(), value.clone())));
+            }
+        }
+        if let Some(hostname) = &self.pod.hostname {
+            env.insert("HOSTNAME".to_owned(), hostname.clone());
+        }
+        env.extend(port_variables(&self.prepared.ports));
+        match self.prepared.env.get(&self.container.spec.name) {
+            Some(prepared) => env.extend(prepared.clone()),
+            None => env.extend(self.literal_env()),
+        }
+        let stoa_env = self.spec.env.iter();
+        let stoa_env = stoa_env.filter(|(name, _)| name.starts_with("STOA_"));
+        env.extend(stoa_env.map(|(name, value)| (name.clone(), value.clone())));
+        if self.has_sandbox() {
+            let sandbox = self.sandbox().display().to_string();
+            env.insert("STOA_SANDBOX".to_owned(), sandbox);
+        } else {
+            env.remove("STOA_SANDBOX");
+        }
+        env
+    }
+
+    /// Returns the container's environment variables that have a literal value. They are used if no
+    /// environment was prepared for the container.
+    fn literal_env(&self) -> BTreeMap<String, String> {
+        let named = self.container.spec.env.iter().flatten();
+        let plain = named.filter_map(|variable| {
+            let value = variable.value.clone()?;
+            Some((variable.name.clone(), value))
+        });
+        plain.collect()
+    }
+
+    /// Whether the process sees the sandbox. The image of a Pod does only if files are fetched into
+    /// the sandbox.
+    pub(super) fn has_sandbox(&self) -> bool {
+        self.image.is_none() || self.pod_settings().is_none() || !self.spec.files.is_empty()
+    }
+
+    /// Returns the sandbox path as the process sees it.
+    pub(super) fn sandbox(&self) -> &Path {
+        match self.image {
+            Some(_) if self.spec.mesos.is_some() => Path::new(MESOS_SANDBOX),
+            Some(_) => Path::new(SANDBOX),
+            None => &self.spec.sandbox,
+        }
+    }
+
+    pub(super) fn working_dir(&self) -> PathBuf {
+        let wanted = self.container.spec.working_dir.as_deref();
+        match self.image {
+            Some(image) => match wanted.unwrap_or(&image.config.working_dir) {
+                "" if self.spec.mesos.is_some() => self.sandbox().to_path_buf(),
+                dir => Path::new("/").join(dir),
+            },
+            None => wanted.map_or_else(
+                || self.spec.sandbox.clone(),
+                |wanted| self.spec.sandbox.join(wanted),
+            ),
+        }
+    }
+
+    pub(super) fn stop_signal(&self) -> Result<i32, String> {
+        let lifecycle = self.container.spec.lifecycle.as_ref();
+        let own = lifecycle.and_then(|lifecycle| lifecycle.stop_signal.as_deref());
+        let from_image = self.image.map(|image| image.config.stop_signal.as_str());
+        let named = own.or(from_image).filter(|name| !name.is_empty());
+        named.map_or(Ok(SIGTERM), |name| {
+            parse_signal(name).ok_or_else(|| {
+                format!("there is no signal {name:?}; set lifecycle.stopSignal, e.g. to SIGTERM")
+            })
+        })
+    }
+}
+
+/// The standard signals, in the order of their numbers from 1 on the architectures that Stoa supports.
+const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT \
+                       CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+
+/// Other names of signals.
+const SIGNAL_ALIASES: [(&str, i32); 5] = [
+    ("IOT", 6),
+    ("CLD", 17),
+    ("POLL", 29),
+    ("RTMIN", 34),
+    ("RTMAX", 64),
+];
+
+/// Parses a signal such as `TERM`, `SIGTERM`, `15` or `SIGRTMIN+3`.
+fn parse_signal(name: &str) -> Option<i32> {
+    if let Ok(number) = name.parse::<i32>() {
+        return (1..=64).contains(&number).then_some(number);
+    }
+    let name = name.to_ascii_uppercase();
+    let name = name.strip_prefix("SIG").unwrap_or(&name);
+    let (name, offset) = match name.split_once('+') {
+        Some((name, offset)) => (name, offset.parse::<i32>().ok()?),
+        None => match name.split_once('-') {
+            Some((name, offset)) => (name, offset.parse::<i32>().ok()?.checked_neg()?),
+            None => (name, 0),
+        },
+    };
+    let mut signals = SIGNALS.split(' ').zip(1_i32..).chain(SIGNAL_ALIASES);
+    let (_, number) = signals.find(|(known, _)| *known == name)?;
+    let is_real_time = number >= 34;
+    let number = number.checked_add(offset)?;
+    let fits = offset == 0 || (is_real_time && (34..=64).contains(&number));
+    fits.then_some(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signals_have_names_and_numbers() {
+        for (name, wanted) in [
+            ("SIGTERM", Some(15)),
+            ("quit", Some(3)),
+            ("SIGCHLD", Some(17)),
+            ("SIGSYS", Some(31)),
+            ("9", Some(9)),
+            ("0", None),
+            ("65", None),
+            ("SIGRTMIN+3", Some(37)),
+            ("RTMAX-1", Some(63)),
+            ("RTMAX+1", None),
+            ("TERM+1", None),
+            ("RTMIN+2147483647", None),
+            ("RTMAX--2147483648", None),
+            ("STOP IT", None),
+        ] {
+            assert_eq!(parse_signal(name), wanted, "{name}");
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! Builds a container's root file system and mounts.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
+
+use k8s_openapi::api::core::v1::VolumeMount;
+use manifests::kinds::Volume;
+
+use super::expand::expand;
+use super::privileges::ContainerPrivileges;
+use super::{PlanContext, namespace_user};
+use crate::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
+use crate::container_spec::{SHM_VOLUME, UnpackedImage};
+use crate::spec::MESOS_LIBRARY;
+
+/// The sandbox's path inside an image, also given in `STOA_SANDBOX`.
+pub const SANDBOX: &str = "/mnt/stoa/sandbox";
+
+/// Paths that are masked because they expose information about the host or allow changes to it.
+/// Docker, containerd and Podman mask the same paths.
+const MASKED_PATHS: [&str; 11] = [
+    "/proc/acpi",
+    "/proc/asound",
+    "/proc/interrupts",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/proc/timer_list",
+    "/sys/devices/virtual/powercap",
+    "/sys/firmware",
+];
+
+/// Paths that are mounted read-only.
+const READ_ONLY_PATHS: [&str; 5] = [
+    "/proc/bus",
+    "/proc/fs",
+    "/proc/irq",
+    "/proc/sys",
+    "/proc/sysrq-trigger",
+];
+
+/// Host files that are mounted into a container that has an image and uses the host network.
+const NETWORK_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+
+/// Size of the tmpfs that hides the agent's data directory. It only holds the sandbox's parent
+/// directories.
+const MASK_TMPFS_BYTES: u64 = 64 << 10;
+
+impl PlanContext<'_> {
+    /// Returns the process's root file system, or `None` if the process uses the host's file system
+    /// unchanged.
+    pub(super) fn mount_tree(
+        &self,
+        privileges: &ContainerPrivileges,
+        working_dir: &Path,
+    ) -> Result<Option<MountTree>, String> {
+        let volumes = self.volumes(privileges)?;
+        let files = self.network_files(privileges);
+        let Some(image) = self.image else {
+            let is_named = privileges
+                .identity
+                .as_ref()
+                .is_some_and(|who| who.user.is_some());
+            let proc =
+                (self.mesos_host_pid() == Some(false)).then(|| mount("/proc", MountSource::Proc));
+            // An agent that cannot mount can still switch to a Mesos task's user.
+            let is_other = is_named && self.spec.mesos_account().is_none()
+                || self.mesos_hidden().is_some()
+                || self.namespace_user().is_some()
+                || proc.is_some();
+            let is_plain =
+                volumes.is_empty() && files.is_empty() && !privileges.read_only && !is_other;
+            let mut mounts: Vec<RootfsMount> =
+                proc.into_iter().chain(self.mask_data_dir()).collect();
+            let volumes = self.uncover_sandbox(&mut mounts, volumes);
+            mounts.extend(files.into_iter().chain(volumes));
+            return Ok((!is_plain).then(|| MountTree {
+                base: RootfsBase::Host,
+                mounts,
+                read_only: privileges.read_only,
+                ..MountTree::default()
+            }));
+        };
+        let changes = &self.prepared.changes;
+        if !changes.is_absolute() {
+            return Err("the agent has no directory for the container's writable layer".to_owned());
+        }
+        let changes = changes.join(&self.container.spec.name);
+        let mut mounts = self.kernel_mounts(privileges);
+        mounts.extend(self.shared_memory());
+        if self.has_sandbox() {
+            mounts.push(mount(self.sandbox(), writable(&self.spec.sandbox)));
+        }
+        mounts.extend(self.mesos_library());
+        mounts.extend(self.prepared.mounts.clone());
+        let mut own: Vec<RootfsMount> = files.into_iter().chain(volumes).collect();
+        if self.pod_settings().is_some() {
+            // As under containerd, a volume at `/etc` does not hide the network's files.
+            own.sort_by_key(|mount| mount.at.components().count());
+        }
+        mounts.extend(own);
+        Ok(Some(MountTree {
+            image_volumes: image_volumes(image, &mounts),
+            mounts,
+            dirs: vec![working_dir.to_path_buf()],
+            read_only: privileges.read_only,
+            ..MountTree::from_layers(image.layers.clone(), changes)
+        }))
+    }
+
+    /// Hides everything in the agent's data directory except the run's sandbox, such as the agent's
+    /// keys and other tasks' files. This also makes the path to the sandbox traversable for every
+    /// user.
+    fn mask_data_dir(&self) -> Vec<RootfsMount> {
+        let sandbox = &self.spec.sandbox;
+        if let Some(user) = self.namespace_user() {
+            return namespace_user::mounts(user, sandbox);
+        }
+        let data_dir = self
+            .mesos_hidden()
+            .or(sandbox.parent().and_then(Path::parent));
+        mask_except_sandbox(
+            data_dir.filter(|data_dir| data_dir.parent().is_some()),
+            sandbox,
+        )
+    }
+
+    /// Returns the volumes with the sandbox mounted after any that is above it. The DC/OS SDK mounts
+    /// one at `/tmp` in every task, and the data directory may be there. The `earlier` mounts that
+    /// such a volume would cover are removed, so that the mount point is created in the volume.
+    fn uncover_sandbox(
+        &self,
+        earlier: &mut Vec<RootfsMount>,
+        mut volumes: Vec<RootfsMount>,
+    ) -> Vec<RootfsMount> {
+        let sandbox = &self.spec.sandbox;
+        let is_above =
+            |volume: &RootfsMount| volume.at != *sandbox && sandbox.starts_with(&volume.at);
+        if self.spec.mesos.is_some()
+            && let Some(last) = volumes.iter().rposition(is_above)
+        {
+            let is_covered = |at: &Path| {
+                volumes
+                    .iter()
+                    .any(|one| is_above(one) && at.starts_with(&one.at))
+            };
+            earlier.retain(|mount| !is_covered(&mount.at));
+            volumes.insert(last + 1, mount(sandbox, writable(sandbox)));
+        }
+        volumes
+    }
+
+    fn mesos_hidden(&self) -> Option<&Path> {
+        self.spec.mesos.as_ref()?.hidden.as_deref()
+    }
+
+    fn mesos_library(&self) -> Option<RootfsMount> {
+        let library = BindMount {
+            read_only: true,
+            optional: true,
+            ..BindMount::from_path(self.spec.mesos.as_ref()?.library.as_ref()?)
+        };
+        Some(mount(MESOS_LIBRARY, MountSource::Bind(library)))
+    }
+
+    /// Returns the mounts of `/proc`, `/dev` and `/sys`.
+    fn kernel_mounts(&self, privileges: &ContainerPrivileges) -> Vec<RootfsMount> {
+        let groups = self.cgroups();
+        let devices = if privileges.privileged {
+            MountSource::Bind(BindMount {
+                devices: true,
+                ..BindMount::from_path(Path::new("/dev"))
+            })
+        } else {
+            MountSource::Devices {
+                extra: self.prepared.devices.clone(),
+                groups: groups.clone(),
+                filtered: self.spec.limits.few_devices || self.pod_settings().is_some(),
+            }
+        };
+        let read_only = !privileges.privileged;
+        let mut mounts = vec![
+            mount("/proc", MountSource::Proc),
+            mount("/dev", devices),
+            mount("/sys", MountSource::Sysfs { read_only }),
+            mount(
+                "/sys/fs/cgroup",
+                MountSource::Cgroups {
+                    groups,
+                    writable: !read_only,
+                },
+            ),
+        ];
+        // Without a user namespace, the unmasked paths would give control over the host.
+        let context = self.container.spec.security_context.as_ref();
+        let proc_mount = context.and_then(|context| context.proc_mount.as_deref());
+        let is_unmasked = self.pod.own_users && proc_mount == Some("Unmasked");
+        if !privileges.privileged && !is_unmasked {
+            mounts.extend(MASKED_PATHS.map(|path| mount(path, MountSource::Masked)));
+            mounts.extend(READ_ONLY_PATHS.map(|path| mount(path, MountSource::ReadOnly)));
+        }
+        mounts
+    }
+
+    /// Returns the `/dev/shm` of a Pod, which is mounted over the container's own.
+    fn shared_memory(&self) -> Option<RootfsMount> {
+        let at = Path::new("/dev/shm");
+        let source = if self.mesos_host_ipc() == Some(true) || self.pod_settings()?.host_ipc {
+            at
+        } else {
+            self.prepared.volumes.get(SHM_VOLUME)?
+        };
+        let bind = BindMount {
+            optional: true,
+            ..BindMount::from_path(source)
+        };
+        Some(mount(at, MountSource::Bind(bind)))
+    }
+
+    fn network_files(&self, privileges: &ContainerPrivileges) -> Vec<RootfsMount> {
+        let bind = |at: &Path, path: &Path, optional| {
+            let source = BindMount {
+                read_only: optional,
+                optional,
+                // Entrypoints add names to this file, which must not change the host's.
+                copied: optional && !privileges.read_only && at == Path::new("/etc/hosts"),
+                ..BindMount::from_path(path)
+            };
+            mount(at, MountSource::Bind(source))
+        };
+        let network = self.prepared.network.as_ref();
+        let files = network.map_or(&self.prepared.host_network_files, |own| &own.files);
+        if network.is_some() || !files.is_empty() {
+            let files = files.iter();
+            let files = files.map(|(at, path)| bind(&Path::new("/etc").join(at), path, false));
+            return files.collect();
+        }
+        let own = self.image.map(|_| NETWORK_FILES.map(Path::new));
+        let own = own.into_iter().flatten();
+        own.map(|path| bind(path, path, true)).collect()
+    }
+
+    /// Whether a volume is mounted at or above the sandbox.
+    pub(super) fn is_sandbox_covered(&self) -> bool {
+        let sandbox = self.sandbox();
+        let mut mounts = self.container.spec.volume_mounts.iter().flatten();
+        mounts.any(|mount| sandbox.starts_with(self.mount_path(mount)))
+    }
+
+    /// Returns a volume's mount point. A relative path is relative to the sandbox, as in Mesos. In
+    /// the image of a Pod it is relative to the root, as in Kubernetes.
+    fn mount_path(&self, mount: &VolumeMount) -> PathBuf {
+        if self.image.is_some() && self.pod_settings().is_some() {
+            Path::new("/").join(&mount.mount_path)
+        } else {
+            self.sandbox().join(&mount.mount_path)
+        }
+    }
+
+    /// Returns the `subPath` of a mount, or its `subPathExpr` with the variables expanded.
+    fn sub_path(&self, mount: &VolumeMount) -> Result<PathBuf, String> {
+        let Some(text) = &mount.sub_path_expr else {
+            return Ok(mount.sub_path.clone().unwrap_or_default().into());
+        };
+        let (env, missing) = (self.env(), OnceCell::new());
+        let expanded = expand(text, |name| {
+            let value = env.get(name).map(String::as_str);
+            if value.is_none_or(str::is_empty) {
+                missing.get_or_init(|| name.to_owned());
+            }
+            value
+        });
+        if let Some(name) = missing.get().filter(|_| self.pod_settings().is_some()) {
+            return Err(format!("subPathExpr: the variable {name} has no value"));
+        }
+        Ok(expanded
+            .ok_or("subPathExpr: the path is too long with its variables")?
+            .into())
+    }
+
+    /// Returns the mount whose volume has the files of `wanted`, and their path in that volume. It
+    /// is another mount if `wanted` is of a path in the sandbox at which that one is mounted.
+    fn origin<'m>(&'m self, wanted: &'m VolumeMount) -> Result<(&'m VolumeMount, PathBuf), String> {
+        let in_sandbox = |mount: &VolumeMount| {
+            let volume = self.pod.volumes.iter().find(|one| one.name == mount.name);
+            volume?.sandbox.as_ref()
+        };
+        let inner = self.sub_path(wanted)?;
+        let Some(source) = in_sandbox(wanted) else {
+            return Ok((wanted, inner));
+        };
+        let inner: PathBuf = Path::new(&source.path).join(inner).components().collect();
+        let path = self.sandbox().join(&inner);
+        let others = self.container.spec.volume_mounts.iter().flatten();
+        let others = others.filter(|other| !source.parent && in_sandbox(other).is_none());
+        let covering = others.filter_map(|other| {
+            let at = self.mount_path(other);
+            let rest = path.strip_prefix(&at).ok()?;
+            at.starts_with(self.sandbox()).then_some((other, rest))
+        });
+        match covering.min_by_key(|(_, rest)| rest.components().count()) {
+            Some((other, rest)) => Ok((other, self.sub_path(other)?.iter().chain(rest).collect())),
+            None => Ok((wanted, inner)),
+        }
+    }
+
+    /// Returns the volume mounts, parents before children.
+    fn volumes(&self, privileges: &ContainerPrivileges) -> Result<Vec<RootfsMount>, String> {
+        let wanted = self.container.spec.volume_mounts.iter().flatten();
+        let volumes: Result<Vec<RootfsMount>, String> = wanted
+            .map(|wanted| {
+                self.volume(wanted, privileges)
+                    .map_err(|problem| format!("volumeMounts: {}: {problem}", wanted.name))
+            })
+            .collect();
+        let mut volumes = volumes?;
+        volumes.sort_by_key(|volume| volume.at.components().count());
+        Ok(volumes)
+    }
+
+    fn volume(
+        &self,
+        wanted: &VolumeMount,
+        privileges: &ContainerPrivileges,
+    ) -> Result<RootfsMount, String> {
+        let (origin, inner) = self.origin(wanted)?;
+        let path = self.prepared.volumes.get(&origin.name);
+        let path = path.ok_or("the task has no volume of this name")?;
+        let leads_out = |part| matches!(part, Component::ParentDir | Component::RootDir);
+        if inner.components().any(leads_out) {
+            return Err(format!("subPath: {} leads out of it", inner.display()));
+        }
+        let (follows, shared) = match wanted.mount_propagation.as_deref() {
+            None | Some("None") => (false, false),
+            Some("HostToContainer") => (true, false),
+            Some("Bidirectional") if privileges.privileged => (true, true),
+            Some(other) => return Err(format!("mountPropagation: {other} is not supported")),
+        };
+        let volume = self.pod.volumes.iter().find(|one| one.name == origin.name);
+        let is_managed = volume.is_some_and(is_agent_managed);
+        let read_only = volume.and_then(|volume| volume.persistent_read_only());
+        let is_read_only = is_managed || read_only == Some(true);
+        let at = self.mount_path(wanted);
+        let mounts = self.container.spec.volume_mounts.iter().flatten();
+        let mut places = mounts.map(|other| self.mount_path(other));
+        let has_nested = places.any(|place| place != at && place.starts_with(&at));
+        let is_recursive = match wanted.recursive_read_only.as_deref() {
+            None | Some("") => self.pod_settings().is_none(),
+            Some(mode) => mode != "Disabled",
+        };
+        let source = BindMount {
+            inner,
+            writable_submounts: !is_recursive && !is_managed,
+            has_mount_points: is_managed && (has_nested || at == Path::new("/etc")),
+            read_only: is_read_only
+                || [wanted, origin]
+                    .iter()
+                    .any(|one| one.read_only == Some(true)),
+            follows,
+            shared,
+            devices: privileges.privileged,
+            ..BindMount::from_path(path)
+        };
+        Ok(mount(at, MountSource::Bind(source)))
+    }
+}
+
+/// Returns the image's `VOLUME` directories that no other mount covers, parents before children.
+fn image_volumes(image: &UnpackedImage, mounts: &[RootfsMount]) -> Vec<PathBuf> {
+    let paths = image.config.volumes.iter();
+    let paths: BTreeSet<PathBuf> = paths.map(|path| Path::new("/").join(path)).collect();
+    let is_visible = |path: &PathBuf| mounts.iter().all(|mount| !path.starts_with(&mount.at));
+    paths.into_iter().filter(is_visible).collect()
+}
+
+/// Whether the agent maintains the volume's files. As in Kubernetes, such volumes are mounted
+/// read-only. Otherwise, a task could plant a symlink that makes the agent write to a host file.
+fn is_agent_managed(volume: &Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
+}
+
+/// Returns the mounts that hide everything in the directory `hidden` except the sandbox.
+pub(super) fn mask_except_sandbox(hidden: Option<&Path>, sandbox: &Path) -> Vec<RootfsMount> {
+    let cover = hidden.map(|hidden| {
+        mount(
+            hidden,
+            MountSource::Tmpfs {
+                bytes: MASK_TMPFS_BYTES,
+            },
+        )
+    });
+    cover
+        .into_iter()
+        .chain([mount(sandbox, writable(sandbox))])
+        .collect()
+}
+
+pub(super) fn mount(at: impl Into<PathBuf>, source: MountSource) -> RootfsMount {
+    RootfsMount {
+        at: at.into(),
+        source,
+    }
+}
+
+fn writable(path: &Path) -> MountSource {
+    MountSource::Bind(BindMount::from_path(path))
+}

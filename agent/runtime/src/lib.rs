@@ -1,0 +1,48 @@
+//! The agent's container runtime: a run's spec and records, the plans that isolate its processes,
+//! its cgroups, and the supervisor that starts, restarts and stops them.
+//!
+//! It never talks to the servers, pulls an image or creates a network. Only `edge` does I/O.
+//!
+//! Start reading at `container_spec.rs`, then `isolate.rs`, `process_set.rs` and
+//! `edge/process/supervise.rs`.
+//!
+//! Plans and restarts are tested as tables here, and with real processes in `agent/tests`.
+#![cfg_attr(
+    test,
+    allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")
+)]
+
+mod confine;
+pub mod container_spec;
+pub mod detect;
+pub mod disk_space;
+mod disk_state;
+pub mod exit;
+mod id;
+pub mod isolate;
+mod limits;
+mod process_set;
+pub(crate) mod program;
+mod requests;
+mod spec;
+mod start_blocker;
+pub mod stop;
+
+pub mod edge;
+
+pub use confine::{HostFeatures, IsolationStep, rootfs};
+pub(crate) use confine::{ProcessIdentity, RlimitResource, UnsharedNamespace, capability, seccomp};
+pub use disk_state::{DowntimeCause, RunDiskState, Started, lost_exit, reinterpret_exit};
+pub use exit::{ExitCause, RunExit};
+pub use id::RunId;
+pub(crate) use limits::{
+    CONTAINER_CGROUP_PREFIX, CgroupController, CgroupSetting, DeviceRule, EbpfInstruction,
+    OomScope, device_filter, oom_scope,
+};
+pub use limits::{CgroupLimits, CgroupVersion, settings};
+pub(crate) use process_set::{ProcessAction, ProcessSet};
+pub use requests::RunRequests;
+pub(crate) use spec::NamespaceUser;
+pub use spec::{FetchSpec, HostAccount, LogRotation, RunSpec, parent_volumes};
+pub use start_blocker::StartBlocker;
+pub use stop::{DEFAULT_GRACE_MS, Kill, StopReason};

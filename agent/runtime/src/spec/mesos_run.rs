@@ -1,0 +1,142 @@
+//! What the checkpoint of a Mesos task or executor has in addition: its user, and its environment in
+//! a container.
+
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, SecretKeySelector};
+use manifests::kinds::{MesosSecretVariable, Task};
+use serde::{Deserialize, Serialize};
+
+use super::RunSpec;
+
+/// The sandbox's path inside the image of a Mesos task.
+pub(crate) const MESOS_SANDBOX: &str = "/mnt/mesos/sandbox";
+
+/// The path of the agent's `libmesos.so` inside such an image.
+pub(crate) const MESOS_LIBRARY: &str = "/mnt/mesos/libmesos.so";
+
+/// The settings of a Mesos task's run. The agent fills in `account` and `hidden` when it prepares
+/// the run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MesosRun {
+    /// The name of the user.
+    pub user: Option<String>,
+    /// That user's account on this host, if the command has to switch to it.
+    pub account: Option<HostAccount>,
+    /// The directory above the sandbox that is masked, so that the path to the sandbox is open.
+    pub hidden: Option<PathBuf>,
+    /// The program's `argv[0]`, if that is not the first word of the command.
+    pub argv0: Option<String>,
+    /// The agent's `libmesos.so`, if it is mounted into the image.
+    pub library: Option<PathBuf>,
+}
+
+/// A user of the host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostAccount {
+    /// The uid.
+    pub uid: u32,
+    /// The primary group.
+    pub gid: u32,
+    /// All groups.
+    pub groups: Vec<u32>,
+}
+
+impl MesosRun {
+    pub(super) fn from_task(task: &Task) -> Option<Self> {
+        let spec = &task.spec;
+        let mesos = spec.mesos.as_ref()?;
+        // With an image, admission has checked only `spec.user`.
+        let is_checked = spec.containers.is_empty()
+            && spec.init_containers.is_empty()
+            && (spec.image.is_none() || spec.user == mesos.user);
+        Some(Self {
+            user: mesos.user.clone().filter(|_| is_checked),
+            argv0: mesos.argv0.clone(),
+            ..Self::default()
+        })
+    }
+}
+
+impl RunSpec {
+    /// Returns the host account that the command switches to, if any.
+    pub fn mesos_account(&self) -> Option<&HostAccount> {
+        self.mesos.as_ref()?.account.as_ref()
+    }
+
+    /// Completes the environment of a Mesos task's command, once it has the `MESOS_*` variables.
+    pub fn complete_mesos_env(&mut self, task: &Task) {
+        let (Some(mesos), Some(run)) = (&task.spec.mesos, &mut self.mesos) else {
+            return;
+        };
+        let settings = mesos.container.as_deref();
+        let terminal = settings.and_then(|own| own.terminal).map(|_| "xterm");
+        let uid = task
+            .metadata
+            .uid
+            .as_ref()
+            .filter(|_| task.spec.image.is_some());
+        let container = uid.map(|uid| format!("mesos-{uid}"));
+        for (name, value) in [
+            ("MESOS_CONTAINER_NAME", container.as_deref()),
+            ("LIBPROCESS_PORT", Some("0")),
+            ("LIBPROCESS_IP", mesos.agent_ip.as_deref()),
+            ("MESOS_CONTAINER_IP", mesos.agent_ip.as_deref()),
+            ("TERM", terminal),
+        ] {
+            if let Some(value) = value.filter(|_| !self.env.contains_key(name)) {
+                self.env.insert(name.to_owned(), value.to_owned());
+            }
+        }
+        let pod = self.container_spec.as_mut();
+        let pod = pod.filter(|_| task.spec.containers.is_empty());
+        let Some(main) = pod.and_then(|pod| pod.containers.last_mut()) else {
+            return;
+        };
+        let (mut variables, has_image) = (Vec::new(), task.spec.image.is_some());
+        for (name, value) in &self.env {
+            let is_own = task.spec.env.contains_key(name);
+            let value = match name.as_str() {
+                "PATH" | "HOME" if has_image && !is_own => continue,
+                "MESOS_SANDBOX" | "MESOS_DIRECTORY" if has_image => MESOS_SANDBOX,
+                "MESOS_NATIVE_JAVA_LIBRARY" | "MESOS_NATIVE_LIBRARY" if has_image && !is_own => {
+                    run.library = Some(value.into());
+                    MESOS_LIBRARY
+                }
+                _ => value.as_str(),
+            };
+            variables.push(EnvVar {
+                name: name.clone(),
+                value: Some(escape(value)),
+                value_from: None,
+            });
+        }
+        let secrets = settings.into_iter().flat_map(|own| &own.secret_env);
+        variables.extend(secrets.map(secret_variable));
+        main.spec.env = Some(variables);
+        let words = main.spec.command.iter_mut().chain(&mut main.spec.args);
+        words.flatten().for_each(|word| *word = escape(word));
+    }
+}
+
+/// Keeps `$(NAME)` and `$$` from being expanded: in Mesos they are the shell's business.
+fn escape(text: &str) -> String {
+    text.replace('$', "$$")
+}
+
+fn secret_variable(from: &MesosSecretVariable) -> EnvVar {
+    let selector = SecretKeySelector {
+        name: from.secret.clone(),
+        key: from.key.clone(),
+        optional: None,
+    };
+    EnvVar {
+        name: from.name.clone(),
+        value: None,
+        value_from: Some(EnvVarSource {
+            secret_key_ref: Some(selector),
+            ..EnvVarSource::default()
+        }),
+    }
+}

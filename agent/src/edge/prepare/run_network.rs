@@ -1,0 +1,54 @@
+//! Gives a run its network, the cluster's DNS, and the variables that hold its addresses.
+
+use network::dns::ClusterDns;
+use network::{rewrite_agent_endpoint, rewrite_container_ip};
+use runtime::container_spec::{NetworkMode, PreparedResources};
+use runtime::{RunId, RunSpec};
+
+use super::RunPreparer;
+use crate::volume::fill_addresses;
+
+impl RunPreparer {
+    pub(super) async fn attach_network(
+        &self,
+        id: &RunId,
+        spec: &RunSpec,
+        resources: &mut PreparedResources,
+    ) -> Result<(), String> {
+        let Some(run) = &spec.container_spec else {
+            return Ok(());
+        };
+        if run.network == NetworkMode::Host {
+            resources.host_network_files = self.networks.write_host_network_files(id, run).await?;
+        } else if resources.network.is_none() {
+            resources.network = Some(self.networks.attach(id, run, &run.ports).await?);
+        } else {
+            // The run shares the network and the files of its parent.
+            return Ok(());
+        }
+        if run.pod.is_none() && run.network != NetworkMode::Bridge {
+            return Ok(());
+        }
+        let dns = self.services.admit_run(&spec.namespace).await;
+        let Some(dns) = dns.filter(|_| ClusterDns::is_used_by(run)) else {
+            return Ok(());
+        };
+        let written = self.networks.use_cluster_dns(id, run, &dns);
+        written.map_err(|error| format!("cannot write the task's /etc/resolv.conf: {error}"))
+    }
+
+    /// Fills the addresses of the run's network into the environments.
+    pub(super) fn complete_env(&self, resources: &mut PreparedResources) {
+        let network = resources.network.as_ref();
+        if let Some(gateway) = network.and_then(|own| own.gateway) {
+            let all = resources.env.values_mut();
+            all.for_each(|env| rewrite_agent_endpoint(env, gateway));
+        }
+        let own = network.and_then(|own| own.address);
+        if let Some(own) = own {
+            let all = resources.env.values_mut();
+            all.for_each(|env| rewrite_container_ip(env, own));
+        }
+        fill_addresses(&mut resources.env, &self.address, own);
+    }
+}
