@@ -153,11 +153,9 @@ fn hooks(causes: &mut FieldCauses, path: &str, container: &Container) {
         return;
     };
     for (name, hook) in [("postStart", &all.post_start), ("preStop", &all.pre_stop)] {
-        let Some(hook) = hook else { continue };
-        let http = hook.http_get.as_ref().map(|_| "httpGet");
-        if let Some(handler) = http.or(hook.sleep.as_ref().map(|_| "sleep")) {
-            let path = format!("{path}.lifecycle.{name}.{handler}");
-            causes.forbidden(path, "only exec hooks are supported");
+        if hook.as_ref().is_some_and(|hook| hook.http_get.is_some()) {
+            let path = format!("{path}.lifecycle.{name}.httpGet");
+            causes.forbidden(path, "only exec and sleep hooks are supported");
         }
     }
 }

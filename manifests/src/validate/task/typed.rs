@@ -94,8 +94,9 @@ fn validate(spec: &ValueAtPath<'_>, task: &TaskSpec) -> Vec<FieldError> {
         volumes: storage::volumes(&mut shared, path, task),
         host_network: network::is_on_host(task),
         privileged: security.is_some_and(|it| it.privileged == Some(true)),
-        // These matter only to `resizePolicy` and `sleep` hooks, which a Task cannot have.
+        // This matters only to `resizePolicy`, which a Task cannot have.
         never_restarts: false,
+        // Each kill can set its own grace period, which cuts a `sleep` hook short.
         grace_s: i64::MAX,
     };
     // Beside `containers`, the top level has only ports, and does not take the name `main`.

@@ -32,6 +32,7 @@ fn pod_fields_are_accepted() {
         json!({"network": {"mode": "Bridge", "hostname": "web"}, "maxRunTime": "1h",
                "ports": [{"containerPort": 80, "hostPort": 0}, {"containerPort": 81, "hostPort": 0}]}),
         json!({"ports": [{"containerPort": 0, "hostPort": 0}]}),
+        json!({"lifecycle": {"postStart": {"sleep": {"seconds": 1}}, "preStop": {"sleep": {"seconds": 2}}}}),
         json!({"command": null, "volumes": volumes, "containers": [container],
                "initContainers": [{"name": "main", "command": ["true"], "restartPolicy": "Always"}]}),
     ] {
@@ -138,8 +139,8 @@ fn unsupported_fields_are_rejected() {
             "spec.containers[0].resources.claims: Forbidden",
         ),
         (
-            with(json!({"lifecycle": {"preStop": {"sleep": {"seconds": 5}}}})),
-            "spec.containers[0].lifecycle.preStop.sleep: Forbidden: only exec hooks",
+            with(json!({"lifecycle": {"preStop": {"httpGet": {"port": 80}}}})),
+            "spec.containers[0].lifecycle.preStop.httpGet: Forbidden: only exec and sleep hooks",
         ),
         (
             json!({"volumes": [{"name": "v"}], "volumeMounts": [{"name": "v", "mountPath": "v", "subPath": "a", "subPathExpr": "$(A)"}]}),
