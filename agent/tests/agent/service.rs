@@ -138,10 +138,10 @@ pub(crate) fn a_live_run_is_adopted_and_its_exit_reported() {
         (start_count(&sandbox), &after["startedAt"]),
         (1, &before["startedAt"])
     );
-    assert_eq!(
-        host.cluster.states("long"),
-        ["Staging", "Running", "Failed"]
-    );
+    let states = host.cluster.states("long").join(" ");
+    // A launch that takes longer than 200 ms is reported as Starting.
+    let states = states.replace("Staging Starting", "Staging");
+    assert_eq!(states, "Staging Running Failed");
 }
 
 pub(crate) fn however_often_the_agent_dies_each_task_runs_once() {
@@ -250,7 +250,10 @@ pub(crate) fn a_run_from_before_a_reboot_counts_as_ended() {
     assert_eq!(host.until_state("t", "Killed")["reason"], "AgentRebooted");
     host.stop();
     host.start();
-    send_signal("-KILL", supervisor);
+    // Where the run had cgroups, their removal has already ended the command and its supervisor.
+    let _may_be_gone = Command::new("kill")
+        .args(["-KILL", &supervisor.to_string()])
+        .output();
     wait::until_true("the end of the command", || !is_alive(pid));
 }
 
