@@ -9,6 +9,7 @@ mod storage;
 
 use jiff::Timestamp;
 use manifests::bundle::Transaction;
+use manifests::codec;
 use objects::body::{BodyMediaType, RawBody};
 use objects::params::Params;
 use objects::registry::builtin::CRD_PLURAL;
@@ -40,7 +41,7 @@ pub(crate) async fn ensure_system_objects(
         .iter()
         .map(|name| operation("v1", "namespaces", name, &namespace(name)));
     let definitions = manifests::kinds::definition_texts().map(|text| {
-        let body: Value = serde_json::from_str(text).expect("a definition is JSON");
+        let body: Value = codec::from_str(text).expect("a definition is JSON");
         let name = metadata::text(&body, "name").to_owned();
         operation("apiextensions.k8s.io/v1", CRD_PLURAL, &name, &body)
     });

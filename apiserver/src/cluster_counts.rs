@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use jiff::Timestamp;
+use manifests::codec;
 use manifests::kinds::GROUP;
 use manifests::lifecycle::TaskState;
 use objects::keys::ObjectKeyParts;
@@ -82,8 +83,8 @@ impl CountedObject {
     /// parsed.
     pub(crate) fn parse(kind: CountedKind, json: &[u8]) -> Option<Self> {
         match kind {
-            CountedKind::Agent => Some(counted_agent(serde_json::from_slice(json).ok()?)),
-            CountedKind::Task => Some(counted_task(serde_json::from_slice(json).ok()?)),
+            CountedKind::Agent => Some(counted_agent(codec::from_slice(json).ok()?)),
+            CountedKind::Task => Some(counted_task(codec::from_slice(json).ok()?)),
         }
     }
 

@@ -110,16 +110,8 @@ impl DecodedForms {
 pub(crate) fn decode<T: Resource + DeserializeOwned>(object: &Value) -> Result<T, StatusError> {
     #[cfg(test)]
     crate::testing::count(T::KIND);
-    codec::from_value(object).map_err(|error| {
-        StatusError::undecodable(T::KIND, T::VERSION, &with_path::<T>(object, &error))
-    })
-}
-
-/// Describes an error with the path of its field. Tracking paths costs time, so only an object that
-/// has failed is decoded with them.
-fn with_path<T: DeserializeOwned>(object: &Value, error: &serde_json::Error) -> String {
-    let tracked = serde_path_to_error::deserialize::<_, T>(object).err();
-    tracked.map_or_else(|| error.to_string(), |error| error.to_string())
+    codec::from_value_with_path(object)
+        .map_err(|error| StatusError::undecodable(T::KIND, T::VERSION, &error.to_string()))
 }
 
 /// Replaces `object` with `typed`, of whose metadata it takes only labels and annotations.

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use manifests::codec;
 use objects::params::{Params, ResourceVersionMatch};
 use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
@@ -162,7 +163,7 @@ fn continued_request(params: &Params) -> Result<ListRequest, StatusError> {
         .decode(params.continue_.trim_end_matches('='))
         .ok()
         .ok_or_else(invalid)?;
-    let token: ContinueToken = serde_json::from_slice(&bytes).ok().ok_or_else(invalid)?;
+    let token: ContinueToken = codec::from_slice(&bytes).ok().ok_or_else(invalid)?;
     if token.v != "meta.k8s.io/v1" || token.start.is_empty() {
         return Err(invalid());
     }

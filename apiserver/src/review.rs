@@ -141,7 +141,7 @@ fn spec(review: &AccessReview<'_>) -> Result<AccessReviewSpec, StatusError> {
     if spec.is_null() {
         return Ok(AccessReviewSpec::default());
     }
-    body::deserialize(spec.clone(), "spec")
+    body::deserialize(spec, "spec")
 }
 
 fn reject_if_invalid(

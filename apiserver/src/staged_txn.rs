@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use manifests::codec;
 use objects::object::{self, ResponseObject};
 use objects::status::StatusError;
 use objects::{keys, metadata};
@@ -168,7 +169,7 @@ impl StagedTxn {
     #[must_use]
     pub fn peek<T: DeserializeOwned>(&self, key: &Bytes) -> Option<T> {
         match self.touched.get(key).map(|touched| &touched.after) {
-            Some(StagedValue::Put(object)) => T::deserialize(&**object).ok(),
+            Some(StagedValue::Put(object)) => codec::from_value::<T>(&**object).ok(),
             Some(StagedValue::Encoded(item)) => object::decode_as(&item.value),
             Some(StagedValue::Removed) => None,
             Some(StagedValue::Unread | StagedValue::Parsed(_)) | None => {

@@ -351,7 +351,7 @@ impl Options {
     pub fn parse(body: &Value, params: &Params) -> Result<Self, StatusError> {
         let given = !body.is_null();
         let mut options = if given {
-            deserialize(body.clone(), "DeleteOptions")?
+            deserialize(body, "DeleteOptions")?
         } else {
             Self::default()
         };

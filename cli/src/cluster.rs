@@ -194,7 +194,7 @@ impl ClusterConnection {
         let response = self.open(request).await?;
         let warnings = warnings(&response);
         let bytes = exchange::read_body(response).await?;
-        let value = match serde_json::from_slice(&bytes) {
+        let value = match codec::from_slice(&bytes) {
             Ok(value) => value,
             Err(_) if bytes.is_empty() => Value::Null,
             Err(_) => Value::String(String::from_utf8_lossy(&bytes).into_owned()),
@@ -233,7 +233,7 @@ impl ClusterConnection {
         let lines = bytes.into_async_read().lines();
         let events = lines.map(|line| {
             let line = line.map_err(kube::Error::ReadEvents)?;
-            Ok(serde_json::from_str(&line).map_err(kube::Error::SerdeError)?)
+            Ok(codec::from_str(&line).map_err(kube::Error::SerdeError)?)
         });
         Ok(events.boxed())
     }
@@ -370,7 +370,7 @@ pub(crate) fn items<K: DeserializeOwned>(mut list: Value) -> Vec<K> {
     let items = list.get_mut("items").and_then(Value::as_array_mut);
     let items = items.map(std::mem::take).unwrap_or_default().into_iter();
     items
-        .filter_map(|item| serde_json::from_value(item).ok())
+        .filter_map(|item| codec::from_value(&item).ok())
         .collect()
 }
 

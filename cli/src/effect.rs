@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::codec;
 use manifests::kinds::{Task, TaskGroup, TaskSpec, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, process_at_bind, should_retry};
 use serde::de::DeserializeOwned;
@@ -49,7 +50,7 @@ pub(crate) fn suffix(kind: &str, before: &Value, after: &Value, mode: WriteMode)
 }
 
 fn read<K: DeserializeOwned>(object: &Value) -> Option<K> {
-    serde_json::from_value(object.clone()).ok()
+    codec::from_value(object).ok()
 }
 
 fn task_effect(before: &Task, after: &Task, mode: WriteMode) -> Option<&'static str> {

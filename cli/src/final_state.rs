@@ -10,6 +10,7 @@
 //!
 //! A task that will be retried is not final. `lifecycle::should_retry` decides that.
 
+use manifests::codec;
 use why::explain;
 use why::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
@@ -154,7 +155,7 @@ fn pod_finality(pod: &Pod) -> StatusFinality {
 }
 
 fn read<K: serde::de::DeserializeOwned>(object: &Value) -> Option<K> {
-    serde_json::from_value(object.clone()).ok()
+    codec::from_value(object).ok()
 }
 
 fn task_finality(task: &Task) -> StatusFinality {

@@ -4,8 +4,8 @@
 //! from it. A missing or malformed field is empty: a manifest has not been validated yet.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use manifests::codec;
-use serde::{Deserialize, Deserializer};
+use manifests::codec::{self, or_default};
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The type and identity of an object.
@@ -84,13 +84,6 @@ impl<'a> CommonStatus<'a> {
 /// Decodes all the metadata of an object that the server has sent.
 pub(crate) fn object_meta(object: &Value) -> ObjectMeta {
     codec::from_value(&object["metadata"]).unwrap_or_default()
-}
-
-/// Only for decoding a tree: a parser of text cannot continue after an error.
-pub(crate) fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
-    field: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(field).unwrap_or_default())
 }
 
 #[cfg(test)]

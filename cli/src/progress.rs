@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Service;
-use serde::Deserialize;
+use manifests::codec;
 use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::time::{Interval, MissedTickBehavior, interval};
@@ -104,9 +104,9 @@ impl ProgressDisplay {
     }
 
     /// Records an object from a write response, ahead of its watch event.
-    pub(crate) fn observe_write(&mut self, object: Value) {
+    pub(crate) fn observe_write(&mut self, object: &Value) {
         if object["kind"] == "Task"
-            && let Ok(task) = serde_json::from_value(object)
+            && let Ok(task) = codec::from_value(object)
         {
             let lines = self
                 .tracker
@@ -120,7 +120,7 @@ impl ProgressDisplay {
         let mut collections: BTreeMap<String, Vec<WorkloadView>> = BTreeMap::new();
         for object in objects {
             if object["kind"] == "Service" {
-                self.services.extend(Service::deserialize(object));
+                self.services.extend(codec::from_value::<Service>(object));
             }
             let Some(view) = WorkloadView::read(object) else {
                 continue;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use client::transaction::WrittenObject;
 use manifests::bundle::TransactionOperation;
-use serde::Deserialize;
+use manifests::codec;
 use serde_json::Value;
 
 use crate::model::CachedTask;
@@ -86,7 +86,7 @@ impl BatchResponse {
     /// Returns the response of a server in memory, which has these resulting objects.
     #[must_use]
     pub fn applied<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
-        let decode = |object| WrittenObject::deserialize(object).unwrap_or_default();
+        let decode = |object| codec::from_value::<WrittenObject>(object).unwrap_or_default();
         Self::Applied(objects.into_iter().map(decode).collect())
     }
 }

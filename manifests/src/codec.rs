@@ -10,8 +10,8 @@ mod tree;
 
 use std::cell::OnceCell;
 
-use serde::Deserialize;
 use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Error, Result, Value};
 
 use tree::TreeReader;
@@ -36,6 +36,14 @@ pub fn from_value<'a, T: Deserialize<'a>>(tree: &'a Value) -> Result<T> {
 pub fn from_value_with_path<'a, T: Deserialize<'a>>(tree: &'a Value) -> Result<T> {
     let failed = OnceCell::new();
     read_tree(tree, &failed).map_err(|error| with_path(error, tree, failed.get().copied()))
+}
+
+/// For `deserialize_with`: a field of the wrong type counts as absent. Works only on a tree, because
+/// a decoder of text cannot continue after an error.
+pub fn or_default<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
+    field: D,
+) -> std::result::Result<T, D::Error> {
+    Ok(T::deserialize(field).unwrap_or_default())
 }
 
 #[inline(never)]

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::codec;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolumeSpec,
     SecretReference,
@@ -164,7 +165,7 @@ pub fn is_multi_node(modes: &[String]) -> bool {
 /// Returns the volume of a VolumeAttachment, or `None` if Stoa did not create that.
 #[must_use]
 pub fn attached_volume(attachment: &VolumeAttachment) -> Option<PersistentVolumeSpec> {
-    serde_json::from_str(attachment.annotations().get(VOLUME_SPEC_ANNOTATION)?).ok()
+    codec::from_str(attachment.annotations().get(VOLUME_SPEC_ANNOTATION)?).ok()
 }
 
 /// Returns the agent that must act next on a VolumeAttachment. Empty until one is chosen.

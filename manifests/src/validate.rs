@@ -32,6 +32,7 @@ pub mod uris;
 
 use std::collections::BTreeSet;
 
+use crate::codec;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -343,7 +344,7 @@ impl SemanticValidator {
         if at.value.is_null() {
             return None;
         }
-        match serde_json::from_value(at.value.clone()) {
+        match codec::from_value(at.value) {
             Ok(span) => Some(span),
             Err(error) => {
                 self.invalid(at, &error.to_string());
@@ -358,7 +359,7 @@ impl SemanticValidator {
         if list.value.is_null() {
             return Some(Resources::default());
         }
-        let read: ResourceList = serde_json::from_value(list.value.clone()).ok()?;
+        let read: ResourceList = codec::from_value(list.value).ok()?;
         match read.exact() {
             Ok(resources) => Some(resources),
             Err(problems) => {

@@ -9,6 +9,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use manifests::codec;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
@@ -119,7 +120,7 @@ impl DockerAuthEntry {
 impl DockerConfig {
     /// Parses a Docker configuration. There is no error message, because it could quote a password.
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let text: DockerConfigFile = serde_json::from_slice(bytes).ok()?;
+        let text: DockerConfigFile = codec::from_slice(bytes).ok()?;
         let logins = match text {
             DockerConfigFile::New { auths } | DockerConfigFile::Old(auths) => auths,
         };
@@ -283,7 +284,7 @@ pub(crate) fn parse_token(response: &[u8]) -> Option<String> {
         #[serde(default)]
         access_token: Option<String>,
     }
-    let response: RegistryTokenResponse = serde_json::from_slice(response).ok()?;
+    let response: RegistryTokenResponse = codec::from_slice(response).ok()?;
     let is_there = |token: &String| !token.is_empty();
     response
         .token

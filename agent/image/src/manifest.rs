@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::codec;
 use runtime::container_spec::ImageConfig;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -127,7 +128,7 @@ impl ImageDocument {
     /// # Errors
     /// The document does not describe a runnable image.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ImageErrorKind> {
-        let fields: ImageDocumentFields = serde_json::from_slice(bytes).map_err(|error| {
+        let fields: ImageDocumentFields = codec::from_slice(bytes).map_err(|error| {
             ImageErrorKind::Malformed(format!("its manifest cannot be read: {error}"))
         })?;
         match fields {
@@ -311,7 +312,7 @@ impl ParsedImageConfig {
     /// # Errors
     /// It is malformed, or the image is for another platform.
     pub(crate) fn parse(bytes: &[u8], host_platform: &Platform) -> Result<Self, ImageErrorKind> {
-        let fields: ConfigFields = serde_json::from_slice(bytes).map_err(|error| {
+        let fields: ConfigFields = codec::from_slice(bytes).map_err(|error| {
             ImageErrorKind::Malformed(format!("its configuration cannot be read: {error}"))
         })?;
         let platform = Platform {

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use manifests::codec;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -67,8 +68,7 @@ impl CniConfigList {
     /// # Errors
     /// A description of what is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let value: Value =
-            serde_json::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))?;
+        let value: Value = codec::from_str(text).map_err(|e| format!("is not valid JSON: {e}"))?;
         let is_list = value.get("plugins").is_some();
         let chain = if is_list {
             value
@@ -80,8 +80,7 @@ impl CniConfigList {
             chain.insert("plugins".to_owned(), json!([value]));
             Value::Object(chain)
         };
-        let mut chain: Self =
-            serde_json::from_value(chain).map_err(|e| format!("is invalid: {e}"))?;
+        let mut chain: Self = codec::from_value(&chain).map_err(|e| format!("is invalid: {e}"))?;
         chain.select_version();
         if chain.name.is_empty() || chain.plugins.is_empty() {
             return Err("needs a name and at least one plugin".to_owned());
@@ -173,7 +172,7 @@ pub(crate) fn address(result: &Value) -> Option<IpAddr> {
 
 /// Returns the DNS settings from a CNI result.
 pub(crate) fn dns(result: &Value) -> Dns {
-    Dns::deserialize(&result["dns"]).unwrap_or_default()
+    codec::from_value::<Dns>(&result["dns"]).unwrap_or_default()
 }
 
 /// Extracts a failed plugin's error message from its stdout. Falls back to stderr, then the exit
@@ -181,7 +180,7 @@ pub(crate) fn dns(result: &Value) -> Dns {
 pub(crate) fn error_message(output: &[u8], stderr: &[u8], status: &str) -> String {
     /// Maximum length of the message, since a plugin can print anything.
     const MESSAGE_CHARS_MAX: usize = 1_000;
-    let response: Value = serde_json::from_slice(output).unwrap_or_default();
+    let response: Value = codec::from_slice(output).unwrap_or_default();
     let parts = [&response["msg"], &response["details"]];
     let message: Vec<&str> = parts.into_iter().filter_map(Value::as_str).collect();
     let message = message.join(": ");

@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use manifests::codec;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::write_atomic;
@@ -112,7 +113,7 @@ impl GpuAllocator {
                 Some(run) if !gpus.data_dir.run(&run).is_finished()? => {
                     // The allocation file was written atomically, so it can only be corrupt if
                     // someone edited it manually.
-                    let names = serde_json::from_slice(&fs::read(&path)?).unwrap_or_default();
+                    let names = codec::from_slice(&fs::read(&path)?).unwrap_or_default();
                     gpus.allocations().insert(run, names);
                 }
                 // Remove the allocation file of a finished run, or a leftover temporary file.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::codec;
 use manifests::resources::ResourceList;
 use mesos::amounts;
 use serde_json::{Value, json};
@@ -72,7 +73,7 @@ pub(super) fn framework_info(task: &MesosTaskVersion) -> Value {
     let annotations = task.task.metadata.annotations.as_ref();
     let written = annotations
         .and_then(|all| all.get(FRAMEWORK_ANNOTATION))
-        .and_then(|text| serde_json::from_str::<Value>(text).ok());
+        .and_then(|text| codec::from_str::<Value>(text).ok());
     let mut info = written
         .filter(Value::is_object)
         .unwrap_or_else(|| json!({}));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use image::login::{PullSecret, PullSecretContent};
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
+use manifests::codec;
 use manifests::resources::{CPUS, DISK, MEM, Milli, Resources};
 use manifests::wire::{ConfigData, config_key};
 use runtime::container_spec::RunContainers;
@@ -85,7 +86,7 @@ impl ConfigSources {
         let mut sources = self.clone();
         for (name, keys) in secrets {
             let invalid = || VolumeConfigError::Invalid(format!("the secret {name} is not Base64"));
-            let bytes = serde_json::from_value(serde_json::json!(keys)).ok();
+            let bytes = codec::from_value(&serde_json::json!(keys)).ok();
             let secret = ConfigData {
                 text: BTreeMap::new(),
                 bytes: bytes.ok_or_else(invalid)?,

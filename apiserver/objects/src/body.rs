@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use manifests::codec;
 use manifests::decode;
 use manifests::schema::LazyFieldPath;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -88,7 +89,7 @@ pub fn parse(body: &RawBody) -> Result<ParsedBody, StatusError> {
 /// # Errors
 /// 400 with the invalid field.
 pub fn deserialize<T: serde::de::DeserializeOwned>(
-    value: Value,
+    value: &Value,
     what: &str,
 ) -> Result<T, StatusError> {
     if !value.is_object() {
@@ -96,7 +97,7 @@ pub fn deserialize<T: serde::de::DeserializeOwned>(
             "{what} must be an object"
         )));
     }
-    serde_json::from_value(value)
+    codec::from_value(value)
         .map_err(|error| StatusError::bad_request(format!("{what} cannot be decoded: {error}")))
 }
 

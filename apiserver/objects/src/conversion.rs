@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use manifests::codec;
 use manifests::names;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -124,7 +125,7 @@ partial_structs! {
 }
 
 fn converted_objects(bytes: &[u8], uid: &str) -> Result<Vec<Value>, String> {
-    let review: Value = serde_json::from_slice(bytes)
+    let review: Value = codec::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
     let review: ConversionReviewFields<'_> = partial::read(&review);
     let found = (review.api_version, review.kind);

@@ -14,6 +14,7 @@
 mod text;
 
 use bytes::Bytes;
+use manifests::codec;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use store::KvItem;
@@ -274,7 +275,7 @@ pub fn decode(item: &KvItem) -> Value {
 #[must_use]
 pub(crate) fn decode_without_version(value: &[u8]) -> Value {
     parts(value)
-        .and_then(|(json, ..)| serde_json::from_slice(json).ok())
+        .and_then(|(json, ..)| codec::from_slice(json).ok())
         .unwrap_or_default()
 }
 
@@ -284,7 +285,7 @@ pub(crate) fn decode_without_version(value: &[u8]) -> Value {
 #[must_use]
 pub fn decode_as<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
     let (json, ..) = parts(value)?;
-    serde_json::from_slice(json).ok()
+    codec::from_slice(json).ok()
 }
 
 /// The Go type of a JSON value, as Kubernetes' error texts name it.

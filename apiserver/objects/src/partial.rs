@@ -5,7 +5,8 @@
 //! Fields that the struct lacks are skipped without being read.
 
 use manifests::codec;
-use serde::{Deserialize, Deserializer};
+pub use manifests::codec::or_default;
+use serde::Deserialize;
 use serde_json::Value;
 
 /// Declares structs for [`read`]. The JSON names of their fields are in camel case.
@@ -36,16 +37,6 @@ pub fn read<'a, T: Deserialize<'a> + Default>(object: &'a Value) -> T {
         true => codec::from_value(object).unwrap_or_default(),
         false => T::default(),
     }
-}
-
-/// Decodes one field of such a struct.
-///
-/// # Errors
-/// None. serde requires this signature.
-pub fn or_default<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
-    field: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(field).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use manifests::codec;
 use serde_json::Value;
 use store::KvItem;
 
@@ -63,7 +64,7 @@ fn describe(definition: &Value, defined_at: Option<u64>) -> ServedVersions {
 fn stoa_kinds() -> &'static [Arc<ResourceDescriptor>] {
     static STOA_KINDS: OnceLock<ServedVersions> = OnceLock::new();
     STOA_KINDS.get_or_init(|| {
-        let parse = |text| serde_json::from_str::<Value>(text).expect("a definition is JSON");
+        let parse = |text| codec::from_str::<Value>(text).expect("a definition is JSON");
         let values = manifests::kinds::definition_texts().map(parse);
         values.flat_map(|value| describe(&value, None)).collect()
     })

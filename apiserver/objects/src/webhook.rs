@@ -2,10 +2,10 @@
 
 use http::Uri;
 use k8s_openapi::api::admissionregistration::v1::ServiceReference;
+use manifests::codec;
 use manifests::names;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use serde::Deserialize;
 use serde_json::Value;
 
 use crate::status::StatusCause;
@@ -54,7 +54,7 @@ impl WebhookClientConfig {
     pub fn parse(config: &Value) -> Self {
         let config: ClientConfigFields<'_> = partial::read(config);
         let ca_bundle = byte_fields::decode(&config.ca_bundle).unwrap_or_default();
-        let Ok(reference) = ServiceReference::deserialize(&config.service) else {
+        let Ok(reference) = codec::from_value::<ServiceReference>(&config.service) else {
             return Self {
                 url: config.url.unwrap_or_default().to_owned(),
                 service: None,
@@ -104,7 +104,7 @@ pub fn check_client_config(config: &Value, path: &str, causes: &mut Vec<StatusCa
 }
 
 fn check_service(service: &Value, path: &str, causes: &mut Vec<StatusCause>) {
-    let reference = match ServiceReference::deserialize(service) {
+    let reference = match codec::from_value::<ServiceReference>(service) {
         Ok(reference) => reference,
         Err(error) => return causes.push(StatusCause::invalid(path, service, &error.to_string())),
     };

@@ -3,6 +3,7 @@
 //! Rules and texts: Kubernetes' `pkg/admission/plugin/webhook/request/admissionreview.go`.
 
 use k8s_openapi::api::authentication::v1::UserInfo;
+use manifests::codec;
 use objects::registry::ResourceDescriptor;
 use objects::user::User;
 use objects::{byte_fields, partial, partial_structs};
@@ -105,7 +106,7 @@ pub(crate) fn parse_response(
     uid: &str,
     mutating: bool,
 ) -> Result<AdmissionResponse, String> {
-    let review: Value = serde_json::from_slice(bytes)
+    let review: Value = codec::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
     let review: ReviewFields<'_> = partial::read(&review);
     let found = (review.api_version, review.kind);
@@ -152,7 +153,7 @@ fn patch(response: &ResponseFields<'_>, mutating: bool) -> Result<Option<Value>,
         ([], _) => Err("webhook returned response.patchType but not response.patch".to_owned()),
         (patch, "JSONPatch") => {
             let patch: Value =
-                serde_json::from_slice(patch).map_err(|error| undecodable(error.to_string()))?;
+                codec::from_slice(patch).map_err(|error| undecodable(error.to_string()))?;
             Ok(Some(patch).filter(|patch| patch.as_array().is_none_or(|ops| !ops.is_empty())))
         }
         (_, other) => Err(format!(

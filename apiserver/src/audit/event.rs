@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use manifests::codec;
 use objects::user::{RequestAttributes, User};
 use serde_json::{Map, Value, json};
 
@@ -138,7 +139,7 @@ fn body_json(bytes: Option<&Bytes>, omits_managed_fields: bool) -> Value {
     if bytes.len() > BODY_BYTES_MAX {
         return json!({"omittedBytes": bytes.len()});
     }
-    match serde_json::from_slice::<Value>(bytes) {
+    match codec::from_slice::<Value>(bytes) {
         Ok(mut value) => {
             if let Some(metadata) = value
                 .get_mut("metadata")

@@ -160,7 +160,7 @@ fn verify<T: DeserializeOwned>(
     let ours = header.alg == algorithm && header.kid == id && header.crit.is_none();
     let signature = BASE64.decode(signature).ok().filter(|_| ours)?;
     public.verify(signed.as_bytes(), &signature).ok()?;
-    serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()
+    codec::from_slice(&BASE64.decode(claims).ok()?).ok()
 }
 
 impl JwsKey {

@@ -63,7 +63,7 @@ impl TokenRequestSpec {
             if let Some(fields) = spec.as_object_mut() {
                 fields.retain(|_, value| !value.is_null());
             }
-            deserialize(spec, "spec of a TokenRequest")
+            deserialize(&spec, "spec of a TokenRequest")
         })?;
         let lifetime_s = spec.expiration_seconds.unwrap_or(LIFETIME_S_DEFAULT);
         let causes = validate(&spec, lifetime_s);

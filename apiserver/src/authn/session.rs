@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::codec;
 use objects::status::StatusError;
 use ring::digest;
 use serde::{Deserialize, Serialize};
@@ -184,7 +185,7 @@ impl SessionRecord {
 
     /// Decodes a stored value. Returns `None` if it is malformed or has expired.
     pub(crate) fn decode(value: &[u8], now_s: u64) -> Option<Self> {
-        let record: Self = serde_json::from_slice(value).ok()?;
+        let record: Self = codec::from_slice(value).ok()?;
         (now_s < record.session.expires_s()).then_some(record)
     }
 
@@ -192,7 +193,7 @@ impl SessionRecord {
     pub(crate) fn open(&self, secret: &str) -> Option<SessionParent> {
         let sealed = STANDARD.decode(&self.parent).ok()?;
         let key = DataKey::new(0, secret.as_bytes());
-        serde_json::from_slice(&key.open(self.session.name.as_bytes(), &sealed)?).ok()
+        codec::from_slice(&key.open(self.session.name.as_bytes(), &sealed)?).ok()
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use manifests::codec;
 use manifests::wire::HeartbeatAges;
 use objects::discovery;
 use objects::openapi::{self, OpenApiDocument};
@@ -291,7 +292,7 @@ pub(crate) fn leader_handler(
         let epoch = leadership.borrow().epoch;
         let mut table = table.lock().unwrap_or_else(PoisonError::into_inner);
         table.reset_if_stale(epoch, now_ms);
-        let response = match serde_json::from_slice(&payload) {
+        let response = match codec::from_slice(&payload) {
             Ok(LeaderRequest::Beat {
                 agent,
                 boot_id,

@@ -5,6 +5,7 @@ pub(crate) mod token;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use manifests::codec;
 use objects::status::StatusCause;
 use objects::{partial, partial_structs};
 use serde_json::Value;
@@ -88,7 +89,7 @@ fn check_json(encoded: Option<&str>, key: &str) -> Vec<StatusCause> {
         return vec![StatusCause::required(path, "")];
     };
     let text = STANDARD.decode(encoded).unwrap_or_default();
-    if serde_json::from_slice::<serde::de::IgnoredAny>(&text).is_ok() {
+    if codec::from_slice::<serde::de::IgnoredAny>(&text).is_ok() {
         return Vec::new();
     }
     let hidden = "<secret contents redacted>".into();

@@ -25,9 +25,9 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::codec;
 use manifests::selector::{format_selector, matches_labels, selector_of};
 use manifests::validate::placement;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::pod::template;
@@ -59,8 +59,8 @@ const ROLLING_UPDATE: &str = "RollingUpdate";
 /// ReplicationController is a plain map.
 #[must_use]
 pub(crate) fn format_stored_selector(stored: &Value) -> String {
-    let selector = Labels::deserialize(stored).map(|labels| selector_of(Some(&labels)));
-    let selector = selector.or_else(|_| LabelSelector::deserialize(stored));
+    let selector = codec::from_value::<Labels>(stored).map(|labels| selector_of(Some(&labels)));
+    let selector = selector.or_else(|_| codec::from_value::<LabelSelector>(stored));
     format_selector(&selector.unwrap_or_default())
 }
 

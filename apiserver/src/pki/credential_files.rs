@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use manifests::codec;
 use manifests::token::JoinRole;
 
 use super::files::{read, write_secret};
@@ -105,7 +106,7 @@ impl CredentialFiles {
             path,
             source: error.into(),
         };
-        serde_json::from_str(&text).map(Some).map_err(damaged)
+        codec::from_str(&text).map(Some).map_err(damaged)
     }
 
     /// Persists a stage of the rotation, so that the server restarts at it. Call this before

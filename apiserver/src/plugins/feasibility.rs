@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::codec;
 use manifests::kinds::{Agent, Constraint, Framework, GROUP, ResourcePool, TaskSpec};
 use manifests::resources::{PORTS, ResourceList, ResourceShortfall, Resources, canonical};
 use objects::status::StatusCause;
@@ -68,7 +69,7 @@ pub(super) fn infeasibility_causes(
     // A group may have as many members as there are agents, so these are read once.
     let prefix = keys::resource_prefix(GROUP, "agents");
     let items = view.prefix(&prefix);
-    let agents = items.filter_map(|item| serde_json::from_value(object::decode(&item)).ok());
+    let agents = items.filter_map(|item| codec::from_value(&object::decode(&item)).ok());
     let agents: Vec<Agent> = agents.collect();
     let mut causes = Vec::new();
     for request in requests {
@@ -156,7 +157,7 @@ fn read<T: DeserializeOwned>(
     name: &str,
 ) -> Option<T> {
     let item = view.get(&keys::object(GROUP, plural, namespace, name))?;
-    serde_json::from_value(object::decode(&item)).ok()
+    codec::from_value(&object::decode(&item)).ok()
 }
 
 fn meets(agent: &Agent, constraints: &[Constraint]) -> bool {

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::codec;
 use manifests::kinds::{GROUP, Quota};
 use manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
 use objects::status::{StatusCause, StatusError};
@@ -58,7 +59,7 @@ type PoolQuotas = BTreeMap<String, Quota>;
 pub(crate) fn check(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let (staged, object, old) = (&*request.staged, &*request.object, request.old);
     let quota_of = |object: &Value| {
-        PoolQuotaJson::deserialize(object)
+        codec::from_value::<PoolQuotaJson>(object)
             .ok()
             .and_then(|p| p.spec.quota)
     };

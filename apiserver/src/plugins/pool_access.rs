@@ -4,6 +4,7 @@
 //! Only pools that a write newly refers to are checked, so an object that later lost access to its
 //! pool can still be changed and deleted. The controllers allocate nothing to such an object.
 
+use manifests::codec;
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use manifests::kinds::{GROUP, ReservationSpec, VERSION};
 use manifests::names;
@@ -70,7 +71,7 @@ pub(crate) fn check_reservation_sources(
 }
 
 fn spec<T: DeserializeOwned>(object: &Value) -> Option<T> {
-    T::deserialize(&object["spec"]).ok()
+    codec::from_value::<T>(&object["spec"]).ok()
 }
 
 fn annotation(namespace: &Value) -> Option<&str> {

@@ -92,7 +92,7 @@ pub(crate) fn act_for_author(
         WriteAction::Update | WriteAction::RewriteMember | WriteAction::Patch(_) => false,
     };
     if is_new && write.subresource.is_empty() {
-        let new = OwnedObjectJson::deserialize(&write.input.value);
+        let new = codec::from_value::<OwnedObjectJson>(&write.input.value);
         let new = new.map_err(|error| StatusError::bad_request(error.to_string()))?;
         return match is_claim {
             true => act_for_claim_owner(staged, context, &new.metadata),
@@ -238,7 +238,7 @@ fn record_author(
 ) {
     let key = keys::workload_author(metadata::text(object, "uid"));
     let before = staged.read(&key);
-    let before = before.and_then(|own| AuthorRecord::deserialize(&*own).ok());
+    let before = before.and_then(|own| codec::from_value::<AuthorRecord>(&*own).ok());
     let mut withheld = security::withheld_permissions(namespace, context);
     withheld.extend(before.into_iter().flat_map(|own| own.withheld));
     let User { name, groups, .. } = context.requester().clone();

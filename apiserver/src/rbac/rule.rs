@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use manifests::codec;
 use objects::user::RequestAttributes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -33,7 +34,7 @@ impl PolicyRule {
         let rules = object.get("rules").and_then(Value::as_array);
         let rules = rules.into_iter().flatten();
         rules
-            .filter_map(|rule| Self::deserialize(rule).ok())
+            .filter_map(|rule| codec::from_value::<Self>(rule).ok())
             .collect()
     }
 

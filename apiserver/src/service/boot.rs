@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use manifests::codec;
 use manifests::token::JoinRole;
 use manifests::wire::JoinRequest;
 use serde::{Deserialize, Serialize};
@@ -258,7 +259,7 @@ fn read_join_record(path: &Path) -> Result<Option<JoinRecord>, ServerStartError>
     };
     let damaged =
         |error| ServerStartError::Invalid(format!("{} is damaged: {error}", path.display()));
-    serde_json::from_str(&text).map(Some).map_err(damaged)
+    codec::from_str(&text).map(Some).map_err(damaged)
 }
 
 fn join_bootstrap(joined: JoinRecord) -> Result<store::StoreBootstrap, ServerStartError> {

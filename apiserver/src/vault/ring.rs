@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use manifests::codec;
 use serde::{Deserialize, Serialize};
 
 use super::roots::RootKeys;
@@ -30,7 +31,7 @@ impl KeyRing {
     /// Reads the stored form.
     #[must_use]
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
+        codec::from_slice(bytes).ok()
     }
 
     /// The stored form.

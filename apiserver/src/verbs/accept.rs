@@ -131,7 +131,7 @@ fn body<T: DeserializeOwned + Default>(value: &Value) -> Result<T, StatusError> 
     if value.is_null() {
         Ok(T::default())
     } else {
-        deserialize(value.clone(), "the body")
+        deserialize(value, "the body")
     }
 }
 

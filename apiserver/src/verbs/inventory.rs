@@ -9,6 +9,7 @@
 //! | no such task | an event is emitted, and the agent stops it |
 
 use jiff::Timestamp;
+use manifests::codec;
 use manifests::kinds::{API_VERSION, GROUP, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports::TaskAllocation;
@@ -17,7 +18,6 @@ use objects::body::ParsedBody;
 use objects::params::FieldValidation;
 use objects::status::{GroupResource, StatusError};
 use objects::{keys, metadata, object};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::accept::placement::{TaskPlacement, status_before};
@@ -143,7 +143,7 @@ fn adopt(
     agent: &str,
     now: Timestamp,
 ) -> Result<Value, serde_json::Error> {
-    let spec = TaskSpec::deserialize(&task["spec"])?;
+    let spec = codec::from_value::<TaskSpec>(&task["spec"])?;
     let before = TaskStatus {
         attempt: run.attempt,
         ..status_before(&task)?

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use manifests::codec;
 use manifests::kinds::GROUP;
 use objects::keys;
 use objects::status::StatusError;
@@ -130,7 +131,7 @@ fn new_metadata(context: &mut WriteContext<'_>, namespace: Option<&str>, name: &
 }
 
 fn read<T: DeserializeOwned>(staged: &mut StagedTxn, key: &Bytes) -> Option<T> {
-    T::deserialize(&*staged.read(key)?).ok()
+    codec::from_value::<T>(&*staged.read(key)?).ok()
 }
 
 /// Plans to store an object, unless it is stored like this already.

@@ -60,7 +60,7 @@ pub(crate) fn decode(mut value: Value) -> Result<Transaction, StatusError> {
     let operations = value.get_mut("operations").and_then(Value::as_array_mut);
     let take_body = |operation: &mut Value| operation.get_mut("body").map(Value::take);
     let bodies: Vec<_> = operations.into_iter().flatten().map(take_body).collect();
-    let mut transaction: Transaction = objects::body::deserialize(value, "a transaction")?;
+    let mut transaction: Transaction = objects::body::deserialize(&value, "a transaction")?;
     for (operation, body) in transaction.operations.iter_mut().zip(bodies) {
         operation.body = body.unwrap_or_default();
     }

@@ -1,6 +1,7 @@
 //! `ObjectOutline`: the fields that an explanation reads from an object of any kind.
 
-use serde::{Deserialize, Deserializer};
+use manifests::codec::or_default;
+use serde::Deserialize;
 use serde_json::Value;
 
 #[derive(Debug, Default, Deserialize)]
@@ -52,13 +53,6 @@ impl ObjectOutline {
     pub(crate) fn type_(&self) -> (&str, &str) {
         (&self.api_version, &self.kind)
     }
-}
-
-/// A custom resource may have a field of the same name and another type.
-fn or_default<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
-    field: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(field).unwrap_or_default())
 }
 
 #[cfg(test)]

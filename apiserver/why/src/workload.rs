@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use manifests::codec;
 use manifests::condition::Condition;
 use manifests::selector::{format_selector, selector_of};
 use serde::Deserialize;
@@ -135,8 +136,9 @@ pub enum WorkloadPhase {
 impl WorkloadView {
     /// Reads an object. Returns `None` for other kinds, such as a custom resource named `Job`.
     pub fn read(object: &Value) -> Option<Self> {
-        let kind = PodOwnerKind::deserialize(&object["kind"]).ok()?;
-        (object["apiVersion"] == kind.api_version()).then(|| Self::deserialize(object).ok())?
+        let kind = codec::from_value::<PodOwnerKind>(&object["kind"]).ok()?;
+        (object["apiVersion"] == kind.api_version())
+            .then(|| codec::from_value::<Self>(object).ok())?
     }
 
     /// Returns its name.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use client::Api;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::Api;
+use manifests::codec;
 use manifests::kinds::StoaKindInfo;
 use manifests::storage;
-use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -249,7 +249,7 @@ fn default_condition(kind: &str) -> Option<String> {
 
 /// Returns the condition that a claim is bound, unless its class may wait for a task.
 async fn claim_condition(cluster: &ClusterConnection, claim: &Value) -> Option<String> {
-    let claim = PersistentVolumeClaim::deserialize(claim).ok()?;
+    let claim = codec::from_value::<PersistentVolumeClaim>(claim).ok()?;
     let name = storage::class_name(&claim);
     if !name.is_empty() {
         let classes = Api::<StorageClass>::all(cluster.client().clone());
@@ -320,7 +320,7 @@ pub(crate) fn progress_target(object: &Value, namespace: &str) -> Option<Progres
         "TaskGroup" => {
             let members = object["spec"]["tasks"].as_array().into_iter().flatten();
             let members = members.filter_map(|member| {
-                let spec = serde_json::from_value(member["spec"].clone());
+                let spec = codec::from_value(&member["spec"]);
                 let member = member["name"].as_str()?;
                 Some((key(format!("{name}-{member}")), spec.ok()))
             });

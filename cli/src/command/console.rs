@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use apiserver::authn::session::{ConsoleLink, ConsoleSession};
 use http::Uri;
+use manifests::codec;
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -62,7 +63,7 @@ pub(crate) async fn create_link(cluster: &ClusterConnection) -> CliResult<String
         }
         Err(error) => return Err(cluster.to_cli_error(error)),
     };
-    let link: ConsoleLink = serde_json::from_value(link)
+    let link: ConsoleLink = codec::from_value(&link)
         .map_err(|e| CliError::new("the server's response contains no link").with_cause(e))?;
     let mut base = cluster.server.trim_end_matches('/').to_owned();
     for candidate in base_urls(&base, &link.address, link.loopback_address) {

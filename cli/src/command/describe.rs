@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::codec;
 use manifests::kinds::Task;
 use objects::metadata::LAST_APPLIED;
 use serde_json::{Map, Value};
@@ -78,7 +79,7 @@ fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
         out.extend(indented_table(conditions_grid(&conditions)));
     }
     if kind.kind == "Task"
-        && let Ok(task) = serde_json::from_value::<Task>(object.clone())
+        && let Ok(task) = codec::from_value::<Task>(object)
     {
         out.push("Why:".to_owned());
         out.extend(

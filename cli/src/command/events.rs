@@ -3,6 +3,7 @@
 use client::ListWatchUpdate;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
+use manifests::codec;
 use serde_json::Value;
 
 use crate::cluster::{CliRequest, ClusterConnection, JSON, path_segment};
@@ -85,13 +86,13 @@ async fn list(cluster: &ClusterConnection, path: &str) -> CliResult<Vec<Event>> 
     let mut list = cluster.fetch(CliRequest::get(path)).await?;
     let items = list["items"].as_array_mut();
     let items = items.map(std::mem::take).unwrap_or_default();
-    let mut events: Vec<Event> = items.into_iter().filter_map(decode_event).collect();
+    let mut events: Vec<Event> = items.iter().filter_map(decode_event).collect();
     events.sort_by_key(last_seen);
     Ok(events)
 }
 
-fn decode_event(value: Value) -> Option<Event> {
-    serde_json::from_value(value).ok()
+fn decode_event(value: &Value) -> Option<Event> {
+    codec::from_value(value).ok()
 }
 
 /// Prints the existing events, oldest first, then watches for new ones.
@@ -111,7 +112,7 @@ async fn watch(
                 fresh.clear();
             }
             ListWatchUpdate::Synced(_) => listing = false,
-            ListWatchUpdate::Item(event) => fresh.extend(decode_event(event).filter(&wanted)),
+            ListWatchUpdate::Item(event) => fresh.extend(decode_event(&event).filter(&wanted)),
             ListWatchUpdate::Deleted(_) => {}
         }
         if !listing {

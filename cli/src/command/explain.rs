@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use kube::core::GroupVersionKind;
+use manifests::codec::or_default;
 use serde::Deserialize;
 
 use crate::cluster::{CliRequest, decode};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::header::or_default;
+
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output;
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use client::channel::ChannelFrame;
 use client::edge::socket::{WebSocketReader, WebSocketWriter};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::codec;
 use manifests::kinds::Task;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -83,7 +84,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         path_segment(&task)
     );
     // Report a wrong task name now, not on the first connection.
-    let object = serde_json::from_value::<Task>(cluster.fetch(CliRequest::get(path)).await?);
+    let object = codec::from_value::<Task>(&cluster.fetch(CliRequest::get(path)).await?);
     let object = object.map_err(|e| CliError::new("cannot decode the task").with_cause(e))?;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut listeners = JoinSet::new();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use futures::{StreamExt, TryStreamExt};
+use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
@@ -213,7 +214,7 @@ async fn wait_until_started(cluster: &ClusterConnection, name: &str) -> CliResul
     let value = cluster
         .fetch(CliRequest::get(task_path(&cluster.namespace, name)))
         .await?;
-    let task: Task = serde_json::from_value(value).map_err(|e| {
+    let task: Task = codec::from_value(&value).map_err(|e| {
         CliError::new("cannot decode the object that the server returned").with_cause(e)
     })?;
     let state = task

@@ -1,7 +1,7 @@
 //! `stoa scale`.
 
 use k8s_openapi::api::autoscaling::v1::Scale;
-use serde::Deserialize;
+use manifests::codec;
 use serde_json::json;
 
 use super::apply::DryRun;
@@ -93,7 +93,7 @@ async fn scale(cluster: &ClusterConnection, one: &TargetObject, args: &Args) -> 
     let path = format!("{}/scale", one.path());
     let mut version = args.resource_version.clone();
     if args.current_replicas.is_some() || args.dry_run == DryRun::Client {
-        let now = Scale::deserialize(cluster.fetch(CliRequest::get(&path)).await?);
+        let now = codec::from_value::<Scale>(&cluster.fetch(CliRequest::get(&path)).await?);
         let now = now.map_err(|e| CliError::new("cannot decode the scale").with_cause(e))?;
         let current = now.spec.and_then(|spec| spec.replicas).unwrap_or(0);
         if let Some(expected) = args.current_replicas

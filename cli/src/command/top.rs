@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use manifests::codec;
 use manifests::wire::{ResourceUsageSample, UsageList};
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
@@ -125,7 +126,7 @@ async fn print_usage(args: &Args, cluster: &ClusterConnection, for_agents: bool)
 
 async fn sample_usage(cluster: &ClusterConnection, path: &str) -> CliResult<UsageList> {
     let value = cluster.fetch(CliRequest::get(path)).await?;
-    serde_json::from_value(value)
+    codec::from_value(&value)
         .map_err(|e| CliError::new("cannot decode the server's response").with_cause(e))
 }
 

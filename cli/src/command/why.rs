@@ -1,5 +1,6 @@
 //! `stoa why`: prints the subresource `why` of each object.
 
+use manifests::codec;
 use why::Why;
 
 use crate::cluster::{CliRequest, ClusterConnection};
@@ -35,7 +36,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 async fn explain(cluster: &ClusterConnection, kind: &DiscoveredKind, name: &str) -> CliResult<Why> {
     let path = kind.object_path(&cluster.namespace, name);
     match cluster.send(CliRequest::get(format!("{path}/why"))).await {
-        Ok(response) => serde_json::from_value(response.value)
+        Ok(response) => codec::from_value(&response.value)
             .map_err(|e| CliError::new("cannot decode the server's explanation").with_cause(e)),
         // An older server rejects the subresource with one of these codes. If it is the object that
         // is missing or forbidden, the next request fails in the same way.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::{ListWatchUpdate, ListWatcher};
+use manifests::codec;
 use manifests::kinds::{Task, TaskGroup};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -131,7 +132,7 @@ async fn watch_tasks(mut watcher: ListWatcher<FailoverCollection>, sender: Sende
                 listed = Some(Vec::new());
                 None
             }
-            Ok(ListWatchUpdate::Item(object)) => match (read(object), &mut listed) {
+            Ok(ListWatchUpdate::Item(object)) => match (read(&object), &mut listed) {
                 (Some(task), Some(listed)) => {
                     listed.push(task);
                     None
@@ -141,7 +142,7 @@ async fn watch_tasks(mut watcher: ListWatcher<FailoverCollection>, sender: Sende
                 }
                 (None, _) => None,
             },
-            Ok(ListWatchUpdate::Deleted(object)) => read(object).map(|task: Task| {
+            Ok(ListWatchUpdate::Deleted(object)) => read(&object).map(|task: Task| {
                 ProgressUpdate::Change(Event::TaskDeleted(TrackedKey::from_object(&task)))
             }),
             Ok(ListWatchUpdate::Synced(_)) => listed.take().map(ProgressUpdate::TaskList),
@@ -169,9 +170,9 @@ async fn watch_groups(
         };
         let event = match change {
             Ok(ListWatchUpdate::Item(object)) => {
-                read(object).map(|group| Event::GroupUpdated(Box::new(group)))
+                read(&object).map(|group| Event::GroupUpdated(Box::new(group)))
             }
-            Ok(ListWatchUpdate::Deleted(object)) => read(object)
+            Ok(ListWatchUpdate::Deleted(object)) => read(&object)
                 .map(|group: TaskGroup| Event::GroupDeleted(TrackedKey::from_object(&group))),
             Ok(ListWatchUpdate::Reset | ListWatchUpdate::Synced(_)) => None,
             Err(error) => {
@@ -187,8 +188,8 @@ async fn watch_groups(
     }
 }
 
-fn read<K: DeserializeOwned>(object: Value) -> Option<K> {
-    serde_json::from_value(object)
+fn read<K: DeserializeOwned>(object: &Value) -> Option<K> {
+    codec::from_value(object)
         .inspect_err(|error| tracing::debug!(%error, "cannot decode an object"))
         .ok()
 }

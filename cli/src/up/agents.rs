@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use manifests::codec;
 use manifests::kinds::{Agent, AgentPhase};
 use manifests::wire::HeartbeatAges;
 use serde::de::DeserializeOwned;
@@ -60,5 +61,5 @@ async fn ready_agents(cluster: &ClusterConnection) -> BTreeSet<String> {
 /// Returns `None` on any error, e.g. while there is no leader.
 async fn try_get<T: DeserializeOwned>(cluster: &ClusterConnection, path: &str) -> Option<T> {
     let response = cluster.send(CliRequest::get(path)).await.ok()?;
-    serde_json::from_value(response.value).ok()
+    codec::from_value(&response.value).ok()
 }

@@ -58,7 +58,7 @@ impl UpSession<'_> {
                 biased;
                 Some((line, object)) = results.recv() => {
                     progress.print_message(&line);
-                    progress.observe_write(object);
+                    progress.observe_write(&object);
                 }
                 outcome = &mut applying => break outcome,
                 () = self.interrupted.cancelled() => break Err(CliError::new("interrupted while applying")),
@@ -67,7 +67,7 @@ impl UpSession<'_> {
         };
         while let Ok((line, object)) = results.try_recv() {
             progress.print_message(&line);
-            progress.observe_write(object);
+            progress.observe_write(&object);
         }
         if outcome.is_err() {
             progress.stop();

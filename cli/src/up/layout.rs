@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kube::config::Kubeconfig;
+use manifests::codec;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -110,7 +111,7 @@ impl UpDataDir {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(e.into()),
         };
-        serde_json::from_slice(&text).map(Some).map_err(|e| {
+        codec::from_slice(&text).map(Some).map_err(|e| {
             CliError::new(format!("cannot parse {}", path.display()))
                 .with_cause(e)
                 .hint("restore the file, or start a new cluster with another --data-dir")

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use client::Api;
 use k8s_openapi::api::core::v1::Event;
-use kube::api::{Api, ListParams};
+use kube::api::ListParams;
 use kube::{Client, Error};
 use manifests::bundle::TransactionOperation;
 

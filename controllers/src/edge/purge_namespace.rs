@@ -136,7 +136,7 @@ async fn list_remaining(api: &Api<DynamicObject>) -> Result<RemainingObjects, Er
 
 /// Removes the `kubernetes` finalizer, as kube-controller-manager does. Other finalizers stay.
 async fn finalize(client: &Client, namespace: &str) -> Result<(), Error> {
-    let api: Api<Namespace> = Api::all(client.clone());
+    let api = client::Api::<Namespace>::all(client.clone());
     let mut tries = 0;
     loop {
         let Some(mut object) = api.get_opt(namespace).await? else {

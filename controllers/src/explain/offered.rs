@@ -1,6 +1,7 @@
 //! Computes a framework's `Offered` condition: why an external framework receives no offers. `stoa
 //! why` prints it.
 
+use manifests::codec;
 use manifests::condition::Condition;
 use manifests::kinds::Scheduler;
 use serde_json::Value;
@@ -42,7 +43,7 @@ pub(crate) fn offered_condition(
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
     })
 }
 

@@ -5,6 +5,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use client::index::IndexTerm;
+use manifests::codec;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -31,7 +32,7 @@ impl ListWatchEvent<&Value> {
     /// # Errors
     /// Fails if the object is not of this type.
     pub fn read<K: DeserializeOwned>(self) -> Result<ListWatchEvent<K>, serde_json::Error> {
-        let read = |object: &Value| K::deserialize(object).map(Box::new);
+        let read = |object: &Value| codec::from_value::<K>(object).map(Box::new);
         Ok(match self {
             Self::Reset => ListWatchEvent::Reset,
             Self::Item(object) => ListWatchEvent::Item(read(*object)?),

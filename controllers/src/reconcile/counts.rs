@@ -7,6 +7,7 @@ mod guaranteed;
 mod offer_checks;
 mod task_counts;
 
+use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::kinds::ResourcePoolStatus;
 use manifests::resources::ResourceList;
@@ -336,6 +337,6 @@ fn ready_condition(cache: &ObjectCache, framework: &CachedFramework, now_ms: u64
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message,
-        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
     }
 }

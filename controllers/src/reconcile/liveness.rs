@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::HashMap;
+use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::kinds::AgentPhase;
 use manifests::kinds::agent::TASKS_REPLACED;
@@ -249,7 +250,7 @@ fn phase_write(agent: &CachedAgent, phase: AgentPhase, now_ms: u64) -> Reconcile
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: None,
-        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
     };
     // Keep the `Stopped` condition that the agent wrote, until the agent is Ready again.
     if phase == AgentPhase::Ready || !agent.is_stopped() {

@@ -15,6 +15,7 @@ use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
+use manifests::codec;
 use manifests::kinds::Agent;
 use manifests::kinds::peer_set::PeerSet;
 
@@ -58,7 +59,7 @@ macro_rules! watched_kinds {
             plural: $plural,
             path: || $kind::url_path(&(), None),
             decode: |json| {
-                let mut object: $kind = serde_json::from_str(json)?;
+                let mut object: $kind = codec::from_str(json)?;
                 object.meta_mut().managed_fields = None;
                 Ok(CachedObject::new(TypedObject::$kind(Arc::new(object)), json))
             },

@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::ContainerPort;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
+use manifests::codec;
 use manifests::kinds::{API_VERSION, GROUP, Task};
 use manifests::lifecycle::{self, TaskState};
 use serde::Deserialize;
@@ -54,7 +55,7 @@ impl EndpointTask {
                 spec,
                 status: Some(status),
                 ..
-            }) = serde_json::from_str(json)
+            }) = codec::from_str(json)
         {
             self.status.is_outdated = lifecycle::is_outdated(&spec, &status);
         }

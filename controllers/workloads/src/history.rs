@@ -4,8 +4,8 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
+use manifests::codec;
 use manifests::selector::matches_labels;
-use serde::Deserialize;
 use serde_json::json;
 
 use crate::controller::{BATCH_MAX, SyncContext, short_hash};
@@ -186,7 +186,7 @@ pub(crate) fn surplus(count: usize, limit: Option<i32>) -> usize {
 
 /// Returns the template that a revision records.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    PodTemplateSpec::deserialize(&revision.data.as_ref()?.0["spec"]["template"]).ok()
+    codec::from_value::<PodTemplateSpec>(&revision.data.as_ref()?.0["spec"]["template"]).ok()
 }
 
 /// Returns the strategic merge patch that `kubectl rollout undo` sends to restore a template.

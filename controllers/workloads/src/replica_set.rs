@@ -11,6 +11,7 @@ use jiff::SignedDuration;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use manifests::codec;
 use manifests::selector::{matches_labels, selector_of};
 use serde_json::json;
 
@@ -123,7 +124,7 @@ impl WorkloadController for ReplicationManager {
                     selector: map_selector(owner),
                     template: spec.template.as_ref()?,
                     // The two statuses have the same JSON.
-                    status: serde_json::from_value(json!(owner.status)).unwrap_or_default(),
+                    status: codec::from_value(&json!(owner.status)).unwrap_or_default(),
                     counts_terminating: false,
                 };
                 Some(wanted.reconcile(owner, context))

@@ -6,6 +6,7 @@
 //! message of a failure.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use manifests::codec;
 use serde_json::{Value, json};
 
 /// Supported subprotocols, in order of preference.
@@ -75,7 +76,7 @@ pub fn resize(columns: u16, rows: u16) -> ChannelFrame {
 /// Parses the columns and rows of a `RESIZE` message. Returns `None` if it is malformed.
 #[must_use]
 pub fn parse_resize(data: &[u8]) -> Option<(u16, u16)> {
-    let size: Value = serde_json::from_slice(data).ok()?;
+    let size: Value = codec::from_slice(data).ok()?;
     let number = |name: &str| u16::try_from(size.get(name)?.as_u64()?).ok();
     Some((number("Width")?, number("Height")?))
 }
@@ -122,7 +123,7 @@ impl ExecResult {
     /// Parses the payload of an `ERROR` message.
     #[must_use]
     pub fn parse(data: &[u8]) -> Self {
-        let Ok(status) = serde_json::from_slice::<Value>(data) else {
+        let Ok(status) = codec::from_slice::<Value>(data) else {
             return Self::Failed(String::from_utf8_lossy(data).trim().to_owned());
         };
         if status["status"] == "Success" {

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use manifests::codec;
 use serde_json::Value;
 
 use crate::clock::{causes, explain_validity_error};
@@ -36,7 +37,7 @@ impl FailureStatus {
     /// text.
     #[must_use]
     pub fn from_response(code: u16, body: &[u8]) -> Self {
-        let status: Value = serde_json::from_slice(body).unwrap_or_default();
+        let status: Value = codec::from_slice(body).unwrap_or_default();
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let plain = || String::from_utf8_lossy(body).trim().to_owned();
         let causes = status["details"]["causes"].as_array().into_iter().flatten();

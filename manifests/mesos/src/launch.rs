@@ -12,6 +12,7 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::{
     KillPolicy, MEMORY_UNLIMITED_BYTES, MesosContainer, MesosTask, Security, TaskSpec,
@@ -138,7 +139,7 @@ fn ensure_supported(message_name: &str, info: &Value) -> Result<(), TaskInfoErro
 
 /// Converts a field to a type with narrower numbers than the protocol's.
 fn in_range<'a, T: Deserialize<'a> + Default>(message: &'a Value) -> Result<T, TaskInfoError> {
-    let parsed = Option::<T>::deserialize(message).map(Option::unwrap_or_default);
+    let parsed = codec::from_value::<Option<T>>(message).map(Option::unwrap_or_default);
     parsed.map_err(|error| format!("A field is out of range: {error}"))
 }
 

@@ -1,5 +1,6 @@
 //! `MesosResource`: one `Resource` message, with its reservations and its persistent volume.
 
+use manifests::codec;
 use manifests::resources::{DISK, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -80,7 +81,7 @@ impl ReservationStack {
 
     /// Reads a Reservation's `spec.mesos`. Returns `None` if it is empty or invalid.
     pub(crate) fn from_stored(stored: &[Value]) -> Option<Self> {
-        let infos = stored.iter().map(ReservationInfo::deserialize);
+        let infos = stored.iter().map(codec::from_value::<ReservationInfo>);
         let infos: Vec<_> = infos.collect::<Result<_, _>>().ok()?;
         (!infos.is_empty()).then_some(Self(infos))
     }
@@ -254,7 +255,7 @@ impl MesosResource {
     /// The resource is invalid.
     pub(crate) fn parse(resource: &Value) -> Result<Self, String> {
         let amount = amounts::from_mesos(&json!([resource]))?;
-        let fields = ResourceFields::deserialize(resource)
+        let fields = codec::from_value::<ResourceFields>(resource)
             .map_err(|error| format!("a resource is invalid: {error}"))?;
         let (name, disk) = (fields.name, fields.disk);
         let role = fields.role.unwrap_or_else(|| "*".to_owned());

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use crate::codec;
 use k8s_openapi::api::core::v1::{
     Affinity, CSIVolumeSource, Capabilities, ConfigMapVolumeSource, Container, ContainerPort,
     ContainerStatus, DownwardAPIVolumeSource, EmptyDirVolumeSource, EnvFromSource, HostAlias,
@@ -58,7 +59,7 @@ fn schema<T: JsonSchema>() -> Option<(String, JSONSchemaProps)> {
     let schema = settings.into_generator().into_root_schema_for::<T>();
     let mut schema = schema.to_value();
     shorten_descriptions(&mut schema);
-    let mut schema: JSONSchemaProps = serde_json::from_value(schema).ok()?;
+    let mut schema: JSONSchemaProps = codec::from_value(&schema).ok()?;
     schema.title = None;
     Some((T::schema_name().into_owned(), schema))
 }

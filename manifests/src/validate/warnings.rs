@@ -1,6 +1,7 @@
 //! Warnings for values that are valid but probably mistakes, such as `mem: 128`, which is 128 bytes
 //! here and 128 MB in Marathon.
 
+use crate::codec;
 use serde_json::Value;
 
 use super::ValueAtPath;
@@ -50,7 +51,7 @@ fn resource_lists<'a>(kind: &str, spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>
 }
 
 fn list_warnings(list: &ValueAtPath<'_>) -> Vec<String> {
-    let Ok(written) = serde_json::from_value::<ResourceList>(list.value.clone()) else {
+    let Ok(written) = codec::from_value::<ResourceList>(list.value) else {
         return Vec::new();
     };
     let messages = written.iter().filter_map(|(name, amount)| {

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use manifests::codec;
 use runtime::RunId;
 use runtime::container_spec::UnpackedImage;
 use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
@@ -112,7 +113,7 @@ impl ImageStore {
     /// Returns the record of an image reference.
     pub(super) fn record(&self, key: &str) -> Option<ImageNameRecord> {
         let bytes = fs::read(self.dir.join("names").join(key)).ok()?;
-        serde_json::from_slice(&bytes).ok()
+        codec::from_slice(&bytes).ok()
     }
 
     /// Records the image that a reference resolves to.

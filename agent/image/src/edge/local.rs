@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use manifests::codec;
 use tar::Archive;
 
 use super::origin::{LayerOrigin, ResolvedImage, verify_digest};
@@ -198,7 +199,7 @@ impl LocalImageSource {
         &self,
         tag: Option<&str>,
     ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
-        let list: Vec<DockerArchiveEntry> = serde_json::from_slice(&self.read("manifest.json")?)
+        let list: Vec<DockerArchiveEntry> = codec::from_slice(&self.read("manifest.json")?)
             .map_err(|error| {
                 ImageErrorKind::Malformed(format!("its manifest.json cannot be read: {error}"))
             })?;

@@ -1,6 +1,7 @@
 //! Writes the conditions that the agent reports in its Agent object.
 
-use kube::api::{Api, Patch, PatchParams};
+use client::Api;
+use kube::api::{Patch, PatchParams};
 use manifests::condition::{self, Condition};
 use manifests::kinds::Agent;
 use serde_json::json;

@@ -9,8 +9,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client::Api;
 use client::{Backoff, Reflector, error_chain};
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use manifests::kinds::Agent;
 use manifests::kinds::agent::NETWORK_UNAVAILABLE;
 use manifests::kinds::pod_network::{POD_NETWORK_NAME, PodBlock, PodNetwork};

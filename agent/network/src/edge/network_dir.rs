@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use manifests::codec;
 use runtime::RunId;
 use runtime::edge::files::data_dir::remove_tree;
 use runtime::edge::files::write_atomic;
@@ -64,7 +65,7 @@ impl NetworkDir {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
-        let record = serde_json::from_slice(&bytes);
+        let record = codec::from_slice(&bytes);
         if let Err(error) = &record {
             warn!(%error, "ignoring corrupt network record {}", self.record_path().display());
         }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use manifests::codec;
 use runtime::RunId;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
@@ -83,7 +84,7 @@ impl CniAttachment<'_> {
             let request = self.chain.request(plugin, self.ports, result.as_ref());
             let kind = cni::plugin_type(plugin);
             let response = self.call(kind, CniCommand::Add, &request).await?;
-            let response = serde_json::from_slice(&response)
+            let response = codec::from_slice(&response)
                 .map_err(|e| format!("the CNI plugin {kind} returned invalid JSON: {e}"))?;
             result = Some(response);
         }

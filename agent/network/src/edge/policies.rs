@@ -8,10 +8,11 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client::Api;
 use client::{ListWatchUpdate, Reflector};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
-use kube::api::{Api, ListParams};
+use kube::api::ListParams;
 use manifests::kinds::Task;
 use manifests::kinds::peer_set::PeerSet;
 use runtime::RunId;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use client::Api;
 use client::{Backoff, error_chain};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::Api;
 use manifests::condition::Condition;
 use manifests::kinds::Agent;
 use tokio::sync::watch;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::codec;
 use serde::Deserialize;
 
 use crate::confine::capability::bit;
@@ -62,7 +63,7 @@ struct SeccompFileCondition {
 /// # Errors
 /// The profile is malformed or uses an unsupported feature.
 pub(super) fn parse(text: &str, capabilities: u64) -> Result<SeccompFilter, String> {
-    let file: SeccompFile = serde_json::from_str(text).map_err(|e| e.to_string())?;
+    let file: SeccompFile = codec::from_str(text).map_err(|e| e.to_string())?;
     let mut calls: BTreeMap<u32, Vec<SyscallCase>> = BTreeMap::new();
     for rule in file.syscalls {
         if !rule.applies(capabilities) {

@@ -8,6 +8,7 @@ use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use futures::future::BoxFuture;
 use kube::Resource;
 use log_throttle::LogThrottle;
+use manifests::codec;
 use manifests::kinds::Agent;
 use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
@@ -101,9 +102,8 @@ async fn follow_watcher<K>(
 
 pub(super) async fn restore(handle: &ServicesHandle, path: &Path) {
     let path = path.to_owned();
-    let read = move || -> io::Result<RoutingSnapshot> {
-        Ok(serde_json::from_slice(&std::fs::read(path)?)?)
-    };
+    let read =
+        move || -> io::Result<RoutingSnapshot> { Ok(codec::from_slice(&std::fs::read(path)?)?) };
     match spawn_blocking(read)
         .await
         .map_err(io::Error::other)

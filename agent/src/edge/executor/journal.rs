@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use manifests::codec;
 use runtime::edge::files::{sync_dir, write_atomic};
 use tracing::warn;
 
@@ -38,7 +39,7 @@ impl ExecutorJournal {
             .split(|byte| *byte == b'\n')
             .filter(|line| !line.is_empty())
         {
-            match serde_json::from_slice(line) {
+            match codec::from_slice(line) {
                 Ok(record) => records.push(record),
                 Err(error) => {
                     warn!(%error, "skipping a corrupt record in the executor journal")

@@ -1,6 +1,7 @@
 //! Parses the calls of the agent API that act on containers.
 
 use http::StatusCode;
+use manifests::codec;
 use mesos_listener::text;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -176,7 +177,7 @@ fn arguments<T: DeserializeOwned>(kind: &str, call: &Value) -> ApiResult<T> {
 
 pub(super) fn parse_field<T: DeserializeOwned>(field: &str, call: &Value) -> Result<T, String> {
     match call.get(field) {
-        Some(value) => T::deserialize(value).map_err(|error| format!("{field}: {error}")),
+        Some(value) => codec::from_value::<T>(value).map_err(|error| format!("{field}: {error}")),
         None => Err(format!("Expecting '{field}' to be present")),
     }
 }

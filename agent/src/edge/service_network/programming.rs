@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Api;
 use client::{Backoff, SharedServerList, error_chain};
 use futures::FutureExt;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
-use kube::Api;
 use network::edge::NetworkManager;
 use network::edge::service_table::{ServiceTable, can_program_nftables};
 use network::service_rules::ServiceHost;

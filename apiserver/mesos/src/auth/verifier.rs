@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use client::Api;
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, error_chain};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
+use kube::Client;
 use kube::api::{GetParams, ListParams, PostParams};
-use kube::{Api, Client};
 use manifests::kinds::Revocation;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;

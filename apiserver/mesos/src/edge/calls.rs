@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Api;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Agent, Framework, Letter, Refusal, Task};
 use mesos::message::{

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::Api;
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector};
+use kube::Client;
 use kube::api::GetParams;
-use kube::{Api, Client};
 use manifests::kinds::{Agent, Framework, Offer, Task};
 use mesos::message::FrameworkInfo;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use client::Api;
 use client::transaction::{self, UnresolvedTransaction};
 use client::{Backoff, TransactionOutcome};
 use futures::{StreamExt, TryStreamExt, stream};
-use kube::Api;
 use kube::api::DeleteParams;
 use manifests::bundle::Transaction;
 use manifests::kinds::{Acceptance, Offer, OfferSpec, Reservation};

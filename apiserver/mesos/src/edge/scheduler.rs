@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use client::Api;
 use http::{HeaderValue, Method, StatusCode};
 use mesos::message::SchedulerCall;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
@@ -227,8 +228,8 @@ async fn not_connected_response(
     caller: &MesosCaller,
     name: &str,
 ) -> MesosResponse {
-    let frameworks: kube::Api<manifests::kinds::Framework> =
-        kube::Api::namespaced(state.context.client.clone(), &caller.namespace);
+    let frameworks: Api<manifests::kinds::Framework> =
+        Api::namespaced(state.context.client.clone(), &caller.namespace);
     let known = match frameworks.get_opt(name).await {
         Ok(Some(known)) => known.status.unwrap_or_default(),
         Ok(None) => return text(StatusCode::BAD_REQUEST, "Framework cannot be found"),

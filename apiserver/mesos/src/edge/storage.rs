@@ -4,14 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use client::Api;
 use client::transaction::{self, UnresolvedTransaction};
 use client::{ApiRequestError, Backoff, TransactionOutcome};
 use http::{HeaderValue, Method, StatusCode, header};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Client;
 use kube::api::{ListParams, ObjectMeta};
-use kube::{Api, Client};
 use manifests::bundle::{Transaction, TransactionOperation};
+use manifests::codec;
 use mesos_listener::{MesosBody, MesosRequest, MesosResponse, text};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -151,7 +153,7 @@ impl CallerStorage {
         kind: &str,
         body: &[u8],
     ) -> StorageResult<(Self, C)> {
-        let StorageRequest { store, call } = serde_json::from_slice(body)?;
+        let StorageRequest { store, call } = codec::from_slice(body)?;
         let storage = Self {
             client: caller.client.clone(),
             objects: Api::namespaced(caller.client.clone(), &caller.namespace),

@@ -118,7 +118,7 @@ impl SubresourceClient {
             .header("Content-Type", media)
             .body(body)
             .map_err(Error::HttpError)?;
-        self.client.request(request).await
+        client::request(&self.client, request).await
     }
 }
 

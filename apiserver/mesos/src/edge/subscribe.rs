@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::Api;
 use http::{Response, StatusCode};
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::ObjectMeta;
 use manifests::kinds::{Framework, ResourcePool, ResourcePoolSpec};
 use mesos::message::{FrameworkInfo, MesosId, SubscribeCall};

@@ -1,6 +1,7 @@
 //! Builds v1 operator API messages from the snapshot.
 
 use jiff::Timestamp;
+use manifests::codec;
 use manifests::kinds::{Agent, AgentPhase, Framework, ResourcePool};
 use manifests::resources::{ResourceList, Resources};
 use mesos::message::{FrameworkInfo, MesosId, OperatorTask, without_nulls};
@@ -27,7 +28,7 @@ pub(crate) const AGENT_CAPABILITIES: [&str; 5] = [
 
 /// Parses JSON that this crate serialized.
 pub(crate) fn parse_json(text: &str) -> Value {
-    serde_json::from_str(text).unwrap_or_default()
+    codec::from_str(text).unwrap_or_default()
 }
 
 /// Returns the string value of a Mesos id.

@@ -2,6 +2,7 @@
 
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
+use manifests::codec;
 use mesos_listener::{MesosRequest, MesosResponse, text};
 use serde_json::{Value, json};
 
@@ -309,7 +310,7 @@ type TranslatedCall = (&'static str, Result<Value, OperatorError>);
 /// Translates a mutating legacy request to a v1 call.
 fn translate_call(method: &Method, path: &str, body: &[u8]) -> Option<TranslatedCall> {
     let parse_body = || {
-        let read = serde_json::from_slice::<Value>(body);
+        let read = codec::from_slice::<Value>(body);
         read.map_err(|error| {
             OperatorError::bad_request(format!("Failed to parse the body as JSON: {error}"))
         })
@@ -325,7 +326,7 @@ fn translate_call(method: &Method, path: &str, body: &[u8]) -> Option<Translated
     };
     let resources = |name: &str| {
         let agent = field("slaveId")?;
-        let list: Value = serde_json::from_str(&field(name)?).map_err(|error| {
+        let list: Value = codec::from_str(&field(name)?).map_err(|error| {
             OperatorError::bad_request(format!("Error in parsing '{name}': {error}"))
         })?;
         Ok(json!({"agent_id": {"value": agent}, "resources": list}))

@@ -7,6 +7,7 @@
 use k8s_openapi::ByteString;
 use kube::api::ObjectMeta;
 use manifests::bundle::TransactionOperation;
+use manifests::codec;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{StorageLayout, StoredValue, StoredValueHeader};
@@ -90,7 +91,7 @@ impl StoredLogHead {
         layout: &StorageLayout,
         value: StoredValue,
     ) -> Result<Self, StorageRefusal> {
-        let bounds = serde_json::from_slice(&value.data).ok();
+        let bounds = codec::from_slice(&value.data).ok();
         let damaged = || StorageRefusal::Damaged(layout.object_name(HEAD_KEY, 0));
         Ok(Self {
             bounds: bounds.ok_or_else(damaged)?,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use manifests::codec;
 use serde_json::{Map, Value};
 
 use super::literal::OrderedJson;
@@ -77,11 +78,11 @@ impl Element {
 
 /// Parses a literal. serde_json bounds its depth.
 fn value(text: &str) -> Option<Value> {
-    serde_json::from_str(text).ok()
+    codec::from_str(text).ok()
 }
 
 fn key(text: &str) -> Option<Element> {
-    let fields: Map<String, Value> = serde_json::from_str(text).ok()?;
+    let fields: Map<String, Value> = codec::from_str(text).ok()?;
     let mut fields: Vec<_> = fields
         .into_iter()
         .map(|(name, value)| (name.into_boxed_str(), OrderedJson(value)))

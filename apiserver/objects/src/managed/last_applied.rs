@@ -2,6 +2,7 @@
 //! annotation count as kubectl's, and the annotation is kept up to date
 //! (`managedfields/internal/lastapplied*.go`).
 
+use manifests::codec;
 use serde_json::Value;
 
 use super::apply::Applier;
@@ -39,7 +40,7 @@ impl Applier<'_> {
     }
 
     fn applied_before(&self, live: &Value) -> Option<FieldSet> {
-        let last: Value = serde_json::from_str(annotation(live)?).ok()?;
+        let last: Value = codec::from_str(annotation(live)?).ok()?;
         if last.get("apiVersion")?.as_str()? != self.writer.api_version {
             return None;
         }

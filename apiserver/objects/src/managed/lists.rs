@@ -5,6 +5,7 @@
 //! A rule belongs to a type or to a field of a type, so `PodSpec.containers` is merged alike in
 //! every kind that has a `PodSpec`. Without a rule, lists are atomic and maps are granular.
 
+use manifests::codec;
 use proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout, ProtoOptions};
 use serde_json::{Value, json};
 
@@ -72,7 +73,7 @@ impl MergeRules {
         };
         let keys = keys.split('+').map(|key| {
             let (name, default) = key.split_once(':').unwrap_or((key, ""));
-            (name, serde_json::from_str(default).ok())
+            (name, codec::from_str(default).ok())
         });
         Some(ListMergeType::Keyed(keys.collect()))
     }

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use manifests::codec;
 use serde::Deserialize;
-use serde::de::value::MapDeserializer;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use store::KvItem;
@@ -46,7 +47,7 @@ impl<'a> ObjectText<'a> {
     #[must_use]
     pub fn split(item: &'a KvItem) -> Option<Self> {
         let (json, ..) = parts(&item.value)?;
-        let text = serde_json::from_str(std::str::from_utf8(json).ok()?).ok()?;
+        let text = codec::from_slice(json).ok()?;
         Some(Self {
             stored_bytes: item.value.len(),
             ..text
@@ -63,9 +64,10 @@ impl<'a> ObjectText<'a> {
     ///
     /// # Errors
     /// The spec does not match `T`.
-    pub fn spec<T: Deserialize<'a>>(&self) -> serde_json::Result<T> {
-        let fields = self.spec.iter().map(|(name, text)| (*name, *text));
-        T::deserialize(MapDeserializer::new(fields))
+    pub fn spec<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        let mut text = Vec::with_capacity(self.stored_bytes);
+        serde_json::to_writer(&mut text, &self.spec)?;
+        codec::from_slice(&text)
     }
 
     /// Returns an object that has only these fields, the resourceVersion and the status. The status
@@ -115,7 +117,7 @@ impl<'a> ObjectText<'a> {
 
 fn parse_fields(texts: &FieldTexts<'_>, names: &[&str]) -> Map<String, Value> {
     let parse = |name: &&str| {
-        let value = serde_json::from_str(texts.get(name)?.get()).ok()?;
+        let value = codec::from_str(texts.get(name)?.get()).ok()?;
         Some(((*name).to_owned(), value))
     };
     names.iter().filter_map(parse).collect()

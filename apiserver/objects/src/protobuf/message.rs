@@ -1,6 +1,7 @@
 //! Converts a decoded protobuf message to the JSON that Go writes for the same object.
 
 use jiff::Timestamp;
+use manifests::codec;
 use proto_codec::error::ProtoDecodeError;
 use proto_codec::table::{ProtoCardinality, ProtoField, ProtoMessageLayout};
 use serde_json::{Map, Value};
@@ -77,7 +78,7 @@ fn json_form(
         // serde_json bounds the depth.
         Some("raw") => match take("raw").as_ref().and_then(Value::as_str) {
             Some("") | None => Value::Null,
-            Some(text) => serde_json::from_str(text)
+            Some(text) => codec::from_str(text)
                 .map_err(|error| ProtoDecodeError::new(format!("invalid JSON: {error}")))?,
         },
         Some("items") => take("items").unwrap_or_else(|| Value::Array(Vec::new())),

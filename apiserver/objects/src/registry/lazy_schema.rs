@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use manifests::codec;
 use serde_json::Value;
 
 use crate::rules::ValidationRules;
@@ -28,7 +29,7 @@ impl LazySchema {
     /// Keeps a schema as text until it is needed.
     pub(crate) fn from_value(schema: &Value) -> Arc<Self> {
         let text = schema.to_string().into_boxed_str();
-        Self::new(move || serde_json::from_str(&text).expect("the text was encoded from a value"))
+        Self::new(move || codec::from_str(&text).expect("the text was encoded from a value"))
     }
 
     pub(crate) fn value(&self) -> &Value {

@@ -6,7 +6,6 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, amount_text, canonical};
 use manifests::{codec, sizes, storage};
 use objects::partial;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::CLAIMS;
@@ -254,7 +253,7 @@ pub(super) struct ClaimQuotaUsage {
 impl ClaimQuotaUsage {
     /// An expansion that has begun counts even if the request is lowered again.
     pub(super) fn from_claim(claim: &Value) -> Self {
-        let claim = PersistentVolumeClaim::deserialize(claim).unwrap_or_default();
+        let claim = codec::from_value::<PersistentVolumeClaim>(claim).unwrap_or_default();
         let status = claim.status.as_ref();
         let allocated = storage::size_in(status.and_then(|own| own.allocated_resources.as_ref()));
         Self {

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use manifests::bundle::{Transaction, TransactionResult};
+use manifests::codec;
 
 use objects::metadata;
 use objects::registry::ResourceRegistry;
@@ -70,7 +71,7 @@ impl AuditRecord {
         else {
             return;
         };
-        let outcome: TransactionResult = serde_json::from_slice(json).unwrap_or_default();
+        let outcome: TransactionResult = codec::from_slice(json).unwrap_or_default();
         for operation in operations.iter_mut() {
             let TransactionPart::Operation(n) = operation.part else {
                 continue;

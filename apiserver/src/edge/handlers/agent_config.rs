@@ -246,7 +246,7 @@ pub(super) fn config_data(plural: &str, object: &Value) -> ConfigData {
 /// A map in an object; empty if it is absent.
 fn field_or_default<T: DeserializeOwned + Default>(object: &Value, name: &str) -> T {
     match object.get(name) {
-        Some(found) => <T as serde::Deserialize>::deserialize(found).unwrap_or_default(),
+        Some(found) => manifests::codec::from_value(found).unwrap_or_default(),
         None => T::default(),
     }
 }

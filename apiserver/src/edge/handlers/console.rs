@@ -8,6 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, header};
+use manifests::codec;
 use manifests::kinds::{GROUP, VERSION};
 use objects::status::{GroupResource, StatusError};
 use objects::user::RequestAttributes;
@@ -108,7 +109,7 @@ async fn sign_in(
 ) -> Result<Response, StatusError> {
     browser_checks::check_same_origin(head)?;
     let body = context.body_reader.read(body, TOKEN_BYTES_MAX).await?;
-    let body = serde_json::from_slice(&body).map_err(|_malformed| {
+    let body = codec::from_slice(&body).map_err(|_malformed| {
         StatusError::bad_request(r#"the body must be {"code": "..."} or {"token": "..."}"#)
     })?;
     let (user, authentication) = match body {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::response::Response;
 use k8s_openapi::api::networking::v1::Ingress;
+use manifests::codec;
 use manifests::wire::{
     INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse, config_key, is_builtin_ingress,
@@ -80,7 +81,7 @@ fn is_named(view: &StoreView, wanted: &IngressSecretRef) -> bool {
     let namespace = Some(wanted.namespace.as_str());
     let key = keys::object("networking.k8s.io", "ingresses", namespace, &wanted.ingress);
     let stored = view.get(&key).map(|item| object::decode(&item));
-    let ingress = stored.and_then(|value| serde_json::from_value::<Ingress>(value).ok());
+    let ingress = stored.and_then(|value| codec::from_value::<Ingress>(&value).ok());
     // Comparing the namespace also rules out a key that was composed differently.
     let ingress = ingress.filter(|one| one.metadata.namespace.as_deref() == namespace);
     let tls = ingress

@@ -1,9 +1,9 @@
 //! Checks the container that a request for a Pod's `log` or `exec` names, with Kubernetes' errors.
 
+use manifests::codec;
 use manifests::kinds::Task;
 use objects::params::Params;
 use objects::status::StatusError;
-use serde::Deserialize;
 use serde_json::Value;
 
 /// Returns what the agent's query lacks to name the container.
@@ -11,7 +11,7 @@ use serde_json::Value;
 /// # Errors
 /// 400 if the choice is ambiguous, or the container does not exist or has never started.
 pub(super) fn container_query(task: &Value, params: &Params) -> Result<String, StatusError> {
-    let task = Task::deserialize(task).map_err(StatusError::internal)?;
+    let task = codec::from_value::<Task>(task).map_err(StatusError::internal)?;
     let pod = task.metadata.name.as_deref().unwrap_or_default();
     let given = params.other("container").filter(|name| !name.is_empty());
     let names: Vec<&str> = task.spec.all_containers().map(|one| &*one.name).collect();
@@ -56,7 +56,7 @@ pub(super) fn container_query(task: &Value, params: &Params) -> Result<String, S
 /// # Errors
 /// 400.
 pub(super) fn check_running(task: &Value, params: &Params) -> Result<(), StatusError> {
-    let task = Task::deserialize(task).map_err(StatusError::internal)?;
+    let task = codec::from_value::<Task>(task).map_err(StatusError::internal)?;
     let mut all = task.status.iter().flat_map(|run| &run.containers);
     let named = all.find(|one| params.other("container") == Some(&one.name));
     match named.filter(|one| {

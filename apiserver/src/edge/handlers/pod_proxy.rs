@@ -15,10 +15,10 @@ use bytes::Bytes;
 use client::edge::dialler::{self, DialledStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use hyper::body::Incoming;
+use manifests::codec;
 use manifests::kinds::Task;
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
-use serde::Deserialize;
 use serde_json::json;
 
 use super::agent_proxy;
@@ -126,7 +126,7 @@ async fn pod_port(
     port: &str,
 ) -> Result<TaskPort, StatusError> {
     let stored = agent_proxy::get_task(context, info, name).await?;
-    let task = Task::deserialize(&stored).map_err(StatusError::internal)?;
+    let task = codec::from_value::<Task>(&stored).map_err(StatusError::internal)?;
     let agent = agent_proxy::task_agent(&stored, name)?;
     let port = service_backends::resolve_task_port(&task, port)
         .ok_or_else(|| StatusError::bad_request(format!("pod {name:?} has no port {port:?}")))?;

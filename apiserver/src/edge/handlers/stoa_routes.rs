@@ -9,6 +9,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::future::Either;
 use http::header;
+use manifests::codec;
 use manifests::kinds::GROUP;
 use manifests::wire::{Heartbeat, HeartbeatAck, HeartbeatAges};
 use objects::body::{BodyMediaType, RawBody};
@@ -271,7 +272,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
         return Err(StatusError::unsupported_media(&["application/json"]));
     }
     let wrong = |error| StatusError::bad_request(format!("cannot parse the request body: {error}"));
-    serde_json::from_slice(&bytes).map_err(wrong)
+    codec::from_slice(&bytes).map_err(wrong)
 }
 
 async fn heartbeat(
@@ -297,7 +298,7 @@ async fn heartbeat(
         servers,
         cluster,
         ca_set_id: ca,
-        routing: serde_json::from_slice(&from_leader).ok(),
+        routing: codec::from_slice(&from_leader).ok(),
     };
     response::object(200, &ack)
 }
@@ -322,7 +323,7 @@ async fn ensure_registered(context: &ApiContext, agent: &str) -> Result<(), Stat
 
 async fn heartbeat_ages(context: &ApiContext) -> Result<Response, StatusError> {
     let response = call_leader(context, &LeaderRequest::Ages).await?;
-    let ages: HeartbeatAges = serde_json::from_slice(&response).map_err(StatusError::internal)?;
+    let ages: HeartbeatAges = codec::from_slice(&response).map_err(StatusError::internal)?;
     response::object(200, &ages)
 }
 

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
+use manifests::codec;
 use objects::order;
 use objects::params::Params;
 use objects::registry::ResourceDescriptor;
@@ -209,7 +210,7 @@ fn encoded(code: u16, json: Bytes, format: ResponseFormat<'_>) -> Result<Respons
         }
         NegotiatedEncoding::Json => Ok(bytes(code, JSON, json)),
         NegotiatedEncoding::Yaml => {
-            let value: Value = serde_json::from_slice(&json).map_err(StatusError::internal)?;
+            let value: Value = codec::from_slice(&json).map_err(StatusError::internal)?;
             let text = serde_saphyr::to_string(&value).map_err(StatusError::internal)?;
             Ok(bytes(code, "application/yaml", text))
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::codec;
 use manifests::kinds::GROUP;
 use manifests::lifecycle::TaskState;
 use manifests::resources::{CPUS, DISK, GPUS, MEM, ResourceList, Resources};
@@ -138,7 +139,7 @@ pub(crate) fn namespace_uid(view: &StoreView, name: &str) -> Option<String> {
 fn parse(item: &KvItem) -> Option<MeteredObject> {
     let json = object::json_without_metadata(item);
     // From bytes, the parser would check the encoding of each string on its own.
-    let parsed = serde_json::from_str(std::str::from_utf8(&json).ok()?).ok()?;
+    let parsed = codec::from_str(std::str::from_utf8(&json).ok()?).ok()?;
     Some(MeteredObject {
         uid: object::uid(item).unwrap_or_default().to_owned(),
         ..parsed

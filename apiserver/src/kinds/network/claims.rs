@@ -10,6 +10,7 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{IPAddress, IPAddressSpec, ParentReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use manifests::codec;
 use objects::keys;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -146,12 +147,17 @@ pub(crate) fn parent_of(service: &Service) -> ParentReference {
 }
 
 fn parent_in(record: &Value) -> Option<ParentReference> {
-    Some(ClaimRecord::deserialize(record).ok()?.spec.parent_ref)
+    Some(
+        codec::from_value::<ClaimRecord>(record)
+            .ok()?
+            .spec
+            .parent_ref,
+    )
 }
 
 /// Returns the cluster's ranges. There are none until a leader of a release with Services has led.
 pub(crate) fn ranges(staged: &mut StagedTxn) -> Option<ServiceRanges> {
-    ServiceRanges::deserialize(&*staged.read(&keys::service_ranges())?).ok()
+    codec::from_value::<ServiceRanges>(&*staged.read(&keys::service_ranges())?).ok()
 }
 
 /// Returns true if the Service's cluster IP is recorded as its own.
@@ -164,7 +170,8 @@ pub(crate) fn has_recorded_address(staged: &mut StagedTxn, service: &Service) ->
 /// Records the values of a Service that is about to be stored under `key`, as far as they are
 /// available, and frees those that it no longer has.
 pub(crate) fn record(staged: &mut StagedTxn, key: &Bytes, service: &Value, now: Timestamp) {
-    let (Ok(service), Some(ranges)) = (Service::deserialize(service), ranges(staged)) else {
+    let (Ok(service), Some(ranges)) = (codec::from_value::<Service>(service), ranges(staged))
+    else {
         return;
     };
     let (claims, parent) = (ServiceClaim::all_of(&service), parent_of(&service));
@@ -181,7 +188,7 @@ pub(crate) fn record(staged: &mut StagedTxn, key: &Bytes, service: &Value, now: 
 pub(crate) fn release(staged: &mut StagedTxn, key: &Bytes, kept: &BTreeSet<ServiceClaim>) {
     let Some(old) = staged
         .read(key)
-        .and_then(|old| Service::deserialize(&*old).ok())
+        .and_then(|old| codec::from_value::<Service>(&*old).ok())
     else {
         return;
     };
@@ -203,7 +210,7 @@ pub(crate) fn is_in_use(staged: &mut StagedTxn, key: &Bytes) -> Option<bool> {
     let service = keys::object("", SERVICES, parent.namespace.as_deref(), &parent.name);
     let service = staged
         .read(&service)
-        .and_then(|own| Service::deserialize(&*own).ok());
+        .and_then(|own| codec::from_value::<Service>(&*own).ok());
     let claims = service
         .as_ref()
         .map(ServiceClaim::all_of)

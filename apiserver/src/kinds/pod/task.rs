@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{
     Container, Pod, PodSpec, SELinuxOptions, Toleration, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::{
     ClaimReference, Constraint, ConstraintOperator, DebugContainer, HOST_TOPOLOGY_KEYS, KillPolicy,
@@ -138,7 +139,7 @@ impl PodAnnotations {
 /// Parses URLs that are separated by white space, or a Task's `uris` as JSON.
 fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
     let uris = match text.trim_start().starts_with('[') {
-        true => serde_json::from_str(text).map_err(|error| error.to_string())?,
+        true => codec::from_str(text).map_err(|error| error.to_string())?,
         false => text
             .split_whitespace()
             .map(|value| json!({"value": value}))
@@ -151,7 +152,7 @@ fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
             error.path.trim_start_matches("spec."),
             error.message
         )),
-        None => serde_json::from_value(uris).map_err(|error| error.to_string()),
+        None => codec::from_value(&uris).map_err(|error| error.to_string()),
     }
 }
 

@@ -77,7 +77,7 @@ pub(crate) fn bind(
     let mut text =
         text.ok_or_else(|| StatusError::internal("the stored task cannot be decoded"))?;
     let task = text.take(FIELDS, stored.mod_revision);
-    let binding: TaskBindingBody = deserialize(write.input.value.clone(), "the body")?;
+    let binding: TaskBindingBody = deserialize(&write.input.value, "the body")?;
     let expected = binding.resource_version.as_deref();
     if expected.is_some_and(|expected| stored.mod_revision.to_string() != expected) {
         return Err(StatusError::modified(

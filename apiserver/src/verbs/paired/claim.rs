@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use manifests::codec;
 use manifests::kinds::{GROUP, VolumeObject, VolumePhase};
 use manifests::storage::{
     self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
@@ -98,7 +99,7 @@ fn has_data(volume: &VolumeObject) -> bool {
 
 /// Returns an object as it was before the plan.
 fn stored<T: DeserializeOwned>(staged: &StagedTxn, key: &Bytes) -> Option<T> {
-    T::deserialize(object::decode(
+    codec::from_value::<T>(&object::decode(
         &staged.vault().open(staged.view().get(key)?),
     ))
     .ok()

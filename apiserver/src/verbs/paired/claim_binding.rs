@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use manifests::codec;
 use manifests::csi::{self, SELECTED_NODE_ANNOTATION};
 use manifests::kinds::{
     BoundClaim, ClaimReference, Task, VOLUME_FINALIZER, VolumeObject, VolumeSpec, VolumeStatus,
@@ -51,8 +52,7 @@ pub(crate) fn bind_claims(
     if volumes.all(|volume| volume["persistentVolumeClaim"].is_null()) {
         return Ok(());
     }
-    let Task { metadata, spec, .. } =
-        serde_json::from_value(bound.clone()).map_err(StatusError::internal)?;
+    let Task { metadata, spec, .. } = codec::from_value(bound).map_err(StatusError::internal)?;
     let agent = spec.agent.as_deref().unwrap_or_default();
     let node = staged.peek::<Node>(&keys::object("", "nodes", None, agent));
     let task = ClaimingTask {

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::codec;
 use manifests::kinds::{Agent, AgentSpec, GROUP};
 use objects::keys;
 use objects::status::StatusError;
@@ -31,9 +32,7 @@ pub(crate) fn sync(
         .map(|node| draft::decode::<Node>(&node))
         .transpose()?;
     let mut agent = match staged.read(&agent_key) {
-        Some(agent) => {
-            Some(serde::Deserialize::deserialize(&*agent).map_err(StatusError::internal)?)
-        }
+        Some(agent) => Some(codec::from_value(&*agent).map_err(StatusError::internal)?),
         None => None::<Agent>,
     };
     if let Some(written) = stored.as_ref().filter(|_| staged.is_written(&node_key)) {

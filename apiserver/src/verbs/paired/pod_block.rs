@@ -2,6 +2,7 @@
 //! PodNetwork. A block's name is its address, so the store's guards keep blocks from overlapping.
 
 use bytes::Bytes;
+use manifests::codec;
 use manifests::kinds::pod_network::{
     POD_NETWORK_NAME, PodBlock, PodBlockSpec, PodNetwork, PodNetworkSpec,
 };
@@ -50,7 +51,7 @@ pub(super) fn check_writes(staged: &StagedTxn) -> Result<(), StatusError> {
             return Err(StatusError::forbidden(&resource, parts.name, text));
         }
         if let Some(object) = object.filter(|_| parts.plural == NETWORKS) {
-            let network = PodNetwork::deserialize(object).map_err(StatusError::internal)?;
+            let network = codec::from_value::<PodNetwork>(object).map_err(StatusError::internal)?;
             check_network(staged, parts.name, &network.spec).map_err(|cause| {
                 StatusError::invalid(GROUP, "PodNetwork", parts.name, vec![cause])
             })?;
@@ -170,7 +171,7 @@ fn claim_block(
         cidr: block.to_string(),
         agent: agent.to_owned(),
         address: host_ip(status),
-        routing: Deserialize::deserialize(&routing).map_err(|_unknown| {
+        routing: codec::from_value(&routing).map_err(|_unknown| {
             StatusCause::invalid(
                 "status.podRouting",
                 &routing,

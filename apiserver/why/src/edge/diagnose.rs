@@ -18,9 +18,9 @@ use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
+use manifests::codec;
 use manifests::kinds::{API_VERSION, Task};
 use manifests::lifecycle::TaskState;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -295,7 +295,7 @@ impl<'a> Diagnosis<'a> {
 }
 
 fn decode<K: DeserializeOwned>(object: &Value) -> Option<K> {
-    <K as Deserialize>::deserialize(object).ok()
+    codec::from_value(object).ok()
 }
 
 /// Indents all lines but the first.

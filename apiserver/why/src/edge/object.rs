@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
+use manifests::codec;
 use manifests::kinds::agent::TASKS_REPLACED;
 use manifests::kinds::{
     API_VERSION, Agent, AgentPhase, Reservation, Task, TaskGroup, VolumeObject,
@@ -91,7 +92,7 @@ pub async fn explain_object(
 }
 
 fn decode<K: DeserializeOwned>(object: &Value) -> ReadResult<K> {
-    K::deserialize(object).map_err(|error| read::undecodable(&error))
+    codec::from_value::<K>(object).map_err(|error| read::undecodable(&error))
 }
 
 /// Returns the agents, pools, frameworks and Volumes that the object's own fields name.

@@ -6,6 +6,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
+use manifests::codec;
 use manifests::kinds::API_VERSION;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -37,7 +38,7 @@ pub(super) fn stoa_object(namespace: Option<&str>, plural: &str, name: &str) -> 
 /// The request fails, or the response is not a `K`.
 pub async fn get<K: DeserializeOwned>(client: &Client, path: &str) -> ReadResult<K> {
     let body = exchange::read_body(open(client, path).await?).await?;
-    serde_json::from_slice(&body).map_err(|error| undecodable(&error))
+    codec::from_slice(&body).map_err(|error| undecodable(&error))
 }
 
 /// Returns an object, or `None` if it does not exist.
@@ -59,7 +60,7 @@ pub(super) async fn list<K: DeserializeOwned>(client: &Client, path: &str) -> Re
         items: Vec<Box<RawValue>>,
     }
     let items = get::<UndecodedList>(client, path).await?.items.into_iter();
-    let items = items.filter_map(|item| serde_json::from_str(item.get()).ok());
+    let items = items.filter_map(|item| codec::from_str(item.get()).ok());
     Ok(items.collect())
 }
 

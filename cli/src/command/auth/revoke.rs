@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
+use manifests::codec;
 use manifests::decode;
 use manifests::kinds::{API_VERSION, RevocationSpec};
 use manifests::token::JoinToken;
@@ -164,7 +165,7 @@ fn token_id(text: &str) -> CliResult<String> {
     let claims = text.split('.').nth(1);
     let claims = claims.and_then(|claims| URL_SAFE_NO_PAD.decode(claims).ok());
     let claims: Value = claims
-        .and_then(|claims| serde_json::from_slice(&claims).ok())
+        .and_then(|claims| codec::from_slice(&claims).ok())
         .unwrap_or_default();
     claims["jti"].as_str().map(str::to_owned).ok_or_else(|| {
         CliError::new("this is neither a join token nor a service account token").hint(

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::{ControllerRevision, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::codec;
 use objects::metadata::LAST_APPLIED;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use why::workload::{PodOwnerKind, WorkloadView, is_controlled_by};
 
@@ -69,7 +69,8 @@ impl RolloutHistory {
         let revisions = own.filter_map(|one| {
             // The data is a patch that replaces the template.
             let template =
-                PodTemplateSpec::deserialize(one.data?.0.pointer("/spec/template")?).ok()?;
+                codec::from_value::<PodTemplateSpec>(one.data?.0.pointer("/spec/template")?)
+                    .ok()?;
             let annotations = one.metadata.annotations.unwrap_or_default();
             Some((
                 one.revision,

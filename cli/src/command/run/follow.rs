@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use client::ListWatchUpdate;
+use manifests::codec;
 use manifests::kinds::Task;
 use manifests::lifecycle::TaskState;
 
@@ -91,7 +92,7 @@ impl<'a> TaskFollower<'a> {
             match self.feed.next().await? {
                 ListWatchUpdate::Reset => (is_listed, self.task) = (false, None),
                 ListWatchUpdate::Item(object) => {
-                    let task: Task = serde_json::from_value(object).map_err(|e| {
+                    let task: Task = codec::from_value(&object).map_err(|e| {
                         CliError::new("cannot decode the object that the server returned")
                             .with_cause(e)
                     })?;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use agent::task::container_spec::RunContainers;
+use manifests::codec;
 use manifests::kinds::API_VERSION;
 use serde_json::{Map, Value, json};
 
@@ -146,7 +147,7 @@ pub(super) fn task_manifest(
 /// Escapes `$$` and `$(NAME)` in the command and environment, so that they arrive as typed. The
 /// agent expands them in every task that is more than a plain command.
 pub(super) fn escape_references(task: &mut Value) {
-    let typed = serde_json::from_value(task.clone()).ok();
+    let typed = codec::from_value(task).ok();
     if typed.as_ref().and_then(RunContainers::from_task).is_none() {
         return;
     }

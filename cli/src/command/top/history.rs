@@ -1,6 +1,7 @@
 //! `stoa top --since`: the usage history, as charts, as a table, as JSON or as CSV.
 
 use clap::ValueEnum;
+use manifests::codec;
 use usage_history::{UsageHistory, UsageQuantities, UsageSeries};
 
 use super::{TopKind, TopSortOrder, chart, format_size, report};
@@ -128,7 +129,7 @@ async fn fetch(args: &super::Args, cluster: &ClusterConnection) -> CliResult<Usa
             .collect();
         let path = with_query(&format!("/apis/stoa.dev/v1/{route}"), &pairs);
         let page = cluster.fetch(CliRequest::get(path)).await?;
-        let mut page: UsageHistory = serde_json::from_value(page).map_err(decode_error)?;
+        let mut page: UsageHistory = codec::from_value(&page).map_err(decode_error)?;
         if all.resume.is_some() && all.server != page.server {
             let error = CliError::new("two servers have responded, and each has its own history");
             return Err(error.hint("name one of them with --server"));

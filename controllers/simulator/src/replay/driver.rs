@@ -11,8 +11,8 @@ use controllers::event::Event;
 use controllers::model::{NamespaceContents, ObjectKey, OwnerRef};
 use controllers::object_cache::{ListWatchEvent, WatchedEvent};
 use manifests::bundle::TransactionOperation;
+use manifests::codec;
 use manifests::duration::Span;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::agents::{PlannedRunEnd, ReplayAgents};
@@ -275,7 +275,7 @@ impl<'a> ReplayDriver<'a> {
             let task = self.server.objects.get("tasks", &key);
             let run_max = task.and_then(|task| task["spec"].get("maxRunTime"));
             let run_max_ms = run_max
-                .and_then(|it| Span::deserialize(it).ok())
+                .and_then(|it| codec::from_value::<Span>(it).ok())
                 .map(Span::ms);
             let report =
                 self.agents

@@ -1,6 +1,7 @@
 //! `DurationRange`: a duration, or a range over which the durations of many tasks are spread
 //! evenly.
 
+use manifests::codec;
 use manifests::duration::Span;
 use serde::Deserialize;
 use serde_json::Value;
@@ -26,7 +27,7 @@ impl TryFrom<Value> for DurationRange {
 
     fn try_from(value: Value) -> Result<Self, String> {
         let Some((min, max)) = value.as_str().and_then(|text| text.split_once("..")) else {
-            let span = Span::deserialize(&value).map_err(|error| error.to_string())?;
+            let span = codec::from_value::<Span>(&value).map_err(|error| error.to_string())?;
             return Ok(Self {
                 least_ms: span.ms(),
                 most_ms: span.ms(),

@@ -22,6 +22,7 @@ mod import;
 use std::collections::BTreeSet;
 
 use controllers::model::ObjectKey;
+use manifests::codec;
 use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use manifests::duration::Span;
 use manifests::kinds::API_VERSION;
@@ -99,7 +100,7 @@ impl ReplayPlan {
 
     fn add_simulation(&mut self, document: &ManifestDocument) -> Result<(), Vec<ManifestProblem>> {
         let spec = document.object.get("spec").unwrap_or(&Value::Null);
-        let spec = Option::<SimulationSpec>::deserialize(spec);
+        let spec = codec::from_value::<Option<SimulationSpec>>(spec);
         let spec = spec.map_err(|error| vec![problem(document, "spec", error.to_string())])?;
         let spec = spec.unwrap_or_default();
         let mut problems = envelope_problems(document);

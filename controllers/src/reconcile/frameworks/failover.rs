@@ -1,6 +1,7 @@
 //! Failover timeout: decides what happens to a framework whose scheduler is disconnected, and
 //! builds the status write.
 
+use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::kinds::Connection;
 use serde_json::{Value, json};
@@ -140,7 +141,7 @@ fn with_ended_condition(
         status: "True".to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message),
-        last_transition_time: serde_json::from_value(Value::String(ops::format_time(now_ms))).ok(),
+        last_transition_time: codec::from_value(&Value::String(ops::format_time(now_ms))).ok(),
     };
     condition::set(&mut conditions, ended);
     conditions

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Namespace;
+use manifests::codec;
 use manifests::condition::{self, Condition};
 use manifests::storage::CLAIM_FINALIZER;
 use serde_json::json;
@@ -38,7 +39,7 @@ pub(super) fn write(
     let status = namespace.object.status.as_ref();
     let known = status.and_then(|status| status.conditions.as_ref());
     let mut conditions: Vec<Condition> =
-        serde_json::from_value(json!(known.map_or(&[][..], Vec::as_slice))).unwrap_or_default();
+        codec::from_value(&json!(known.map_or(&[][..], Vec::as_slice))).unwrap_or_default();
     let mut changed = false;
     for (kind, healthy, problem) in evaluate(cache, contents, &own) {
         let (status, (reason, message)) = match problem {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use client::Api;
 use client::recorder::EventReport;
 use client::transaction::PATH;
 use client::{Backoff, ListWatchUpdate, ObjectWatcher, Reflector, TransactionOutcome};
@@ -11,9 +12,9 @@ use futures::StreamExt;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 use k8s_openapi::api::core::v1::Pod;
+use kube::Client;
 use kube::api::{DynamicObject, ListParams};
 use kube::core::GroupVersionKind;
-use kube::{Api, Client};
 use manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionTarget, TransactionVerb,
 };
@@ -199,7 +200,7 @@ impl AutoscalerClient {
         let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods");
         let request = http::Request::get(path).body(Vec::new());
         let request = request.map_err(|error| error.to_string())?;
-        let response = self.client.request::<PodMetricsList>(request);
+        let response = client::request::<PodMetricsList>(&self.client, request);
         let response = timeout(METRICS_TIMEOUT, response).await;
         let list = response.map_err(|error| error.to_string())?;
         Ok(list.map_err(describe)?.items)
@@ -222,7 +223,8 @@ impl AutoscalerClient {
         let kind = GroupVersionKind::gvk(group, version, &reference.kind);
         let discovered = kube::discovery::pinned_kind(&self.client, &kind).await;
         let (resource, _) = discovered.map_err(describe)?;
-        let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &resource);
+        let api =
+            kube::Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &resource);
         let scale: Scale = api.get_scale(&reference.name).await.map_err(describe)?;
         let address = TransactionTarget {
             api_version: api_version.to_owned(),

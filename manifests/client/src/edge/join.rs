@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Full, Limited};
+use manifests::codec;
 use manifests::token::{JoinRole, JoinToken, TokenError};
 use manifests::wire::{JoinRequest, JoinResponse};
 use tokio::net::TcpStream;
@@ -109,7 +110,7 @@ pub async fn join(
     let exchange = exchange.map_err(|_elapsed| unreachable("no response".to_owned()))?;
     let (code, body) = exchange.map_err(|error| unreachable(error_chain(&error)))?;
     if code == 200 {
-        return serde_json::from_slice(&body).map_err(|error| unreachable(error.to_string()));
+        return codec::from_slice(&body).map_err(|error| unreachable(error.to_string()));
     }
     Err(JoinError::Rejected {
         server: server.to_owned(),

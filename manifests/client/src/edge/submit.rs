@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::{Request, header};
 use kube::client::Body;
 use manifests::bundle::Transaction;
+use manifests::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -73,7 +74,7 @@ async fn post<R: DeserializeOwned>(
         .body(Body::from(body))
         .map_err(kube::Error::HttpError)?;
     let response = read_body(open(client, request).await?).await?;
-    Ok(serde_json::from_slice(&response).map_err(kube::Error::SerdeError)?)
+    Ok(codec::from_slice(&response).map_err(kube::Error::SerdeError)?)
 }
 
 #[cfg(test)]

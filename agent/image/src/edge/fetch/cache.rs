@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use manifests::codec;
 use runtime::edge::files::write_atomic;
 use tokio::sync::Mutex as Turn;
 use tokio::task::spawn_blocking;
@@ -215,7 +216,7 @@ fn record_path(path: &Path) -> PathBuf {
 }
 
 fn open(path: &Path) -> io::Result<(FetchCacheRecord, File)> {
-    let record: FetchCacheRecord = serde_json::from_slice(&fs::read(record_path(path))?)?;
+    let record: FetchCacheRecord = codec::from_slice(&fs::read(record_path(path))?)?;
     let file = File::open(path)?;
     if file.metadata()?.len() != record.size {
         return Err(io::Error::other("the cached file is incomplete"));

@@ -1,5 +1,6 @@
 //! Calls a plugin's controller service. The Volume or the VolumeAttachment is the record of intent.
 
+use client::Api;
 use client::error_chain;
 use csi::message::{
     self, CapacityRange, ControllerExpandVolumeRequest, ControllerPublishVolumeRequest,
@@ -10,7 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use manifests::csi::{CsiSecret, RESERVED_PREFIX};
 use manifests::kinds::{CsiVolumeSpec, CsiVolumeStatus, VolumeObject, VolumePhase, VolumeStatus};
 use manifests::storage::VOLUME_NAMESPACE;

@@ -14,6 +14,7 @@ use csi::message::{
     self, CapacityRange, NodeExpandVolumeRequest, NodePublishVolumeRequest, NodeStageVolumeRequest,
     VolumeCapability,
 };
+use manifests::codec;
 use manifests::csi::{CsiSecret, RESERVED_PREFIX};
 use manifests::storage::READ_WRITE_ONCE_POD;
 use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
@@ -199,7 +200,7 @@ impl CsiVolumes {
         let path = self.root().join("volumes").join(key);
         let record = match fs::read(path.join(RECORD_FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(CsiRecord::default()),
-            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+            bytes => bytes.and_then(|bytes| Ok(codec::from_slice(&bytes)?)),
         };
         let record = record.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         Ok(CsiVolumeDir { path, record })

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Api;
 use client::error_chain;
 use csi::CsiError;
 use csi::message::{
@@ -15,7 +16,7 @@ use csi::message::{
     NodeGetInfoRequest, ProbeRequest,
 };
 use futures::future::join_all;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Agent, CsiPlugin};
 use manifests::names;
 use serde_json::json;

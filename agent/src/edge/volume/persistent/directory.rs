@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use manifests::codec;
 use runtime::RunId;
 use runtime::edge::files::data_dir::remove_tree;
 use runtime::edge::files::{sync_dir, write_atomic};
@@ -93,7 +94,7 @@ impl PersistentDir {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        let Ok(record) = serde_json::from_slice::<PersistentRecord>(&text) else {
+        let Ok(record) = codec::from_slice::<PersistentRecord>(&text) else {
             return Ok(PersistentDiskState::Damaged);
         };
         let content = match record.backing {
@@ -118,7 +119,7 @@ impl PersistentDir {
             let name = entry.file_name();
             if let Some(id) = name.to_str().and_then(|name| name.parse().ok()) {
                 // A crash can leave the file empty. Its name is what matters.
-                let user = serde_json::from_slice(&fs::read(entry.path())?);
+                let user = codec::from_slice(&fs::read(entry.path())?);
                 users.insert(id, user.unwrap_or_default());
             }
         }

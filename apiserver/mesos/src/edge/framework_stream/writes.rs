@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use client::Api;
 use futures::StreamExt;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Framework, Task};
 use serde_json::{Value, json};

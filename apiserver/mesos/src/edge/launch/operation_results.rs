@@ -1,6 +1,6 @@
 //! The calls that acknowledge and reconcile the results of offer operations.
 
-use kube::Api;
+use client::Api;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::Framework;
 use mesos::message::{AcknowledgeCall, OfferOperationStatus, ReconcileOperationsCall};

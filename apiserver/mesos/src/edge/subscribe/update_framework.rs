@@ -1,7 +1,8 @@
 //! The UPDATE_FRAMEWORK call, and changes to the spec of a subscribed framework.
 
+use client::Api;
 use http::StatusCode;
-use kube::api::{Api, PostParams};
+use kube::api::PostParams;
 use manifests::kinds::{Framework, FrameworkSpec};
 use mesos::message::{FrameworkInfo, SubscribeCall};
 use mesos_listener::MesosResponse;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use client::Api;
 use client::{Backoff, TransactionOutcome, submit, transaction};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams};
 use manifests::bundle::{
     Transaction, TransactionGuard, TransactionOperation, TransactionResult, TransactionVerb,
 };

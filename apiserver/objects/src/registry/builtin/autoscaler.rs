@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::{v1, v2};
+use manifests::codec;
 use serde_json::{Map, Value, json};
 
 use super::workloads::integer;
@@ -75,7 +76,7 @@ fn to_view(object: &mut Value) {
 fn to_stored(object: &mut Value) {
     let annotations = metadata::map_mut(object).get_mut("annotations");
     let newer = annotations.and_then(|all| all.as_object_mut()?.remove(NEWER_FIELDS));
-    let newer = newer.and_then(|text| serde_json::from_str(text.as_str()?).ok());
+    let newer = newer.and_then(|text| codec::from_str(text.as_str()?).ok());
     let mut newer: Map<String, Value> = newer.unwrap_or_default();
     if let Some(Value::Object(spec)) = object.get_mut("spec") {
         let target = spec.remove(TARGET).map(|percent| {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use manifests::codec;
 use objects::keys;
 use objects::status::StatusError;
 use serde::{Deserialize, Serialize};
@@ -37,10 +38,10 @@ struct EncryptedRotation {
 pub(crate) fn read_rotation(context: &ApiContext) -> Option<StoredRotation> {
     let item = context.store().view().get(&keys::ca_rotation())?;
     let opened = || {
-        let sealed: EncryptedRotation = serde_json::from_slice(&item.value).ok()?;
+        let sealed: EncryptedRotation = codec::from_slice(&item.value).ok()?;
         let bytes = STANDARD.decode(&sealed.bytes).ok()?;
         let roots = context.engine.vault().roots();
-        serde_json::from_slice(&roots.unwrap(&sealed.root, ASSOCIATED_DATA, &bytes)?).ok()
+        codec::from_slice(&roots.unwrap(&sealed.root, ASSOCIATED_DATA, &bytes)?).ok()
     };
     let missing_key =
         "the server does not have the root key for Secrets that the new CA's key is encrypted with";
@@ -101,7 +102,7 @@ pub(crate) fn server_progress(context: &ApiContext) -> BTreeMap<String, CaRotati
     };
     let each = view.prefix(keys::CA_ROTATION_SERVERS);
     each.filter_map(|item| {
-        let progress = serde_json::from_slice(&item.value).ok()?;
+        let progress = codec::from_slice(&item.value).ok()?;
         Some((name(&item.key)?, progress))
     })
     .collect()

@@ -11,11 +11,11 @@ use axum::response::Response;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http_body_util::{BodyExt, Limited};
+use manifests::codec;
 use manifests::kinds::{GROUP, VERSION};
 use manifests::lifecycle::TaskState;
 use manifests::wire::{AgentUsage, ResourceUsageSample, UsageList};
 use objects::status::{GroupResource, StatusError};
-use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -98,7 +98,7 @@ pub(crate) async fn measure(
 
 /// The agent on which a task runs, if it does.
 fn running_agent(task: &Value) -> Option<&str> {
-    let state = TaskState::deserialize(task.pointer("/status/state")?).ok()?;
+    let state = codec::from_value::<TaskState>(task.pointer("/status/state")?).ok()?;
     agent_proxy::str_at(task, "/status/agent").filter(|_| state.is_active())
 }
 
@@ -153,7 +153,7 @@ pub(crate) async fn fetch(
     }
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     let body = body.map_err(|error| error.to_string())?.to_bytes();
-    serde_json::from_slice(&body).map_err(|error| format!("cannot parse its response: {error}"))
+    codec::from_slice(&body).map_err(|error| format!("cannot parse its response: {error}"))
 }
 
 #[cfg(test)]

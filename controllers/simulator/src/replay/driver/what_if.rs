@@ -10,6 +10,7 @@ use std::str::FromStr;
 use controllers::event::Event;
 use controllers::model::{ObjectKey, ResourceType};
 use controllers::object_cache::RESOURCE_TYPES;
+use manifests::codec;
 use manifests::kinds::API_VERSION;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -227,7 +228,7 @@ impl AllocatorSnapshot {
         driver.core.allocator.shares.exclude(self.unshared.clone());
         for (resource, text) in &self.objects {
             driver.check_cancelled()?;
-            driver.write(resource, serde_json::from_str(text).unwrap_or_default())?;
+            driver.write(resource, codec::from_str(text).unwrap_or_default())?;
             // The queued events of all objects would double the memory.
             driver.deliver_events();
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use controllers::model::{ObjectKey, ObjectName};
+use manifests::codec;
 use manifests::decode::{ManifestDocument, ManifestProblem, check};
 use manifests::duration::Span;
 use manifests::resources::ResourceList;
@@ -33,7 +34,7 @@ pub(super) struct AgentSetSpec {
 
 impl AgentSetSpec {
     pub(super) fn parse(value: &Value) -> Result<Self, String> {
-        let nodes = Self::deserialize(value).map_err(|error| error.to_string())?;
+        let nodes = codec::from_value::<Self>(value).map_err(|error| error.to_string())?;
         let errors = nodes.resources.exact().err().unwrap_or_default();
         if let Some(error) = errors.first() {
             return Err(format!("resources.{}: {}", error.key, error.message));
@@ -128,7 +129,7 @@ impl TaskSetSpec {
     /// Parses one entry of a Simulation's `spec.tasks`. Each error is a pair of a path within that
     /// entry and a message.
     pub(super) fn parse(value: &Value) -> Result<Self, Vec<(String, String)>> {
-        let batch = Self::deserialize(value);
+        let batch = codec::from_value::<Self>(value);
         let mut batch = batch.map_err(|error| vec![(String::new(), error.to_string())])?;
         if !batch.spec.is_object() {
             let text = "must be an object, for example {framework: f, resources: {cpus: 1}}";

@@ -1,9 +1,9 @@
 //! The Standard Workload Format of the Parallel Workloads Archive. A row is a parallel job. Times
 //! are in seconds, and -1 is an unknown value. Comments above the rows give the cluster's size.
 
+use manifests::codec;
 use manifests::duration::Span;
 use manifests::resources::ResourceList;
-use serde::Deserialize;
 use serde_json::json;
 
 use super::super::job::{GANG_SIZE_MAX, JobTemplate};
@@ -195,7 +195,7 @@ pub(super) fn finish(records: &mut TraceRecords, plan: &mut ReplayPlan) {
 /// Returns the whole CPUs of each agent that has any.
 fn agent_cpus(plan: &ReplayPlan) -> impl Iterator<Item = u32> {
     let cpus = plan.agents().filter_map(|agent| {
-        let list = ResourceList::deserialize(&agent["status"]["allocatable"]).ok()?;
+        let list = codec::from_value::<ResourceList>(&agent["status"]["allocatable"]).ok()?;
         u32::try_from(list.exact().ok()?.get("cpus").floor()).ok()
     });
     cpus.filter(|cpus| *cpus > 0)

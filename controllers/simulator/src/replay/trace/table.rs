@@ -3,6 +3,7 @@
 
 use std::io::{self, BufRead};
 
+use manifests::codec;
 use serde_json::Value;
 
 use super::TraceFormat;
@@ -251,7 +252,7 @@ impl TraceTable {
             .find(|it| it.format == TraceFormat::Google2019);
         let layout = layout.ok_or("only the format google-2019 has rows in JSON")?;
         let object: Value =
-            serde_json::from_str(line).map_err(|error| format!("invalid JSON: {error}"))?;
+            codec::from_str(line).map_err(|error| format!("invalid JSON: {error}"))?;
         let texts = layout.columns.iter().map(|column| {
             let value = column
                 .name()

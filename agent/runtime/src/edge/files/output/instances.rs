@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use manifests::codec;
 use serde::{Deserialize, Serialize};
 
 use crate::edge::files::segments::LogPosition;
@@ -39,7 +40,7 @@ impl LogInstances {
     pub fn read(&self) -> io::Result<Vec<LogInstance>> {
         match fs::read(&self.0) {
             // The record is not fsynced, so a power loss can corrupt it.
-            Ok(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
+            Ok(bytes) => Ok(codec::from_slice(&bytes).unwrap_or_default()),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             Err(e) => Err(e),
         }
