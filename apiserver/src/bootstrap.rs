@@ -16,16 +16,16 @@ use objects::registry::builtin::CRD_PLURAL;
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, metadata, object};
+use registry::kinds::namespace::PROTECTED;
+use registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
+use registry::rbac::GROUP;
+use registry::read::ReadRevision;
+use registry::staged_txn::StagedTxn;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use crate::call::{Annotations, EngineReply, TransactionCall};
 use crate::engine::ApiEngine;
-use crate::kinds::namespace::PROTECTED;
-use crate::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
-use crate::rbac::GROUP;
-use crate::read::ReadRevision;
-use crate::staged_txn::StagedTxn;
 
 /// Creates missing objects and updates our definitions in one transaction. A new leader calls this;
 /// repeating it changes nothing.

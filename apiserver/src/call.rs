@@ -10,9 +10,8 @@ use objects::object::ResponseObject;
 use objects::params::Params;
 use objects::registry::ResourceDescriptor;
 use objects::user::User;
+use registry::read::ListPage;
 use serde_json::Value;
-
-use crate::read::ListPage;
 
 /// The verb of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,22 +36,22 @@ use objects::params::{FieldValidation, Params};
 use objects::registry::ResourceRegistry;
 use objects::selector::Selector;
 use objects::status::StatusError;
-use store::{ReplicatedStore, StoreView};
-
-use crate::admission::snapshot::AdmissionSnapshot;
-use crate::authn::revoked::RevocationList;
-use crate::authorize::{AuthorizationMode, Authorizer};
-use crate::call::{EngineReply, RequestVerb, ResourceCall, TransactionCall};
-use crate::ids;
-use crate::rbac::RbacIndex;
-use crate::read::{self, ReadRevision};
-use crate::service_ranges::ServiceRangeFlags;
-use crate::staged_txn::StagedTxn;
-use crate::vault::Vault;
-use crate::verbs::{self, apply, collection, patch, scale, transaction};
-use crate::write::{ObjectWrite, Options, WriteAction, WriteContext, check_read_owner};
+use registry::admission::snapshot::AdmissionSnapshot;
+use registry::authorize::{AuthorizationMode, Authorizer};
+use registry::ids;
+use registry::rbac::RbacIndex;
+use registry::read::{self, ReadRevision};
+use registry::service_ranges::ServiceRangeFlags;
+use registry::staged_txn::StagedTxn;
+use registry::vault::Vault;
+use registry::verbs::{self, apply, collection, patch, scale, transaction};
+use registry::write::{ObjectWrite, Options, WriteAction, WriteContext, check_read_owner};
 use results::CommittedResult;
+use store::{ReplicatedStore, StoreView};
 use write::WriteRequest;
+
+use crate::authn::revoked::RevocationList;
+use crate::call::{EngineReply, RequestVerb, ResourceCall, TransactionCall};
 
 /// Longest wait for a revision that this replica has not reached yet. Kubernetes waits as long.
 const REVISION_TIMEOUT: Duration = Duration::from_secs(3);

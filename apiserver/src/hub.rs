@@ -14,15 +14,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use mailbox::WatchMailbox;
+use registry::vault::Vault;
 use store::{Compacted, ReplicatedStore, Revision};
 
-use crate::vault::Vault;
 pub(crate) use event::Event;
 pub(crate) use event::WatchEventType;
 pub(crate) use index::{WatchFilter, WatchIndex};
 pub(crate) use mailbox::WatchCloseReason;
-
-use mailbox::WatchMailbox;
 
 /// Recent events that are kept in memory. When a server fails, its watches reconnect to others at
 /// once and share these decoded events, instead of each reading the store's history.

@@ -8,9 +8,8 @@ use objects::status::StatusError;
 use objects::user::{
     ANONYMOUS, AUTHENTICATED, RequestAttributes, SERVICE_ACCOUNTS, UNAUTHENTICATED, User,
 };
+use registry::rbac::as_service_account;
 use serde::{Deserialize, Serialize};
-
-use crate::rbac::as_service_account;
 
 const PREFIX: &str = "impersonate-";
 const EXTRA: &str = "impersonate-extra-";

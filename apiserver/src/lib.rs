@@ -6,11 +6,10 @@
 //! is in the store.
 //!
 //! Start with `call.rs` (a request, independent of HTTP), then `engine/write.rs` (the steps common
-//! to all writes), then `verbs/` (one file per verb), `reconcilers.rs` (the leader's control loops)
-//! and `hub.rs` (watches). `edge/` is HTTP and TLS. This crate depends on the crates `cel`, `http2`
-//! and `objects`.
+//! to all writes), then `reconcilers.rs` (the leader's control loops) and `hub.rs` (watches).
+//! `edge/` is HTTP and TLS. The verbs, the rules of kinds and admission are in the crate `registry`.
 //!
-//! Unit tests cover authorization, tables and the like; `engine/tests` runs the engine on a real
+//! Unit tests cover authentication, tables and the like; `engine/tests` runs the engine on a real
 //! single-replica store; `tests/` uses unmodified clients over TLS.
 #![cfg_attr(
     test,
@@ -18,10 +17,6 @@
 )]
 
 mod call;
-
-pub mod write;
-
-mod vault;
 
 mod table;
 
@@ -37,36 +32,7 @@ mod engine;
 
 mod memory_server;
 
-pub mod verbs;
-
-pub mod read;
-
 mod scope;
-
-mod staged_txn;
-
-pub mod draft;
-
-mod csr_pem;
-
-mod duration;
-
-mod event_fields;
-
-mod task_fields;
-
-#[cfg(test)]
-mod testing;
-
-pub mod admission;
-
-mod ids;
-
-mod service_ranges;
-
-mod kinds;
-
-mod plugins;
 
 mod bootstrap;
 
@@ -74,15 +40,11 @@ pub mod pki;
 
 pub mod authn;
 
-pub mod authorize;
-
 pub mod fair;
 
 pub mod rate;
 
 pub mod audit;
-
-mod rbac;
 
 mod impersonation;
 
@@ -111,8 +73,8 @@ pub use edge::handlers::explanations::{ExplanationRequest, ExplanationSource};
 pub use edge::handlers::mesos_access::MesosAccessFn;
 pub use edge::handlers::stoa_routes::CLUSTER_ROUTES;
 pub use memory_server::MemoryApiServer;
+pub use registry::service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};
 pub use service::{
     ApiLimits, AuditOptions, ConsoleOptions, Handle, Options, ServerBootstrap, ServerLeadership,
     ServerRunError, ServerStartError, Service, default_pod_network,
 };
-pub use service_ranges::{ClusterIpRange, NodePortRange, ServiceRangeFlags};

@@ -13,18 +13,18 @@ use objects::params::Params;
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::admission::snapshot::AdmissionSnapshot;
+use registry::authorize::Authorizer;
+use registry::staged_txn::StagedTxn;
+use registry::verbs::transaction;
+use registry::write::WriteContext;
 use serde_json::Value;
 use store::{KeyChange, MemoryStore, TxnOutcome};
 
-use crate::admission::snapshot::AdmissionSnapshot;
-use crate::authorize::Authorizer;
 use crate::engine::ApiEngine;
 use crate::engine::commit::epoch_ended;
 use crate::engine::results::committed_results;
 use crate::engine::write::{WriteJob, WriteRequest};
-use crate::staged_txn::StagedTxn;
-use crate::verbs::transaction;
-use crate::write::WriteContext;
 
 /// One API server with its store, which is empty at first. Clones share the compiled schemas, so cloning is cheap, but no
 /// clone may change a definition or an admission policy.

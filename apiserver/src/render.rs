@@ -7,10 +7,9 @@ use bytes::Bytes;
 use objects::object::{self, ResponseObject};
 use objects::order;
 use objects::registry::ResourceDescriptor;
+use registry::read::ListPage;
 use serde_json::{Map, Value, json};
 use store::KvItem;
-
-use crate::read::ListPage;
 
 /// Encodes one object as JSON, with a trailing newline like Go's encoder.
 #[must_use]

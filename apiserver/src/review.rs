@@ -7,11 +7,10 @@ use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use objects::user::{RequestAttributes, User};
 use objects::{body, metadata};
+use registry::authorize::Authorizer;
+use registry::rbac::PolicyRule;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-
-use crate::authorize::Authorizer;
-use crate::rbac::PolicyRule;
 
 /// An access review, and the authorizer that evaluates it.
 #[derive(Debug)]

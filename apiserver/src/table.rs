@@ -6,13 +6,13 @@ use manifests::jsonpath::JsonPathExpr;
 use objects::object::ResponseObject;
 use objects::registry::{Column, ColumnSource, ResourceDescriptor};
 use objects::{metadata, partial};
+use registry::admission::quota::QuotaFields;
+use registry::duration::human_duration;
+use registry::kinds::storage::class;
+use registry::kinds::{self, AgeFormatter};
+use registry::read::ListPage;
 use serde_json::{Map, Value, json};
 
-use crate::admission::quota::QuotaFields;
-use crate::duration::human_duration;
-use crate::kinds::storage::class;
-use crate::kinds::{self, AgeFormatter};
-use crate::read::ListPage;
 use crate::render;
 
 /// How much of each object a row contains.

@@ -13,10 +13,11 @@ use objects::params::Params;
 use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
 use objects::status::StatusError;
+use registry::{duration, kinds};
 use serde_json::{Value, json};
 use store::{KvItem, Revision};
 
-use crate::{duration, kinds, table};
+use crate::table;
 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 500;

@@ -20,6 +20,7 @@ macro_rules! partial_structs {
     )*) => {$(
         #[derive(Debug, Default, serde::Deserialize)]
         #[serde(default, rename_all = "camelCase")]
+        #[allow(missing_docs, reason = "the API reference describes these fields")]
         $(#[$outer])*
         $visibility struct $name $(<$lifetime>)? {$(
             $(#[$inner])*

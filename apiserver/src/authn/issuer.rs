@@ -5,12 +5,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use objects::metadata;
+use registry::kinds::secret::token::contains_token;
 use serde_json::{Value, json};
 
 use super::VerifiedToken;
 use super::claims::{TokenClaims, TokenObjects, user_name};
 use super::jws::{self, Signer};
-use crate::kinds::secret::token::contains_token;
 
 /// The default issuer, as in Kubernetes.
 pub const DEFAULT_URL: &str = "https://kubernetes.default.svc.cluster.local";
@@ -210,8 +210,9 @@ impl Issuer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::claims::{TokenObjectRef, store_token};
+    use super::super::claims::TokenObjectRef;
     use super::*;
+    use registry::kinds::secret::token::store_token;
 
     const NOW_S: u64 = 1_800_000_000;
 

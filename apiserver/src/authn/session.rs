@@ -13,13 +13,13 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::codec;
 use objects::status::StatusError;
+use registry::vault::seal::DataKey;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 use store::StoreView;
 
 use crate::impersonation::Impersonation;
 use crate::pki::CertIdentity;
-use crate::vault::seal::DataKey;
 
 /// How many sessions a user may have, and how many unused links. One more ends the oldest.
 pub(crate) const PER_USER_MAX: usize = 16;

@@ -13,19 +13,19 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IngressClass, ServiceCIDR};
 use objects::status::StatusError;
 use objects::{keys, metadata};
+use registry::draft;
+use registry::ids::IdSequence;
+use registry::kinds::network::claims;
+use registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
+use registry::kinds::network::ingress::{BUILT_IN_CLASS, BUILT_IN_CONTROLLER, DEFAULT_ANNOTATION};
+use registry::kinds::network::service::{HEADLESS, normalize};
+use registry::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
 use serde_json::{Value, json};
 
-use crate::draft;
 use crate::engine::ApiEngine;
 use crate::engine::write::WriteRequest;
-use crate::ids::IdSequence;
-use crate::kinds::network::claims;
-use crate::kinds::network::endpoints::SERVICE_NAME_LABEL;
-use crate::kinds::network::ingress::{BUILT_IN_CLASS, BUILT_IN_CONTROLLER, DEFAULT_ANNOTATION};
-use crate::kinds::network::service::{HEADLESS, normalize};
-use crate::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
-use crate::staged_txn::StagedTxn;
-use crate::write::WriteContext;
 
 /// The label that keeps controllers away from the slices of others, and its value in ours.
 const MANAGED_BY: (&str, &str) = (

@@ -4,14 +4,13 @@ use manifests::kinds::{KINDS, StoaKindInfo};
 use objects::registry::builtin::pod::METRICS_GROUP;
 use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
-use serde::Serialize;
-use serde_json::{Value, json};
-
-use crate::authorize::DISCOVERY_PATHS;
-use crate::plugins::host_permissions::{
+use registry::authorize::DISCOVERY_PATHS;
+use registry::plugins::host_permissions::{
     AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED, USERS,
 };
-use crate::rbac::GROUP;
+use registry::rbac::GROUP;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 /// The role and the group of Mesos clients that present no credentials.
 const MESOS: &str = "stoa:mesos-frameworks";

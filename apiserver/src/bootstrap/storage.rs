@@ -5,11 +5,10 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::storage::v1::StorageClass;
 use manifests::storage::{LOCAL_CLASS, LOCAL_DRIVER};
 use objects::{keys, metadata};
+use registry::ids::IdSequence;
+use registry::kinds::storage::class::{DEFAULT_ANNOTATION, WAIT_FOR_CONSUMER};
+use registry::staged_txn::StagedTxn;
 use serde_json::json;
-
-use crate::ids::IdSequence;
-use crate::kinds::storage::class::{DEFAULT_ANNOTATION, WAIT_FOR_CONSUMER};
-use crate::staged_txn::StagedTxn;
 
 /// Plans the class together with the record that it was created, unless that record exists.
 pub(super) fn ensure_default_class(staged: &mut StagedTxn, now: Timestamp, seed: u128) {

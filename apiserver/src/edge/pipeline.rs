@@ -111,7 +111,7 @@ impl ApiHandler {
     }
 
     /// Returns the authorizer for this replica's current state.
-    pub(crate) fn authorizer(&self) -> crate::authorize::Authorizer {
+    pub(crate) fn authorizer(&self) -> registry::authorize::Authorizer {
         self.0.engine.authorizer()
     }
 

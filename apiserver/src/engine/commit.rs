@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use objects::status::StatusError;
+use registry::ids::IdSequence;
+use registry::staged_txn::StagedTxn;
+use registry::verbs::PlannedResult;
 use store::{Txn, TxnError, TxnGuard, TxnOutcome};
 
 use super::ApiEngine;
 use super::results::{CommittedResults, committed_results, earlier_attempt_results};
 use super::write::{ReplanReason, WriteJob};
-use crate::ids::IdSequence;
-use crate::staged_txn::StagedTxn;
-use crate::verbs::PlannedResult;
 
 impl ApiEngine {
     /// Commits a plan. Returns `None` if an object that it read has changed.

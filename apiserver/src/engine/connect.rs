@@ -7,14 +7,14 @@ use objects::params::FieldValidation;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::staged_txn::StagedTxn;
+use registry::verbs::admit;
+use registry::write::{ObjectWrite, WriteAction, WriteContext};
 use serde_json::Value;
 
 use super::ApiEngine;
 use super::write::WriteRequest;
 use crate::ambient;
-use crate::staged_txn::StagedTxn;
-use crate::verbs::admit;
-use crate::write::{ObjectWrite, WriteAction, WriteContext};
 
 /// A connection to a Pod or a Service.
 #[derive(Debug)]

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use objects::keys;
 use objects::status::StatusError;
+use registry::ids::IdSequence;
+use registry::staged_txn::StagedTxn;
+use registry::vault::seal::SECRET_BYTES;
+use registry::write::WriteContext;
 use ring::rand::{SecureRandom, SystemRandom};
 use store::{KvItem, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::ApiEngine;
 use super::write::WriteRequest;
-use crate::ids::IdSequence;
-use crate::staged_txn::StagedTxn;
-use crate::vault::seal::SECRET_BYTES;
-use crate::write::WriteContext;
 
 /// Objects rewritten in one transaction.
 const BATCH: usize = 32;

@@ -15,11 +15,11 @@ use objects::keys;
 use objects::registry::ResourceDescriptor;
 use objects::selector::Selector;
 use objects::selector::field_index::FieldIndex;
+use registry::read;
+use registry::vault::Vault;
 use store::{KeyChange, ReplicatedStore, Revision, StoreView};
 
 use super::ApiEngine;
-use crate::read;
-use crate::vault::Vault;
 
 /// Maximum number of indexes. The least recently used one is evicted first.
 const INDEXES_MAX: usize = 16;

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use registry::admission::quota;
+use registry::write::{ObjectWrite, WriteAction};
 use store::StoreView;
 use tokio::sync::OwnedMutexGuard;
 
 use super::ApiEngine;
-use crate::admission::quota;
-use crate::write::{ObjectWrite, WriteAction};
 
 type NamespaceLock = Arc<tokio::sync::Mutex<()>>;
 

@@ -7,15 +7,15 @@ use manifests::kinds::API_VERSION;
 use objects::object::{ResponseObject, VERSION_BYTES_MAX};
 use objects::registry::ResourceDescriptor;
 use objects::{metadata, order};
+use registry::read::ListPage;
+use registry::staged_txn::{PreparedCommit, StagedTxn};
+use registry::vault::Vault;
+use registry::verbs::{PlannedResult, ResultBody};
 use serde_json::{Value, json};
 use store::{StoreView, TxnOp};
 
 use crate::call::EngineReply;
-use crate::read::ListPage;
 use crate::render;
-use crate::staged_txn::{PreparedCommit, StagedTxn};
-use crate::vault::Vault;
-use crate::verbs::{PlannedResult, ResultBody};
 
 /// Maximum number of warnings in one response. Each becomes a header.
 const WARNINGS_MAX: usize = 32;

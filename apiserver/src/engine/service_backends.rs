@@ -8,12 +8,11 @@ use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use manifests::kinds::{GROUP, Task};
 use objects::{keys, object};
+use registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
+use registry::kinds::network::service::ServiceSpecExt;
 use serde_json::Value;
 use store::StoreView;
 use tokio::io::DuplexStream;
-
-use crate::kinds::network::endpoints::SERVICE_NAME_LABEL;
-use crate::kinds::network::service::ServiceSpecExt;
 
 /// Opens connections to tasks through their agents.
 pub(crate) trait PortForwarder: Debug + Send + Sync {

@@ -768,8 +768,10 @@ async fn built_in_kinds_have_tables() {
 async fn agents_read_only_their_own_objects() {
     let mut fixture = EngineFixture::start().await;
     fixture.create("tasks", task("x")).await.unwrap();
-    fixture.engine =
-        crate::engine::ApiEngine::new(fixture.engine.store().clone(), crate::authorize::policy());
+    fixture.engine = crate::engine::ApiEngine::new(
+        fixture.engine.store().clone(),
+        registry::authorize::policy(),
+    );
     fixture.user = objects::user::User::new("stoa:agent:a1", objects::user::AGENTS);
     assert_eq!(fixture.get("tasks", "x").await.unwrap_err().code(), 403);
     let agent = |name: &str| json!({"metadata": {"name": name}, "spec": {}});

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use connector::{WebhookConnector, WebhookRoute};
 use http::{Request, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -16,6 +17,8 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use objects::conversion;
 use objects::status::StatusError;
 use objects::webhook::WebhookClientConfig;
+use registry::admission::review;
+use registry::admission::webhook_calls::{WebhookCall, WebhookCallKey, WebhookResult};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -25,10 +28,7 @@ use tokio::sync::Semaphore;
 
 use super::ApiEngine;
 use super::service_backends::{self, PortForwarder};
-use crate::admission::review;
-use crate::admission::webhook_calls::{WebhookCall, WebhookCallKey, WebhookResult};
 use crate::ambient;
-use connector::{WebhookConnector, WebhookRoute};
 
 /// Maximum number of concurrent calls on one replica. Further calls wait, and the wait counts
 /// towards their timeout.

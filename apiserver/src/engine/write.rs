@@ -12,19 +12,19 @@ use objects::managed::field_manager::FieldManager;
 use objects::registry::ResourceRegistry;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::admission::snapshot::AdmissionSnapshot;
+use registry::admission::webhook_calls::{AdmissionContext, WebhookCalls};
+use registry::authorize::Authorizer;
+use registry::ids::IdSequence;
+use registry::staged_txn::StagedTxn;
+use registry::vault::Vault;
+use registry::verbs::{PlannedResult, paired};
+use registry::write::{ObjectWrite, WriteContext};
 use store::StoreView;
 
 use super::ApiEngine;
 use super::results::{CommittedResults, dry_run_results};
-use crate::admission::snapshot::AdmissionSnapshot;
-use crate::admission::webhook_calls::{AdmissionContext, WebhookCalls};
-use crate::authorize::Authorizer;
 use crate::call::{Annotations, ResourceCall, TransactionCall};
-use crate::ids::IdSequence;
-use crate::staged_txn::StagedTxn;
-use crate::vault::Vault;
-use crate::verbs::{PlannedResult, paired};
-use crate::write::{ObjectWrite, WriteContext};
 
 /// Plans a write. It is a pure function of the state, so the loop may call it many times.
 pub(crate) type WritePlanner<'a> = dyn Fn(&mut StagedTxn, &mut WriteContext<'_>) -> Result<Vec<PlannedResult>, StatusError>

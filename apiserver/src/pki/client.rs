@@ -5,11 +5,11 @@ use rcgen::{
     CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose as Purpose, KeyUsagePurpose, SerialNumber,
 };
+use registry::csr_pem::CsrSubject;
 
 use super::ca::failed_to;
 use super::dates::{dated_serial, not_before_s};
 use super::{ClusterCa, PkiError};
-use crate::csr_pem::CsrSubject;
 
 /// The object identifier of organisation names.
 const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
@@ -66,7 +66,9 @@ mod tests {
     use super::*;
     use crate::pki::user_of;
     use rcgen::KeyPair;
+    use registry::csr_pem::check_certificates;
     use rustls_pki_types::CertificateDer;
+    use rustls_pki_types::pem::PemObject;
 
     const NOW_S: u64 = 1_800_000_000;
 

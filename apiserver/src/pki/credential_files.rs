@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use manifests::codec;
 use manifests::token::JoinRole;
+use registry::vault::roots::with_lines;
 
 use super::files::{read, write_secret};
 use super::{
     CaRotation, CaRotationStage, CertAndKey, CertSubject, ClusterCa, PkiError, SERVERS_EXTENSION,
     TrustState, kubeconfig, with_servers,
 };
-use crate::vault::roots::with_lines;
 
 /// The file that holds the CA rotation in progress. It is removed when the rotation is done.
 const ROTATION_FILE: &str = "succession.json";

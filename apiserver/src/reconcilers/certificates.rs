@@ -6,14 +6,15 @@ use std::borrow::Cow;
 use futures::FutureExt;
 use objects::status::StatusError;
 use objects::{keys, object};
+use registry::draft;
+use registry::kinds::csr;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
+use crate::ambient;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
-use crate::kinds::csr;
 use crate::pki::CaSet;
-use crate::{ambient, draft};
 
 #[derive(Clone, Debug)]
 pub(super) struct CsrSigner(pub(super) CaSet);

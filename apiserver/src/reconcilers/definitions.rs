@@ -11,13 +11,13 @@ use futures::FutureExt;
 use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use objects::status::StatusError;
 use objects::{keys, metadata, object};
+use registry::staged_txn::StagedTxn;
+use registry::verbs::sweep;
+use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};
 use crate::engine::ApiEngine;
-use crate::staged_txn::StagedTxn;
-use crate::verbs::sweep;
-use crate::write::WriteContext;
 
 /// Delay between two steps. Clients that delete a definition start watching it only after the
 /// response. In Kubernetes it still exists then, because each step takes a round trip or two.

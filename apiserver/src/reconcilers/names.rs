@@ -6,13 +6,13 @@ use std::borrow::Cow;
 use futures::FutureExt;
 use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use objects::status::StatusError;
+use registry::plugins::naming;
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::engine::ApiEngine;
-use crate::plugins::naming;
-use crate::staged_txn::StagedTxn;
-use crate::write::WriteContext;
 
 /// All names are reconciled together, because any definition may wait for any name.
 #[derive(Clone, Copy, Debug)]

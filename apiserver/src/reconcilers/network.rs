@@ -9,6 +9,8 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use objects::status::StatusError;
+use registry::service_ranges::{API_SERVICE, SYSTEM_SERVICES};
+use registry::staged_txn::StagedTxn;
 use store::StoreView;
 
 use super::queue::ReconcilerQueue;
@@ -16,8 +18,6 @@ use super::{ObservedChange, ReconcileFuture, StoreReconciler};
 use crate::ambient;
 use crate::bootstrap::network::{NetworkObjects, other_servers, write_if_changed};
 use crate::engine::ApiEngine;
-use crate::service_ranges::{API_SERVICE, SYSTEM_SERVICES};
-use crate::staged_txn::StagedTxn;
 
 /// How often the host names of servers are resolved again.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);

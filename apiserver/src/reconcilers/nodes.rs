@@ -6,13 +6,13 @@ use std::borrow::Cow;
 use futures::FutureExt;
 use manifests::kinds::GROUP;
 use objects::keys;
+use registry::staged_txn::StagedTxn;
+use registry::verbs::paired;
+use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request, names_of};
 use crate::engine::ApiEngine;
-use crate::staged_txn::StagedTxn;
-use crate::verbs::paired;
-use crate::write::WriteContext;
 
 #[derive(Debug)]
 pub(super) struct MissingNodeReconciler;

@@ -10,13 +10,13 @@ use futures::FutureExt;
 use objects::keys;
 use objects::registry::builtin::admission::QUOTAS;
 use objects::status::StatusError;
+use registry::admission::quota::{self, QuotaUsageCache};
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
-use crate::admission::quota::{self, QuotaUsageCache};
 use crate::engine::ApiEngine;
-use crate::staged_txn::StagedTxn;
-use crate::write::WriteContext;
 
 /// Delay between two recounts. Counting ten thousand tasks takes a few milliseconds. Users see
 /// deleted objects released within this time.

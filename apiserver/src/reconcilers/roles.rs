@@ -7,15 +7,15 @@ use std::sync::Arc;
 use futures::FutureExt;
 use objects::status::StatusError;
 use objects::{keys, metadata, object};
+use registry::rbac::parse::aggregation_selectors;
+use registry::rbac::{GROUP, PolicyRule, RbacIndex};
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
 use serde_json::Value;
 use store::{KvItem, StoreView};
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, internal_request};
 use crate::engine::ApiEngine;
-use crate::rbac::parse::aggregation_selectors;
-use crate::rbac::{GROUP, PolicyRule, RbacIndex};
-use crate::staged_txn::StagedTxn;
-use crate::write::WriteContext;
 
 const ROLES: &str = "clusterroles";
 

@@ -7,15 +7,15 @@ use bytes::Bytes;
 use futures::FutureExt;
 use objects::keys;
 use objects::status::StatusError;
+use registry::kinds::network::claims;
+use registry::plugins::service::allocation;
+use registry::staged_txn::StagedTxn;
 use store::StoreView;
 
 use super::{ObservedChange, ReconcileFuture, StoreReconciler};
 use crate::ambient;
 use crate::bootstrap::network::write_if_changed;
 use crate::engine::ApiEngine;
-use crate::kinds::network::claims;
-use crate::plugins::service::allocation;
-use crate::staged_txn::StagedTxn;
 
 /// The key of the pass over all records. It sorts before those of the Services, `NAMESPACE/NAME`.
 const RECORDS: &str = "";

@@ -7,6 +7,11 @@ use std::sync::Arc;
 use futures::FutureExt;
 use objects::status::{GroupResource, StatusError};
 use objects::{keys, metadata, object};
+use registry::kinds::secret::token::{self, store_token};
+use registry::plugins::login;
+use registry::staged_txn::StagedTxn;
+use registry::verbs::delete;
+use registry::write::{ObjectWrite, Options, WriteContext};
 use serde_json::Value;
 use store::StoreView;
 
@@ -15,12 +20,7 @@ use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::Issuer;
 use crate::engine::ApiEngine;
-use crate::kinds::secret::token::{self, store_token};
 use crate::pki::CaSet;
-use crate::plugins::login;
-use crate::staged_txn::StagedTxn;
-use crate::verbs::delete;
-use crate::write::{ObjectWrite, Options, WriteContext};
 
 const SECRETS: &str = "secrets";
 const ACCOUNTS: &str = "serviceaccounts";

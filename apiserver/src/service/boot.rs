@@ -7,6 +7,9 @@ use std::sync::Arc;
 use manifests::codec;
 use manifests::token::JoinRole;
 use manifests::wire::JoinRequest;
+use registry::service_ranges::API_SERVICE;
+use registry::vault::roots::RootKeys;
+use registry::vault::{self, Vault};
 use serde::{Deserialize, Serialize};
 use store::{PeerTls, ReplicatedStore};
 
@@ -23,9 +26,6 @@ use crate::pki::{
     self, CaSet, CertAndKey, ClusterCa, CredentialFiles, ReloadableTls, TrustState,
     token_lifetime_s,
 };
-use crate::service_ranges::API_SERVICE;
-use crate::vault::roots::RootKeys;
-use crate::vault::{self, Vault};
 
 /// The server's trusted CAs and certificate, and how its store bootstraps.
 pub(super) struct ServerIdentity {

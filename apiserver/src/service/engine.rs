@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use registry::authorize;
+use registry::vault::Vault;
 use store::ReplicatedStore;
 
 use super::Options;
+use crate::bootstrap;
 use crate::edge::handlers::agent_proxy::AgentProxy;
 use crate::engine::ApiEngine;
-use crate::vault::Vault;
-use crate::{authorize, bootstrap};
 
 pub(super) fn build(
     options: &Options,

@@ -10,15 +10,15 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
 use manifests::kinds::{API_VERSION, GROUP};
 use objects::{keys, metadata, object, partial};
+use registry::event_fields::EventFields;
+use registry::service_ranges::API_SERVICE;
 use serde_json::{Value, json};
 
 use crate::ambient;
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
-use crate::event_fields::EventFields;
 use crate::pki::CaSet;
 use crate::reconcilers::put;
-use crate::service_ranges::API_SERVICE;
 
 /// Delay before each check. By the first one, agents have presented their certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use log_throttle::LogThrottle;
 use manifests::kinds::pod_network::PodNetworkSpec;
+use registry::read::ReadRevision;
+use registry::staged_txn::StagedTxn;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -14,9 +16,7 @@ use crate::bootstrap::ensure_system_objects;
 use crate::bootstrap::network::{NetworkObjects, write_if_changed};
 use crate::engine::ApiEngine;
 use crate::pki::TrustState;
-use crate::read::ReadRevision;
 use crate::reconcilers::StoreReconcilers;
-use crate::staged_txn::StagedTxn;
 
 /// Backoff after a failed attempt; usually the leadership ends first.
 const BACKOFF: Duration = Duration::from_millis(200);

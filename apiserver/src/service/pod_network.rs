@@ -5,11 +5,11 @@ use manifests::kinds::GROUP;
 use manifests::kinds::pod_network::{POD_NETWORK_NAME, PodNetwork, PodNetworkSpec};
 use objects::status::StatusError;
 use objects::{keys, object};
+use registry::read::ReadRevision;
 use serde_json::json;
 
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
-use crate::read::ReadRevision;
 use crate::reconcilers::put;
 
 /// 1,024 blocks of 1,021 Pods, in a range that Docker, Podman and flannel do not use.
@@ -23,7 +23,7 @@ pub fn default_pod_network() -> PodNetworkSpec {
 
 /// Checks the Pod range of a server, also against its range of cluster IPs.
 pub(super) fn check_flags(options: &super::Options) -> Result<(), String> {
-    let pods = crate::verbs::paired::pod_block::parse_pod_range(&options.pod_network);
+    let pods = registry::verbs::paired::pod_block::parse_pod_range(&options.pod_network);
     let pods = pods.map_err(|problem| format!("--pod-cidr: {problem}"))?;
     let services = options.service_flags.cidr.unwrap_or_default();
     let (network, prefix_length) = services.parts();

@@ -1,6 +1,6 @@
 //! `ClaimReconciler`: binds the claims that do not wait for a task, enlarges volumes, and releases a
 //! deleted claim once no task uses it. The server derives the phases and applies the reclaim policy
-//! (`apiserver/src/verbs/paired/claim.rs`).
+//! (`apiserver/registry/src/verbs/paired/claim.rs`).
 
 mod expansion;
 

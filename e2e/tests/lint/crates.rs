@@ -30,18 +30,27 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "stoa-registry",
+        &[
+            "stoa-manifests",
+            "stoa-cron",
+            "stoa-mesos",
+            "stoa-store",
+            "stoa-cel",
+            "stoa-objects",
+        ],
+    ),
+    (
         "stoa-apiserver",
         &[
             "stoa-usage-history",
             "stoa-manifests",
-            "stoa-cron",
             "stoa-store",
             "stoa-log-throttle",
-            "stoa-cel",
             "stoa-client",
             "stoa-http2",
-            "stoa-mesos",
             "stoa-objects",
+            "stoa-registry",
         ],
     ),
     ("stoa-client", &["stoa-manifests"]),
@@ -133,6 +142,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-harness",
         &[
+            "stoa-registry",
             "stoa-csi",
             "stoa-manifests",
             "stoa-mesos",

@@ -54,6 +54,7 @@ fn keep_field(layout: &'static ProtoMessageLayout, name: &str, value: &mut Value
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
 
     #[test]
     fn zero_values_of_pointers_and_of_map_entries_stay() {

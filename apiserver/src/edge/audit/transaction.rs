@@ -5,17 +5,16 @@
 use bytes::Bytes;
 use manifests::bundle::{Transaction, TransactionResult};
 use manifests::codec;
-
 use objects::metadata;
 use objects::registry::ResourceRegistry;
 use objects::user::RequestAttributes;
+use registry::verbs::transaction::{self, OPERATIONS_MAX, TransactionPart};
 use serde_json::Value;
 
 use super::AuditRecord;
 use crate::audit::policy::{AuditDecision, AuditStage, AuditedRequest};
 use crate::audit::{AuditData, AuditLevel};
 use crate::call::{Annotations, EngineReply};
-use crate::verbs::transaction::{self, OPERATIONS_MAX, TransactionPart};
 
 /// Annotation that says which part of the transaction a record is about, such as `operations[2]`.
 const PART_ANNOTATION: &str = "stoa.dev/transaction";

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use objects::status::StatusError;
 use objects::user::{RequestAttributes, User};
+use registry::authorize::Authorizer;
 use store::StoreView;
 
 use super::{console_sessions, token_auth};
 use crate::ambient;
 use crate::authn::session::{ConsoleSession, ParentCredential, SessionParent, SessionStage};
-use crate::authorize::Authorizer;
 use crate::edge::context::ApiContext;
 use crate::edge::handlers::join;
 use crate::impersonation::Impersonation;

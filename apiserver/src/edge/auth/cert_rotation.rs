@@ -12,12 +12,11 @@ use log_throttle::LogThrottle;
 use manifests::token::{JoinRole, JoinToken};
 use objects::keys;
 use objects::status::StatusError;
+use registry::service_ranges::{API_SERVICE, ServiceRanges};
 use store::{Txn, TxnOp};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-
-pub(crate) use record::{StoredRotation, read_rotation, server_progress, write_rotation};
 
 use crate::ambient;
 use crate::authn::jws::Signer;
@@ -26,7 +25,8 @@ use crate::pki::{
     CaRotation, CaRotationProgress, CaRotationStage, CertAndKey, ClusterCa, CredentialFiles,
     PkiError, ReloadableTls, TrustState, lagging_servers, token_lifetime_s,
 };
-use crate::service_ranges::{API_SERVICE, ServiceRanges};
+
+pub(crate) use record::{StoredRotation, read_rotation, server_progress, write_rotation};
 
 /// The polling interval. One pass reads a few keys from memory. After a join token is used, its
 /// file holds a new one within this time.

@@ -11,6 +11,7 @@ use http::HeaderName;
 use http::request::Parts;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::authorize;
 use store::{ReplicatedStore, Txn, TxnGuard, TxnOp, TxnOutcome};
 
 use super::access_grant::{Authentication, Credential, ReauthorizationState};
@@ -22,7 +23,7 @@ use crate::authn::session::{
 };
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
-use crate::{ambient, authorize, impersonation};
+use crate::{ambient, impersonation};
 
 /// The header with the session's key.
 pub(crate) const KEY_HEADER: HeaderName = HeaderName::from_static("stoa-session-key");

@@ -19,14 +19,15 @@ use futures::task::AtomicWaker;
 use http_body::{Body, Frame};
 use objects::keys;
 use objects::status::StatusError;
+use registry::rbac;
 use store::ChangeCursor;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::access_grant::{AccessGrant, AuthChanges, ReauthorizationState};
+use crate::ambient;
 use crate::authn::revoked;
 use crate::authn::session::SessionStage;
 use crate::edge::context::ApiContext;
-use crate::{ambient, rbac};
 
 /// How long a request may outlive its permission.
 const INTERVAL: Duration = Duration::from_secs(1);

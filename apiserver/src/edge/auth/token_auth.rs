@@ -7,6 +7,7 @@ use bytes::Bytes;
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{metadata, object, partial, partial_structs};
+use registry::vault::Vault;
 use serde_json::{Value, json};
 use store::StoreView;
 use tokio::time::Instant;
@@ -18,7 +19,6 @@ use crate::authn::issuer::Issuer;
 use crate::authn::{self, VerifiedToken, bootstrap};
 use crate::edge::context::ApiContext;
 use crate::pki::CaSet;
-use crate::vault::Vault;
 
 /// The state needed to verify tokens.
 #[derive(Debug)]

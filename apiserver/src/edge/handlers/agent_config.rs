@@ -21,18 +21,18 @@ use manifests::wire::{
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, metadata, object};
+use registry::authorize::{agent_name, is_superuser};
+use registry::task_fields::decode_spec;
+use registry::vault::Vault;
 use ring::digest::{Context as Hasher, SHA256};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use store::StoreView;
 
 use super::stoa_routes;
-use crate::authorize::{agent_name, is_superuser};
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
-use crate::task_fields::decode_spec;
-use crate::vault::Vault;
 
 /// Maximum number of tasks in one request.
 const TASKS_MAX: usize = 512;

@@ -21,6 +21,7 @@ use objects::params::Params;
 use objects::status::{GroupResource, StatusError};
 use objects::task_subresources::{self, StreamSubresource};
 use objects::user::User;
+use registry::task_fields::{TaskFields, is_pod_task};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
@@ -34,7 +35,6 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::tunnels::TunnelRegistry;
 use crate::edge::transport::{response, websocket};
-use crate::task_fields::{TaskFields, is_pod_task};
 
 /// Maximum size of an agent's error text that is passed on.
 const ERROR_BYTES_MAX: usize = 4096;

@@ -10,16 +10,16 @@ use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, config_key};
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
+use registry::authorize::{agent_name, is_superuser};
+use registry::staged_txn::StagedTxn;
+use registry::verbs::paired::attachment;
+use registry::write::WriteContext;
 
 use super::{agent_config, stoa_routes};
 use crate::ambient;
-use crate::authorize::{agent_name, is_superuser};
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
 use crate::engine::write::WriteRequest;
-use crate::staged_txn::StagedTxn;
-use crate::verbs::paired::attachment;
-use crate::write::WriteContext;
 
 /// Handles an agent's request.
 pub(crate) async fn handle(

@@ -16,6 +16,7 @@ use manifests::kinds::GROUP;
 use objects::params::Params;
 use objects::status::{GroupResource, StatusError};
 use objects::task_subresources::SESSION_SUBRESOURCES;
+use registry::task_fields::{TaskFields, is_pod_task};
 use serde_json::{Value, json};
 use tokio::io::copy_bidirectional;
 
@@ -26,7 +27,6 @@ use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::upgrade::{ProtocolUpgrade, header_tokens};
 use crate::edge::transport::websocket::{BEARER_PREFIX, PROTOCOL, check_origin};
 use crate::engine::connect::ConnectRequest;
-use crate::task_fields::{TaskFields, is_pod_task};
 
 /// Returns the RBAC verb required for this path, or `None` if it is not exec, attach or
 /// port-forward. A GET opens a WebSocket and can do as much as the POST of older clients, so both

@@ -14,13 +14,13 @@ use manifests::wire::{
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
+use registry::authorize::{agent_name, is_superuser};
+use registry::vault::Vault;
 use store::StoreView;
 
 use super::{agent_config, stoa_routes};
-use crate::authorize::{agent_name, is_superuser};
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
-use crate::vault::Vault;
 
 /// A longer value is left out, which bounds the response. Real chains have a few kilobytes.
 const VALUE_BYTES_MAX: usize = 64 << 10;

@@ -5,14 +5,15 @@ use axum::extract::Request;
 use axum::response::Response;
 use manifests::wire::{AgentInventory, INVENTORY_RUNS_MAX, InventoryAck};
 use objects::status::StatusError;
+use registry::staged_txn::StagedTxn;
+use registry::verbs::inventory;
+use registry::write as writes;
 
 use super::stoa_routes;
+use crate::ambient;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 use crate::engine::write;
-use crate::staged_txn::StagedTxn;
-use crate::verbs::inventory;
-use crate::{ambient, write as writes};
 
 /// Applies one batch of the agent's inventory as one transaction.
 ///

@@ -11,6 +11,7 @@ use manifests::wire::{JoinRequest, JoinResponse};
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
+use registry::authorize;
 use serde_json::Value;
 use store::{KvItem, NewMember, StoreView, Txn, TxnGuard, TxnOp, TxnOutcome};
 
@@ -19,7 +20,7 @@ use crate::edge::auth::join_tokens;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 use crate::pki::{CertIdentity, CertSubject, ClusterCa, PkiError};
-use crate::{ambient, authn, authorize};
+use crate::{ambient, authn};
 
 /// The name in every agent's certificate, which servers check when they connect to agents.
 pub(crate) const AGENT_NAME: &str = "stoa-agent";

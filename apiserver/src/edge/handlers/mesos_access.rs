@@ -9,9 +9,9 @@ use futures::future::BoxFuture;
 use manifests::wire::{MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse};
 use objects::status::StatusError;
 use objects::user::User;
+use registry::authorize::agent_name;
 
 use super::stoa_routes;
-use crate::authorize::agent_name;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 

@@ -19,6 +19,7 @@ use manifests::codec;
 use manifests::kinds::Task;
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
+use registry::read::ReadRevision;
 use serde_json::json;
 
 use super::agent_proxy;
@@ -29,7 +30,6 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 use crate::engine::connect::ConnectRequest;
 use crate::engine::service_backends::{self, PortForwarder, TaskPort};
-use crate::read::ReadRevision;
 
 /// The number of segments in `/api/v1/namespaces/NAMESPACE/pods/NAME/proxy`.
 const PREFIX_SEGMENTS: usize = 7;

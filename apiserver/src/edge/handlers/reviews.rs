@@ -20,6 +20,7 @@ use objects::registry::ResourceDescriptor;
 use objects::registry::builtin::review::{AUTHENTICATION_GROUP, AUTHORIZATION_GROUP};
 use objects::status::StatusError;
 use objects::user::User;
+use registry::verbs::validation;
 use serde_json::Value;
 
 use super::resources::{RequestInfo, header_text};
@@ -30,7 +31,6 @@ use crate::edge::transport::negotiate::{self, ResponseKind};
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response::{self, ResponseFormat};
 use crate::review;
-use crate::verbs::validation;
 
 /// A decoded review request.
 #[derive(Debug)]

@@ -7,6 +7,8 @@ use manifests::kinds::{API_VERSION, GROUP};
 use objects::keys;
 use objects::status::{self, GroupResource, StatusError};
 use objects::user::{RequestAttributes, User};
+use registry::rbac::PolicyRule;
+use registry::read::ReadRevision;
 use serde_json::json;
 
 use super::console::attributes;
@@ -17,8 +19,6 @@ use crate::authn::session::{self, ConsoleLink, SessionRecord, SessionStage};
 use crate::edge::auth::console_sessions;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
-use crate::rbac::PolicyRule;
-use crate::read::ReadRevision;
 
 /// Handles a request for one of these resources.
 pub(super) async fn handle(

@@ -11,6 +11,10 @@ use objects::body::{self, RawBody};
 use objects::status::{GroupResource, StatusError};
 use objects::user::{AGENTS, User};
 use objects::{keys, metadata, object};
+use registry::authorize::agent_name;
+use registry::ids::IdSequence;
+use registry::kinds::pod::pair::task_key;
+use registry::vault::Vault;
 use serde_json::{Value, json};
 use store::StoreView;
 
@@ -19,12 +23,8 @@ use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::TokenParams;
 use crate::authn::request::TokenRequestSpec;
-use crate::authorize::agent_name;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::{negotiate, response};
-use crate::ids::IdSequence;
-use crate::kinds::pod::pair::task_key;
-use crate::vault::Vault;
 
 /// Handles a TokenRequest.
 pub(crate) async fn handle(

@@ -10,6 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use objects::registry::{ColumnSource, ResourceDescriptor};
 use objects::status::StatusError;
+use registry::read::{self, ReadRevision};
 use store::{Revision, StoreView};
 use tokio::time::Instant;
 
@@ -18,7 +19,6 @@ use crate::ambient;
 use crate::edge::context::ApiContext;
 use crate::edge::live::{self, KeyFeed, LiveSource, SharedIndex};
 use crate::object_index::ObjectIndex;
-use crate::read::{self, ReadRevision};
 use crate::scope::ReadScope;
 use crate::view::index::ViewIndex;
 use crate::view::{self, ViewPage, ViewRequest};

@@ -12,12 +12,12 @@ use objects::order;
 use objects::params::Params;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
+use registry::read::ListPage;
 use serde_json::Value;
 
 use super::negotiate::{NegotiatedEncoding, Representation};
 use super::{compress, deadline_body};
 use crate::call::EngineReply;
-use crate::read::ListPage;
 use crate::table::{self, IncludeObject};
 use crate::{ambient, render};
 

@@ -18,13 +18,13 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use manifests::wire::TUNNEL_PROTOCOL;
 use objects::status::StatusError;
+use registry::authorize;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::upgrade::ProtocolUpgrade;
-use crate::authorize;
 use crate::edge::auth::reauthorizer::ReauthorizationGuard;
 use crate::edge::context::ApiContext;
 use crate::edge::handlers::resources::RequestInfo;

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use objects::params::Params;
 use objects::selector::Selector;
 use objects::{keys, object};
+use registry::read;
 use serde_json::json;
 use store::{StoreView, Txn, TxnOp};
 
 use super::rig::EngineFixture;
-use crate::read;
 
 /// A deterministic random number generator.
 pub(super) struct IndexTestRng(pub(super) u64);
@@ -66,7 +66,7 @@ fn assert_matches_scan(
     loop {
         let all = read::list(opened, place, &selector, &wanted, None);
         let some = read::list(opened, place, &selector, &wanted, candidates.as_deref());
-        let names = |list: &crate::read::ListPage| {
+        let names = |list: &registry::read::ListPage| {
             let keys = list.items.iter().map(|item| item.key.clone());
             keys.collect::<Vec<_>>()
         };

@@ -3,10 +3,10 @@
 
 use objects::status::StatusError;
 use objects::user::{MASTERS, User};
+use registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};
-use crate::authorize::policy;
 use crate::engine::ApiEngine;
 
 fn reading(resource: &str, verbs: &[&str]) -> Value {

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use objects::status::StatusError;
 use objects::{keys, object};
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
 use serde_json::json;
 use store::{ReplicatedStore, Txn, TxnOp};
 
 use super::rig::{EngineFixture, config_map, now};
 use crate::engine::write::WriteRequest;
-use crate::staged_txn::StagedTxn;
-use crate::write::WriteContext;
 
 fn key(name: &str) -> Bytes {
     keys::object("", "configmaps", Some("default"), name)

@@ -11,17 +11,17 @@ use objects::object;
 use objects::params::Params;
 use objects::status::StatusError;
 use objects::user::{MASTERS, User};
+use registry::authorize::AuthorizationMode;
+use registry::read::ListPage;
 use serde_json::{Value, json};
 use store::{Options, PeerTls, ReplicatedStore, StoreBootstrap, StoreLimits};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::authorize::AuthorizationMode;
 use crate::bootstrap::ensure_system_objects;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall, TransactionCall};
 use crate::engine::ApiEngine;
 use crate::pki::{self, CertSubject, ClusterCa};
-use crate::read::ListPage;
 use crate::reconcilers::tests::reconcile_until_idle;
 
 /// An engine for tests.

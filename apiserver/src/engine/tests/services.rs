@@ -6,13 +6,13 @@ use futures::future::join_all;
 use objects::keys;
 use objects::status::StatusError;
 use objects::user::User;
+use registry::authorize::policy;
+use registry::staged_txn::StagedTxn;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, now};
-use crate::authorize::policy;
 use crate::bootstrap::network::{NetworkObjects, write_if_changed};
 use crate::engine::ApiEngine;
-use crate::staged_txn::StagedTxn;
 
 fn service(name: &str, more: &Value) -> Value {
     let mut spec = json!({"ports": [{"port": 80}]});

@@ -3,12 +3,12 @@
 use manifests::storage::STATEFUL_SET_ANNOTATION;
 use objects::status::StatusError;
 use objects::user::{MASTERS, User};
+use registry::kinds::storage::class::DEFAULT_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, now};
 use super::storage::{CLAIMS, claim_spec, ephemeral, sample};
 use crate::bootstrap::ensure_system_objects;
-use crate::kinds::storage::class::DEFAULT_ANNOTATION;
 
 fn claim(name: &str, size: &str, class: Option<&str>) -> Value {
     let mut spec = claim_spec(size);

@@ -168,8 +168,10 @@ async fn users_share_no_request_ids() {
 #[tokio::test]
 async fn agents_learn_nothing_of_others_from_guards() {
     let mut fixture = EngineFixture::start().await;
-    fixture.engine =
-        crate::engine::ApiEngine::new(fixture.engine.store().clone(), crate::authorize::policy());
+    fixture.engine = crate::engine::ApiEngine::new(
+        fixture.engine.store().clone(),
+        registry::authorize::policy(),
+    );
     fixture.create("tasks", task("x")).await.unwrap();
     let target = json!({"apiVersion": "stoa.dev/v1", "resource": "tasks", "namespace": "default", "name": "x"});
     let bundle = json!({"guards": [{"exists": [target, null]}], "operations": []});
@@ -268,8 +270,10 @@ async fn ten_thousand_operations_are_one_commit() {
 #[tokio::test]
 async fn agents_move_only_their_own_tasks_and_only_forward() {
     let mut fixture = EngineFixture::start().await;
-    fixture.engine =
-        crate::engine::ApiEngine::new(fixture.engine.store().clone(), crate::authorize::policy());
+    fixture.engine = crate::engine::ApiEngine::new(
+        fixture.engine.store().clone(),
+        registry::authorize::policy(),
+    );
     fixture.create("tasks", task("x")).await.unwrap();
     let controllers = User::controllers();
     let bind = json!({"operations": [

@@ -2,11 +2,11 @@
 
 use objects::status::StatusError;
 use objects::user::{MASTERS, User};
+use registry::authorize::policy;
 use serde_json::{Value, json};
 
 use super::rig::EngineFixture;
 use super::workloads::workload;
-use crate::authorize::policy;
 use crate::engine::ApiEngine;
 
 fn admin() -> User {

@@ -1,12 +1,12 @@
 //! Fuzzes the CEL expressions of CRD validation rules and admission policies with arbitrary
 //! objects.
 
-use apiserver::admission::expression::{Declarations, ExpectedType, Expression};
-use apiserver::admission::inputs::{Inputs, RequestData};
-use apiserver::authorize::Authorizer;
-use apiserver::verbs::validation;
 use objects::registry::definition;
 use objects::user::User;
+use registry::admission::expression::{Declarations, ExpectedType, Expression};
+use registry::admission::inputs::{Inputs, RequestData};
+use registry::authorize::Authorizer;
+use registry::verbs::validation;
 use serde_json::{Value, json};
 
 use super::split_input;

@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
-use apiserver::verbs::validation;
 use bytes::Bytes;
 use objects::body::{self, BodyMediaType, ParsedBody, RawBody};
 use objects::object::{self, DEPTH_MAX, depth};
 use objects::params::FieldValidation;
 use objects::registry::{ResourceDescriptor, ResourceRegistry};
 use objects::served;
+use registry::verbs::validation;
 use serde_json::Value;
 
 /// Returns the resource registry of a new server.

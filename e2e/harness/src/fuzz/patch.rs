@@ -1,13 +1,14 @@
 //! Fuzzes JSON patch, merge patch and strategic merge patch.
 
-use apiserver::verbs::patch::apply_to;
-use apiserver::write::{ObjectWrite, WriteAction};
+use std::sync::Arc;
+
 use bytes::Bytes;
 use objects::body::{self, BodyMediaType, ParsedBody, RawBody};
 use objects::object::{DEPTH_MAX, depth};
 use objects::params::FieldValidation;
+use registry::verbs::patch::apply_to;
+use registry::write::{ObjectWrite, WriteAction};
 use serde_json::Value;
-use std::sync::Arc;
 
 use super::decode::resource;
 use super::split_input;

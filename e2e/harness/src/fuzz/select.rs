@@ -1,8 +1,8 @@
 //! Fuzzes query parameters, selectors and continue tokens.
 
-use apiserver::read;
 use objects::params::Params;
 use objects::selector::Selector;
+use registry::read;
 use serde_json::json;
 
 use super::decode::resource;

@@ -1,5 +1,4 @@
 //! The fields of a CustomResourceDefinition that the server acts on.
-#![expect(missing_docs, reason = "the fields of apiextensions.k8s.io/v1")]
 
 use serde::Serialize;
 use serde_json::Value;

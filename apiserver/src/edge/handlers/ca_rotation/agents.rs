@@ -4,9 +4,9 @@
 
 use manifests::kinds::GROUP;
 use objects::keys;
+use registry::authorize;
 use store::{StoreView, TxnOp};
 
-use crate::authorize;
 use crate::edge::auth::cert_rotation::txn;
 use crate::edge::context::ApiContext;
 use crate::pki::CertIdentity;

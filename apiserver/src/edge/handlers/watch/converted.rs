@@ -13,6 +13,7 @@ use manifests::codec;
 use objects::selector::Selector;
 use objects::status::StatusError;
 use objects::{metadata, object};
+use registry::read;
 use serde::Deserialize;
 use serde_json::Value;
 use store::KvItem;
@@ -21,7 +22,6 @@ use super::encoder::{self, PREVIOUS, WatchEncoder, WatchInput};
 use super::stream::WatchBody;
 use crate::engine::ApiEngine;
 use crate::hub::WatchEventType;
-use crate::read;
 
 /// Converts the stored objects in a watch's lines.
 pub(super) struct WatchConverter {

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use objects::params::{Params, ResourceVersionMatch};
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
+use registry::vault::Vault;
 use store::{ReplicatedStore, Revision, StoreView};
 
 use crate::engine::ApiEngine;
 use crate::hub::{Event, HubSubscription, WatchFilter, WatchHub};
-use crate::vault::Vault;
 
 /// How long a watch waits for a future revision, as in Kubernetes.
 const FUTURE_REVISION_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,363 @@
+//! ResourceQuota: limits on what a namespace may contain, and its current usage.
+//!
+//! A transaction that creates a counted object also adds it to the quota's `status.used`, so two
+//! clients cannot both take the last unit. Usage is never decremented. A recount picks up what was
+//! released, so nothing can be released twice (docs/decisions/017-admission.md).
+
+pub(crate) mod measure;
+
+pub(crate) mod scopes;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::ScopeSelector;
+use manifests::kinds::GROUP;
+use manifests::resources::Milli;
+use measure::ClaimQuotaUsage;
+use objects::registry::builtin::admission::QUOTAS;
+use objects::{keys, metadata, object, partial, partial_structs};
+use scopes::QuotaScopes;
+use serde_json::{Map, Value, json};
+use store::{KvItem, StoreView};
+
+use super::limits::Amounts;
+use crate::staged_txn::StagedTxn;
+
+pub(crate) use measure::{QuotaMeasure, TaskQuotaUsage};
+
+const SERVICES: &str = "services";
+
+/// The plural of PersistentVolumeClaim.
+pub const CLAIMS: &str = "persistentvolumeclaims";
+
+partial_structs! {
+    /// A ResourceQuota, whose amounts may be numbers.
+    pub struct QuotaFields {
+        spec: QuotaSpecFields,
+        status: QuotaStatusFields,
+    }
+
+    pub struct QuotaSpecFields {
+        hard: Amounts,
+        scopes: Vec<String>,
+        scope_selector: ScopeSelector,
+    }
+
+    pub struct QuotaStatusFields {
+        hard: Amounts,
+        used: Amounts,
+    }
+}
+
+/// A write: the resource, and the object before and after.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QuotaChange<'a> {
+    /// API group.
+    pub group: &'a str,
+    /// Plural.
+    pub plural: &'a str,
+    /// The object's namespace.
+    pub namespace: &'a str,
+    /// The stored object; none for a creation.
+    pub old: Option<&'a Value>,
+    /// The object as it will be stored.
+    pub new: &'a Value,
+    /// For the task of a Pod, the Pod's priority class.
+    pub priority_class: Option<&'a str>,
+}
+
+impl QuotaChange<'_> {
+    fn is_task(&self) -> bool {
+        self.group == GROUP && self.plural == "tasks"
+    }
+
+    fn is_service(&self) -> bool {
+        self.group.is_empty() && self.plural == SERVICES
+    }
+
+    fn is_claim(&self) -> bool {
+        self.group.is_empty() && self.plural == CLAIMS
+    }
+
+    fn task_usage(&self, task: &Value) -> Option<TaskQuotaUsage> {
+        let mut usage = self.is_task().then(|| TaskQuotaUsage::from_task(task))?;
+        usage.priority_class = self.priority_class.map(str::to_owned);
+        Some(usage)
+    }
+}
+
+/// Charges a write to the quotas of its namespace.
+///
+/// # Errors
+/// Returns the text that follows `is forbidden: ` in the response.
+pub(crate) fn charge(staged: &mut StagedTxn, change: &QuotaChange<'_>) -> Result<(), String> {
+    // Objects are counted when they are created. Later changes matter only for a task's resources,
+    // a Service's ports, and a claim's size and class.
+    if change.old.is_some() && !change.is_task() && !change.is_service() && !change.is_claim() {
+        return Ok(());
+    }
+    let prefix = keys::object("", QUOTAS, Some(change.namespace), "");
+    let quotas: Vec<(Bytes, Value)> = staged
+        .view()
+        .prefix(&prefix)
+        .map(|item| (item.key.clone(), object::decode(&item)))
+        .collect();
+    if quotas.is_empty() {
+        return Ok(());
+    }
+    let usage = change.task_usage(change.new);
+    let before = change.old.and_then(|old| change.task_usage(old));
+    for (key, seen) in quotas {
+        // The transaction is guarded only by quotas that count this change.
+        let wanted = charges_for(&seen, change, usage.as_ref(), before.as_ref())?;
+        if wanted.is_empty() {
+            continue;
+        }
+        if let Some(quota) = staged.read(&key) {
+            let charged = apply_charges(&quota, &wanted)?;
+            staged.put(&key, charged);
+        }
+    }
+    Ok(())
+}
+
+type QuotaCharges = BTreeMap<String, (QuotaMeasure, Milli)>;
+
+/// How much the change adds to each entry of a quota; entries without a change are left out.
+fn charges_for(
+    quota: &Value,
+    change: &QuotaChange<'_>,
+    usage: Option<&TaskQuotaUsage>,
+    before: Option<&TaskQuotaUsage>,
+) -> Result<QuotaCharges, String> {
+    let (mut wanted, mut unspecified) = (QuotaCharges::new(), Vec::new());
+    let QuotaFields { spec, .. } = partial::read(quota);
+    if usage.is_some_and(|usage| !QuotaScopes::of(&spec).cover(usage)) {
+        return Ok(wanted);
+    }
+    for name in spec.hard.keys() {
+        let Some(measure) = QuotaMeasure::parse(name) else {
+            continue;
+        };
+        if usage.is_some_and(|usage| usage.live && measure.is_unspecified(usage)) {
+            unspecified.push(name.as_str());
+        }
+        let amount = |object: &Value, usage| {
+            let own = measure.usage_of(change.group, change.plural, usage);
+            if change.is_service() {
+                own.max(measure.usage_of_service(object))
+            } else if change.is_claim() && measure.is_of_claims() {
+                measure.usage_of_claim(&ClaimQuotaUsage::from_claim(object))
+            } else {
+                own
+            }
+        };
+        let now = amount(change.new, usage);
+        let then = change.old.map_or(Milli::ZERO, |old| amount(old, before));
+        let added = now.saturating_sub(then);
+        if !added.is_zero() {
+            wanted.insert(name.clone(), (measure, added));
+        }
+    }
+    // An existing task that omits the resource may still be updated, as long as its usage does not
+    // grow.
+    if !unspecified.is_empty() && (change.old.is_none() || !wanted.is_empty()) {
+        let name = metadata::text(quota, "name");
+        return Err(format!(
+            "failed quota: {name}: must specify {}",
+            unspecified.join(",")
+        ));
+    }
+    Ok(wanted)
+}
+
+/// An entry whose limit the change exceeds.
+struct ExceededLimit<'a> {
+    name: &'a str,
+    measure: &'a QuotaMeasure,
+    added: Milli,
+    used: Milli,
+    limit: Milli,
+}
+
+/// Returns the quota with the charges added to `status.used`.
+fn apply_charges(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> {
+    let (mut charged, mut over) = (quota.clone(), Vec::new());
+    let QuotaFields { spec, status } = partial::read(quota);
+    for (name, (measure, added)) in wanted {
+        let amount = |list: &Amounts| {
+            list.get(name)
+                .and_then(|value| measure.parse_amount(value).ok())
+                .unwrap_or_default()
+        };
+        let (used, limit) = (amount(&status.used), amount(&spec.hard));
+        match used.checked_add(*added).filter(|sum| *sum <= limit) {
+            Some(sum) => set_status_amount(&mut charged, "used", name, measure.format(sum)),
+            None => over.push(ExceededLimit {
+                name,
+                measure,
+                added: *added,
+                used,
+                limit,
+            }),
+        }
+    }
+    if over.is_empty() {
+        return Ok(charged);
+    }
+    let list = |which: fn(&ExceededLimit<'_>) -> Milli| {
+        let entries = over
+            .iter()
+            .map(|one| format!("{}={}", one.name, one.measure.format(which(one))));
+        entries.collect::<Vec<_>>().join(",")
+    };
+    Err(format!(
+        "exceeded quota: {}, requested: {}, used: {}, limited: {}",
+        metadata::text(quota, "name"),
+        list(|one| one.added),
+        list(|one| one.used),
+        list(|one| one.limit),
+    ))
+}
+
+fn set_status_amount(quota: &mut Value, field: &str, name: &str, text: String) {
+    let place = &mut quota["status"][field];
+    if !place.is_object() {
+        *place = json!({});
+    }
+    place[name] = text.into();
+}
+
+/// Usage cached from the last recount, so that the next one parses only changed objects.
+#[derive(Debug, Default)]
+pub struct QuotaUsageCache {
+    tasks: UsageByKey<TaskQuotaUsage>,
+    claims: UsageByKey<ClaimQuotaUsage>,
+}
+
+/// The usage of each object, with the revision at which it was read.
+type UsageByKey<T> = BTreeMap<Bytes, (u64, T)>;
+
+/// The status of a quota for the objects in a view.
+#[must_use]
+pub(crate) fn status(
+    view: &StoreView,
+    quota: &Value,
+    namespace: &str,
+    cache: &mut QuotaUsageCache,
+) -> Value {
+    let QuotaFields { spec, .. } = partial::read(quota);
+    let measures: Vec<(&String, QuotaMeasure)> = spec
+        .hard
+        .keys()
+        .filter_map(|name| Some((name, QuotaMeasure::parse(name)?)))
+        .collect();
+    if measures.iter().any(|(_, measure)| measure.is_of_tasks()) {
+        let prefix = keys::object(GROUP, "tasks", Some(namespace), "");
+        refresh(&mut cache.tasks, view, &prefix, |item| {
+            stored_usage(view, item)
+        });
+    }
+    if measures.iter().any(|(_, measure)| measure.is_of_claims()) {
+        let prefix = keys::object("", CLAIMS, Some(namespace), "");
+        let read = |item: &KvItem| ClaimQuotaUsage::from_claim(&object::decode(item));
+        refresh(&mut cache.claims, view, &prefix, read);
+    }
+    let (scopes, mut used) = (QuotaScopes::of(&spec), Map::new());
+    for (name, measure) in measures {
+        let amount = match &measure {
+            QuotaMeasure::Count(group, plural) => count(view, group, plural, namespace),
+            QuotaMeasure::LoadBalancers | QuotaMeasure::NodePorts => {
+                let prefix = keys::object("", SERVICES, Some(namespace), "");
+                let services = view.prefix(&prefix).map(|item| object::decode(&item));
+                sum(services.map(|service| measure.usage_of_service(&service)))
+            }
+            QuotaMeasure::ClaimsOfClass(_) | QuotaMeasure::Storage(_) => {
+                let claims = cache.claims.values();
+                sum(claims.map(|(_, usage)| measure.usage_of_claim(usage)))
+            }
+            QuotaMeasure::Tasks
+            | QuotaMeasure::Pods
+            | QuotaMeasure::Requests(_)
+            | QuotaMeasure::Limits(_)
+            | QuotaMeasure::Unsupported => {
+                let tasks = cache
+                    .tasks
+                    .values()
+                    .filter(|(_, usage)| scopes.cover(usage));
+                sum(tasks.map(|(_, usage)| measure.usage_of(GROUP, "tasks", Some(usage))))
+            }
+        };
+        used.insert(name.clone(), measure.format(amount).into());
+    }
+    json!({"hard": spec.hard, "used": used})
+}
+
+fn count(view: &StoreView, group: &str, plural: &str, namespace: &str) -> Milli {
+    let prefix = keys::object(group, plural, Some(namespace), "");
+    measure::units(view.prefix(&prefix).count())
+}
+
+fn sum(amounts: impl Iterator<Item = Milli>) -> Milli {
+    amounts.fold(Milli::ZERO, |sum, one| {
+        sum.checked_add(one).unwrap_or(Milli::MAX)
+    })
+}
+
+fn refresh<T>(
+    cached: &mut UsageByKey<T>,
+    view: &StoreView,
+    prefix: &[u8],
+    read: impl Fn(&KvItem) -> T,
+) {
+    let mut before = std::mem::take(cached);
+    for item in view.prefix(prefix) {
+        let known = before
+            .remove(&item.key)
+            .filter(|known| known.0 == item.mod_revision);
+        let known = known.unwrap_or_else(|| (item.mod_revision, read(&item)));
+        cached.insert(item.key, known);
+    }
+}
+
+fn stored_usage(view: &StoreView, item: &KvItem) -> TaskQuotaUsage {
+    let task = object::decode(item);
+    let mut usage = TaskQuotaUsage::from_task(&task);
+    let [namespace, name] = ["namespace", "name"].map(|field| metadata::text(&task, field));
+    if usage.is_pod
+        && let Some(pod) = view.get(&keys::object("", "pods", Some(namespace), name))
+    {
+        let class = &object::decode(&pod)["spec"]["priorityClassName"];
+        usage.priority_class = class.as_str().map(str::to_owned);
+    }
+    usage
+}
+
+/// Recounts the quotas of a namespace. Every charged creation modifies its quota, so if the quota
+/// is unchanged since the view was taken, the count has missed no creation.
+pub fn recount(staged: &mut StagedTxn, namespace: &str, cache: &mut QuotaUsageCache) {
+    let prefix = keys::object("", QUOTAS, Some(namespace), "");
+    let found: Vec<Bytes> = staged.view().keys(&prefix).map(|(key, _)| key).collect();
+    for key in found {
+        let Some(quota) = staged.read(&key) else {
+            continue;
+        };
+        let status = status(staged.view(), &quota, namespace, cache);
+        if quota.get("status") != Some(&status) {
+            let mut counted = (*quota).clone();
+            counted["status"] = status;
+            staged.put(&key, counted);
+        }
+    }
+}
+
+/// True if the namespace has a quota.
+#[must_use]
+pub fn has_quota(view: &StoreView, namespace: &str) -> bool {
+    let prefix = keys::object("", QUOTAS, Some(namespace), "");
+    view.keys(&prefix).next().is_some()
+}
+
+#[cfg(test)]
+mod tests;

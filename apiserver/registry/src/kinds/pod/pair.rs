@@ -1,0 +1,90 @@
+//! The rules of a Pod that depend on its Task.
+
+use bytes::Bytes;
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::{Pod, Toleration};
+use manifests::codec;
+use manifests::kinds::{GROUP, Task, TaskSpec};
+use objects::{keys, metadata};
+use serde_json::Value;
+
+use super::task;
+use crate::kinds::ObjectDeletion;
+use crate::staged_txn::StagedTxn;
+
+/// The key of the Task that runs the Pod with this name.
+#[must_use]
+pub fn task_key(namespace: &str, name: &str) -> Bytes {
+    keys::object(GROUP, "tasks", Some(namespace), name)
+}
+
+/// Reads the Task of a stored Pod.
+pub(crate) fn read_task(staged: &mut StagedTxn, pod: &Value) -> Option<Task> {
+    let key = task_key(
+        metadata::text(pod, "namespace"),
+        metadata::text(pod, "name"),
+    );
+    let task: Task = codec::from_value(&*staged.read(&key)?).ok()?;
+    (task.spec.pod.as_ref()?.uid == metadata::text(pod, "uid")).then_some(task)
+}
+
+/// Returns the spec of a Task after its Pod has changed. It keeps what was decided when the Task was
+/// created or bound.
+#[must_use]
+pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
+    let mut spec = TaskSpec {
+        framework: old.framework.clone(),
+        security_context: old.security_context.clone(),
+        namespace_user: old.namespace_user,
+        agent: old.agent.clone(),
+        pool: old.pool.clone(),
+        reservation: old.reservation.clone(),
+        ..task::task_spec(pod)
+    };
+    spec.killed |= old.killed;
+    if old.agent.is_some() {
+        // `nodeName` is set now, but the rules that follow from it concern only the placement.
+        spec.constraints.clone_from(&old.constraints);
+        (spec.topology_spread_constraints).clone_from(&old.topology_spread_constraints);
+        let is_for_placement = |one: &Toleration| one.effect.as_deref() == Some("NoSchedule");
+        spec.tolerations
+            .retain(|one| !is_for_placement(one) || old.tolerations.contains(one));
+    }
+    if let (Some(new), Some(old)) = (&mut spec.pod, &old.pod) {
+        new.runtime_handler.clone_from(&old.runtime_handler);
+    }
+    spec
+}
+
+/// Returns the grace period of a Pod that is being deleted.
+#[must_use]
+pub(crate) fn remaining_grace_s(object: &Value) -> i64 {
+    object["metadata"]["deletionGracePeriodSeconds"]
+        .as_i64()
+        .unwrap_or(0)
+}
+
+/// Sets the grace period of a Pod that is being deleted. A Pod that runs nowhere needs none, and a
+/// later deletion can only shorten it.
+pub(super) fn set_grace(deletion: &mut ObjectDeletion<'_>, pod: &mut Value) {
+    let (old, now) = (deletion.old, deletion.now);
+    let status = read_task(deletion.staged, old).and_then(|task| task.status);
+    let own_s = old["spec"]["terminationGracePeriodSeconds"].as_i64();
+    let running = metadata::is_deleting(old).then(|| remaining_grace_s(old));
+    let grace_s = match deletion.grace_s.or(running).or(own_s) {
+        _ if !status.is_some_and(|status| status.state.is_active()) => 0,
+        Some(..0) => 1,
+        wanted => wanted.unwrap_or(0).min(i32::MAX.into()),
+    };
+    let grace_s = grace_s.min(running.unwrap_or(grace_s));
+    let deadline = metadata::text(old, "deletionTimestamp")
+        .parse()
+        .unwrap_or(now);
+    let deadline = deadline + SignedDuration::from_secs(grace_s - running.unwrap_or(0));
+    let fields = metadata::map_mut(pod);
+    fields.insert(
+        "deletionTimestamp".into(),
+        metadata::format_time(deadline).into(),
+    );
+    fields.insert("deletionGracePeriodSeconds".into(), grace_s.into());
+}

@@ -1,0 +1,55 @@
+//! The Pod template of a workload. Every kind defaults it with this code, because clients and
+//! controllers compare the template of a Deployment with those of its ReplicaSets.
+
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::names;
+
+use super::{defaults, validate};
+use crate::kinds::{FieldCauses, KindStrategy};
+
+pub(in crate::kinds) fn set_defaults(template: &mut PodTemplateSpec) {
+    // Go's encoder writes the metadata even if it is empty.
+    omit_empty_metadata(template.metadata.get_or_insert_default());
+    defaults::template(template.spec.get_or_insert_default());
+}
+
+/// Removes the empty fields of a template's metadata, as Go's encoder does.
+pub(in crate::kinds) fn omit_empty_metadata(metadata: &mut ObjectMeta) {
+    metadata.labels.take_if(|all| all.is_empty());
+    metadata.annotations.take_if(|all| all.is_empty());
+    metadata.finalizers.take_if(|all| all.is_empty());
+    for text in [&mut metadata.name, &mut metadata.namespace] {
+        text.take_if(|text| text.is_empty());
+    }
+}
+
+/// Returns the Pod that a template describes, before admission.
+#[must_use]
+pub(crate) fn to_pod(template: PodTemplateSpec) -> Pod {
+    let mut pod = Pod {
+        metadata: template.metadata.unwrap_or_default(),
+        spec: template.spec,
+        status: None,
+    };
+    pod.set_defaults();
+    pod
+}
+
+/// Reports everything for which the template's Pods would be invalid.
+pub(in crate::kinds) fn validate(causes: &mut FieldCauses, path: &str, template: &PodTemplateSpec) {
+    let pod = to_pod(template.clone());
+    causes.below(path, |causes| {
+        causes.labels("labels", pod.metadata.labels.as_ref());
+        for (key, _) in pod.metadata.annotations.iter().flatten() {
+            causes.name("annotations", Some(&key.to_lowercase()), names::label_key);
+        }
+        let Some(spec) = &pod.spec else { return };
+        validate::spec(causes, "spec", spec);
+        validate::pod(causes, &pod, spec);
+        if spec.ephemeral_containers.is_some() {
+            let text = "ephemeral containers not allowed in pod template";
+            causes.forbidden("spec.ephemeralContainers", text);
+        }
+    });
+}

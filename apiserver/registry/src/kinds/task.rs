@@ -1,0 +1,237 @@
+//! Task and TaskGroup: who may bind a task, and which state transitions an agent may report. The
+//! rules work on the JSON, because tasks are written too often to be decoded and encoded each time.
+
+pub(crate) mod pod_security;
+pub(crate) mod progress;
+mod size;
+
+pub(crate) mod specs;
+mod status_updates;
+
+pub(crate) mod process;
+
+pub(crate) mod queue_time;
+
+use manifests::kinds::GROUP;
+use manifests::lifecycle::{TaskEvent, TaskState, next_state};
+use objects::registry::ResourceDescriptor;
+use objects::status::{StatusCause, StatusError};
+use objects::user::{MASTERS, User};
+use serde_json::{Value, json};
+
+use crate::draft::DraftObject;
+use crate::kinds::{ObjectChange, ResourceStrategy};
+use crate::task_fields::TaskFields;
+
+pub(super) const TASK: ResourceStrategy = ResourceStrategy {
+    prepare,
+    prepare_subresource: prepare_status,
+    on_create: queue_time::assign,
+    ..ResourceStrategy::new((GROUP, "tasks"))
+};
+
+pub(super) const TASK_GROUP: ResourceStrategy = ResourceStrategy {
+    prepare: |change, object| {
+        specs::keep_namespace_user(change, object.json_mut());
+        Ok(())
+    },
+    prepare_subresource: |change, object| {
+        queue_time::restore(object.json_mut(), change.old.unwrap_or_default());
+        Ok(())
+    },
+    on_create: |staged, context, object| {
+        progress::start_group(object.json_mut());
+        queue_time::assign(staged, context, object);
+    },
+    ..ResourceStrategy::new((GROUP, "taskgroups"))
+};
+
+/// Fields of the spec that only the verb `accept` and the controllers write.
+const BINDING_FIELDS: [&str; 3] = ["agent", "reservation", "pool"];
+
+/// Fields that a new task may set, but that only the controllers may change afterwards.
+const SET_AT_CREATION: [&str; 2] = ["group", "mesos"];
+
+/// Makes a new task Pending. Keeps the binding if an update leaves it out.
+fn prepare(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
+    let (object, old) = (object.json_mut(), change.old.unwrap_or_default());
+    if change.old.is_none() {
+        object["status"] = json!({"state": TaskState::Pending, "attempt": 0});
+        progress::on_state_change(object, old);
+    }
+    size::complete(object, old);
+    specs::keep_namespace_user(change, object);
+    guard_binding(change.resource, object, old, change.user)
+}
+
+fn guard_binding(
+    resource: &ResourceDescriptor,
+    object: &mut Value,
+    old: &Value,
+    user: &User,
+) -> Result<(), StatusError> {
+    let spec = object.get_mut("spec").filter(|spec| spec.is_object());
+    let Some(spec) = spec.filter(|_| !user.is_system()) else {
+        return Ok(());
+    };
+    let mut causes = Vec::new();
+    let written = if old.is_null() {
+        &[][..]
+    } else {
+        &SET_AT_CREATION[..]
+    };
+    for field in BINDING_FIELDS.iter().chain(written).copied() {
+        let (before, now) = (&old["spec"][field], &spec[field]);
+        if now.is_null() && !before.is_null() {
+            spec[field] = before.clone();
+        } else if now != before {
+            let text = match field {
+                "group" => "may not be changed: a task belongs to the group that created it",
+                "mesos" => "may not be changed; create another task instead",
+                _ => {
+                    "may not be set directly; the scheduler sets it when it binds the task, or a \
+                     framework by accepting an offer"
+                }
+            };
+            causes.push(StatusCause::forbidden(format!("spec.{field}"), text));
+        }
+    }
+    resource.reject_invalid(object, causes)
+}
+
+/// Controllers and administrators may write any status.
+fn prepare_status(change: &ObjectChange<'_>, object: &mut DraftObject) -> Result<(), StatusError> {
+    let (object, old) = (object.json_mut(), change.old.unwrap_or_default());
+    queue_time::restore(object, old);
+    if !change.user.is_system() && !change.user.is_in(MASTERS) {
+        change
+            .resource
+            .reject_invalid(object, check_report(object, old))?;
+    }
+    status_updates::queue_updates(object, old, change.now);
+    progress::on_state_change(object, old);
+    Ok(())
+}
+
+fn check_report(object: &Value, old: &Value) -> Vec<StatusCause> {
+    let [old, new] = [old, object].map(|task| TaskFields::of(task).status);
+    let (before, after) = (old.state, new.state);
+    // The agent mounts what this field names.
+    if !new.process.claims.is_null() && new.process.claims != old.process.claims {
+        return vec![StatusCause::forbidden(
+            "status.process.claims",
+            "the server sets it",
+        )];
+    }
+    if is_reachable(before, after) {
+        return Vec::new();
+    }
+    let message =
+        format!("Invalid value: \"{after}\": a task that is {before} cannot become {after}");
+    vec![StatusCause::new("status.state", message)]
+}
+
+/// Events that an agent may report.
+const AGENT_EVENTS: [TaskEvent; 9] = [
+    TaskEvent::AgentStarting,
+    TaskEvent::AgentRunning,
+    TaskEvent::KillRequested,
+    TaskEvent::Exited {
+        code: Some(0),
+        signal: None,
+        on_request: false,
+    },
+    TaskEvent::Exited {
+        code: Some(1),
+        signal: None,
+        on_request: false,
+    },
+    TaskEvent::LaunchFailed,
+    TaskEvent::Refused,
+    TaskEvent::Forgotten,
+    TaskEvent::Invalid,
+];
+
+/// Returns true if a sequence of agent events leads from one state to the other. Agents report only
+/// their latest state, so several events may lie between. A Pending task has no agent.
+fn is_reachable(before: TaskState, after: TaskState) -> bool {
+    let mut reached = vec![before];
+    let mut looked_at = 0;
+    while let Some(state) = reached.get(looked_at).copied() {
+        looked_at += 1;
+        if state == after {
+            return true;
+        }
+        if state == TaskState::Pending {
+            continue;
+        }
+        for to in AGENT_EVENTS
+            .iter()
+            .filter_map(|event| next_state(state, event).ok())
+        {
+            if !reached.contains(&to) {
+                reached.push(to);
+            }
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use TaskState::{Failed, Finished, Killing, Pending, Running, Staging, Starting, Unreachable};
+
+    #[test]
+    fn state_transitions() {
+        for (before, after, legal) in [
+            (Staging, Running, true),
+            (Staging, Finished, true),
+            (Starting, Starting, true),
+            (Running, Starting, false),
+            (Finished, Running, false),
+            (Finished, Failed, false),
+            (Pending, Running, false),
+            (Running, Pending, false),
+            (Unreachable, Running, true),
+            (Unreachable, Finished, true),
+            (Killing, Finished, true),
+        ] {
+            assert_eq!(is_reachable(before, after), legal, "{before} → {after}");
+        }
+    }
+
+    #[test]
+    fn binding_is_kept_and_guarded() {
+        let resource = ResourceDescriptor::default();
+        let person = User::new("ann", "people");
+        let old = json!({"spec": {"agent": "a1"}});
+        let mut absent = json!({"spec": {}});
+        guard_binding(&resource, &mut absent, &old, &person).unwrap();
+        assert_eq!(absent["spec"]["agent"], "a1");
+        let mut moved = json!({"spec": {"agent": "a2"}});
+        assert_eq!(
+            guard_binding(&resource, &mut moved.clone(), &old, &person)
+                .unwrap_err()
+                .code(),
+            422
+        );
+        guard_binding(&resource, &mut moved, &old, &User::controllers()).unwrap();
+    }
+
+    #[test]
+    fn a_new_task_may_name_its_group_and_keeps_it() {
+        let (resource, person) = (ResourceDescriptor::default(), User::new("ann", "people"));
+        let member = json!({"spec": {"group": "g"}});
+        guard_binding(&resource, &mut member.clone(), &Value::Null, &person).unwrap();
+        let mut absent = json!({"spec": {}});
+        guard_binding(&resource, &mut absent, &member, &person).unwrap();
+        assert_eq!(absent["spec"]["group"], "g");
+        let mut moved = json!({"spec": {"group": "h"}});
+        let failure = guard_binding(&resource, &mut moved, &member, &person).unwrap_err();
+        assert!(
+            failure.message().contains("spec.group: Forbidden"),
+            "{failure}"
+        );
+    }
+}

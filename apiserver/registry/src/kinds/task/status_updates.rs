@@ -1,0 +1,220 @@
+//! Mesos status updates. Every state change of a Mesos task, whoever made it, is queued in the task
+//! itself until its framework acknowledges it.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use manifests::codec;
+use manifests::kinds::{MesosTask, TaskStatus};
+use manifests::lifecycle::TaskState;
+use mesos::{check_status, launch, network_status, status};
+use objects::metadata;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::task_fields::decode_status;
+
+/// Maximum number of updates kept per task. A framework that acknowledges none receives only the
+/// newest.
+const UPDATES_MAX: usize = 64;
+
+/// Appends the state changes of a write to `status.updates`.
+pub(crate) fn queue_updates(object: &mut Value, old: &Value, at: Timestamp) {
+    let mesos = &object["spec"]["mesos"];
+    let info = &mesos["task"];
+    if !info.is_object() || without_updates(object).eq(without_updates(old)) {
+        return;
+    }
+    let Some(mut now) = decode_status(object) else {
+        return;
+    };
+    let before = decode_status(old).unwrap_or_default();
+    now.updated_at = Some(event_time(&before, &now, at));
+    let id = launch::task_id(info).to_owned();
+    let uid = metadata::text(object, "uid").to_owned();
+    let seed = format!("{uid} {}", metadata::text(old, "resourceVersion"));
+    let mut new_updates = Vec::new();
+    let uuid = |status: &Value| status["uuid"].as_str().map(str::to_owned);
+    let reported_uuid = now.report.as_ref().and_then(uuid);
+    if reported_uuid.is_some() && reported_uuid != before.report.as_ref().and_then(uuid) {
+        // Use the executor's own status update.
+        new_updates.extend(now.report.clone().map(Into::into));
+    } else if is_reportable(before.state, now.state) {
+        let mut add = |state: TaskState| {
+            let mut shown = now.clone();
+            if state != now.state {
+                // It ran, although the Running state was never reported.
+                shown = TaskStatus {
+                    state,
+                    reason: None,
+                    message: None,
+                    finished_at: None,
+                    updated_at: None,
+                    ..shown
+                };
+            }
+            if state == TaskState::Running {
+                // New results of checks get updates of their own.
+                (shown.healthy, shown.check_result) = (before.healthy, before.check_result);
+            }
+            let mut update = status::from_status(&shown, &id, &uid, Some(info));
+            update.uuid = update_uuid(&seed, state).into();
+            new_updates.push(update);
+        };
+        let unseen = matches!(before.state, TaskState::Staging | TaskState::Starting);
+        if unseen && now.state.is_terminal() && now.started_at.is_some() {
+            add(TaskState::Running);
+        }
+        add(now.state);
+    }
+    for reason in check_status::update_reasons(&before, &now) {
+        now.updated_at = Some(MicroTime(at));
+        let mut update = status::from_status(&now, &id, &uid, Some(info));
+        update.reason = Some(reason.to_owned());
+        update.uuid = update_uuid(&format!("{seed} {reason}"), now.state).into();
+        new_updates.push(update);
+    }
+    if new_updates.is_empty() {
+        return set_updated_at(object, before.updated_at.as_ref());
+    }
+    let mesos: MesosTask = codec::from_value(mesos).unwrap_or_default();
+    set_updated_at(object, now.updated_at.as_ref());
+    for update in &mut new_updates {
+        network_status::add(update, &now, &mesos);
+    }
+    let mut updates = now.updates;
+    updates.extend(new_updates.into_iter().map(Value::from));
+    let surplus = updates.len().saturating_sub(UPDATES_MAX);
+    updates.drain(..surplus);
+    object["status"]["updates"] = updates.into();
+}
+
+/// Returns the fields of the status that an acknowledgement leaves unchanged.
+fn without_updates(task: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let fields = task["status"].as_object().into_iter().flatten();
+    fields.filter(|(name, _)| *name != "updates")
+}
+
+/// Returns when a change happened: the agent's time for a start, and otherwise that of the write.
+fn event_time(before: &TaskStatus, now: &TaskStatus, at: Timestamp) -> MicroTime {
+    let has_just_started = now.state == TaskState::Running && before.started_at.is_none();
+    let started = now.started_at.clone().filter(|_| has_just_started);
+    started.unwrap_or(MicroTime(at))
+}
+
+fn set_updated_at(object: &mut Value, at: Option<&MicroTime>) {
+    if let Some(status) = object["status"].as_object_mut() {
+        match at {
+            Some(at) => status.insert("updatedAt".to_owned(), json!(at)),
+            None => status.remove("updatedAt"),
+        };
+    }
+}
+
+/// Returns true if a framework is notified of this change. It already knows that a task is Staging.
+fn is_reportable(before: TaskState, now: TaskState) -> bool {
+    before != now && !matches!(now, TaskState::Pending | TaskState::Staging)
+}
+
+/// Derives the update's uuid, which stays the same if the write is planned again.
+fn update_uuid(seed: &str, state: TaskState) -> String {
+    let digest = Sha256::digest(format!("{seed} {state}").as_bytes());
+    let bytes: [u8; 16] = std::array::from_fn(|n| digest[n]);
+    STANDARD.encode(
+        uuid::Builder::from_random_bytes(bytes)
+            .into_uuid()
+            .as_bytes(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn queue_updates(object: &mut Value, old: &Value) {
+        super::queue_updates(object, old, Timestamp::from_second(9).unwrap());
+    }
+
+    fn task(status: &Value) -> Value {
+        json!({
+            "metadata": {"name": "f.t", "uid": "u", "resourceVersion": "7"},
+            "spec": {"mesos": {"task": {"task_id": {"value": "T"}}}}, "status": status,
+        })
+    }
+
+    fn states(object: &Value) -> Vec<&str> {
+        let updates = object["status"]["updates"].as_array().into_iter().flatten();
+        updates
+            .filter_map(|update| update["state"].as_str())
+            .collect()
+    }
+
+    #[test]
+    fn each_change_of_state_is_kept_once() {
+        let staged = task(&json!({"state": "Staging"}));
+        let mut running = task(&json!({"state": "Running", "agent": "a1"}));
+        queue_updates(&mut running, &staged);
+        assert_eq!(states(&running), ["TASK_RUNNING"]);
+        let update = &running["status"]["updates"][0];
+        assert_eq!(
+            STANDARD
+                .decode(update["uuid"].as_str().unwrap())
+                .unwrap()
+                .len(),
+            16
+        );
+        let mut same = running.clone();
+        queue_updates(&mut same, &running);
+        assert_eq!(same, running);
+        let mut ended = running.clone();
+        ended["status"]["state"] = "Finished".into();
+        queue_updates(&mut ended, &running);
+        assert_eq!(states(&ended), ["TASK_RUNNING", "TASK_FINISHED"]);
+    }
+
+    #[test]
+    fn a_short_task_still_reports_running() {
+        let staged = task(&json!({"state": "Staging"}));
+        let started = "2026-01-01T00:00:00.000000Z";
+        let mut quick = task(&json!({"state": "Finished", "startedAt": started, "exitCode": 0}));
+        queue_updates(&mut quick, &staged);
+        assert_eq!(states(&quick), ["TASK_RUNNING", "TASK_FINISHED"]);
+        let mut never = task(&json!({"state": "Failed"}));
+        queue_updates(&mut never, &staged);
+        assert_eq!(states(&never), ["TASK_FAILED"]);
+    }
+
+    #[test]
+    fn executor_updates_are_forwarded_unchanged() {
+        let running =
+            task(&json!({"state": "Running", "report": {"uuid": "QQ==", "state": "TASK_RUNNING"}}));
+        let mut again = running.clone();
+        again["status"]["report"] =
+            json!({"uuid": "Qg==", "state": "TASK_RUNNING", "data": "aGk="});
+        queue_updates(&mut again, &running);
+        assert_eq!(again["status"]["updates"][0]["data"], "aGk=");
+    }
+
+    #[test]
+    fn an_update_has_the_time_of_its_change() {
+        let started = "1970-01-01T00:00:02.000000Z";
+        let mut old = task(&json!({"state": "Staging"}));
+        for (state, seconds) in [("Running", 2.0), ("Unreachable", 9.0), ("Running", 9.0)] {
+            let mut new = task(&json!({"state": state, "startedAt": started}));
+            queue_updates(&mut new, &old);
+            let update = &new["status"]["updates"][0];
+            assert_eq!(update["timestamp"], seconds, "{state}");
+            let lost = update["unreachable_time"]["nanoseconds"].as_i64();
+            assert_eq!(lost, (state == "Unreachable").then_some(9_000_000_000));
+            old = new;
+        }
+    }
+
+    #[test]
+    fn other_tasks_have_no_updates() {
+        let mut own = json!({"metadata": {}, "spec": {}, "status": {"state": "Running"}});
+        queue_updates(&mut own, &json!({"status": {"state": "Staging"}}));
+        assert!(own["status"].get("updates").is_none());
+    }
+}

@@ -1,0 +1,89 @@
+//! The built-in admission plugins: rules that depend on other objects or on the user's permissions.
+//! `verbs/admit.rs` lists them in order, each with the writes that it applies to.
+
+pub(crate) mod agent;
+
+pub(crate) mod author;
+
+pub(crate) mod dangling;
+
+pub(crate) mod escalation;
+
+pub(crate) mod feasibility;
+
+pub mod host_permissions;
+
+pub(crate) mod limit_range;
+
+pub mod login;
+
+pub mod naming;
+
+pub(crate) mod parent;
+
+pub(crate) mod pod;
+
+pub(crate) mod policy_status;
+
+pub(crate) mod pool;
+
+pub(crate) mod pool_access;
+
+pub(crate) mod resource_quota;
+
+pub(crate) mod security;
+
+pub mod service;
+
+pub(crate) mod spec_change;
+
+pub(crate) mod storage;
+
+pub(crate) mod workload;
+
+use objects::status::StatusError;
+use objects::user::AGENTS;
+use serde_json::Value;
+
+use crate::draft::DraftObject;
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteAction, WriteContext};
+
+/// A creation or an update that passes through admission.
+#[derive(Debug)]
+pub(crate) struct AdmissionAttributes<'a> {
+    pub staged: &'a mut StagedTxn,
+    pub write: &'a ObjectWrite,
+    pub context: &'a WriteContext<'a>,
+    pub object: DraftObject,
+    /// `None` for a creation.
+    pub old: Option<&'a Value>,
+    /// For the client.
+    pub warnings: Vec<String>,
+}
+
+impl<'a> AdmissionAttributes<'a> {
+    fn namespace(&self) -> &'a str {
+        self.write.namespace.as_deref().unwrap_or_default()
+    }
+
+    fn forbidden(&self, text: &str) -> StatusError {
+        self.write.resource.forbidden(&self.object, text)
+    }
+
+    fn changes_spec(&self) -> bool {
+        self.old
+            .is_none_or(|old| old["spec"] != self.object["spec"])
+    }
+
+    /// Returns true if quotas, limits and host permissions apply: to the writes of users, and to those
+    /// that controllers make for them.
+    fn is_enforced(&self) -> bool {
+        let (write, context) = (self.write, self.context);
+        let is_for_user = self.old.is_none() && (write.is_task() || context.on_behalf_of.is_some())
+            || write.action == WriteAction::RewriteMember;
+        write.subresource.is_empty()
+            && !context.user.is_in(AGENTS)
+            && (!context.user.is_system() || is_for_user)
+    }
+}

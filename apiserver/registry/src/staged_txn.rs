@@ -1,0 +1,447 @@
+//! A staged transaction (optimistic concurrency): a view of the store plus planned changes. Every
+//! read becomes a guard, so a plan that was made on a stale view cannot be committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use manifests::codec;
+use objects::object::{self, ResponseObject};
+use objects::status::StatusError;
+use objects::{keys, metadata};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use store::{KvItem, StoreView, Txn, TxnGuard, TxnOp};
+
+use crate::draft::DecodedForms;
+use crate::vault::Vault;
+use crate::vault::seal::DataKey;
+
+/// Largest stored object: etcd's limit.
+pub(crate) const OBJECT_BYTES_MAX: usize = 1_572_864;
+
+/// A view, and the changes staged on top of it.
+#[derive(Debug)]
+pub struct StagedTxn {
+    view: StoreView,
+    touched: BTreeMap<Bytes, TouchedKey>,
+    /// Keys in the order in which they were first written.
+    written: Vec<Bytes>,
+    epochs: Vec<u64>,
+    vault: Arc<Vault>,
+}
+
+#[derive(Debug)]
+struct TouchedKey {
+    before: Option<KvItem>,
+    after: StagedValue,
+    written: bool,
+    /// A state that is stored before `after`, as a revision of its own.
+    interim: Option<StagedValue>,
+    /// What admission has computed from `after`.
+    decoded: DecodedForms,
+}
+
+#[derive(Debug)]
+enum StagedValue {
+    /// Unchanged, and not parsed yet.
+    Unread,
+    /// Unchanged, and parsed.
+    Parsed(Option<Arc<Value>>),
+    Put(Arc<Value>),
+    /// Changed, and in its stored form already.
+    Encoded(KvItem),
+    Removed,
+}
+
+impl StagedTxn {
+    /// Starts with no staged changes.
+    #[must_use]
+    pub fn new(view: StoreView) -> Self {
+        Self {
+            view,
+            touched: BTreeMap::new(),
+            written: Vec::new(),
+            epochs: Vec::new(),
+            vault: Arc::default(),
+        }
+    }
+
+    /// Sets the vault that encrypts objects.
+    #[must_use]
+    pub fn with_vault(mut self, vault: &Arc<Vault>) -> Self {
+        self.vault = Arc::clone(vault);
+        self
+    }
+
+    /// The vault that encrypts and decrypts objects.
+    #[must_use]
+    pub fn vault(&self) -> &Vault {
+        &self.vault
+    }
+
+    /// Returns true if an object must be encrypted and no data key exists yet.
+    pub fn needs_data_key(&mut self) -> bool {
+        let seals = self.has_encrypted_writes();
+        seals && self.touch(&keys::data_keys()).before.is_none()
+    }
+
+    fn has_encrypted_writes(&self) -> bool {
+        self.written.iter().any(|key| {
+            let put = self.touched.get(key).map(|touched| &touched.after);
+            self.vault.covers(key)
+                && matches!(put, Some(StagedValue::Put(_) | StagedValue::Encoded(_)))
+        })
+    }
+
+    /// Returns the data key for staged objects, or `None` if none must be encrypted. Guards the
+    /// commit on the key ring.
+    fn data_key(&mut self) -> Result<Option<Arc<DataKey>>, StatusError> {
+        if !self.has_encrypted_writes() {
+            return Ok(None);
+        }
+        let vault = Arc::clone(&self.vault);
+        let ring = self.touch(&keys::data_keys()).before.as_ref();
+        let ring =
+            ring.ok_or_else(|| StatusError::unavailable("there is no data key yet: try again"))?;
+        vault.primary(ring).map(Some)
+    }
+
+    /// The underlying view.
+    #[must_use]
+    pub fn view(&self) -> &StoreView {
+        &self.view
+    }
+
+    /// Reads the object with this key, and guards the commit on its revision.
+    pub fn read(&mut self, key: &Bytes) -> Option<Arc<Value>> {
+        let touched = self.touch(key);
+        match &touched.after {
+            StagedValue::Unread => {
+                let parsed = touched.before.as_ref().map(object::decode).map(Arc::new);
+                touched.after = StagedValue::Parsed(parsed.clone());
+                parsed
+            }
+            StagedValue::Parsed(object) => object.clone(),
+            StagedValue::Put(object) => Some(Arc::clone(object)),
+            StagedValue::Encoded(item) => {
+                let parsed = Arc::new(object::decode(item));
+                touched.after = StagedValue::Put(Arc::clone(&parsed));
+                Some(parsed)
+            }
+            StagedValue::Removed => None,
+        }
+    }
+
+    /// Like `read`, but returns the stored form. An object that this plan creates has revision 0.
+    pub(crate) fn read_encoded(&mut self, key: &Bytes) -> Option<KvItem> {
+        let touched = self.touch(key);
+        match &touched.after {
+            StagedValue::Unread | StagedValue::Parsed(_) => touched.before.clone(),
+            StagedValue::Encoded(item) => Some(item.clone()),
+            StagedValue::Put(object) => Some(KvItem {
+                key: key.clone(),
+                value: object::encode(object),
+                mod_revision: metadata::text(object, "resourceVersion")
+                    .parse()
+                    .unwrap_or(0),
+                create_revision: 0,
+                version: 0,
+            }),
+            StagedValue::Removed => None,
+        }
+    }
+
+    /// Plans to replace the value of an item from `read_encoded`. `writes` omits it until it is
+    /// read again, so it must not be one of a pair.
+    pub(crate) fn put_encoded(&mut self, item: &KvItem, value: Bytes) {
+        self.write(
+            &item.key,
+            StagedValue::Encoded(KvItem {
+                value,
+                ..item.clone()
+            }),
+        );
+    }
+
+    /// Reads some fields of the object with this key, including staged changes, without adding a
+    /// guard. For checks over many objects that change all the time.
+    #[must_use]
+    pub fn peek<T: DeserializeOwned>(&self, key: &Bytes) -> Option<T> {
+        match self.touched.get(key).map(|touched| &touched.after) {
+            Some(StagedValue::Put(object)) => codec::from_value::<T>(object).ok(),
+            Some(StagedValue::Encoded(item)) => object::decode_as(&item.value),
+            Some(StagedValue::Removed) => None,
+            Some(StagedValue::Unread | StagedValue::Parsed(_)) | None => {
+                let item = self.vault.open(self.view.get(key)?);
+                object::decode_as(&item.value)
+            }
+        }
+    }
+
+    /// True if the key exists, including staged changes. Adds no guard.
+    #[must_use]
+    pub fn exists(&self, key: &Bytes) -> bool {
+        match self.touched.get(key).map(|touched| &touched.after) {
+            Some(StagedValue::Put(_) | StagedValue::Encoded(_)) => true,
+            Some(StagedValue::Removed) => false,
+            Some(StagedValue::Unread | StagedValue::Parsed(_)) | None => {
+                self.view.revision_of(key).is_some()
+            }
+        }
+    }
+
+    /// True if the key was last changed at this revision; none means that it does not exist. Guards
+    /// the commit like a read, but parses nothing.
+    pub fn is_at(&mut self, key: &Bytes, revision: Option<u64>) -> bool {
+        let touched = self.touch(key);
+        let present = touched.before.as_ref().map(|item| item.mod_revision);
+        !touched.written && present == revision
+    }
+
+    /// Plans to store the object. Its resourceVersion, if it has one, is that of the version read.
+    pub fn put(&mut self, key: &Bytes, object: Value) {
+        self.write(key, StagedValue::Put(Arc::new(object)));
+    }
+
+    /// Returns the decoded forms of a staged object, which every write of its key resets.
+    pub(crate) fn decoded_mut(&mut self, key: &Bytes) -> &mut DecodedForms {
+        &mut self.touch(key).decoded
+    }
+
+    /// Gives the object's staged state a revision of its own, so that watchers see it even though
+    /// the plan goes on to remove the object.
+    pub(crate) fn keep_revision(&mut self, key: &Bytes) {
+        let touched = self.touch(key);
+        if let (Some(_), StagedValue::Put(object)) = (&touched.before, &touched.after) {
+            touched.interim = Some(StagedValue::Put(Arc::clone(object)));
+        }
+    }
+
+    /// Plans to remove the object.
+    pub fn remove(&mut self, key: &Bytes) {
+        self.write(key, StagedValue::Removed);
+    }
+
+    /// The keys that the plan writes, in order, each with its new object unless it is removed. Omits
+    /// what `put_encoded` has staged.
+    pub fn writes(&self) -> impl Iterator<Item = (&Bytes, Option<&Value>)> {
+        let staged = |key| match &self.touched.get(key)?.after {
+            StagedValue::Put(object) => Some((key, Some(&**object))),
+            StagedValue::Removed => Some((key, None)),
+            StagedValue::Encoded(_) | StagedValue::Unread | StagedValue::Parsed(_) => None,
+        };
+        self.written.iter().filter_map(staged)
+    }
+
+    /// True if the plan writes this key.
+    #[must_use]
+    pub(crate) fn is_written(&self, key: &Bytes) -> bool {
+        self.touched.get(key).is_some_and(|touched| touched.written)
+    }
+
+    /// Guards the commit by the leader's epoch.
+    pub(crate) fn require_epoch(&mut self, epoch: u64) {
+        self.epochs.push(epoch);
+    }
+
+    /// Keys with this prefix, including planned changes.
+    #[must_use]
+    pub fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
+        let mut keys: BTreeSet<Bytes> = self.view.keys(prefix).map(|(key, _)| key).collect();
+        for (key, touched) in &self.touched {
+            if key.starts_with(prefix) {
+                match touched.after {
+                    StagedValue::Put(_) | StagedValue::Encoded(_) => _ = keys.insert(key.clone()),
+                    StagedValue::Removed => _ = keys.remove(key),
+                    StagedValue::Unread | StagedValue::Parsed(_) => {}
+                }
+            }
+        }
+        keys.into_iter().collect()
+    }
+
+    fn touch(&mut self, key: &Bytes) -> &mut TouchedKey {
+        let (view, vault) = (&self.view, &self.vault);
+        self.touched
+            .entry(key.clone())
+            .or_insert_with(|| TouchedKey {
+                before: view.get(key).map(|item| vault.open(item)),
+                after: StagedValue::Unread,
+                written: false,
+                interim: None,
+                decoded: DecodedForms::default(),
+            })
+    }
+
+    fn write(&mut self, key: &Bytes, after: StagedValue) {
+        let touched = self.touch(key);
+        touched.after = after;
+        touched.decoded = DecodedForms::default();
+        if !std::mem::replace(&mut touched.written, true) {
+            self.written.push(key.clone());
+        }
+    }
+
+    /// Returns the object for the response to a dry run.
+    #[must_use]
+    pub fn preview(&self, key: &Bytes) -> ResponseObject {
+        match self
+            .touched
+            .get(key)
+            .map(|touched| (&touched.after, &touched.before))
+        {
+            Some((StagedValue::Put(object), _)) => ResponseObject::Value((**object).clone()),
+            Some((StagedValue::Encoded(item), _)) => ResponseObject::Value(object::decode(item)),
+            Some((StagedValue::Unread | StagedValue::Parsed(_), Some(item))) => {
+                ResponseObject::Stored(item.clone())
+            }
+            Some((StagedValue::Unread | StagedValue::Parsed(_) | StagedValue::Removed, _))
+            | None => ResponseObject::Value(Value::Null),
+        }
+    }
+
+    /// Builds the store transaction for the plan.
+    ///
+    /// # Errors
+    /// 413 if an object is too large to be stored.
+    pub fn commit(
+        mut self,
+        request_id: u128,
+        stamp_ms: u64,
+    ) -> Result<PreparedCommit, StatusError> {
+        let sealer = self.data_key()?;
+        let epochs = self.epochs.iter().map(|epoch| TxnGuard::Epoch(*epoch));
+        let reads = self
+            .touched
+            .iter()
+            .map(|(key, touched)| guard(key, touched.before.as_ref()));
+        let guards: Vec<TxnGuard> = epochs.chain(reads).collect();
+        let mut ops = Vec::with_capacity(self.written.len());
+        let mut op_indices = BTreeMap::new();
+        for key in self.written {
+            let Some(touched) = self.touched.get_mut(&key) else {
+                continue;
+            };
+            let sealer = sealer.as_deref().filter(|_| self.vault.covers(&key));
+            if let Some(interim) = &touched.interim {
+                // A state that is too large to store must not prevent the removal.
+                ops.extend(operation(&key, interim, touched, sealer).unwrap_or_default());
+            }
+            if let Some(op) = operation(&key, &touched.after, touched, sealer)? {
+                op_indices.insert(key, ops.len());
+                ops.push(op);
+            }
+        }
+        let untouched = self
+            .touched
+            .into_iter()
+            .filter_map(|(key, t)| Some((key, t.before?)));
+        Ok(PreparedCommit {
+            epochs: self.epochs.len(),
+            view_revision: self.view.revision(),
+            before: untouched.collect(),
+            vault: self.vault,
+            op_indices,
+            txn: Txn {
+                request_id,
+                stamp_ms,
+                guards,
+                ops,
+            },
+        })
+    }
+}
+
+fn guard(key: &Bytes, before: Option<&KvItem>) -> TxnGuard {
+    let key = key.clone();
+    match before {
+        Some(item) => TxnGuard::Revision {
+            key,
+            revision: item.mod_revision,
+        },
+        None => TxnGuard::Absent(key),
+    }
+}
+
+fn operation(
+    key: &Bytes,
+    staged: &StagedValue,
+    touched: &TouchedKey,
+    sealer: Option<&DataKey>,
+) -> Result<Option<TxnOp>, StatusError> {
+    let value = match staged {
+        StagedValue::Put(object) => object::encode(object),
+        StagedValue::Encoded(item) => item.value.clone(),
+        StagedValue::Removed if touched.before.is_some() => {
+            return Ok(Some(TxnOp::Delete { key: key.clone() }));
+        }
+        StagedValue::Removed | StagedValue::Unread | StagedValue::Parsed(_) => return Ok(None),
+    };
+    if value.len() > OBJECT_BYTES_MAX {
+        let text = "Request entity too large: a stored object may have at most";
+        return Err(StatusError::too_large(format!(
+            "{text} {OBJECT_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(Some(TxnOp::Put {
+        key: key.clone(),
+        value: match sealer {
+            Some(sealer) => sealer.seal(key, &value),
+            None => value,
+        },
+    }))
+}
+
+/// A store transaction, and the data needed to build its response.
+#[derive(Debug)]
+pub struct PreparedCommit {
+    /// The transaction for the store.
+    pub txn: Txn,
+    /// Revision of the view on which the plan was made.
+    pub view_revision: u64,
+    epochs: usize,
+    before: BTreeMap<Bytes, KvItem>,
+    vault: Arc<Vault>,
+    op_indices: BTreeMap<Bytes, usize>,
+}
+
+impl PreparedCommit {
+    /// True if the guard that failed was the one on the leader's epoch.
+    #[must_use]
+    pub fn is_epoch_guard(&self, guard: usize) -> bool {
+        guard < self.epochs
+    }
+
+    /// True if it writes nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.txn.ops.is_empty()
+    }
+
+    /// The object with this key after the commit, given the revisions of the operations.
+    #[must_use]
+    pub fn committed(&self, ops: &[TxnOp], key: &Bytes, revisions: &[u64]) -> Option<KvItem> {
+        let before = self.before.get(key);
+        let Some(&index) = self.op_indices.get(key) else {
+            return before.cloned();
+        };
+        let mod_revision = revisions.get(index).copied()?;
+        match ops.get(index)? {
+            TxnOp::Put { value, .. } => Some(self.vault.open(KvItem {
+                key: key.clone(),
+                value: value.clone(),
+                create_revision: before.map_or(mod_revision, |item| item.create_revision),
+                mod_revision,
+                version: before.map_or(1, |item| item.version + 1),
+            })),
+            TxnOp::Delete { .. } => None,
+        }
+    }
+
+    /// The revision of the operation on a key.
+    #[must_use]
+    pub fn revision(&self, key: &Bytes, revisions: &[u64]) -> Option<u64> {
+        revisions.get(*self.op_indices.get(key)?).copied()
+    }
+}

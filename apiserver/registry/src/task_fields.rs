@@ -1,0 +1,77 @@
+//! The few fields of a Task that most writes need. Reading them costs much less than decoding the
+//! Task.
+
+use manifests::codec;
+use manifests::kinds::{TaskSpec, TaskStatus};
+use manifests::lifecycle::TaskState;
+use objects::{partial, partial_structs};
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+partial_structs! {
+    pub struct TaskFields<'a> {
+        #[serde(borrow)]
+        spec: TaskSpecFields<'a>,
+        status: TaskStatusFields<'a>,
+    }
+
+    pub struct TaskSpecFields<'a> {
+        agent: Option<&'a str>,
+        group: Option<&'a str>,
+        restart_policy: Option<&'a str>,
+        namespace_user: bool,
+        containers: Vec<IgnoredAny>,
+        mesos: MesosTaskFields<'a>,
+        pod: Option<PodSettingsFields<'a>>,
+    }
+
+    pub struct MesosTaskFields<'a> {
+        parent: Option<&'a str>,
+    }
+
+    pub struct PodSettingsFields<'a> {
+        uid: &'a str,
+        active_deadline: Option<IgnoredAny>,
+    }
+
+    pub struct TaskStatusFields<'a> {
+        state: TaskState,
+        attempt: u64,
+        bound_at: &'a str,
+        eviction: Option<IgnoredAny>,
+        conditions: Vec<TaskConditionFields<'a>>,
+        process: TaskProcessFields,
+    }
+
+    pub struct TaskConditionFields<'a> {
+        reason: &'a str,
+    }
+
+    pub struct TaskProcessFields {
+        claims: Value,
+    }
+}
+
+impl<'a> TaskFields<'a> {
+    /// Reads them from a task.
+    #[must_use]
+    pub fn of(task: &'a Value) -> Self {
+        partial::read(task)
+    }
+}
+
+/// Returns true if the object is the Task of a Pod.
+#[must_use]
+pub fn is_pod_task(task: &Value) -> bool {
+    task["spec"].get("pod").is_some()
+}
+
+/// Decodes the whole spec of a task, or of a group's entry. Validation rejects one that fails.
+pub fn decode_spec(task: &Value) -> Option<TaskSpec> {
+    codec::from_value(&task["spec"]).ok()
+}
+
+/// Decodes the whole status of a task. Validation rejects one that fails.
+pub(crate) fn decode_status(task: &Value) -> Option<TaskStatus> {
+    codec::from_value(&task["status"]).ok()
+}

@@ -1,0 +1,242 @@
+//! PATCH `application/apply-patch+yaml`: server-side apply. Creates the object if it does not
+//! exist.
+
+use std::sync::Arc;
+
+use objects::body::{BodyMediaType, ParsedBody};
+use objects::managed::apply::Applier;
+use objects::managed::managers::{ManagedFields, ManagerWrite};
+use objects::managed::{conflict, validate};
+use objects::metadata;
+use objects::params::Params;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
+use serde_json::Value;
+
+use super::{PlannedResult, create, fields, update, validation, versions};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
+
+/// Checks options before anything is read: apply needs a field manager, and only apply can be
+/// forced.
+///
+/// # Errors
+/// 422.
+pub fn check_options(params: &Params, media: BodyMediaType) -> Result<(), StatusError> {
+    const KIND: &str = "PatchOptions";
+    let is_apply = media == BodyMediaType::Apply;
+    if is_apply && params.field_manager.is_empty() {
+        let text = "Required value: is required for apply patch";
+        return Err(StatusError::invalid_options(KIND, "fieldManager", text));
+    }
+    if !is_apply && params.force.is_some() {
+        let text = "Forbidden: may not be specified for non-apply patch";
+        return Err(StatusError::invalid_options(KIND, "force", text));
+    }
+    Ok(())
+}
+
+/// Applies the body: creates the object or merges into it.
+///
+/// # Errors
+/// 400, 404 (status of a missing object), 409 (conflicts), 422, 500 (the body does not fit the
+/// schema; Kubernetes' code).
+pub(crate) fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let config = &write.input.value;
+    check(&write.resource, config)?;
+    if write.subresource.is_empty() && staged.read(&write.key()).is_none() {
+        return create_object(staged, write, context);
+    }
+    let old = versions::existing(staged, write, context)?;
+    merge_into(staged, write, &old, config, context)
+}
+
+/// Checks that the body has the URL's kind and version, and no managedFields.
+fn check(resource: &ResourceDescriptor, config: &Value) -> Result<(), StatusError> {
+    let text = |field: &str| {
+        config
+            .get(field)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
+    if !config.is_object() {
+        let text =
+            "error decoding YAML: the body must be an object with apiVersion, kind and metadata";
+        return Err(StatusError::bad_request(text));
+    }
+    check_kind(&resource.api_version(), &resource.kind, config)?;
+    let metadata = config.get("metadata");
+    if metadata
+        .and_then(|m| m.get("managedFields"))
+        .is_some_and(|owners| !owners.is_null())
+    {
+        return Err(StatusError::bad_request(
+            "metadata.managedFields must be nil",
+        ));
+    }
+    let problems = validate::problems(resource.merge_type(), config);
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let [name, namespace] = ["name", "namespace"].map(|field| metadata::text(config, field));
+    let what = format!(
+        "{namespace}/{name}; {}",
+        format_gvk(text("apiVersion"), text("kind"))
+    );
+    let problems = validate::join_problems(&problems);
+    Err(StatusError::bare_500(&format!(
+        "failed to create typed patch object ({what}): {problems}"
+    )))
+}
+
+/// Checks that the body names its version and kind.
+///
+/// # Errors
+/// 400.
+pub(crate) fn check_kind(api_version: &str, kind: &str, config: &Value) -> Result<(), StatusError> {
+    let text = |field: &str| {
+        config
+            .get(field)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    };
+    if (text("apiVersion"), text("kind")) == (api_version, kind) {
+        return Ok(());
+    }
+    let found = format_gvk(text("apiVersion"), text("kind"));
+    Err(StatusError::bad_request(format!(
+        "invalid object type: {found}"
+    )))
+}
+
+/// `stoa.dev/v1, Kind=Task`, as Go prints it.
+fn format_gvk(api_version: &str, kind: &str) -> String {
+    let slash = if api_version.contains('/') { "" } else { "/" };
+    format!("{slash}{api_version}, Kind={kind}")
+}
+
+fn with_applier<T>(
+    write: &ObjectWrite,
+    context: &WriteContext<'_>,
+    with: impl FnOnce(&Applier<'_>) -> T,
+) -> T {
+    let resource = &write.resource;
+    fields::with_manager(write, context, |claim: &ManagerWrite<'_>| {
+        with(&Applier {
+            type_: resource.merge_type(),
+            scope: resource.write_scope(&write.subresource),
+            writer: *claim,
+        })
+    })
+}
+
+/// Creates the object. `verbs::run` checks the permission to create.
+fn create_object(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let config = &write.input.value;
+    let name = metadata::text(config, "name");
+    if name.is_empty() {
+        let url = &write.name;
+        let text = format!(
+            "the name of the object ({url} based on URL) was undeterminable: name must be provided"
+        );
+        return Err(StatusError::bad_request(text));
+    }
+    let uid = metadata::text(config, "uid");
+    if !uid.is_empty() {
+        let text = format!(
+            "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+        );
+        return Err(StatusError::conflict(
+            &write.resource.group_resource(),
+            &write.name,
+            &text,
+        ));
+    }
+    let mut object = config.clone();
+    with_applier(write, context, |applier| {
+        applier.update_last_applied(&mut object, config);
+        fields::put(&mut object, applier.create(config).encode());
+    });
+    let creation = ObjectWrite {
+        input: ParsedBody::from_value(object),
+        ..write.clone()
+    };
+    create::run(staged, &creation, context)
+}
+
+/// Merges a configuration into an object.
+///
+/// # Errors
+/// 400, 409, 422.
+pub(crate) fn merge_into(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    old: &Arc<Value>,
+    config: &Value,
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let resource = &write.resource;
+    let mut live = (**old).clone();
+    // The configuration has the version of the URL.
+    resource.to_view(&mut live);
+    live["apiVersion"] = resource.api_version().into();
+    let before = metadata::map_mut(&mut live).remove("managedFields");
+    let managed_fields = ManagedFields::decode(before.as_ref());
+    let mut managed_fields = managed_fields.map_err(|error| {
+        StatusError::bare_500(&format!("failed to decode managed fields: {error}"))
+    })?;
+    let is_first = managed_fields.is_empty();
+    managed_fields.adapt_to_schema(resource.merge_type(), |version| {
+        fields::is_served(write, context, version)
+    });
+    managed_fields.expand(resource.merge_type(), &live);
+    let object = with_applier(write, context, |applier| {
+        if is_first {
+            managed_fields = applier.before_first_apply(&live);
+        }
+        merged(
+            applier,
+            &live,
+            config,
+            managed_fields,
+            context.field_manager.force,
+        )
+    })?;
+    let (new, warnings) =
+        validation::decode(resource, ParsedBody::from_value(object), write.validation)?;
+    update::replace(staged, write, old, new, warnings, context)
+}
+
+/// Returns the merged object with its managedFields.
+fn merged(
+    applier: &Applier<'_>,
+    live: &Value,
+    config: &Value,
+    managed_fields: ManagedFields,
+    force: bool,
+) -> Result<Value, StatusError> {
+    let again = managed_fields.clone();
+    let applied = match applier.apply(live, config, managed_fields, force) {
+        Ok(applied) => applied,
+        Err(conflicts) => {
+            let left = applier.real_conflicts(live, conflicts);
+            if !left.is_empty() {
+                return Err(conflict::to_status_error(&left));
+            }
+            let forced = applier.apply(live, config, again, true);
+            forced.map_err(|conflicts| conflict::to_status_error(&conflicts))?
+        }
+    };
+    let (mut object, managed_fields) = applied;
+    applier.update_last_applied(&mut object, config);
+    fields::put(&mut object, managed_fields.encode());
+    Ok(object)
+}

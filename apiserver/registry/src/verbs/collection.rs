@@ -1,0 +1,97 @@
+//! DELETE of a collection: deletes every selected object in one transaction.
+
+use std::sync::Arc;
+
+use objects::body::ParsedBody;
+use objects::keys;
+use objects::params::FieldValidation;
+use objects::registry::ResourceDescriptor;
+use objects::selector::Selector;
+use objects::status::StatusError;
+use serde_json::Value;
+
+use super::{PlannedResult, ResultBody, delete, versions};
+use crate::read;
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, Options, WriteAction, WriteContext};
+
+/// The objects to delete.
+#[derive(Clone, Debug)]
+pub struct DeleteCollectionRequest {
+    /// The resource.
+    pub resource: Arc<ResourceDescriptor>,
+    /// Their namespace; none means all.
+    pub namespace: Option<String>,
+    /// The selectors.
+    pub selector: Selector,
+    /// How each is deleted.
+    pub options: Options,
+}
+
+/// Deletes the collection.
+///
+/// # Errors
+/// Any error from deleting one of the objects.
+pub fn run(
+    staged: &mut StagedTxn,
+    wanted: &DeleteCollectionRequest,
+    context: &WriteContext<'_>,
+) -> Result<Vec<PlannedResult>, StatusError> {
+    if !wanted.resource.serves("deletecollection") {
+        return Err(StatusError::method_not_allowed(
+            &wanted.resource.group_resource(),
+            "deletecollection",
+        ));
+    }
+    let prefix = keys::list_prefix(&wanted.resource, wanted.namespace.as_deref());
+    let mut selector = wanted.selector.clone();
+    let versioned = selector.take_versioned(&wanted.resource);
+    let found = read::select((staged.view(), staged.vault()), &prefix, &selector);
+    let names: Vec<(Option<String>, String)> = found
+        .filter_map(|item| {
+            let parts = keys::parse(&item.key)?;
+            Some((parts.namespace.map(String::from), parts.name.to_owned()))
+        })
+        .collect();
+    let (mut results, mut undecided) = (Vec::with_capacity(names.len()), None);
+    for (namespace, name) in names {
+        let write = ObjectWrite {
+            action: WriteAction::Delete(wanted.options.clone()),
+            resource: Arc::clone(&wanted.resource),
+            namespace,
+            name,
+            subresource: String::new(),
+            input: ParsedBody::default(),
+            validation: FieldValidation::Ignore,
+        };
+        let old = staged.read(&write.key());
+        let is_selected = match old.clone().filter(|_| !versioned.is_everything()) {
+            Some(old) => versions::open(&write, context, old).map(|old| versioned.matches(&old)),
+            None => Ok(true),
+        };
+        let deleted = is_selected.and_then(|is_selected| {
+            let run = || delete::run(staged, &write, &wanted.options, context);
+            is_selected.then(run).transpose()
+        });
+        match deleted {
+            Ok(result) => results.extend(result.map(|result| with_object(result, &write, old))),
+            // Continue, so that the webhooks for all objects are called concurrently.
+            Err(failure) if failure.is_webhook_pending() => undecided = Some(failure),
+            Err(failure) => return Err(undecided.unwrap_or(failure)),
+        }
+    }
+    undecided.map_or(Ok(results), Err)
+}
+
+/// Makes the result contain the object, even where a single delete would return a `Status`.
+fn with_object(
+    result: PlannedResult,
+    write: &ObjectWrite,
+    old: Option<Arc<Value>>,
+) -> PlannedResult {
+    let body = match (result.body, old) {
+        (ResultBody::Value(_), Some(old)) => ResultBody::Removed(write.key(), Value::clone(&old)),
+        (body, _) => body,
+    };
+    PlannedResult { body, ..result }
+}

@@ -1,0 +1,219 @@
+//! PATCH: JSON patch (RFC 6902), merge patch (RFC 7396), strategic merge for built-in kinds, and
+//! the three-way merge of `stoa apply`.
+
+use json_patch::PatchOperation;
+use objects::body::{BodyMediaType, ParsedBody};
+use objects::object::{DEPTH_MAX, depth};
+use objects::status::{StatusCause, StatusError};
+use objects::strategic::{self, three_way};
+use serde_json::Value;
+
+use super::{PlannedResult, create, task_status, update, validation, versions};
+use crate::staged_txn::StagedTxn;
+use crate::write::{ObjectWrite, WriteContext};
+
+/// Maximum number of operations in a JSON patch, as in Kubernetes.
+const OPERATIONS_MAX: usize = 10_000;
+
+/// Maximum number of bytes that a JSON patch may copy or move. Kubernetes has this limit for
+/// copies, each of which can double the object.
+const COPIED_BYTES_MAX: usize = 3 << 20;
+
+/// Applies the body to the present object.
+///
+/// # Errors
+/// 400, 404, 409, 413, 415, 422.
+pub fn run(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    media: BodyMediaType,
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    match task_status::try_patch(staged, write, media, context) {
+        Some(result) => Ok(result),
+        None => run_on_whole_object(staged, write, media, context),
+    }
+}
+
+/// The general path, for every kind and subresource.
+pub(super) fn run_on_whole_object(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    media: BodyMediaType,
+    context: &WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    let old = versions::existing(staged, write, context)?;
+    let resource = &write.resource;
+    let mut patched = (*old).clone();
+    // The patch has the version of the URL.
+    resource.to_view(&mut patched);
+    patched["apiVersion"] = resource.api_version().into();
+    let patch_warnings = apply_to(write, media, &mut patched)?;
+    let input = ParsedBody {
+        value: patched,
+        duplicates: write.input.duplicates.clone(),
+    };
+    let (new, mut warnings) = validation::decode(resource, input, write.validation)
+        .map_err(|failure| strict_decoding_error(write, failure))?;
+    warnings.extend(patch_warnings);
+    update::replace(staged, write, &old, new, warnings, context)
+}
+
+/// Creates the object, or merges the body into it.
+///
+/// # Errors
+/// As create and patch.
+pub fn apply(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+) -> Result<PlannedResult, StatusError> {
+    if write.subresource.is_empty() && staged.read(&write.key()).is_none() {
+        return create::run(staged, write, context);
+    }
+    run(staged, write, BodyMediaType::MergePatch, context)
+}
+
+/// Checks the media type before anything is read.
+///
+/// # Errors
+/// 415 with the accepted types.
+pub fn check_media(write: &ObjectWrite, media: BodyMediaType) -> Result<(), StatusError> {
+    let accepted = match media {
+        BodyMediaType::JsonPatch | BodyMediaType::MergePatch | BodyMediaType::Apply => true,
+        BodyMediaType::StrategicMerge => write.resource.strategic_merge,
+        BodyMediaType::ThreeWayMerge => write.subresource.is_empty(),
+        BodyMediaType::Json | BodyMediaType::Yaml | BodyMediaType::Protobuf => false,
+    };
+    if accepted {
+        Ok(())
+    } else {
+        Err(StatusError::unsupported_media(write.resource.patch_types()))
+    }
+}
+
+/// Applies the body to any document. Returns warnings.
+///
+/// # Errors
+/// 400, 413, 415, 422.
+pub fn apply_to(
+    write: &ObjectWrite,
+    media: BodyMediaType,
+    object: &mut Value,
+) -> Result<Vec<String>, StatusError> {
+    let patch = &write.input.value;
+    match media {
+        BodyMediaType::JsonPatch => json_patch(write, patch, object).map(|()| Vec::new()),
+        BodyMediaType::MergePatch if patch.is_object() => {
+            json_patch::merge(object, patch);
+            Ok(Vec::new())
+        }
+        BodyMediaType::StrategicMerge if patch.is_object() => strategic::merge(
+            &write.resource.api_version(),
+            &write.resource.kind,
+            object,
+            patch,
+        ),
+        BodyMediaType::ThreeWayMerge if patch.is_object() => {
+            let resource = &write.resource;
+            three_way::apply(&resource.api_version(), &resource.kind, object, patch);
+            Ok(Vec::new())
+        }
+        BodyMediaType::MergePatch
+        | BodyMediaType::StrategicMerge
+        | BodyMediaType::ThreeWayMerge => {
+            Err(StatusError::bad_request("a merge patch must be an object"))
+        }
+        BodyMediaType::Json
+        | BodyMediaType::Yaml
+        | BodyMediaType::Apply
+        | BodyMediaType::Protobuf => {
+            Err(StatusError::unsupported_media(write.resource.patch_types()))
+        }
+    }
+}
+
+fn json_patch(write: &ObjectWrite, patch: &Value, object: &mut Value) -> Result<(), StatusError> {
+    let count = patch.as_array().map_or(0, Vec::len);
+    if count > OPERATIONS_MAX {
+        let text = format!(
+            "The allowed maximum operations in a JSON patch is {OPERATIONS_MAX}, got {count}"
+        );
+        return Err(StatusError::too_large(text));
+    }
+    let operations: Vec<PatchOperation> =
+        serde_json::from_value(patch.clone()).map_err(|error| {
+            StatusError::bad_request(format!("the JSON patch does not decode: {error}"))
+        })?;
+    let mut budget = COPIED_BYTES_MAX;
+    for (n, operation) in operations.iter().enumerate() {
+        // One at a time, because the cost of a copy depends on the operations before it.
+        check_limits(operation, object, &mut budget)?;
+        if is_null_test_on_missing_path(operation, object) {
+            continue;
+        }
+        json_patch::patch(object, std::slice::from_ref(operation)).map_err(|mut error| {
+            error.operation = n;
+            let cause = StatusCause::new("patch", format!("Invalid value: {error}"));
+            let (group, kind) = (&write.resource.group, &write.resource.kind);
+            StatusError::invalid(group, kind, &write.name, vec![cause])
+        })?;
+    }
+    Ok(())
+}
+
+/// True for a test for null at a missing path. It succeeds in Kubernetes, unlike in RFC 6902;
+/// kube-rs uses it to check that there is no finalizer yet.
+fn is_null_test_on_missing_path(operation: &PatchOperation, object: &Value) -> bool {
+    let PatchOperation::Test(test) = operation else {
+        return false;
+    };
+    test.value.is_null() && object.pointer(test.path.as_str()).is_none()
+}
+
+/// Limits size and depth of the patched object.
+fn check_limits(
+    operation: &PatchOperation,
+    object: &Value,
+    budget: &mut usize,
+) -> Result<(), StatusError> {
+    let carried = |from: &str| object.pointer(from);
+    let (path, value, is_carried) = match operation {
+        PatchOperation::Add(add) => (&add.path, Some(&add.value), false),
+        PatchOperation::Replace(replace) => (&replace.path, Some(&replace.value), false),
+        PatchOperation::Copy(copy) => (&copy.path, carried(copy.from.as_str()), true),
+        PatchOperation::Move(moved) => (&moved.path, carried(moved.from.as_str()), true),
+        PatchOperation::Remove(_) | PatchOperation::Test(_) => return Ok(()),
+    };
+    // Applying the operation reports the missing path.
+    let Some(value) = value else {
+        return Ok(());
+    };
+    if path.as_str().matches('/').count() + depth(value) > DEPTH_MAX {
+        let text = format!("the JSON patch nests deeper than {DEPTH_MAX} levels");
+        return Err(StatusError::bad_request(text));
+    }
+    if is_carried {
+        *budget = budget.checked_sub(value.to_string().len()).ok_or_else(|| {
+            StatusError::too_large(format!(
+                "a JSON patch may copy and move {COPIED_BYTES_MAX} bytes in all"
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+/// Strict decoding of a patched object fails with 422, not 400.
+fn strict_decoding_error(write: &ObjectWrite, failure: StatusError) -> StatusError {
+    let Some(problems) = failure.strict_decoding_problems() else {
+        return failure;
+    };
+    let text = format!("Invalid value: {problems}");
+    let (group, kind) = (&write.resource.group, &write.resource.kind);
+    StatusError::invalid(
+        group,
+        kind,
+        &write.name,
+        vec![StatusCause::new("patch", text)],
+    )
+}

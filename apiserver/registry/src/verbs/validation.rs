@@ -1,0 +1,294 @@
+//! Turns a body into an object that can be stored: decodes it, prunes unknown fields, applies
+//! defaults, and validates it. The result depends only on the body and the resource. `admit.rs`
+//! adds admission.
+
+use manifests::{schema, validate};
+use objects::body::ParsedBody;
+use objects::params::FieldValidation;
+use objects::registry::{ResourceDescriptor, ResourceOrigin};
+use objects::status::{StatusCause, StatusError};
+use objects::{byte_fields, metadata};
+use serde_json::{Map, Value};
+
+use crate::draft::DraftObject;
+use crate::kinds;
+
+/// Decodes a whole object: checks its type and metadata, prunes unknown fields and applies
+/// defaults. Returns the object and warnings.
+///
+/// # Errors
+/// 400 if the object has another kind, cannot be decoded, or (with Strict) has unknown fields.
+pub fn decode(
+    resource: &ResourceDescriptor,
+    input: ParsedBody,
+    validation: FieldValidation,
+) -> Result<(Value, Vec<String>), StatusError> {
+    let mut object = input.value;
+    if !object.is_object() {
+        return Err(StatusError::bad_request(
+            "the body must be an object with apiVersion, kind and metadata",
+        ));
+    }
+    check_type(resource, &mut object)?;
+    let mut unknown = Vec::new();
+    metadata::decode(&mut object, &mut unknown)?;
+    unknown.extend(prune_and_default(resource, &mut object));
+    resource.to_stored(&mut object);
+    let problems = problems(&unknown, &input.duplicates);
+    match validation {
+        FieldValidation::Strict if !problems.is_empty() => Err(StatusError::strict_decoding(
+            &resource.kind,
+            &resource.version,
+            &problems,
+        )),
+        FieldValidation::Warn => Ok((object, problems)),
+        FieldValidation::Strict | FieldValidation::Ignore => Ok((object, Vec::new())),
+    }
+}
+
+fn problems(unknown: &[String], duplicates: &[String]) -> Vec<String> {
+    let unknown = unknown.iter().map(|path| format!("unknown field {path:?}"));
+    unknown
+        .chain(
+            duplicates
+                .iter()
+                .map(|path| format!("duplicate field {path:?}")),
+        )
+        .collect()
+}
+
+/// Checks that apiVersion and kind are those of the URL, and fills in missing ones.
+fn check_type(resource: &ResourceDescriptor, object: &mut Value) -> Result<(), StatusError> {
+    let own = [
+        ("apiVersion", resource.api_version(), "API version"),
+        ("kind", resource.kind.clone(), "kind"),
+    ];
+    for (field, expected, what) in own {
+        let found = match object.get(field) {
+            None | Some(Value::Null) => "",
+            Some(Value::String(text)) => text,
+            Some(_) => {
+                return Err(StatusError::bad_request(format!(
+                    "{field} must be a string"
+                )));
+            }
+        };
+        if !found.is_empty() && found != expected {
+            let text = format!(
+                "the {what} in the data ({found}) does not match the expected {what} ({expected})"
+            );
+            return Err(StatusError::bad_request(text));
+        }
+        // If versions differ in nothing else, verbs work on the stored one.
+        let stored = if field == "apiVersion" {
+            resource.working_api_version()
+        } else {
+            expected
+        };
+        object[field] = stored.into();
+    }
+    Ok(())
+}
+
+/// Takes type and metadata out of an object. Its schema describes the rest.
+fn take_header(object: &mut Value) -> Map<String, Value> {
+    let mut head = Map::new();
+    if let Some(map) = object.as_object_mut() {
+        for field in ["apiVersion", "kind", "metadata"] {
+            if let Some(value) = map.remove(field) {
+                head.insert(field.to_owned(), value);
+            }
+        }
+    }
+    head
+}
+
+fn restore_header(object: &mut Value, head: Map<String, Value>) {
+    if let Some(map) = object.as_object_mut() {
+        map.extend(head);
+    }
+}
+
+/// Prunes unknown fields and applies defaults. Returns the pruned paths.
+fn prune_and_default(resource: &ResourceDescriptor, object: &mut Value) -> Vec<String> {
+    let Some(schema) = resource.schema() else {
+        return Vec::new();
+    };
+    let head = take_header(object);
+    if resource.origin == ResourceOrigin::BuiltIn {
+        // Go decodes these kinds into typed structs, which normalizes their byte fields.
+        byte_fields::normalize(schema, object);
+    }
+    let unknown = schema::unknown_fields(schema, object);
+    if !unknown.is_empty() {
+        schema::prune(schema, object);
+    }
+    schema::apply_defaults(schema, object);
+    restore_header(object, head);
+    unknown
+}
+
+/// Validates an object that will replace `old`, which is `None` for a new object.
+///
+/// # Errors
+/// 422 with all validation errors, except those that the old object already has.
+pub fn check(
+    resource: &ResourceDescriptor,
+    object: &DraftObject,
+    old: Option<&Value>,
+) -> Result<(), StatusError> {
+    let strategy = kinds::strategy(resource.id());
+    let mut causes = metadata::problems(object, old, strategy.name_rule);
+    let found = schema_errors(resource.stored(), object, old);
+    if !found.is_empty() {
+        let known = old.map_or(Vec::new(), |old| {
+            schema_errors(resource.stored(), old, None)
+        });
+        causes.extend(found.into_iter().filter(|cause| !known.contains(cause)));
+    }
+    causes.extend((strategy.validate)(resource, object, old));
+    resource.reject_invalid(object, causes)
+}
+
+/// Validates a review object, which is never stored. Name and labels are ignored. Missing fields
+/// count as empty, as in Go, and the handler decides which ones it needs.
+///
+/// # Errors
+/// 422 with all validation errors.
+pub fn check_review(resource: &ResourceDescriptor, object: &Value) -> Result<(), StatusError> {
+    let mut causes = schema_errors(resource, object, None);
+    causes.retain(|cause| cause.reason != "FieldValueRequired");
+    if causes.is_empty() {
+        return Ok(());
+    }
+    let (group, kind) = (&resource.group, &resource.kind);
+    Err(StatusError::invalid(group, kind, "", causes))
+}
+
+/// Checks the schema and, for our kinds, values that must be parsed. CEL rules run only if types
+/// and required fields are right.
+fn schema_errors(
+    resource: &ResourceDescriptor,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<StatusCause> {
+    let Some(schema) = resource.schema() else {
+        return Vec::new();
+    };
+    let found = if old.is_some_and(|old| !differs_beyond_status(resource, old, object)) {
+        status_errors(resource, schema, object)
+    } else if is_stoa_kind(resource) {
+        new_errors(schema, &resource.kind, object, old)
+    } else {
+        schema::validate(schema, object)
+    };
+    if found.is_empty()
+        || !is_stoa_kind(resource) && !found.iter().any(|error| error.reason.blocks_cel_rules())
+    {
+        let own = resource.rules();
+        let broken = own.map_or(Vec::new(), |rules| rules.check(object, old));
+        return found
+            .into_iter()
+            .map(StatusCause::from)
+            .chain(broken)
+            .collect();
+    }
+    let unchecked = (resource.rules().is_some() && !is_stoa_kind(resource)).then(rules_not_checked);
+    found
+        .into_iter()
+        .map(StatusCause::from)
+        .chain(unchecked)
+        .collect()
+}
+
+/// Returns the errors of one of our objects that its stored version does not have (ratcheting).
+/// Earlier releases accepted containers and placement rules that are now rejected, and such a task
+/// must still be bound, retried and killed.
+fn new_errors(
+    schema: &Value,
+    kind: &str,
+    object: &Value,
+    old: Option<&Value>,
+) -> Vec<schema::FieldError> {
+    let mut errors = validate::validate_with_schema(schema, kind, object);
+    if let Some(old) = old.filter(|_| !errors.is_empty()) {
+        let known = validate::validate(kind, old);
+        errors.retain(|error| !known.contains(error));
+    }
+    errors
+}
+
+/// The message that rules were not evaluated. It has no field, and Go prints `<nil>`.
+fn rules_not_checked() -> StatusCause {
+    const TEXT: &str = "Invalid value: \"null\": some validation rules were not checked because the object \
+                        was invalid; correct the existing errors to complete validation";
+    StatusCause::new("<nil>", TEXT)
+}
+
+/// Checks only the status if nothing else has changed. This is the most frequent write.
+fn status_errors(
+    resource: &ResourceDescriptor,
+    schema: &Value,
+    object: &Value,
+) -> Vec<schema::FieldError> {
+    if kinds::strategy(resource.id()).status_has_quantities {
+        return validate::validate_with_schema(schema, &resource.kind, object);
+    }
+    let (Some(schema), Some(status)) = (schema["properties"].get("status"), object.get("status"))
+    else {
+        return Vec::new();
+    };
+    let mut errors = schema::validate(schema, status);
+    for error in &mut errors {
+        let dot = if error.path.is_empty() || error.path.starts_with('[') {
+            ""
+        } else {
+            "."
+        };
+        error.path = format!("status{dot}{}", error.path);
+    }
+    errors
+}
+
+fn is_stoa_kind(resource: &ResourceDescriptor) -> bool {
+    resource.origin == ResourceOrigin::Definition && resource.group == manifests::kinds::GROUP
+}
+
+/// True if the objects differ in more than metadata and, if it is a subresource, status.
+#[must_use]
+pub(crate) fn differs_beyond_status(
+    resource: &ResourceDescriptor,
+    old: &Value,
+    new: &Value,
+) -> bool {
+    let counts =
+        |key: &str| key != "metadata" && !(resource.subresources.status && key == "status");
+    let fields = |object: &Value| {
+        object
+            .as_object()
+            .map_or(0, |map| map.keys().filter(|k| counts(k)).count())
+    };
+    let same = |(key, value): (&String, &Value)| !counts(key) || old.get(key) == Some(value);
+    let unchanged = new.as_object().is_some_and(|map| map.iter().all(same));
+    !unchanged || fields(old) != fields(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_invalid_stored_rule_does_not_block_other_changes() {
+        let task = |max_skew: i32, killed: bool| {
+            let spread = json!([{ "maxSkew": max_skew, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule" }]);
+            json!({ "spec": { "framework": "f", "command": ["true"], "killed": killed, "topologySpreadConstraints": spread } })
+        };
+        let count = |new: &Value, old| new_errors(&json!({}), "Task", new, old).len();
+        let (valid, invalid) = (task(1, false), task(0, false));
+        assert_eq!(count(&invalid, None), 1);
+        assert_eq!(count(&invalid, Some(&valid)), 1);
+        assert_eq!(count(&task(0, true), Some(&invalid)), 0);
+    }
+}
