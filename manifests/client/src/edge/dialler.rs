@@ -30,7 +30,10 @@ static CONFIG: LazyLock<Option<Arc<ClientConfig>>> = LazyLock::new(|| {
     let config = config
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate));
-    Some(Arc::new(config.with_no_client_auth()))
+    let mut config = config.with_no_client_auth();
+    // Sessions are cached by server name, which the Pods of different tenants can share.
+    config.resumption = rustls::client::Resumption::disabled();
+    Some(Arc::new(config))
 });
 
 /// A connection that carries bytes both ways.
