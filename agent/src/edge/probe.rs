@@ -82,7 +82,7 @@ impl Prober {
         }
     }
 
-    /// Returns a future that stops an unhealthy container whose supervisor follows no directives.
+    /// Returns a future that stops an unhealthy container without its supervisor.
     pub(crate) fn stop_undirected(
         &self,
         dir: &RunDir,

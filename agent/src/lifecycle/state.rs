@@ -196,7 +196,7 @@ impl LifecycleState {
         self.processes.insert(name.to_owned(), record);
     }
 
-    /// Takes a probe's result. Returns a verdict that the supervisor does not carry out.
+    /// Takes a probe's result. A verdict to restart also becomes a directive for the supervisor.
     pub(crate) fn on_probe(
         &mut self,
         due: &DueProbe,
@@ -223,7 +223,6 @@ impl LifecycleState {
             Some(ProbeVerdict::RestartContainer { grace_ms, .. }) if self.is_directed() => {
                 self.directive(&due.name)?.unhealthy =
                     Some(UnhealthyInstance { instance, grace_ms });
-                return None;
             }
             Some(ProbeVerdict::StopRun(_)) => self.on_stopping(),
             Some(ProbeVerdict::RestartContainer { .. }) | None => {}

@@ -155,6 +155,7 @@ fn trials() -> Vec<Trial> {
             a_task_that_waits_for_its_sidecar_can_be_killed
             sleep_hooks_delay_the_next_container_and_the_stop_signal
             an_unhealthy_sidecar_restarts_and_an_unhealthy_main_container_fails_the_task
+            an_unhealthy_sidecar_restarts_while_no_directive_can_be_written
         }
         pod_lifecycle {
             a_container_restarts_alone_and_backs_off

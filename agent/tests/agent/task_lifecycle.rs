@@ -40,11 +40,15 @@ fn start_with_slow_sidecar() -> TestHost {
 
 pub(crate) fn the_startup_probe_of_a_sidecar_delays_later_containers() {
     let mut host = start_with_slow_sidecar();
+    assert_eq!(host.until_state("p", "Running")["ready"], false);
     host.kill();
     host.touch("up");
     host.start();
     host.until_file("log", "+side +main");
     host.until_container("side", &json!({"started": true, "restartCount": 0}));
+    wait::until_true("ready", || {
+        host.until_state("p", "Running")["ready"] == true
+    });
     assert_eq!(host.cluster.event_reasons("side"), [""; 0]);
 }
 
@@ -88,4 +92,17 @@ pub(crate) fn an_unhealthy_sidecar_restarts_and_an_unhealthy_main_container_fail
     host.touch("main.sick");
     let status = host.until_state("p", "Failed");
     assert_eq!(status["reason"], "Unhealthy", "{status}");
+}
+
+pub(crate) fn an_unhealthy_sidecar_restarts_while_no_directive_can_be_written() {
+    let side = json!({"restartPolicy": "Always", "livenessProbe": probe("! rm sick", 1)});
+    let host = start_task(json!({
+        "initContainers": [process("side", &logged("side"), side)],
+        "containers": [process("main", "exec sleep 1000", json!({}))],
+    }));
+    host.until_file("log", "+side");
+    let draft = host.run_dir("p", 0).join("pod.json.draft");
+    wait::until_true("the blocked draft", || std::fs::create_dir(&draft).is_ok());
+    host.touch("sick");
+    host.until_file("log", "+side -side +side");
 }

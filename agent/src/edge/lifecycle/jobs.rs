@@ -125,7 +125,7 @@ impl LifecycleJobs {
         });
     }
 
-    /// Stops a container that has failed a probe, in place of a supervisor of Stoa 0.1.
+    /// Stops a container that has failed a probe, if no directive reaches its supervisor.
     pub(super) fn stop_undirected(&mut self, failed: &DueProbe, grace_ms: Option<u64>) {
         let dir = self.services.data_dir.run(&self.id);
         let stop = self.services.prober.stop_undirected(&dir, failed, grace_ms);

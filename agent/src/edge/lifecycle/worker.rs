@@ -22,7 +22,7 @@ use super::{LifecycleServices, records};
 use crate::edge::prepare::PrepareProgress;
 use crate::edge::probe::now;
 use crate::lifecycle::state::{LifecycleRecords, LifecycleState};
-use crate::probe::run_prober::ProbeVerdict;
+use crate::probe::run_prober::{DueProbe, ProbeVerdict};
 use crate::task::{ContainersReport, Event, RunEvent, RunFailure, RunNote};
 
 /// Delay before retrying after a host error such as EMFILE or a full disk.
@@ -44,6 +44,8 @@ struct LifecycleWorker {
     /// Why the run must be stopped. It is sent after the records are written, so that the reason
     /// survives an agent restart.
     failure: Option<RunFailure>,
+    /// The probes whose containers must restart, with their grace periods.
+    unhealthy: Vec<(DueProbe, Option<u64>)>,
     /// Whether the supervisor may not have read the latest directives and plans.
     must_notify: bool,
     /// Whether the run had a supervisor before this worker.
@@ -69,6 +71,9 @@ pub(super) async fn run(
     let mut worker = loop {
         match LifecycleWorker::open(&services, &id, &stop) {
             Ok(worker) => break Box::new(worker),
+            Err(error) if fails_unstarted(&services.data_dir.run(&id)) => {
+                return Some(unwritable(&error));
+            }
             Err(error) => warn!(run = %id, %error, "cannot read the run's records; retrying"),
         }
         let delay = Duration::from_millis(RETRY_DELAY_MS);
@@ -113,6 +118,19 @@ pub(super) async fn run(
     None
 }
 
+/// Returns whether the run has no supervisor, and fails instead of waiting for its host.
+fn fails_unstarted(dir: &RunDir) -> bool {
+    matches!(dir.read_claim(), Ok(None))
+        && follow::spec_or_default(dir).is_ok_and(|spec| !spec.policy().retries_preparation)
+}
+
+fn unwritable(error: &io::Error) -> ExitCause {
+    ExitCause::NotProvisioned {
+        obstacle: StartBlocker::HostSetup,
+        message: format!("the agent cannot write the run's launch plans: {error}"),
+    }
+}
+
 impl LifecycleWorker {
     fn open(
         services: &Arc<LifecycleServices>,
@@ -149,6 +167,7 @@ impl LifecycleWorker {
             stored: Arc::new(stored),
             progress: RunNote::Message(None),
             failure: None,
+            unhealthy: Vec::new(),
             // The previous agent process may have died between a write and its notification.
             must_notify: is_claimed,
             reported: ReportedLifecycle {
@@ -178,6 +197,13 @@ impl LifecycleWorker {
         let failure = self.failure.take().or(self.state.check_deadline(now()));
         self.jobs.reconcile(&mut self.state);
         let stored = self.store().await.and_then(|()| self.notify());
+        let unhealthy = std::mem::take(&mut self.unhealthy);
+        // A supervisor of Stoa 0.1 reads no directives, and a full disk takes none.
+        if stored.is_err() || !self.state.is_directed() {
+            for (failed, grace_ms) in unhealthy {
+                self.jobs.stop_undirected(&failed, grace_ms);
+            }
+        }
         if is_eager || started.is_some() {
             self.report_status().await;
         }
@@ -201,12 +227,7 @@ impl LifecycleWorker {
     /// Returns a cause if this error ends a run that has no supervisor yet.
     fn start_failure(&self, error: &io::Error) -> Option<ExitCause> {
         let is_retried = self.state.spec().policy().retries_preparation;
-        (!is_retried && !self.is_claimed && !self.reported.can_start).then(|| {
-            ExitCause::NotProvisioned {
-                obstacle: StartBlocker::HostSetup,
-                message: format!("the agent cannot write the run's launch plans: {error}"),
-            }
-        })
+        (!is_retried && !self.is_claimed && !self.reported.can_start).then(|| unwritable(error))
     }
 
     fn notify(&mut self) -> io::Result<()> {
@@ -304,8 +325,8 @@ impl LifecycleWorker {
                 match self.state.on_probe(&due, result, now()) {
                     Some(ProbeVerdict::StopRun(failure)) => self.failure = Some(failure),
                     Some(ProbeVerdict::RestartContainer { grace_ms, .. }) => {
-                        self.jobs
-                            .stop_undirected(&due, grace_ms.or(self.state.spec().grace_ms));
+                        let grace_ms = grace_ms.or(self.state.spec().grace_ms);
+                        self.unhealthy.push((due, grace_ms));
                     }
                     None => {}
                 }
