@@ -6,6 +6,7 @@ pub(crate) mod agent;
 pub(crate) mod author;
 
 pub(crate) mod dangling;
+pub(crate) mod decodable;
 
 pub(crate) mod escalation;
 

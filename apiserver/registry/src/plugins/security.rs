@@ -210,7 +210,7 @@ fn violations(level: PodSecurityLevel, specs: &[(&str, &TaskSpec)]) -> Option<St
 }
 
 /// Returns the pointer, path and content of each spec whose process is new or has changed in more
-/// than its resources. A spec that cannot be decoded is rejected by the schema.
+/// than its resources. A spec that cannot be decoded is rejected by `decodable.rs`.
 fn changed_specs(
     resource: &ResourceDescriptor,
     object: &Value,
@@ -222,10 +222,12 @@ fn changed_specs(
             let now = spec.now;
             let mut shaping = lifecycle::restarting_fields()
                 .filter(|name| !matches!(*name, "resources" | "limits"));
-            if spec
-                .before
-                .is_some_and(|old| shaping.all(|name| old.get(name) == now.get(name)))
-            {
+            // Stoa 0.1 stored an undecodable spec unchecked, so its repair counts as a change.
+            let was_checked =
+                |old: &Value| old == now || codec::from_value::<TaskSpec>(old).is_ok();
+            if spec.before.is_some_and(|old| {
+                shaping.all(|name| old.get(name) == now.get(name)) && was_checked(old)
+            }) {
                 return None;
             }
             let mut content: TaskSpec = codec::from_value(now).ok()?;

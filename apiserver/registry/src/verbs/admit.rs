@@ -10,7 +10,11 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
-use manifests::kinds::GROUP;
+use manifests::kinds::{
+    AgentSpec, AgentStatus, FrameworkSpec, FrameworkStatus, GROUP, ReservationSpec,
+    ReservationStatus, ResourcePoolSpec, ResourcePoolStatus, TaskGroupSpec, TaskGroupStatus,
+    TaskSpec, TaskStatus, VolumeSpec, VolumeStatus,
+};
 use objects::registry::builtin::{CRD_GROUP, CRD_PLURAL};
 use objects::status::StatusError;
 
@@ -20,9 +24,9 @@ use super::{update, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
-    AdmissionAttributes, agent, author, dangling, escalation, limit_range, login, naming, pod,
-    policy_status, pool, pool_access, resource_quota, security, service, spec_change, storage,
-    workload,
+    AdmissionAttributes, agent, author, dangling, decodable, escalation, limit_range, login,
+    naming, pod, policy_status, pool, pool_access, resource_quota, security, service, spec_change,
+    storage, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -58,6 +62,33 @@ const CHAIN: &[AdmissionStep] = &[
     (&[TASKS, GROUPS], Object, spec_change::apply),
     // The schema and the strategy. The plugins after this step get a valid object.
     (ANY, All, validate),
+    (&[TASKS], All, decodable::check::<TaskSpec, TaskStatus>),
+    (
+        &[GROUPS],
+        All,
+        decodable::check::<TaskGroupSpec, TaskGroupStatus>,
+    ),
+    (
+        &[FRAMEWORKS],
+        All,
+        decodable::check::<FrameworkSpec, FrameworkStatus>,
+    ),
+    (
+        &[RESERVATIONS],
+        All,
+        decodable::check::<ReservationSpec, ReservationStatus>,
+    ),
+    (
+        &[VOLUMES],
+        All,
+        decodable::check::<VolumeSpec, VolumeStatus>,
+    ),
+    (
+        &[POOLS],
+        All,
+        decodable::check::<ResourcePoolSpec, ResourcePoolStatus>,
+    ),
+    (&[AGENTS], All, decodable::check::<AgentSpec, AgentStatus>),
     (&[SECRETS], Object, login::admit),
     (&[id_of::<Service>()], Object, service::admit),
     // Validation. The object no longer changes.
@@ -68,7 +99,7 @@ const CHAIN: &[AdmissionStep] = &[
     (POOL_USERS, All, pool_access::check_use),
     (&[RESERVATIONS], All, pool_access::check_reservation_sources),
     (&[TASKS], Object, pod::protect_task),
-    (&[(GROUP, "agents")], Object, agent::check_agent),
+    (&[AGENTS], Object, agent::check_agent),
     (&[VOLUMES], All, agent::check_volume),
     (ANY, Object, dangling::warn),
     (&[TASKS, GROUPS], Object, security::check),
@@ -94,6 +125,8 @@ const REINVOKED: &[AdmissionStep] = &[
 const ANY: &[ResourceId] = &[];
 const TASKS: ResourceId = (GROUP, "tasks");
 const GROUPS: ResourceId = (GROUP, "taskgroups");
+const AGENTS: ResourceId = (GROUP, "agents");
+const FRAMEWORKS: ResourceId = (GROUP, "frameworks");
 const POOLS: ResourceId = (GROUP, "resourcepools");
 const RESERVATIONS: ResourceId = (GROUP, "reservations");
 const VOLUMES: ResourceId = (GROUP, "volumes");
@@ -102,7 +135,7 @@ const SECRETS: ResourceId = id_of::<Secret>();
 const CLAIMS: ResourceId = id_of::<PersistentVolumeClaim>();
 const QUOTAS: ResourceId = id_of::<ResourceQuota>();
 const POLICIES: ResourceId = id_of::<ValidatingAdmissionPolicy>();
-const POOL_USERS: &[ResourceId] = &[(GROUP, "frameworks"), RESERVATIONS, VOLUMES];
+const POOL_USERS: &[ResourceId] = &[FRAMEWORKS, RESERVATIONS, VOLUMES];
 const ENDPOINTS: &[ResourceId] = &[id_of::<Endpoints>(), id_of::<EndpointSlice>()];
 const RBAC: &[ResourceId] = &[
     id_of::<Role>(),

@@ -62,6 +62,22 @@ async fn a_command_runs_as_the_namespace_user_without_the_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_undecodable_spec_does_not_escape_the_checks() {
+    let tenant = TenantFixture::start().await;
+    tenant.create(JANE, TASKS, &task("hers", &json!({}))).await;
+    for (mut spec, field) in [
+        (json!({"expectedDuration": -1}), "expectedDuration"),
+        (json!({"retry": {"maxAttempts": 2.0}}), "retry.maxAttempts"),
+    ] {
+        spec["namespaceUser"] = false.into();
+        assert_refused(&dry_run(&tenant, JANE, &spec).await, 422, field);
+        let (path, patch) = (format!("{TASKS}/hers"), json!({"spec": spec}));
+        assert_refused(&tenant.send(JANE, "PATCH", &path, &patch).await, 422, field);
+    }
+    tenant.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn host_access_needs_a_permission() {
     let tenant = TenantFixture::start().await;
     let adds = |name: &str| json!({"capabilities": {"add": [name]}});
