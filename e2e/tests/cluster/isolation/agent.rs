@@ -51,7 +51,7 @@ const LOOPBACK_SCRIPT: &str = r#"send() {
 for page in health version state files/debug; do send "GET /$page"; done
 for call in GET_STATE GET_CONTAINERS; do send 'POST /api/v1' "{\"type\":\"$call\"}"; done
 echo "end of $0"
-exec sleep 600"#;
+exec sleep 86400"#;
 
 /// A running Mesos task of a tenant.
 #[derive(Debug)]

@@ -55,7 +55,7 @@ pub(super) async fn subscribe(
     a: &IsolationTenant,
 ) -> TestResult<SubscribedFramework> {
     // The framework ID is derived from the name, and B sends the ID.
-    let info = json!({"user": MARKER, "hostname": MARKER, "name": "of-a", "role": a.name, "failover_timeout": 600});
+    let info = json!({"user": MARKER, "hostname": MARKER, "name": "of-a", "role": a.name, "failover_timeout": 86_400});
     let body = json!({"type": "SUBSCRIBE", "subscribe": {"framework_info": info}});
     let mut socket = RawHttpConnection::open(address).await?;
     socket

@@ -28,7 +28,7 @@ pub(super) struct IsolationTenant {
 /// entry.
 fn sample(resource: &Resource, namespace: &str, marker: &str) -> Value {
     let resources = json!({"cpus": "0.1", "mem": "32Mi"});
-    let script = format!("echo {marker}; exec sleep 600");
+    let script = format!("echo {marker}; exec sleep 86400");
     let task = json!({"framework": "x", "command": ["sh", "-c", script], "resources": resources});
     let container = json!({"name": "main", "command": task["command"]});
     let pod = json!({"runtimeClassName": "process", "containers": [container]});
