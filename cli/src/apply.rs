@@ -163,9 +163,7 @@ struct PreparedObject {
 impl PreparedObject {
     /// Returns the object as a client-side apply leaves it, before the server's defaults.
     fn merged(&self, live: Option<&Value>) -> Value {
-        let Some(mut object) = live.cloned() else {
-            return three_way::with_last_applied(&self.object);
-        };
+        let mut object = live.cloned().unwrap_or_default();
         let kind = &self.kind;
         three_way::apply(&kind.api_version(), &kind.kind, &mut object, &self.object);
         object

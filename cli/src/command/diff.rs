@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::apply::check_manifests;
-use crate::apply::{self, Options};
+use crate::apply::{self, ApplyAction, Options};
 use crate::cluster::ClusterConnection;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
@@ -62,7 +62,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
                 && one.name() == metadata.name
                 && ["", namespace].contains(&one.namespace())
         };
-        let Some(one) = applied.iter().find(same) else {
+        // What others have written to an unchanged object since the first read is no difference.
+        let Some(one) = applied
+            .iter()
+            .find(same)
+            .filter(|one| one.action != ApplyAction::Unchanged)
+        else {
             continue;
         };
         let (mut was, mut is) = (was.unwrap_or_default(), one.object.clone());

@@ -121,7 +121,7 @@ fn file(seeds: &[u64], version: u64, kinds: &[ManifestGenerator]) -> String {
     for seed in seeds {
         let rng = &mut StdRng::seed_from_u64(2 * seed + version);
         for generate in kinds {
-            let labels = some_fields(rng, &json!({"a": version.to_string(), "b": "1"}));
+            let labels = some_fields(rng, &json!({"a": version.to_string(), "b": "1", "c": null}));
             let finalizers = some_entries(rng, |_, name| json!(format!("example.org/{name}")));
             let mut object = generate(rng);
             object["metadata"] =
