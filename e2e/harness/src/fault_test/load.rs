@@ -1,5 +1,8 @@
 //! Open-loop write load: a fixed rate, regardless of earlier responses. A failed write is retried
 //! once on another replica with the same request ID.
+//!
+//! At most one second's writes are in flight. On a host that is too slow for the rate, the backlog
+//! would otherwise grow until every request times out.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -145,12 +148,13 @@ impl WriteLoadState {
 /// Sends the due writes at every tick. Returns the next unused write number.
 async fn send_at_rate(shared: Arc<WriteLoadState>, stop: CancellationToken) -> u64 {
     let start = Instant::now();
-    let mut sent = 0;
+    let (mut sent, mut was_due) = (0, 0);
     let mut ticks = tokio::time::interval(TICK);
     while !stop.is_cancelled() {
         ticks.tick().await;
         let due = start.elapsed().as_millis() * u128::from(shared.config.rate) / 1_000;
-        while u128::from(sent) < due {
+        let free = (shared.config.rate as usize).saturating_sub(shared.in_flight.len());
+        for _ in (std::mem::replace(&mut was_due, due)..due).take(free) {
             let write = write(Arc::clone(&shared), shared.config.first_number + sent);
             shared.in_flight.spawn(write);
             sent += 1;
