@@ -14,8 +14,9 @@ use crate::faults::{FailpointBehavior, Point};
 use crate::wal::commit::{SegmentStorage, commit};
 use crate::wal::writer::WalBatch;
 
-/// How long the `Lie` failpoint delays a write that it has acknowledged.
-const LIE_DELAY: Duration = Duration::from_millis(30);
+/// How long the `Lie` failpoint delays a write that it has acknowledged. A crash shows the lie only
+/// if the response reaches a client within this time, also on a busy host.
+const LIE_DELAY: Duration = Duration::from_millis(150);
 
 impl GroupCommit {
     fn sync_state(&self) -> MutexGuard<'_, WalSyncState> {
