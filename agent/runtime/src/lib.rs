@@ -18,6 +18,7 @@ pub mod detect;
 pub mod disk_space;
 mod disk_state;
 pub mod exit;
+pub mod host_problem;
 mod id;
 pub mod isolate;
 mod limits;
