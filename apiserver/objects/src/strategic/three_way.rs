@@ -35,9 +35,8 @@ pub fn apply(api_version: &str, kind: &str, object: &mut Value, manifest: &Value
     );
 }
 
-/// Returns the object that applying the manifest creates.
-#[must_use]
-pub fn with_last_applied(manifest: &Value) -> Value {
+/// Returns the manifest with its own text in the annotation.
+fn with_last_applied(manifest: &Value) -> Value {
     let mut object = record(manifest);
     let text = format!("{object}\n");
     annotations_mut(&mut object).insert(LAST_APPLIED.to_owned(), text.into());
