@@ -42,6 +42,8 @@ pub(super) fn path_to(tree: &Value, target: &Value) -> Option<String> {
 }
 
 impl<'de> TreeReader<'_, 'de> {
+    /// Inlined, a field's decoder would be compiled again for each struct and crate that has it.
+    #[inline(never)]
     fn read<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value> {
         let result = seed.deserialize(self);
         if let Err(_error) = &result {
