@@ -241,7 +241,7 @@ impl ControllerLoop {
                     Err(panic) => return Err(Error::Panicked { message: panic.to_string() }),
                 },
                 count = self.events.recv_many(&mut batch, EVENTS_PER_STEP) => {
-                    debug_assert!(count > 0, "the loop holds a sender itself");
+                    assert!(count > 0, "the loop holds a sender itself");
                 }
                 () = timer => batch.push(Event::Tick),
             }
