@@ -248,15 +248,16 @@ impl TaskManager {
             return;
         }
         let event = pods::with_kill_margin(entry, event);
-        let kill_before = pods::pod_kill(entry).filter(|_| matches!(event, RunEvent::Kill { .. }));
+        let kill_before =
+            pods::supervised_kill(entry).filter(|_| matches!(event, RunEvent::Kill { .. }));
         let before = mem::replace(&mut entry.run, RunState::Held);
         let (kind, was_over) = (mem::discriminant(&before), before.is_over());
         let (after, actions) = before.step(event, now_ms);
         let has_changed = mem::discriminant(&after) != kind;
         let is_given_up = entry.is_abandoned && after.is_over() && !was_over;
         entry.run = after;
-        // A Pod's supervisor keeps the grace period itself, so it must learn of a shorter one.
-        if let Some((before, kill)) = kill_before.zip(pods::pod_kill(entry))
+        // A supervisor that keeps the grace period itself must learn of a shorter one.
+        if let Some((before, kill)) = kill_before.zip(pods::supervised_kill(entry))
             && before != kill
         {
             effects.push(Effect::Terminate(id.clone(), kill));

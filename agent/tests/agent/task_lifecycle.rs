@@ -106,3 +106,11 @@ pub(crate) fn an_unhealthy_sidecar_restarts_while_no_directive_can_be_written() 
     host.touch("sick");
     host.until_file("log", "+side -side +side");
 }
+
+pub(crate) fn the_stop_signal_follows_a_pre_stop_hook_that_outlasts_the_grace_period() {
+    let hook = json!({"lifecycle": {"preStop": {"sleep": {"seconds": 1_000}}}});
+    let host = start_task(json!({"containers": [process("a", &logged("a"), hook)]}));
+    host.until_file("log", "+a");
+    host.delete_pod("1s");
+    host.until_file("log", "+a -a");
+}

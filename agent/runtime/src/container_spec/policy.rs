@@ -57,6 +57,12 @@ impl LifecyclePolicy {
         reports_as_kubelet: false,
     };
 
+    /// A Task with a preStop hook, which may use up the grace period.
+    const TASK_WITH_PRE_STOP: Self = Self {
+        kill_margin_ms: POD_KILL_MARGIN_MS,
+        ..Self::TASK
+    };
+
     /// A Mesos task or executor.
     pub(crate) const MESOS: Self = Self {
         has_sandbox_logins: true,
@@ -92,11 +98,20 @@ impl LifecyclePolicy {
 
 impl RunContainers {
     /// Returns the lifecycle policy of these containers.
-    pub const fn policy(&self) -> &'static LifecyclePolicy {
+    pub fn policy(&self) -> &'static LifecyclePolicy {
         match (&self.pod, &self.mesos) {
             (Some(_), _) => &LifecyclePolicy::POD,
             (None, Some(_)) => &LifecyclePolicy::MESOS,
+            (None, None) if self.has_pre_stop() => &LifecyclePolicy::TASK_WITH_PRE_STOP,
             (None, None) => &LifecyclePolicy::TASK,
         }
+    }
+
+    fn has_pre_stop(&self) -> bool {
+        let mut hooks = self
+            .containers
+            .iter()
+            .filter_map(|one| one.spec.lifecycle.as_ref());
+        hooks.any(|hooks| hooks.pre_stop.is_some())
     }
 }

@@ -77,12 +77,12 @@ pub(super) fn is_preparing_pod(entry: &RunEntry) -> bool {
     is_preparing && entry.spec.pod().is_some()
 }
 
-/// Returns the kill in progress, if the run is a Pod.
-pub(super) fn pod_kill(entry: &RunEntry) -> Option<Kill> {
+/// Returns the kill in progress, if the run's supervisor keeps the grace period.
+pub(super) fn supervised_kill(entry: &RunEntry) -> Option<Kill> {
     let RunState::Killing { kill, .. } = entry.run else {
         return None;
     };
-    entry.spec.pod().map(|_| kill)
+    (entry.spec.policy().kill_margin_ms > 0).then_some(kill)
 }
 
 /// Extends the grace period by the margin of the run's policy.
