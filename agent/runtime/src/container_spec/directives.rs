@@ -294,6 +294,18 @@ impl InstanceExit {
     /// The exit code of a container that could not be started, as under containerd.
     pub(crate) const START_ERROR_CODE: i32 = 128;
 
+    /// Records that a shutdown has stopped the instance. A script may exit with 0 although one of
+    /// its steps was killed, so an exit that would complete the container becomes a failure.
+    pub(crate) fn interrupt(&mut self, restart: &RestartRules) {
+        /// The exit code for SIGTERM.
+        const TERMINATED: i32 = 143;
+        if self.code == 0 && restart.after_exit(0).is_none() {
+            self.code = TERMINATED;
+            let message = "a shutdown interrupted the container, which then exited with 0";
+            self.message.get_or_insert_with(|| message.to_owned());
+        }
+    }
+
     /// Returns the exit of a running instance whose end nobody observed.
     #[must_use]
     pub fn unknown(record: &ProcessRecord, finished_us: Option<i64>) -> Self {

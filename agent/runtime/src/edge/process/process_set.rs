@@ -61,7 +61,7 @@ pub(super) struct SupervisedRun<'a> {
     /// The content of the run's `pid` file, once written.
     pub(super) started: Option<Started>,
     /// Whether the host or the agent's service is shutting down.
-    pub(super) is_shutting_down: bool,
+    is_shutting_down: bool,
     /// The time at which to send the stop signal to the run's processes. Set when a shutdown
     /// starts.
     stop_at_ms: Option<u64>,

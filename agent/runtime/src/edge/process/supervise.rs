@@ -189,7 +189,7 @@ fn finish(mut process_set: SupervisedRun<'_>, groups: &[PathBuf]) -> io::Result<
     let started_us = process_set.started.as_ref().map(|started| started.at_us);
     let end = RunExit {
         stopped: process_set
-            .is_shutting_down
+            .is_interrupted()
             .then_some(StopReason::AgentStopped),
         host_out_of_memory: oom == Some(OomScope::Host),
         ..RunExit::new(cause, started_us, clock::now_us())

@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{AgentStatus, TaskSpec, TaskStatus};
-use manifests::lifecycle::TaskState;
+use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, TaskState};
 use manifests::ports;
 
 use super::{containers, is_sidecar, resources};
 use crate::kinds::node;
 
 /// The reasons for which a Task ends that apply to the Pod as a whole.
-const POD_REASONS: [&str; 2] = ["DeadlineExceeded", "Evicted"];
+const POD_REASONS: [&str; 4] = ["DeadlineExceeded", "Evicted", AGENT_STOPPED, AGENT_REBOOTED];
 
 /// A condition's reason and message if it is false, and `None` if it is true.
 type UnmetCondition = Option<(&'static str, Option<String>)>;
@@ -344,6 +344,13 @@ impl ConditionWriter {
         self.set(status, "Ready", containers.clone().or(gates));
         self.set(status, "ContainersReady", containers);
         self.set(status, "PodScheduled", None);
+        if matches!(
+            status.reason.as_deref(),
+            Some(AGENT_STOPPED | AGENT_REBOOTED)
+        ) {
+            let message = "the Pod has ended because its node went down";
+            self.announce(status, "DisruptionTarget", "TerminationByKubelet", message);
+        }
     }
 
     fn set(&self, status: &mut PodStatus, type_: &str, unmet: UnmetCondition) {

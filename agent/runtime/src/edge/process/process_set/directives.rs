@@ -231,6 +231,7 @@ impl SupervisedRun<'_> {
 
     /// Adds the exit of an instance to the container's record, and passes it to the state machine.
     pub(super) fn end_instance(&mut self, index: usize) {
+        let is_interrupted = self.policy.reports_as_kubelet && self.is_interrupted();
         let container = &mut self.containers[index];
         let (name, record) = (&container.plan.name, &mut container.record);
         let mut exit = record.last_exit().unwrap_or_default();
@@ -243,6 +244,9 @@ impl SupervisedRun<'_> {
             let uses_log =
                 self.directed.containers[index].directive.falls_back_to_log && exit.code != 0;
             exit.message = termination_message::read(self.dir, &self.spec.sandbox, name, uses_log);
+        }
+        if is_interrupted {
+            exit.interrupt(&self.directed.containers[index].directive.restart);
         }
         record.history.terminal = None;
         record.history.backoff_ms = self.lifecycle.on_exited(index, exit.code, clock::now_ms());

@@ -3,6 +3,7 @@
 use std::io;
 
 use super::SupervisedRun;
+use crate::StopReason;
 use crate::edge::kernel::clock;
 use crate::edge::kernel::signals::SupervisorSignal;
 use crate::edge::process::kill;
@@ -38,6 +39,12 @@ impl SupervisedRun<'_> {
             self.is_shutting_down = true;
             self.stop_at_ms = Some(clock::now_ms() + self.policy.shutdown_delay_ms);
         }
+    }
+
+    /// Whether a shutdown is stopping the run, with or without the agent's help.
+    pub(in crate::edge::process) fn is_interrupted(&self) -> bool {
+        let kill = self.dir.kill_record().ok().flatten();
+        self.is_shutting_down || kill.is_some_and(|kill| kill.stop == StopReason::AgentStopped)
     }
 
     pub(super) fn stop_all(&mut self) {
