@@ -12,7 +12,7 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{AgentPhase, Constraint, Strategy};
+use manifests::kinds::{Constraint, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{PORTS, Ranges, ResourceShortfall, Resources};
 use manifests::selector::tolerates;
@@ -160,7 +160,7 @@ pub(crate) fn check_fit(
     request: &PlacementRequest<'_>,
     now_ms: u64,
 ) -> Result<ResourceSource, PlacementObstacle> {
-    if agent.phase != AgentPhase::Ready {
+    if !agent.is_ready() {
         return Err(PlacementObstacle::NotReady);
     }
     // A drain would evict any task but a DaemonSet's again.

@@ -272,10 +272,17 @@ impl CachedAgent {
         self.csi_plugins.iter().find(|one| one.driver == driver)
     }
 
+    /// Whether the agent sends heartbeats and has not announced a shutdown.
+    #[must_use]
+    pub(crate) fn is_ready(&self) -> bool {
+        let is_notice = |c: &Condition| c.kind == "Ready" && c.status == "False";
+        self.phase == AgentPhase::Ready && !self.conditions.iter().any(is_notice)
+    }
+
     /// Whether the agent is ready, not cordoned and not being deleted.
     #[must_use]
     pub(crate) fn is_schedulable(&self) -> bool {
-        self.phase == AgentPhase::Ready && !self.unschedulable && !self.meta.deleting
+        self.is_ready() && !self.unschedulable && !self.meta.deleting
     }
 
     /// Whether the agent is under disk pressure, and so accepts no new tasks.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use manifests::kinds::{AgentPhase, Scheduler};
+use manifests::kinds::Scheduler;
 use manifests::resources::Resources;
 
 use super::{Allocator, OfferState};
@@ -184,9 +184,10 @@ impl Allocator {
 
     /// Opens or closes an agent for new offers.
     pub(super) fn update_agent_open(&mut self, cache: &ObjectCache, agent: &ObjectName) {
-        let fit = cache.agents.get(agent).filter(|agent| {
-            agent.phase == AgentPhase::Ready && !agent.has_disk_pressure() && !agent.meta.deleting
-        });
+        let fit = cache
+            .agents
+            .get(agent)
+            .filter(|agent| agent.is_ready() && !agent.has_disk_pressure() && !agent.meta.deleting);
         let inherited = self
             .offers
             .on_agent(agent)

@@ -286,7 +286,14 @@ fn resources(list: &ResourceList, status: &AgentStatus) -> Quantities {
 }
 
 fn conditions(status: &AgentStatus) -> Vec<NodeCondition> {
+    let is_shutting_down = status
+        .conditions
+        .iter()
+        .any(|one| one.kind == "Ready" && one.status == "False");
     let (ready, reason, message) = match status.phase {
+        AgentPhase::Ready if is_shutting_down => {
+            ("False", "KubeletNotReady", "node is shutting down")
+        }
         AgentPhase::Ready => ("True", "KubeletReady", "the agent sends heartbeats"),
         AgentPhase::Registering => (
             "False",

@@ -349,3 +349,27 @@ async fn a_binding_has_preconditions_labels_and_annotations() {
     assert_eq!(bound["metadata"]["labels"]["a"], "b");
     assert_eq!(bound["metadata"]["annotations"]["c"], "d");
 }
+
+#[tokio::test]
+async fn a_pod_that_stops_with_its_node_is_not_ready_and_does_not_succeed() {
+    let fixture = EngineFixture::start().await;
+    start(&fixture, "p").await;
+    let has = |pod: &Value, type_: &str| {
+        let mut all = pod["status"]["conditions"].as_array().unwrap().iter();
+        all.any(|one| one["type"] == type_ && one["status"] == "True")
+    };
+    let status = json!({"status": {"state": "Killing", "reason": "AgentStopped"}});
+    write_task(&fixture, "p", ("patch", "status"), status).await;
+    let stopping = fixture.get("pods", "p").await.unwrap();
+    assert!(has(&stopping, "ContainersReady") && !has(&stopping, "Ready"));
+    report(
+        &fixture,
+        "p",
+        "Killed",
+        json!({"terminated": {"exitCode": 0}}),
+    )
+    .await;
+    let ended = fixture.get("pods", "p").await.unwrap();
+    assert_eq!(ended["status"]["phase"], "Failed");
+    assert!(has(&ended, "DisruptionTarget"));
+}

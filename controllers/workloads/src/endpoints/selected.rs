@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{ContainerPort, ObjectReference, Pod, Service, S
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use manifests::kinds::{Agent, AgentPhase};
-use manifests::lifecycle::TaskState;
+use manifests::lifecycle::{AGENT_STOPPED, TaskState};
 
 use crate::cache::WorkloadCache;
 use crate::endpoint_task::EndpointTask;
@@ -119,6 +119,7 @@ fn pod_target<'a>(
             agent_address(agent(cache, spec.node_name.as_deref()?)?)?
         }
     };
+    let (is_serving, is_terminating) = pod_state(pod);
     Some(SelectedTarget {
         reference: ObjectReference {
             api_version: None,
@@ -127,9 +128,20 @@ fn pod_target<'a>(
         address,
         node: spec.node_name.as_deref(),
         hostname: spec.hostname.clone().filter(|_| is_in_domain),
-        is_serving: pods::ready_since(pod).is_some(),
-        is_terminating: pod.is_terminating(),
+        is_serving,
+        is_terminating,
     })
+}
+
+/// Returns whether a Pod is serving, and whether it is terminating. A Pod that stops with its node
+/// is not deleted, but leaves its Services in the same way.
+pub(super) fn pod_state(pod: &Pod) -> (bool, bool) {
+    let ready = pods::condition(pod, "Ready");
+    if ready.is_some_and(|ready| ready.reason.as_deref() == Some(AGENT_STOPPED)) {
+        let containers = pods::condition(pod, "ContainersReady");
+        return (containers.is_some_and(|all| all.status == "True"), true);
+    }
+    (pods::ready_since(pod).is_some(), pod.is_terminating())
 }
 
 fn task_target<'a>(task: &'a EndpointTask, cache: &WorkloadCache) -> Option<SelectedTarget<'a>> {

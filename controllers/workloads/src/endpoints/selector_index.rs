@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 
-use super::selected::selector;
+use super::selected::{pod_state, selector};
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::object::{ApiObject, NamespacedName};
 use crate::pods;
@@ -99,10 +99,6 @@ fn terms(
 /// Returns the parts of a Pod that can change and that its endpoints show.
 fn endpoint_facts(pod: &Pod) -> impl PartialEq {
     let address = pod.status.as_ref().map(|status| &status.pod_ip);
-    let state = (
-        pods::is_finished(pod),
-        pods::ready_since(pod).is_some(),
-        pod.is_terminating(),
-    );
+    let state = (pods::is_finished(pod), pod_state(pod));
     (pod.labels(), address, state)
 }

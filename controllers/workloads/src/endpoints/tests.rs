@@ -205,3 +205,25 @@ fn a_load_balancer_ip_is_listed_while_a_ready_agent_has_it() {
         json!([{ "ip": "192.0.2.2" }])
     );
 }
+
+#[test]
+fn a_pod_that_stops_with_its_node_is_terminating() {
+    let mut fixture = with_service(SliceController::default(), &json!("http"));
+    fixture.put("pods", pod(1, "True"));
+    sync(&mut fixture);
+    for (containers, serving) in [("True", true), ("False", false)] {
+        let mut stopping = pod(1, "False");
+        stopping["status"]["conditions"] = json!([
+            { "type": "Ready", "status": "False", "reason": "AgentStopped" },
+            { "type": "ContainersReady", "status": containers },
+        ]);
+        fixture.queued.clear();
+        fixture.put("pods", stopping);
+        assert!(fixture.queued.contains("web"));
+        let conditions = json!({ "ready": false, "serving": serving, "terminating": true });
+        assert_eq!(
+            sync(&mut fixture)[0]["endpoints"][0]["conditions"],
+            conditions
+        );
+    }
+}

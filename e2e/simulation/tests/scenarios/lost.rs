@@ -231,3 +231,19 @@ fn an_agent_that_is_shutting_down_gets_no_tasks() {
         "Unreachable"
     );
 }
+
+#[test]
+fn an_agent_that_announces_its_shutdown_gets_no_tasks_and_stays_reachable() {
+    let mut sim = ControllerSimulation::new(ScenarioBackend::Verbs);
+    play(&mut sim, START);
+    let notice = json!({ "type": "Ready", "status": "False", "reason": "ShuttingDown" });
+    let notice = json!({ "status": { "conditions": [notice] } });
+    let agent = ObjectKey::new("", "n2");
+    sim.server.patch("agents", &agent, &notice).unwrap();
+    sim.run_until_idle().unwrap();
+    play(&mut sim, "task u count=3 framework=f cpus=1\npass 10000");
+    let on_n2 = |task: &&Value| task["spec"]["agent"] == "n2";
+    assert_eq!(sim.server.all("tasks").filter(on_n2).count(), 0);
+    let stored = sim.server.get("agents", &agent).unwrap();
+    assert_eq!(stored["status"]["phase"], "Ready");
+}

@@ -341,7 +341,14 @@ impl ConditionWriter {
                 )),
             )
         });
-        self.set(status, "Ready", containers.clone().or(gates));
+        let is_stopping = run.reason.as_deref() == Some(AGENT_STOPPED) && !run.state.is_terminal();
+        let shutdown =
+            is_stopping.then(|| (AGENT_STOPPED, Some("the node is shutting down".to_owned())));
+        self.set(
+            status,
+            "Ready",
+            shutdown.or_else(|| containers.clone()).or(gates),
+        );
         self.set(status, "ContainersReady", containers);
         self.set(status, "PodScheduled", None);
         if matches!(
