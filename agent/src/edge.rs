@@ -30,4 +30,6 @@ pub(crate) mod executor;
 
 pub(crate) mod mesos_api;
 
+pub(crate) mod shutdown;
+
 pub(crate) mod runner;

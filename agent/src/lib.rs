@@ -28,6 +28,7 @@ mod probe;
 mod volume;
 
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
+pub use edge::shutdown::{GRACE_MAX_DEFAULT, stop_tasks};
 pub use image::sources::{RegistryMirror, RegistryOptions};
 pub use network::edge::NetworkManager;
 pub use network::edge::service_table::can_program_nftables;

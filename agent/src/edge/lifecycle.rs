@@ -109,6 +109,14 @@ impl LifecycleWorkers {
         handle.wanted.closed().await;
     }
 
+    /// Stops all workers.
+    pub(crate) async fn stop_all(&self) {
+        let all: Vec<RunId> = self.workers().keys().cloned().collect();
+        for id in &all {
+            self.stop(id).await;
+        }
+    }
+
     fn workers(&self) -> MutexGuard<'_, BTreeMap<RunId, LifecycleWorkerHandle>> {
         self.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -5,12 +5,13 @@ mod effects;
 mod enrol;
 mod main_loop;
 mod setup;
+mod shutdown;
 mod slots;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use client::{JoinError, SharedServerList};
 use futures::FutureExt;
@@ -32,6 +33,8 @@ use tracing::info;
 use self::effects::EffectRunner;
 use self::enrol::Enrolment;
 use self::main_loop::run_main_loop;
+use self::shutdown::AgentShutdown;
+use super::executor::objects::ExecutorObjects;
 use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
 use super::mesos_api::MesosAgentApi;
 use super::prepare::RunPreparer;
@@ -40,7 +43,7 @@ use super::sync::inventory::{InventoryUploader, RunListQuery};
 use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
-use super::sync::{heartbeat, report, shutdown_notice, watch};
+use super::sync::{heartbeat, report, watch};
 use super::volume::{self, LazyClient};
 use super::{gpu, http, lifecycle};
 use crate::options::{Options, advertised_address};
@@ -227,6 +230,7 @@ impl Service {
             let cgroups = Arc::new(self.open_cgroups());
             let streams = Arc::<ExecutorStreams>::default();
             let client = LazyClient::default();
+            let shutdown = AgentShutdown::new(&self.options, shutdown, client.clone());
             let preparer = Arc::new(self.open_preparer(&events, &client)?);
             let runner = EffectRunner::new(
                 self.data_dir.clone(),
@@ -238,25 +242,20 @@ impl Service {
                 client.clone(),
             );
             let core = self.recover(&runner, cgroups.clone()).await?;
-            // If the agent is PID 1 of a container, its exit stops that container and therefore all
-            // tasks.
-            let kill = self.options.kill_tasks_on_exit || std::process::id() == 1;
             let mut components = JoinSet::new();
             let mut not_enforced = cgroups.not_enforced.clone();
             not_enforced.extend(volume::not_enforced());
             not_enforced.extend(host::features().missing());
-            let name = self.options.name.clone();
             components.spawn(preparer.clone().run_maintenance().map(Ok));
             components.spawn(self.connect(
                 not_enforced,
                 events,
                 run_queries,
                 outbox,
-                streams,
+                (streams, shutdown.executors.clone()),
                 (client.clone(), preparer.clone()),
             ));
-            let main_loop =
-                run_main_loop(core, inbox, query_receiver, batches, runner, shutdown, kill);
+            let main_loop = run_main_loop(core, inbox, query_receiver, batches, runner, &shutdown);
             let outcome = tokio::select! {
                 all_ended = main_loop => Ok(all_ended),
                 Some(ended) = components.join_next() => match ended {
@@ -266,18 +265,7 @@ impl Service {
                 },
             };
             cgroups.close();
-            if kill {
-                preparer.services.remove_rules().await;
-            }
-            if outcome? {
-                // Stop the heartbeats first, so that no heartbeat is sent after the shutdown notice.
-                components.shutdown().await;
-                preparer.release_stopped_pods().await;
-                if let Some(client) = client.get() {
-                    shutdown_notice::send(client, &name).await;
-                }
-            }
-            Ok(())
+            Box::pin(shutdown.finish(outcome, components, &preparer)).await
         })
     }
 
@@ -354,7 +342,7 @@ impl Service {
         events: mpsc::Sender<Event>,
         run_queries: mpsc::Sender<RunListQuery>,
         outbox: mpsc::Receiver<Vec<StatusReport>>,
-        streams: Arc<ExecutorStreams>,
+        (streams, published): (Arc<ExecutorStreams>, Arc<OnceLock<ExecutorObjects>>),
         (connected, preparer): (LazyClient, Arc<RunPreparer>),
     ) -> Result<(), AgentRunError> {
         let mut tasks = JoinSet::new();
@@ -368,6 +356,7 @@ impl Service {
             ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
         let executors = executors.await.map_err(AgentRunError::Recover)?;
         let (executor_events, objects) = (executors.events(), executors.objects());
+        published.get_or_init(|| executors.objects());
         let (executor_batches, executor_outbox) = mpsc::channel(1);
         // Start the executor API before joining, because executors can reconnect to the agent even
         // if no server is reachable.

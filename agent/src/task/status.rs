@@ -52,6 +52,8 @@ pub(super) struct RunNotes {
     containers: Option<Arc<ContainersReport>>,
     failure: Option<String>,
     paused: Option<String>,
+    /// Whether the run is a Pod whose containers have stopped for a shutdown.
+    pub(super) is_suspended: bool,
     checks: CheckNotes,
 }
 
@@ -259,6 +261,9 @@ fn summarize(
         // The next agent process starts this Pod again.
         RunState::Killing { kill, .. } if is_resumable && kill.stop == StopReason::AgentStopped => {
             (TaskState::Running, Some(kill.stop.reason()), None)
+        }
+        RunState::Held if notes.is_suspended && stored.state == TaskState::Running => {
+            (TaskState::Running, Some(lifecycle::AGENT_STOPPED), None)
         }
         RunState::Launching { since_ms, .. } | RunState::Fetching { since_ms }
             if now_ms >= since_ms + STARTING_AFTER_MS =>

@@ -8,6 +8,7 @@ mod inventory;
 mod launch_queue;
 mod pods;
 mod reports;
+mod shutdown;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -62,8 +63,9 @@ pub enum Event {
     ReportResponses(Vec<(StatusReport, ReportResponse)>),
     /// The time returned by [`TaskManager::wake_ms`] has been reached.
     Tick,
-    /// Stop all runs, because the agent is shutting down without leaving tasks behind.
-    KillAll,
+    /// Stop all runs, because the agent is shutting down without leaving tasks behind. Holds the
+    /// longest grace period, in milliseconds.
+    KillAll(u64),
     /// The disk is nearly full, so remove the files of unneeded runs now, especially the runs of
     /// deleted tasks. Send this event repeatedly while the pressure lasts, since more runs end in
     /// the meantime.
@@ -186,13 +188,16 @@ impl TaskManager {
                 if let Some(entry) = self.runs.get_mut(&id) {
                     entry.notes = RunNotes::new(not_enforced);
                     needs_fetch = entry.spec.needs_fetch();
+                    if self.is_shutting_down && shutdown::is_accepted_pod(entry) {
+                        entry.run = RunState::Held;
+                    }
                 }
                 let checkpointed = RunEvent::Checkpointed { needs_fetch };
                 self.apply(&id, checkpointed, now_ms, &mut effects);
             }
             Event::ReportResponses(responses) => self.on_responses(responses, now_ms, &mut effects),
             Event::Tick => self.tick(now_ms, &mut effects),
-            Event::KillAll => self.kill_all(now_ms, &mut effects),
+            Event::KillAll(grace_max_ms) => self.kill_all(grace_max_ms, now_ms, &mut effects),
             Event::DiskPressure => self.reclaim_disk_space(now_ms, &mut effects),
         }
         self.reconcile_groups(now_ms, &mut effects);
@@ -204,23 +209,6 @@ impl TaskManager {
     #[must_use]
     pub fn wake_ms(&self) -> Option<u64> {
         self.timers.first().map(|(at_ms, _)| *at_ms)
-    }
-
-    /// Whether any command is running or about to run, or any terminal status has yet to be
-    /// reported.
-    #[must_use]
-    pub(crate) fn is_busy(&self) -> bool {
-        self.runs.values().any(|entry| match entry.run {
-            RunState::Held | RunState::Reported { .. } => false,
-            RunState::Ended { .. } => !entry.is_abandoned && entry.stored_state().is_some(),
-            RunState::Waiting { .. }
-            | RunState::Accepted { .. }
-            | RunState::Fetching { .. }
-            | RunState::Launching { .. }
-            | RunState::Aborting { .. }
-            | RunState::Running { .. }
-            | RunState::Killing { .. } => true,
-        })
     }
 
     /// Returns the state of a run.
@@ -355,34 +343,7 @@ impl TaskManager {
             }
         }
     }
-
-    fn kill_all(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
-        self.is_shutting_down = true;
-        let all: Vec<RunId> = self.runs.keys().cloned().collect();
-        for id in all {
-            let Some(entry) = self
-                .runs
-                .get(&id)
-                .filter(|entry| entry.run != RunState::Held)
-            else {
-                continue;
-            };
-            if pods::is_preparing_pod(entry) {
-                // No process is left behind, and the next agent process continues the preparation.
-                self.apply(&id, RunEvent::Interrupted, now_ms, effects);
-                continue;
-            }
-            let kill_request = RunEvent::Kill {
-                grace_ms: entry.grace_ms.min(SHUTDOWN_GRACE_MAX_MS),
-                stop: StopReason::AgentStopped,
-            };
-            self.apply(&id, kill_request, now_ms, effects);
-        }
-    }
 }
 
 /// The grace period for a run that the servers no longer want: the Mesos default.
 const ABANDON_GRACE_MS: u64 = 3_000;
-
-/// The longest grace period during agent shutdown, so that shutdown takes bounded time.
-const SHUTDOWN_GRACE_MAX_MS: u64 = 8_000;

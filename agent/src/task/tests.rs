@@ -853,7 +853,7 @@ fn a_later_attempt_starts_after_the_earlier_has_ended() {
         ),
         (vec![Event::Deleted("u".to_owned())], given_up),
         (
-            vec![Event::KillAll, ended()],
+            vec![Event::KillAll(8_000), ended()],
             "settle 1 KilledBeforeStart AgentStopped; mark 0",
         ),
         (
@@ -1254,7 +1254,7 @@ fn a_held_run_starts_only_when_the_servers_still_want_it() {
 #[test]
 fn kill_all_stops_every_run() {
     let mut fixture = ManagerFixture::running();
-    assert_eq!(fixture.handle(Event::KillAll), "terminate 0 by 4000");
+    assert_eq!(fixture.handle(Event::KillAll(8_000)), "terminate 0 by 4000");
     assert!(fixture.manager.is_busy());
     let mut another = observed_task(0, 30, "Staging", &json!({"metadata": {"uid": "v"}}));
     another.id = RunId::new("v", 0).unwrap();
@@ -1299,7 +1299,7 @@ fn a_changed_task_has_its_run_stopped_by_its_kill_policy() {
 
 #[test]
 fn a_user_request_is_the_reported_reason() {
-    for first in [changed(&json!({})), Event::KillAll] {
+    for first in [changed(&json!({})), Event::KillAll(8_000)] {
         let mut fixture = ManagerFixture::running();
         fixture.handle(first);
         let killed = json!({"spec": {"killed": true}});
@@ -1324,7 +1324,7 @@ fn a_task_stopped_with_its_agent_does_not_count_as_finished() {
     ];
     for (events, wanted) in table {
         let mut fixture = ManagerFixture::running();
-        assert_eq!(fixture.handle(Event::KillAll), "terminate 0 by 4000");
+        assert_eq!(fixture.handle(Event::KillAll(8_000)), "terminate 0 by 4000");
         assert_eq!(fixture.report(13), "0 Killing; ");
         for event in &events {
             fixture.run(0, event.clone());

@@ -240,6 +240,16 @@ pub(crate) fn an_executor_that_is_stopped_shuts_down_and_its_tasks_end() {
     assert_eq!(status["reason"], "ExecutorTerminated");
 }
 
+pub(crate) fn a_shutdown_reports_the_tasks_of_executors() {
+    let host = TestHost::started();
+    launch_executor(&host);
+    launch(&host, "one");
+    host.until_state("one", "Running");
+    agent::stop_tasks(host.data.path(), agent::GRACE_MAX_DEFAULT).unwrap();
+    assert_eq!(host.cluster.task("host")["status"]["state"], "Killed");
+    assert_eq!(host.cluster.task("one")["status"]["state"], "Failed");
+}
+
 pub(crate) fn other_processes_cannot_impersonate_an_executor() {
     let host = TestHost::started();
     launch_executor(&host);

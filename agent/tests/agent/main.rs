@@ -32,6 +32,7 @@ mod pod_recovery;
 mod pod_streams;
 mod servers;
 mod service;
+mod shutdown;
 mod supervisor;
 mod task_lifecycle;
 mod test_host;
@@ -107,7 +108,14 @@ fn trials() -> Vec<Trial> {
             a_stalled_fetch_is_reported_and_blocks_no_other_task
             a_restarted_agent_repeats_an_unfinished_fetch
         }
+        shutdown {
+            a_shutdown_is_announced_and_its_work_returns_with_the_next_agent
+            a_shutdown_needs_no_server
+            a_shutdown_limits_the_grace_period_with_or_without_the_agent
+            an_exit_with_0_after_sigterm_to_all_processes_is_no_success
+        }
         executor {
+            a_shutdown_reports_the_tasks_of_executors
             an_executor_runs_its_tasks_and_outlives_its_agent
             an_executor_that_is_stopped_shuts_down_and_its_tasks_end
             other_processes_cannot_impersonate_an_executor

@@ -22,5 +22,6 @@ mod process_set;
 mod program;
 pub mod recover;
 mod steps;
+pub mod stop_all;
 pub mod supervise;
 pub mod usage;

@@ -16,6 +16,15 @@ impl ExecutorServer {
 }
 
 impl ExecutorObjects {
+    /// Whether the servers still list a task as running in an executor.
+    pub(crate) fn has_running_tasks(&self) -> bool {
+        let all = lock(&self.0).objects();
+        let mut inner = all
+            .iter()
+            .filter(|one| MesosTaskVersion::runs_in_executor(&one.task));
+        inner.any(|one| one.has_started() && !one.state().is_terminal())
+    }
+
     pub(crate) fn snapshot(&self) -> (LocalAgentInfo, Vec<MesosTaskVersion>) {
         let core = lock(&self.0);
         (core.agent_info().clone(), core.objects())

@@ -37,7 +37,9 @@ pub(crate) struct EffectRunner {
     streams: Arc<ExecutorStreams>,
     slots: Arc<BlockingJobSlots>,
     preparer: Arc<RunPreparer>,
-    workers: Arc<LifecycleWorkers>,
+    pub(super) workers: Arc<LifecycleWorkers>,
+    /// Whether runs that stop with the agent leave their Services first.
+    pub(super) delays_shutdown: bool,
 }
 
 /// Delay before retrying a run after a host error such as EMFILE.
@@ -66,6 +68,7 @@ impl EffectRunner {
         Self {
             preparer,
             workers: Arc::new(workers),
+            delays_shutdown: false,
             data_dir,
             cgroups,
             supervisor,
@@ -366,7 +369,7 @@ impl EffectRunner {
 
     async fn wait_until_removed_from_services(&self, id: &RunId, kill: Kill) {
         let services = &self.preparer.services;
-        if services.may_delay(kill)
+        if services.may_delay(kill, self.delays_shutdown)
             && let Ok(Some(spec)) = self.data_dir.run(id).spec()
         {
             services.wait_until_removed(id, &spec, kill).await;

@@ -1,13 +1,11 @@
 //! The agent's main loop: feeds events to the task manager, executes its effects, and sends status
 //! reports in batches.
 
-use std::time::Duration;
-
 use runtime::edge::kernel::clock;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
 use super::effects::EffectRunner;
+use super::shutdown::AgentShutdown;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::task::{Event, StatusReport, TaskManager};
 
@@ -15,22 +13,29 @@ use crate::task::{Event, StatusReport, TaskManager};
 /// lets their reports share one transaction.
 const BURST_MAX: usize = 256;
 
-/// How long a stopping agent waits for its tasks beyond their grace period.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stopping agent waits for its tasks beyond the longest grace period.
+const STOP_TIMEOUT_MS: u64 = 7_000;
 
-/// Runs the main loop until shutdown. If `kill` is set, it then continues until the tasks have
-/// exited. Returns true if all tasks have exited and the servers were notified of the exits.
+/// How long it then waits for the servers to store the last statuses. This allows for an election.
+const REPORT_TIMEOUT_MS: u64 = 5_000;
+
+/// How often it checks the tasks of Mesos executors, which cause no events here.
+const STOP_POLL_MS: u64 = 50;
+
+/// Runs the main loop until shutdown. If that stops the tasks, it continues until they have exited
+/// and are reported. Returns true if it has stopped all of them.
 pub(super) async fn run_main_loop(
     mut core: TaskManager,
     mut inbox: mpsc::Receiver<Event>,
     mut query: mpsc::Receiver<RunListQuery>,
     batches: mpsc::Sender<Vec<StatusReport>>,
-    runner: EffectRunner,
-    shutdown: CancellationToken,
-    kill: bool,
+    mut runner: EffectRunner,
+    shutdown: &AgentShutdown,
 ) -> bool {
-    let mut stopping = None;
+    let mut begun = Box::pin(shutdown.begin());
+    let mut stop_by_ms: Option<u64> = None;
     loop {
+        let poll_ms = stop_by_ms.map(|_| clock::now_ms() + STOP_POLL_MS);
         let mut burst = Vec::new();
         tokio::select! {
             count = inbox.recv_many(&mut burst, BURST_MAX) => if count == 0 { return false },
@@ -39,15 +44,14 @@ pub(super) async fn run_main_loop(
                 let _gone = query.reply.send(known);
             }
             () = clock::sleep_until(core.wake_ms()) => burst.push(Event::Tick),
-            () = shutdown.cancelled(), if stopping.is_none() => {
+            plan = &mut begun, if stop_by_ms.is_none() => {
                 runner.shut_down();
-                if !kill {
-                    return false;
-                }
-                stopping = Some(clock::now_ms().saturating_add(stop_timeout_ms()));
-                burst.push(Event::KillAll);
+                let Some(plan) = plan else { return false };
+                runner.delays_shutdown = plan.awaits_endpoints;
+                stop_by_ms = Some(plan.grace_max_ms.saturating_add(clock::now_ms() + STOP_TIMEOUT_MS));
+                burst.push(Event::KillAll(plan.grace_max_ms));
             }
-            () = clock::sleep_until(stopping), if stopping.is_some() => return false,
+            () = clock::sleep_until(poll_ms) => {}
         }
         for event in burst {
             for effect in core.handle(event, clock::now_ms()) {
@@ -59,12 +63,22 @@ pub(super) async fn run_main_loop(
             // has capacity.
             let _stopping = batches.send(batch).await;
         }
-        if stopping.is_some() && !core.is_busy() {
-            return true;
+        if let Some(by_ms) = &mut stop_by_ms {
+            if !core.has_live_runs() {
+                *by_ms = (*by_ms).min(clock::now_ms() + REPORT_TIMEOUT_MS);
+            }
+            let is_busy = core.is_busy() || shutdown.has_executor_tasks();
+            if !is_busy || *by_ms <= clock::now_ms() {
+                break;
+            }
         }
     }
-}
-
-fn stop_timeout_ms() -> u64 {
-    u64::try_from(STOP_TIMEOUT.as_millis()).unwrap_or(u64::MAX)
+    // A Pod that is still being prepared must record nothing that is about to be released.
+    let mut stopped = Box::pin(runner.workers.stop_all());
+    loop {
+        tokio::select! {
+            () = &mut stopped => return !core.has_live_runs(),
+            Some(_discarded) = inbox.recv() => {}
+        }
+    }
 }

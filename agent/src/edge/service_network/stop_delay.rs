@@ -20,10 +20,11 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(4);
 const LINGER: Duration = Duration::from_millis(500);
 
 impl ServiceNetwork {
-    /// Returns true if a stop for this reason may have to wait. A failed run and the runs of an agent
-    /// that stops do not wait.
-    pub(crate) fn may_delay(&self, kill: Kill) -> bool {
-        let is_planned = matches!(kill.stop, StopReason::Requested | StopReason::SpecChanged);
+    /// Returns true if a stop for this reason may have to wait. A failed run does not wait, and one
+    /// that stops with its agent only if `delays_shutdown` is set.
+    pub(crate) fn may_delay(&self, kill: Kill, delays_shutdown: bool) -> bool {
+        let is_planned = matches!(kill.stop, StopReason::Requested | StopReason::SpecChanged)
+            || (delays_shutdown && kill.stop == StopReason::AgentStopped);
         is_planned && !self.endpoints.borrow().is_empty()
     }
 

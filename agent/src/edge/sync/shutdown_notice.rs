@@ -1,5 +1,5 @@
-//! Notifies the servers that an agent and its tasks have stopped, so that the servers need not wait
-//! for a heartbeat timeout.
+//! Notifies the servers that an agent is stopping its tasks, so that it gets no new ones, and then
+//! that it has stopped, so that the servers need not wait for a heartbeat timeout.
 
 use std::time::Duration;
 
@@ -12,18 +12,29 @@ use network::edge::agent_condition::write_condition;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-/// Timeout for the notice. It is short, because the servers may be shutting down too.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The reason of the `Ready=False` condition that the notice sets.
+/// The reasons of the `Ready=False` condition. Only the second makes the agent Unreachable.
+const SHUTTING_DOWN: &str = "ShuttingDown";
 const STOPPED: &str = "Stopped";
 
+/// Reports that this agent is about to stop its tasks. Returns false if no server responds in time.
+pub(crate) async fn announce(client: &kube::Client, agent: &str, limit: Duration) -> bool {
+    let text = "the agent is stopping its tasks";
+    write(client, agent, (SHUTTING_DOWN, text), limit).await
+}
+
 /// Reports that this agent and all its tasks have stopped.
-pub(crate) async fn send(client: &kube::Client, agent: &str) {
-    let stopped = |_agent: &Agent| {
-        let text = "the agent was stopped, along with its tasks";
-        ready_condition("False", STOPPED, text)
-    };
+pub(crate) async fn send(client: &kube::Client, agent: &str, limit: Duration) {
+    let text = "the agent was stopped, along with its tasks";
+    write(client, agent, (STOPPED, text), limit).await;
+}
+
+async fn write(
+    client: &kube::Client,
+    agent: &str,
+    (reason, text): (&str, &str),
+    limit: Duration,
+) -> bool {
+    let stopped = |_agent: &Agent| ready_condition("False", reason, text);
     let reported = async {
         let mut backoff = Backoff::exponential(20, 200);
         // Retry, because the servers may update the object concurrently.
@@ -32,9 +43,11 @@ pub(crate) async fn send(client: &kube::Client, agent: &str) {
             backoff.sleep().await;
         }
     };
-    if timeout(NOTICE_TIMEOUT, reported).await.is_err() {
-        info!("no server acknowledged the agent's shutdown");
+    let is_stored = timeout(limit, reported).await.is_ok();
+    if !is_stored {
+        info!(reason, "no server acknowledged the agent's shutdown");
     }
+    is_stored
 }
 
 /// Returns true if the Agent object has a shutdown notice. A restarted agent must clear that
@@ -42,7 +55,9 @@ pub(crate) async fn send(client: &kube::Client, agent: &str) {
 pub(crate) fn is_present(agent: &Agent) -> bool {
     let status = agent.status.as_ref();
     let mut conditions = status.into_iter().flat_map(|status| &status.conditions);
-    conditions.any(|one| one.kind == "Ready" && one.reason.as_deref() == Some(STOPPED))
+    conditions.any(|one| {
+        one.kind == "Ready" && matches!(one.reason.as_deref(), Some(SHUTTING_DOWN | STOPPED))
+    })
 }
 
 /// Clears the shutdown notice from the `Ready` condition.

@@ -200,7 +200,8 @@ impl TaskManager {
                     self.end_without_executor(task, id, now_ms, effects);
                 }
                 (Some(_), Some((stop, grace_ms))) => {
-                    let grace_max_ms = (!executor.is_evicted).then_some(grace_ms);
+                    let is_limited = !executor.is_evicted && stop != StopReason::AgentStopped;
+                    let grace_max_ms = is_limited.then_some(grace_ms);
                     self.stop_with_executor(task, stop, grace_max_ms, now_ms, effects);
                 }
                 (Some(RunState::Running { .. }), None) => self.admit(task),

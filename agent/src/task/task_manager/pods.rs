@@ -55,9 +55,10 @@ impl TaskManager {
     /// Starts an interrupted Pod again, unless it must be stopped or the agent is shutting down.
     pub(super) fn resume_pod(&mut self, id: &RunId, now_ms: u64, effects: &mut Vec<Effect>) {
         self.apply(id, RunEvent::Interrupted, now_ms, effects);
-        let Some(entry) = self.runs.get(id) else {
+        let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
+        entry.notes.is_suspended = self.is_shutting_down;
         let abandoned = entry.is_abandoned.then_some(StopReason::Requested);
         let event = match abandoned.or(entry.stored_stop()) {
             Some(stop) => RunEvent::Kill { grace_ms: 0, stop },

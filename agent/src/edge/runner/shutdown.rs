@@ -1,0 +1,120 @@
+//! What the agent does before and after its main loop stops the tasks.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use super::AgentRunError;
+use crate::edge::executor::objects::ExecutorObjects;
+use crate::edge::prepare::RunPreparer;
+use crate::edge::shutdown::ShutdownSocket;
+use crate::edge::sync::shutdown_notice;
+use crate::edge::volume::LazyClient;
+use crate::options::Options;
+
+/// The longest grace period of tasks that stop because the agent exits. Container runtimes allow
+/// ten seconds.
+const EXIT_GRACE_MAX_MS: u64 = 8_000;
+
+/// Timeout of each notice when the agent exits. The servers may be exiting too.
+const EXIT_NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout of each notice when the host shuts down. It allows for an election.
+const HOST_NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How the tasks are stopped.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShutdownPlan {
+    pub(super) grace_max_ms: u64,
+    /// Whether endpoints leave their Services first. That needs a server.
+    pub(super) awaits_endpoints: bool,
+}
+
+/// The shutdown of an agent: by its exit, or by `stoa agent shutdown`.
+pub(super) struct AgentShutdown {
+    exit: CancellationToken,
+    kills_on_exit: bool,
+    socket: ShutdownSocket,
+    client: LazyClient,
+    name: String,
+    /// Set once the executor API runs.
+    pub(super) executors: Arc<OnceLock<ExecutorObjects>>,
+}
+
+impl AgentShutdown {
+    pub(super) fn new(options: &Options, exit: CancellationToken, client: LazyClient) -> Self {
+        Self {
+            exit,
+            // The exit of a container's PID 1 stops that container, and therefore all tasks.
+            kills_on_exit: options.kill_tasks_on_exit || std::process::id() == 1,
+            socket: ShutdownSocket::bind(&options.data_dir),
+            client,
+            name: options.name.clone(),
+            executors: Arc::default(),
+        }
+    }
+
+    /// Waits for a shutdown and announces it. Returns `None` if the tasks keep running.
+    pub(super) async fn begin(&self) -> Option<ShutdownPlan> {
+        let requested = self.exit.run_until_cancelled(self.socket.accept()).await;
+        let grace_max_ms = requested.or(self.kills_on_exit.then_some(EXIT_GRACE_MAX_MS))?;
+        info!(grace_max_ms, "stopping all tasks");
+        let is_announced = match self.client.get() {
+            Some(client) => {
+                shutdown_notice::announce(client, &self.name, self.notice_timeout()).await
+            }
+            None => false,
+        };
+        Some(ShutdownPlan {
+            grace_max_ms,
+            awaits_endpoints: is_announced && requested.is_some(),
+        })
+    }
+
+    /// Whether the end of a task in a Mesos executor has yet to be stored.
+    pub(super) fn has_executor_tasks(&self) -> bool {
+        self.executors
+            .get()
+            .is_some_and(ExecutorObjects::has_running_tasks)
+    }
+
+    /// Releases what the stopped tasks have used, and returns when the agent may exit. `outcome` is
+    /// that of the main loop.
+    pub(super) async fn finish(
+        self,
+        outcome: Result<bool, AgentRunError>,
+        mut components: JoinSet<Result<(), AgentRunError>>,
+        preparer: &RunPreparer,
+    ) -> Result<(), AgentRunError> {
+        let is_requested = self.socket.has_request();
+        // No heartbeat may follow the last notice.
+        components.shutdown().await;
+        if self.kills_on_exit || is_requested {
+            preparer.services.remove_rules().await;
+        }
+        if outcome? {
+            if let Some(client) = self.client.get() {
+                shutdown_notice::send(client, &self.name, self.notice_timeout()).await;
+            }
+            preparer.release_stopped_pods().await;
+        }
+        drop(self.socket);
+        if is_requested {
+            // After an exit, the service manager would restart the agent, and the agent its Pods.
+            info!("the shutdown is complete; restart the agent to run tasks again");
+            self.exit.cancelled().await;
+        }
+        Ok(())
+    }
+
+    fn notice_timeout(&self) -> Duration {
+        if self.socket.has_request() {
+            HOST_NOTICE_TIMEOUT
+        } else {
+            EXIT_NOTICE_TIMEOUT
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Stops all runs, because the agent or its host shuts down.
+
+use runtime::{RunId, StopReason};
+
+use super::{Effect, TaskManager, pods};
+use crate::task::run::{RunEvent, RunState};
+use crate::task::run_entry::RunEntry;
+
+impl TaskManager {
+    /// A Pod that has no process yet is left to the next agent process, since a kill would end it.
+    pub(super) fn kill_all(&mut self, grace_max_ms: u64, now_ms: u64, effects: &mut Vec<Effect>) {
+        self.is_shutting_down = true;
+        let queued = RunState::Waiting {
+            checkpointed: false,
+        };
+        self.runs
+            .retain(|_, entry| entry.run != queued || entry.spec.pod().is_none());
+        let all: Vec<RunId> = self.runs.keys().cloned().collect();
+        for id in all {
+            let event = match self.runs.get(&id) {
+                Some(entry) if pods::is_preparing_pod(entry) => RunEvent::Interrupted,
+                Some(entry) if entry.run != RunState::Held && !is_accepted_pod(entry) => {
+                    RunEvent::Kill {
+                        grace_ms: entry.grace_ms.min(grace_max_ms),
+                        stop: StopReason::AgentStopped,
+                    }
+                }
+                Some(_) | None => continue,
+            };
+            self.apply(&id, event, now_ms, effects);
+        }
+    }
+
+    /// Whether any command is running or about to run.
+    #[must_use]
+    pub(crate) fn has_live_runs(&self) -> bool {
+        self.runs
+            .values()
+            .any(|entry| !entry.run.is_over() && entry.run != RunState::Held)
+    }
+
+    /// Whether any run is live, or the servers have yet to store a status.
+    #[must_use]
+    pub(crate) fn is_busy(&self) -> bool {
+        let is_unreported = |entry: &RunEntry| {
+            matches!(entry.run, RunState::Ended { .. })
+                && !entry.is_abandoned
+                && entry.stored_state().is_some()
+        };
+        self.in_flight || self.has_live_runs() || self.runs.values().any(is_unreported)
+    }
+}
+
+/// Whether the run is a Pod whose checkpoint is being written.
+pub(super) fn is_accepted_pod(entry: &RunEntry) -> bool {
+    matches!(entry.run, RunState::Accepted { kill: None }) && entry.spec.pod().is_some()
+}
