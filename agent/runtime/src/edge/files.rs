@@ -34,7 +34,7 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Writes a file with mode 0600, because run specs contain environment variables with secrets. The
 /// file is truncated only after the write, so that an existing file keeps its allocated blocks.
-fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
+pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let mut file = options
         .create(true)

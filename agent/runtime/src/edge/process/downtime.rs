@@ -8,7 +8,7 @@ use std::path::Path;
 use tracing::warn;
 
 use crate::DowntimeCause;
-use crate::edge::files::write_atomic;
+use crate::edge::files::{write_atomic, write_private};
 use crate::edge::kernel::{clock, procs};
 
 /// File that holds the kernel's boot ID.
@@ -37,6 +37,12 @@ pub(crate) fn detect(root: &Path) -> io::Result<DowntimeCause> {
     })
 }
 
+/// Returns true if files that were not fsynced may be damaged. It stays true until the runs are
+/// recovered, so the next agent process repeats a repair that was interrupted before then.
+pub fn has_rebooted(root: &Path) -> io::Result<bool> {
+    Ok(detect(root)? == DowntimeCause::Rebooted)
+}
+
 /// Writes the marker files that record the start of this agent process. Call this after recovering
 /// the runs.
 pub(crate) fn record_start(root: &Path) -> io::Result<()> {
@@ -54,13 +60,15 @@ pub fn record_shutdown(root: &Path) {
     }
 }
 
-/// Writes a marker file. If the write fails, for example on a full disk, removes the old marker
-/// instead. A stale marker would make the next agent process assume a reboot and abandon live runs.
+/// Writes a marker file, in place if the disk is full. If that fails too, removes the old marker,
+/// which would make the next agent process assume a reboot and abandon live runs.
 fn write_marker(path: &Path, content: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|present| present == content) {
         return Ok(());
     }
-    write_atomic(path, content.as_bytes()).or_else(|error| {
+    let written = write_atomic(path, content.as_bytes())
+        .or_else(|_disk_full| write_private(path, content.as_bytes())?.sync_all());
+    written.or_else(|error| {
         warn!(%error, "cannot write {}", path.display());
         remove(path)
     })
@@ -107,14 +115,14 @@ mod tests {
     }
 
     #[test]
-    fn unwritable_marker_is_removed() {
+    fn marker_is_overwritten_on_a_full_disk() {
         let root = tempfile::tempdir().unwrap();
         let boot = root.path().join(BOOT_ID);
         fs::write(&boot, "another").unwrap();
         // Makes the temporary file unwritable, as on a full disk.
         fs::create_dir(root.path().join("boot.draft")).unwrap();
         record_start(root.path()).unwrap();
-        assert!(!boot.exists());
+        assert_eq!(fs::read_to_string(boot).unwrap(), clock::boot_id().unwrap());
         assert_eq!(detect(root.path()).unwrap(), DowntimeCause::Crashed);
     }
 }
