@@ -173,6 +173,18 @@ impl NetworkManager {
         self.remove(id).await
     }
 
+    /// Removes the records of bridge addresses after a reboot. Other runs get those addresses now,
+    /// so the next agent process would find two runs with the same one.
+    pub fn remove_lease_records(&self) -> io::Result<()> {
+        for id in self.inner.list_runs()? {
+            let dir = self.inner.network_dir(&id);
+            if matches!(dir.read()?, Some(NetworkRecord::Bridged { .. })) {
+                std::fs::remove_file(dir.record_path())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Tears down the networks of all runs. None of them may have a process.
     pub async fn release_all(&self) {
         for id in self.blocking(Inner::list_runs).await.unwrap_or_default() {

@@ -27,6 +27,7 @@ use runtime::disk_space::{DiskThreshold, shortage};
 use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
 use runtime::edge::files::disk_space::measure;
 use runtime::edge::keyed_mutex::KeyedMutex;
+use runtime::edge::process::downtime;
 use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -128,6 +129,11 @@ impl RunPreparer {
         let volumes = VolumeManager::new(data_dir.clone(), config.client)
             .with_events(events.clone())
             .with_allocatable(config.allocatable);
+        let networks = NetworkManager::open(data_dir.clone(), config.networks)?;
+        if downtime::has_rebooted(data_dir.root())? {
+            volumes.invalidate_projected_files()?;
+            networks.remove_lease_records()?;
+        }
         Ok(Self {
             fetcher: Fetcher::new(
                 data_dir.clone(),
@@ -140,7 +146,7 @@ impl RunPreparer {
                     .with_registries(config.registries),
             ),
             volumes: Arc::new(volumes),
-            networks: NetworkManager::open(data_dir.clone(), config.networks)?,
+            networks,
             gpus: Arc::new(GpuAllocator::open(
                 data_dir.clone(),
                 &GpuSearchPaths::default(),

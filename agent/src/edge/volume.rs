@@ -269,6 +269,16 @@ impl VolumeManager {
         self.provisioner.dirs.remove(id).and(released)
     }
 
+    /// Makes every run write its projected files again before it starts.
+    pub(crate) fn invalidate_projected_files(&self) -> io::Result<()> {
+        for id in self.provisioner.dirs.list_runs() {
+            for root in [self.data_dir.volumes(), self.data_dir.secret_volumes()] {
+                atomic_writer::remove_checksums(&root.join(id.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Unmounts the volumes of all runs, and keeps their data on disk.
     pub(crate) fn unmount_all(&self) {
         // This also waits for a resize that began when the last run ended, and has mounted its volume.
@@ -329,8 +339,8 @@ impl VolumeManager {
                     Ok(())
                 }
                 // It is unknown whether the run has finished, so keep its files.
-                (Err(error), _) | (_, Err(error)) => Err(error),
-                (Ok(_), Ok(_)) => self.release(&id),
+                (Err(error), Ok(None)) | (_, Err(error)) => Err(error),
+                (_, Ok(_)) => self.release(&id),
             };
             if let Err(error) = done {
                 warn!(run = %id, %error, "cannot remove volumes yet");

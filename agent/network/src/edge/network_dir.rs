@@ -32,7 +32,7 @@ impl NetworkDir {
         self.0.join("namespace")
     }
 
-    fn record_path(&self) -> PathBuf {
+    pub(super) fn record_path(&self) -> PathBuf {
         self.0.join("record.json")
     }
 

@@ -72,6 +72,18 @@ pub(super) fn write_files(dir: &Path, files: &VolumeFiles, group: Option<u32>) -
     fs::write(checksum_file, sum)
 }
 
+/// Makes the next update rewrite each volume in `parent`. After a power cut, a checksum may be on
+/// disk without the files that it describes.
+pub(super) fn remove_checksums(parent: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(parent).into_iter().flatten() {
+        let path = entry?.path();
+        if path == checksum_path(&path) {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the path of a volume's checksum file. The file is next to the volume's directory, not
 /// inside it, so that tasks cannot see it.
 fn checksum_path(dir: &Path) -> PathBuf {
