@@ -147,6 +147,11 @@ impl RunEntry {
         }
     }
 
+    /// Whether the run was found on disk with neither a checkpoint nor an exit.
+    pub(super) fn lacks_checkpoint(&self) -> bool {
+        self.run == RunState::Held && self.spec.name.is_empty()
+    }
+
     /// Records a version of the task. Returns false if it is not newer than the last recorded
     /// version.
     pub(super) fn observe(&mut self, observed: &ObservedTask) -> bool {

@@ -869,11 +869,23 @@ fn a_later_attempt_starts_after_the_earlier_has_ended() {
     }
 }
 
+fn named_spec() -> RunSpec {
+    RunSpec::empty(&observed_task(0, 1, "Staging", &json!({})).task)
+}
+
+#[test]
+fn a_task_that_has_lost_its_checkpoint_is_not_started_again() {
+    let (mut fixture, id) = (ManagerFixture::new(), RunId::new("u", 0).unwrap());
+    let lost = (RunSpec::default(), RunDiskState::default());
+    fixture.manager.adopt(&id, lost.0, lost.1, 1_000);
+    assert_eq!(fixture.observe(0, 10, "Staging"), "settle 0 AgentRebooted");
+}
+
 #[test]
 fn a_held_run_waits_for_the_earlier_attempt_too() {
     let mut fixture = ManagerFixture::running();
     let id = RunId::new("u", 1).unwrap();
-    let held = (RunSpec::default(), RunDiskState::default());
+    let held = (named_spec(), RunDiskState::default());
     fixture.manager.adopt(&id, held.0, held.1, 1_000);
     assert_eq!(fixture.observe(1, 30, "Staging"), "terminate 0 by 4000");
     let effects = fixture.run(0, RunEvent::Ended(exited(0)));
@@ -1229,10 +1241,9 @@ fn a_held_run_starts_only_when_the_servers_still_want_it() {
     let held = || {
         let mut fixture = ManagerFixture::new();
         let id = RunId::new("u", 0).unwrap();
-        let effects =
-            fixture
-                .manager
-                .adopt(&id, RunSpec::default(), RunDiskState::default(), 1_000);
+        let effects = fixture
+            .manager
+            .adopt(&id, named_spec(), RunDiskState::default(), 1_000);
         assert_eq!(effects, []);
         fixture
     };

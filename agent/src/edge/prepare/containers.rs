@@ -12,7 +12,7 @@ use runtime::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
 use runtime::edge::kernel::host;
-use runtime::edge::process::interrupted;
+use runtime::edge::process::{interrupted, prepare};
 use runtime::isolate::{complete_pod_plan, forbidden_sysctl};
 use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
 use tokio::task::spawn_blocking;
@@ -186,6 +186,11 @@ impl RunPreparer {
         let config = |message| blocked(StartBlocker::Config, "FailedMount", message);
         let setup = |message| blocked(StartBlocker::HostSetup, "FailedCreatePodSandBox", message);
         let waiting = |message| drop(config(message));
+        prepare::repair(&self.data_dir, id, spec).map_err(|error| {
+            setup(format!(
+                "cannot write to the agent's data directory: {error}"
+            ))
+        })?;
         // Volumes come first, because this step also loads the image pull secrets.
         let content = self.volumes.prepare_shared(id, spec, &waiting, stop).await;
         let content = content.map_err(config)?;

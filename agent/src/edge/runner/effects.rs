@@ -160,7 +160,8 @@ impl EffectRunner {
             Err(e) => {
                 let end =
                     RunExit::without_start(start_failure("prepare the run", &e), clock::now_us());
-                self.send(Event::Run(id, RunEvent::Ended(end))).await;
+                // A Pod that has lost its checkpoint still holds its volumes.
+                self.finish(id, end).await;
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use manifests::kinds::RestartPolicy;
 use manifests::lifecycle::TaskState;
 use runtime::{ExitCause, RunId, RunSpec, StopReason};
 
@@ -48,6 +49,9 @@ impl TaskManager {
         }
         self.observe_default_executor(observed, now_ms);
         match self.runs.get_mut(&observed.id) {
+            Some(entry) if entry.lacks_checkpoint() && !observed.state.is_terminal() => {
+                self.on_lost_checkpoint(observed, effects);
+            }
             Some(entry) => {
                 if entry.observe(observed) {
                     self.update_pod(observed, effects);
@@ -119,6 +123,18 @@ impl TaskManager {
             | TaskState::GoneByOperator => {}
         }
         self.mark_dirty(&observed.id);
+    }
+
+    /// Handles a run whose checkpoint was lost in a power cut. It may have started, so only a Pod
+    /// that restarts its containers gets a new one.
+    fn on_lost_checkpoint(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {
+        let pod = observed.task.spec.pod.as_ref();
+        let restarts = pod.is_some_and(|pod| pod.restart_policy != RestartPolicy::Never);
+        if restarts && observed.stop.is_none() {
+            self.accept(observed, effects);
+        } else {
+            self.refuse(observed, ExitCause::AgentRebooted, effects);
+        }
     }
 
     fn accept(&mut self, observed: &ObservedTask, effects: &mut Vec<Effect>) {

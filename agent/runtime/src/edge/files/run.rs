@@ -12,14 +12,15 @@
 //! `members/NAME.json` (the status of each process). For such a run, `pid` names the supervisor,
 //! which stops the processes in order.
 //!
-//! Only the directory's creation (before anything starts) and the exit status are fsynced. The
-//! other records are only needed while the run's processes exist, and those do not survive a power
-//! loss either. If a directory from an earlier boot has no exit status, its run may have started.
+//! Only the directory's creation (before anything starts) and the exit status are always fsynced.
+//! After a reboot, any other record may be missing, corrupt or outdated (`run/reboot.rs`). If a
+//! directory from an earlier boot has no exit status, its run may have started.
 //!
 //! Space for the later records is preallocated before the run starts, so that a full disk cannot
 //! prevent stopping, finishing or deleting the run.
 
 mod directives;
+mod reboot;
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 use super::{preallocate, sync_dir, write_atomic, write_private};
 use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
 use crate::edge::kernel::{clock, procs};
+use crate::edge::process::follow::unless_corrupt;
 use crate::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
 
 /// Records which process decided whether a run starts: either a supervisor that starts the run, or
@@ -110,7 +112,7 @@ impl RunDir {
     /// return. Runs that are created concurrently share one fsync of the parent directory.
     pub fn create(&self, spec: &RunSpec) -> io::Result<()> {
         match fs::create_dir(&self.0) {
-            Err(e) if e.kind() == ErrorKind::AlreadyExists && self.spec()?.is_none() => {}
+            Err(e) if e.kind() == ErrorKind::AlreadyExists && !self.has_spec()? => {}
             other => other?,
         }
         self.write_record("spec.json", spec)?;
@@ -120,6 +122,10 @@ impl RunDir {
     /// Reads the checkpoint.
     pub fn spec(&self) -> io::Result<Option<RunSpec>> {
         self.read("spec.json")
+    }
+
+    fn has_spec(&self) -> io::Result<bool> {
+        Ok(unless_corrupt(self.spec())?.flatten().is_some())
     }
 
     /// Claims the run. Returns false if it is already claimed. At most one claim succeeds, because
@@ -313,7 +319,7 @@ impl RunDir {
         cause: ExitCause,
         now_us: i64,
     ) -> io::Result<bool> {
-        if self.spec()?.is_none() {
+        if !self.has_spec()? {
             self.create(spec)?;
         }
         if !self.claim(&RunClaim::for_current_process(true)?)? {

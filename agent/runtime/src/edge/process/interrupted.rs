@@ -42,7 +42,6 @@ pub fn reset(dir: &RunDir, downtime: DowntimeCause) -> io::Result<()> {
         kill::kill_orphans(dir.started()?.as_ref(), &spec)?;
     }
     cgroup::destroy(&spec.cgroups);
-    dir.ensure_process_dir()?;
     if let Some(run) = &spec.container_spec {
         for container in &run.containers {
             let marked = mark_interrupted(dir, &ContainerDirective::new(container, run));
@@ -85,5 +84,6 @@ fn mark_interrupted(dir: &RunDir, container: &ContainerDirective) -> io::Result<
             || container.restart.after_exit(exit.code).is_some();
         record.history.backoff_ms = restarts.then_some(0);
     }
+    dir.ensure_process_dir()?;
     dir.write_process_record(&container.name, &record)
 }

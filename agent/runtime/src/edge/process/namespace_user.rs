@@ -51,12 +51,7 @@ fn outermost_private_dir(data_dir: &Path) -> &Path {
 /// Chowns the new sandbox to the namespace's user, and writes passwd and group files that list this
 /// user. Call it before any process of the run exists.
 pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
-    let Some(NamespaceUser {
-        id: Some(id),
-        accounts,
-        ..
-    }) = &spec.namespace_user
-    else {
+    let Some(NamespaceUser { id: Some(id), .. }) = &spec.namespace_user else {
         return Ok(());
     };
     let sandbox = &spec.sandbox;
@@ -69,7 +64,20 @@ pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
         // parent directories keep out users from outside the run.
         fs::set_permissions(sandbox, Permissions::from_mode(0o1777))?;
     }
-    let (name, home_dir) = (NamespaceUser::name(&spec.namespace), sandbox.display());
+    ensure_account_files(spec)
+}
+
+/// Writes the run's passwd and group files, unless they are up to date.
+pub(super) fn ensure_account_files(spec: &RunSpec) -> io::Result<()> {
+    let Some(NamespaceUser {
+        id: Some(id),
+        accounts,
+        ..
+    }) = &spec.namespace_user
+    else {
+        return Ok(());
+    };
+    let (name, home_dir) = (NamespaceUser::name(&spec.namespace), spec.sandbox.display());
     let entries = [
         format!("{name}:x:{id}:{id}::{home_dir}:/bin/sh\n"),
         format!("{name}:x:{id}:\n"),
@@ -80,7 +88,10 @@ pub(super) fn provision(spec: &RunSpec) -> io::Result<()> {
             read => read?,
         };
         let copy = accounts.join(file);
-        fs::write(&copy, [entry.into_bytes(), of_host].concat())?;
+        let wanted = [entry.into_bytes(), of_host].concat();
+        if !fs::read(&copy).is_ok_and(|found| found == wanted) {
+            fs::write(&copy, wanted)?;
+        }
         fs::set_permissions(&copy, Permissions::from_mode(0o644))?;
     }
     Ok(())

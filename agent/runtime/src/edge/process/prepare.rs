@@ -1,8 +1,9 @@
 //! Creates a run's sandbox, cgroups and checkpoint before it starts.
 
-use std::fs::{DirBuilder, OpenOptions};
-use std::io;
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
 
 use super::cgroup::{self, Cgroups};
 use super::{mesos_user, namespace_user};
@@ -10,6 +11,9 @@ use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::kernel::host;
 use crate::isolate::command_steps;
 use crate::{RunId, RunSpec};
+
+/// Disk space for the records that the agent and the supervisor write until a Pod runs.
+const LAUNCH_BYTES: usize = 256 << 10;
 
 /// Creates the sandbox with empty log files, the cgroups and the checkpoint. Returns the limits
 /// that are not enforced.
@@ -22,18 +26,7 @@ pub fn prepare(
     mut spec: RunSpec,
     cgroups: &Cgroups,
 ) -> io::Result<Vec<String>> {
-    let sandbox = data_dir.sandbox(id);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&sandbox)?;
-    for name in ["stdout", "stderr"] {
-        OpenOptions::new()
-            .create(true)
-            .append(true)
-            .mode(0o644)
-            .open(sandbox.join(name))?;
-    }
+    ensure_sandbox(&data_dir.sandbox(id))?;
     namespace_user::allocate(data_dir, id, &mut spec)?;
     spec.log_rotation = data_dir.log_limits();
     let is_guarded = spec
@@ -61,6 +54,46 @@ pub fn prepare(
         cgroup::destroy(&spec.cgroups);
     }
     written.map(|()| spec.not_enforced)
+}
+
+/// Repairs the files of [`prepare`] for a Pod, whose host may have lost power since.
+///
+/// # Errors
+/// The disk is full. The Pod must wait, because a supervisor that cannot write would end it.
+pub fn repair(data_dir: &AgentDataDir, id: &RunId, spec: &RunSpec) -> io::Result<()> {
+    if !spec.is_resumable() {
+        return Ok(());
+    }
+    let (dir, sandbox) = (data_dir.run(id), data_dir.sandbox(id));
+    let was_launched = dir.path().join("supervisor.log").exists();
+    if was_launched {
+        dir.preallocate()?;
+        // statvfs does not show how many of the reserved blocks this user may take.
+        let probe = dir.path().join("space.draft");
+        fs::write(&probe, vec![0_u8; LAUNCH_BYTES]).and(fs::remove_file(&probe))?;
+    }
+    if sandbox.exists() {
+        return namespace_user::ensure_account_files(spec);
+    }
+    ensure_sandbox(&sandbox)?;
+    namespace_user::provision(spec)
+}
+
+/// Opens no existing file, since a Pod that has run before may have left a symlink or a FIFO.
+fn ensure_sandbox(sandbox: &Path) -> io::Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(sandbox)?;
+    let mut options = OpenOptions::new();
+    options.create_new(true).append(true).mode(0o644);
+    for name in ["stdout", "stderr"] {
+        match options.open(sandbox.join(name)) {
+            Err(e) if e.kind() != ErrorKind::AlreadyExists => return Err(e),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

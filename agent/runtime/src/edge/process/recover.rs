@@ -60,12 +60,22 @@ fn recover_run(
         discard(dir.path());
         return Ok(None);
     }
-    let spec = spec.flatten().unwrap_or_default();
+    let spec = spec.flatten();
+    if downtime == DowntimeCause::Rebooted && spec.is_none() && dir.exit()?.is_none() {
+        dir.discard_checkpoint()?;
+        return Ok(Some(RecoveredRun {
+            id,
+            spec: RunSpec::default(),
+            disk_state: RunDiskState::default(),
+        }));
+    }
+    let spec = spec.unwrap_or_default();
     // After a reboot, even a Pod that had no supervisor yet has lost its mounts and its network.
     let is_host_reset = is_lost || downtime == DowntimeCause::Restarted;
     if interrupted::may_resume(dir, &spec)? && (is_host_reset || interrupted::is_interrupted(dir)?)
     {
         interrupted::reset(dir, downtime)?;
+        dir.discard_stale_instances(&spec)?;
     }
     let (claimed, kill, reported) = (dir.read_claim()?, dir.kill_record()?, dir.is_reported()?);
     let end = match dir.exit()? {
@@ -164,6 +174,10 @@ fn mark_lost(dir: &RunDir, spec: &RunSpec, downtime: DowntimeCause) -> io::Resul
     }
     let claimed = RunClaim::for_current_process(true).and_then(|claim| dir.claim(&claim));
     unless_disk_full(claimed, true)?;
+    if dir.read_claim()?.is_none() {
+        // The disk is full, and the next agent process would start a run that has no claim.
+        dir.discard_checkpoint()?;
+    }
     let end = lost_exit(downtime, started, clock::now_us());
     let written = if downtime == DowntimeCause::Rebooted {
         dir.write_exit(&end)

@@ -29,8 +29,8 @@ impl RunDir {
         self.write_record("pod.json", directives)
     }
 
-    /// Replaces the checkpoint of a Pod that has changed. It is fsynced, because the Pod cannot
-    /// start again after a power loss without its checkpoint.
+    /// Replaces the checkpoint of a Pod that has changed. It is fsynced, because a Pod that loses
+    /// its checkpoint also loses the history of its containers.
     pub fn replace_spec(&self, spec: &RunSpec) -> io::Result<()> {
         write_atomic(&self.0.join("spec.json"), &to_json(spec)?)
     }
