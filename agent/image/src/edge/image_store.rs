@@ -22,6 +22,7 @@ use manifests::codec;
 use runtime::RunId;
 use runtime::container_spec::UnpackedImage;
 use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
+use runtime::edge::files::sync_dir;
 use runtime::edge::kernel::clock;
 use rustix::fs::syncfs;
 use tracing::{info, warn};
@@ -78,7 +79,10 @@ impl ImageStore {
     /// still hold to images.
     pub(super) fn open(data_dir: Arc<AgentDataDir>, platform: Platform) -> io::Result<Self> {
         let dir = data_dir.images();
-        remove_tree(&dir.join("drafts"))?;
+        // The directory itself stays, because a full disk would not let the agent create it again.
+        for name in list_dir(&dir.join("drafts"))? {
+            drop(StagingPath(dir.join("drafts").join(name)));
+        }
         for name in SUBDIRS {
             let mut builder = DirBuilder::new();
             let private = builder.recursive(true).mode(0o700);
@@ -116,10 +120,14 @@ impl ImageStore {
         codec::from_slice(&bytes).ok()
     }
 
-    /// Records the image that a reference resolves to.
+    /// Records the image that a reference resolves to, at the end of a pull. The image is then
+    /// durable, so that its Pods start after a power cut even if the registry does not.
     pub(super) fn write_record(&self, key: &str, record: &ImageNameRecord) -> io::Result<()> {
         let bytes = serde_json::to_vec(record)?;
-        self.write(&self.dir.join("names").join(key), &bytes)
+        let name = self.dir.join("names").join(key);
+        self.write(&name, &bytes)?;
+        File::open(name)?.sync_all()?;
+        File::open(self.configs_dir().join(record.id.hex()))?.sync_all()
     }
 
     /// Returns an image if it is complete, and marks it as used by the run.
@@ -193,6 +201,10 @@ impl ImageStore {
     /// Garbage-collects unused images.
     pub(super) fn collect_garbage(&self, pressure: ImageGcPressure) -> io::Result<()> {
         let detached = self.detach_unused(pressure)?;
+        if !detached.is_empty() {
+            // A power cut must not bring back a layer that has lost some of its files.
+            sync_dir(&self.dir.join("layers"))?;
+        }
         for staging in &detached {
             info!("removing unused image layer {}", staging.path().display());
         }
