@@ -58,9 +58,10 @@ impl LogWriter {
         let file = open_for_append(&path)?;
         let size = file.metadata()?.len();
         let number = segments.numbers()?.last().copied().unwrap_or(1);
+        let time_index = LogTimeIndex::open(&segments.time_index_path(number));
         Ok(Self {
             limits: clamp_to_file_system(limits, &path),
-            time_index: LogTimeIndex::open(&segments.time_index_path(number)).ok(),
+            time_index: time_index.and_then(|index| index.truncated_to(size)).ok(),
             segments,
             file,
             number,

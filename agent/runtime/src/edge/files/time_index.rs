@@ -63,12 +63,29 @@ impl LogTimeIndex {
     /// Opens the index file of a segment, to append to it. It already exists after a reboot.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
-        let file = options.create(true).append(true).mode(0o600).open(path)?;
+        options.create(true).read(true).append(true);
+        let file = options.mode(0o600).open(path)?;
         remove_torn_entry(&file)?;
         Ok(Self {
             file,
             last_us: None,
         })
+    }
+
+    /// Removes the last entries if a power cut has zeroed them or lost their output. Readers rely on
+    /// ascending offsets.
+    pub(crate) fn truncated_to(self, segment_bytes: u64) -> io::Result<Self> {
+        let (mut length, mut bytes) = (self.file.metadata()?.len(), [0; ENTRY_BYTES]);
+        while let Some(last) = length.checked_sub(ENTRY_BYTES as u64) {
+            self.file.read_exact_at(&mut bytes, last)?;
+            let offset = LogTimeEntry::decode(&bytes).offset;
+            if offset < segment_bytes && bytes != [0; ENTRY_BYTES] {
+                break;
+            }
+            self.file.set_len(last)?;
+            length = last;
+        }
+        Ok(self)
     }
 
     /// Returns true if output that is written at `now_us` needs a new entry.
@@ -191,5 +208,16 @@ mod tests {
             assert_eq!(read_entries(&path, from, 9).unwrap(), all[first..]);
         }
         assert_eq!(read_entries(&path, 10, 1).unwrap(), all[1..2]);
+    }
+
+    #[test]
+    fn entries_without_output_are_removed_after_a_power_cut() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("times");
+        let entries = [(1, 0), (2, 10), (3, 20), (0, 0)];
+        let entries = entries.map(|(time_us, offset)| LogTimeEntry { time_us, offset });
+        fs::write(&path, entries.map(LogTimeEntry::encode).concat()).unwrap();
+        LogTimeIndex::open(&path).unwrap().truncated_to(15).unwrap();
+        assert_eq!(read_entries(&path, 0, 9).unwrap(), entries[..2]);
     }
 }

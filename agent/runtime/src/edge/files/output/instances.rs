@@ -49,11 +49,13 @@ impl LogInstances {
     /// Records that a new instance starts at these positions.
     pub fn record_start(&self, start: [LogPosition; 2]) -> io::Result<()> {
         let mut all = self.read()?;
-        let number = all.last_mut().map_or(0, |last| {
-            // An instance that ran when the host went down has no end yet.
-            last.end.get_or_insert(start);
-            last.number + 1
-        });
+        // After a power cut, the last instance has no end, and the log may be shorter than recorded.
+        let clamp = |at: [LogPosition; 2]| [at[0].min(start[0]), at[1].min(start[1])];
+        for earlier in &mut all {
+            earlier.start = clamp(earlier.start);
+            earlier.end = Some(earlier.end.map_or(start, clamp));
+        }
+        let number = all.last().map_or(0, |last| last.number + 1);
         all.push(LogInstance {
             number,
             start,
