@@ -275,6 +275,11 @@ impl RunDir {
         self.write_record("killing", kill)
     }
 
+    /// Makes the kill record durable. Fails if there is none.
+    pub(crate) fn sync_kill_record(&self) -> io::Result<()> {
+        fs::File::open(self.0.join("killing"))?.sync_all()
+    }
+
     /// Reads the kill in progress, in any format that it has had.
     pub fn kill_record(&self) -> io::Result<Option<Kill>> {
         Ok(self

@@ -7,6 +7,7 @@ mod exits;
 mod hooks;
 mod http_hook;
 mod log_instances;
+mod results;
 mod signals;
 mod stdio;
 mod termination_message;

@@ -5,6 +5,7 @@ use std::{fs, mem};
 use rustix::process::{Signal, kill_process_group};
 
 use super::SupervisedRun;
+use super::results::SYNC_FAILED_CODE;
 use super::stdio::ContainerStdio;
 use crate::edge::kernel::clock;
 use crate::edge::process::container::ContainerTermination;
@@ -48,6 +49,12 @@ impl SupervisedRun<'_> {
 
     /// Records a container's termination and passes it to the state machine.
     pub(super) fn record_termination(&mut self, index: usize, termination: ContainerTermination) {
+        let synced = termination.is_success().then(|| self.sync_results(index));
+        let sync_error = synced.and_then(Result::err);
+        let termination = match sync_error {
+            Some(_) => ContainerTermination::Terminated(ProcessExit::Exited(SYNC_FAILED_CODE)),
+            None => termination,
+        };
         let stdio = &mut self.directed.containers[index].stdio;
         mem::replace(stdio, ContainerStdio::Plain).copy(&mut self.pump, index);
         self.mark_log_end(index);
@@ -61,6 +68,9 @@ impl SupervisedRun<'_> {
         }
         self.end_instance(index);
         let container = &mut self.containers[index];
+        if let Some(exit) = &mut container.record.history.exit {
+            exit.message = sync_error.or(exit.message.take());
+        }
         if self.has_plans {
             let written = self
                 .dir
