@@ -94,7 +94,7 @@ impl EmptyDirProvisioner {
                 None
             }
             // A Pod starts again after a reboot, and keeps its data.
-            None | Some("") if !is_ready && !is_new && image.exists() => {
+            None | Some("") if !is_ready && !is_new && image.exists() && repair_image(&image) => {
                 loop_mount(&image, path)
                     .map_err(|error| format!("cannot mount the emptyDir again: {error}"))?;
                 None
@@ -238,6 +238,25 @@ fn create_fs_image(image: &Path, bytes: u64) -> Result<(), String> {
     let options = "nodiscard,lazy_itable_init=1,root_owner=0:0";
     let words = ["-q", "-F", "-m", "0", "-O", "^has_journal", "-E", options];
     run(Command::new("mkfs.ext4").args(words).arg(image))
+}
+
+/// Repairs an image, which has no journal to survive a power cut. Returns false if it is beyond
+/// repair and was removed. The volume is then an empty directory.
+fn repair_image(image: &Path) -> bool {
+    /// The bits of e2fsck's exit code for uncorrected errors and for an unreadable file system.
+    const UNUSABLE: i32 = 4 | 8;
+    let mut command = Command::new("e2fsck");
+    command.env_clear().env("PATH", PATH).stdin(Stdio::null());
+    let checked = command.arg("-fy").arg(image).output();
+    let code = checked.ok().and_then(|done| done.status.code());
+    if code.is_none_or(|code| code & UNUSABLE == 0) {
+        return true;
+    }
+    warn!(
+        "removing the emptyDir {}, which e2fsck cannot repair",
+        image.display()
+    );
+    fs::remove_file(image).is_err()
 }
 
 fn loop_mount(image: &Path, path: &Path) -> Result<(), String> {
