@@ -16,10 +16,10 @@ fn shell(script: &str) -> Value {
 }
 
 /// A small tmpfs mounted over an agent's data directory.
-struct SmallTmpfs(PathBuf);
+pub(crate) struct SmallTmpfs(PathBuf);
 
 impl SmallTmpfs {
-    fn mount_over(path: &Path, size: &str) -> Result<Self, String> {
+    pub(crate) fn mount_over(path: &Path, size: &str) -> Result<Self, String> {
         let mut mount = Command::new("mount");
         let mount = mount.args(["-t", "tmpfs", "-o", size, "small"]).arg(path);
         let mounted = mount.output().map_err(|e| format!("mount: {e}"))?;
@@ -130,7 +130,7 @@ pub(crate) fn on_a_full_disk_tasks_are_stopped_and_deleted_and_the_next_one_runs
 }
 
 /// Fills the disk completely.
-fn fill(path: &Path) {
+pub(crate) fn fill(path: &Path) {
     let mut file = fs::File::create(path).unwrap();
     for size in [65_536, 4_096, 1] {
         while file.write(&vec![b'x'; size]).is_ok_and(|count| count > 0) {}

@@ -30,6 +30,7 @@ mod pod_isolation;
 mod pod_lifecycle;
 mod pod_recovery;
 mod pod_streams;
+mod power_cut;
 mod servers;
 mod service;
 mod shutdown;
@@ -186,6 +187,10 @@ fn trials() -> Vec<Trial> {
             a_pod_starts_again_after_the_loss_of_its_supervisor
             a_pod_that_stops_with_its_agent_starts_again_with_the_next
         }
+        power_cut {
+            a_pod_returns_whatever_is_left_of_its_records
+            a_pod_that_never_restarts_ends_also_if_recovery_is_interrupted
+        }
         pod_streams {
             the_unversioned_protocol_reports_only_failures
             stdin_once_ends_with_the_input_of_the_first_client
@@ -264,6 +269,12 @@ fn trials() -> Vec<Trial> {
         "service::memory_beyond_the_limit_fails_the_task_for_that_reason",
         service::memory_beyond_the_limit_fails_the_task_for_that_reason,
     ));
+    trials.extend(supported_trials! { power_cut::can_mount_images();
+        power_cut {
+            a_pod_waits_for_space_after_a_power_cut_on_a_full_disk
+            the_result_of_a_finished_task_is_on_the_disk
+        }
+    });
     trials.push(if_supported(
         disk::can_mount(),
         "disk::on_a_full_disk_tasks_are_stopped_and_deleted_and_the_next_one_runs",

@@ -123,12 +123,16 @@ fn assert_started_again(host: &TestHost, before: &Value) -> Value {
 
 /// Kills the agent and the Pod's processes, and starts an agent that finds another boot ID.
 pub(crate) fn reboot(host: &mut TestHost) {
+    power_off(host);
+    host.start();
+}
+
+pub(crate) fn power_off(host: &mut TestHost) {
     host.kill();
     let supervisor = pid_of(host, "p", "claim");
     send_signal("-KILL", supervisor);
     wait::until_true("the supervisor's end", || !is_alive(supervisor));
     fs::write(host.data.path().join("boot"), "another").unwrap();
-    host.start();
 }
 
 pub(crate) fn a_pod_starts_again_after_a_reboot_unless_its_policy_is_never() {
