@@ -33,3 +33,5 @@ pub(crate) mod mesos_api;
 pub(crate) mod shutdown;
 
 pub(crate) mod runner;
+
+pub(crate) mod reset;

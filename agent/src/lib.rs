@@ -27,6 +27,7 @@ mod pressure;
 mod probe;
 mod volume;
 
+pub use edge::reset::{AgentResetError, ResetVolumes, has_agent_state, reset};
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
 pub use edge::shutdown::{GRACE_MAX_DEFAULT, stop_tasks};
 pub use image::sources::{RegistryMirror, RegistryOptions};

@@ -1,5 +1,7 @@
 //! `stoa agent`: offers this host's resources and runs tasks.
 
+mod stop;
+
 use std::path::PathBuf;
 
 use ::agent::task::LogRotation;
@@ -15,9 +17,14 @@ use crate::heap;
 use crate::runtime::{self, Logging};
 use crate::server::resolve_address;
 
+const DATA_DIR_DEFAULT: &str = "stoa-data/agent";
+
 /// Flags of `agent`.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<stop::AgentStopCommand>,
     /// Unique name of this agent [default: the host name]
     #[arg(long, env = "STOA_NAME", value_name = "NAME")]
     name: Option<String>,
@@ -25,7 +32,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         env = "STOA_DATA_DIR",
-        default_value = "stoa-data/agent",
+        default_value = DATA_DIR_DEFAULT,
         value_name = "DIR"
     )]
     data_dir: PathBuf,
@@ -265,9 +272,12 @@ fn validate_reservations(
     Ok(())
 }
 
-/// Runs the agent until it receives a shutdown signal.
+/// Runs the agent until it receives a shutdown signal, or runs the subcommand.
 pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
+    if let Some(command) = &args.command {
+        return tokio::task::block_in_place(|| stop::run(command));
+    }
     let shutdown = runtime::shutdown_token(args.exit_with_parent)?;
     let options = options(args)?;
     let name = options.name.clone();

@@ -5,13 +5,16 @@
 //! `key=value` pairs, and `true` sets a flag that takes no value.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use serde_json::{Map, Value};
 
 use crate::exit::{CliError, CliResult};
+
+/// The agent's configuration file in the package.
+pub(crate) const AGENT_FILE: &str = "/etc/stoa/agent.yaml";
 
 /// Returns the command line with the flags from its configuration file appended, or `None` if there
 /// is no `--config`.
@@ -22,10 +25,10 @@ pub(crate) fn args_with_config(
     let Some((command, inner)) = matches.subcommand() else {
         return Ok(None);
     };
-    if command != "server" && command != "agent" {
+    if !matches!(command, "server" | "agent") || inner.subcommand().is_some() {
         return Ok(None);
     }
-    let Some(file) = inner.get_one::<std::path::PathBuf>("config") else {
+    let Some(file) = inner.get_one::<PathBuf>("config") else {
         return Ok(None);
     };
     let given = |id: &str| {
@@ -43,6 +46,17 @@ pub(crate) fn args_with_config(
         }
     }
     Ok(Some(words))
+}
+
+/// Returns a file's `data-dir`. A mistake in another entry must not prevent a graceful shutdown.
+pub(crate) fn data_dir(file: &Path) -> CliResult<Option<PathBuf>> {
+    let flags = to_flags(
+        "data-dir",
+        &read(file)?.remove("data-dir").unwrap_or_default(),
+    );
+    Ok(flags
+        .first()
+        .and_then(|flag| Some(flag.split_once('=')?.1.into())))
 }
 
 fn read(file: &Path) -> CliResult<Map<String, Value>> {

@@ -33,6 +33,7 @@ use tracing::info;
 use self::effects::EffectRunner;
 use self::enrol::Enrolment;
 use self::main_loop::run_main_loop;
+pub(super) use self::setup::cgroup_suffix;
 use self::shutdown::AgentShutdown;
 use super::executor::objects::ExecutorObjects;
 use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};

@@ -18,6 +18,7 @@ mod persistent;
 mod provisioner;
 mod refresh;
 mod sandbox_path;
+pub(crate) mod teardown;
 mod volume_dirs;
 
 use std::collections::BTreeMap;

@@ -225,6 +225,7 @@ const TABLES: &[LayerTable] = &[
             &["streaming", "lifecycle"],
             &["mesos_api"],
             &["runner"],
+            &["reset"],
         ],
     ),
 ];

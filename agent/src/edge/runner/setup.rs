@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use client::SharedServerList;
@@ -98,14 +99,7 @@ impl Service {
         // Mount paths are not necessarily valid UTF-8.
         let mounts = std::fs::read("/proc/self/mounts").unwrap_or_default();
         let mounts = String::from_utf8_lossy(&mounts);
-        // The cgroup name includes a hash of the data directory's path, because agents of different
-        // clusters may run on one host under the same name.
-        let root = self.data_dir.root().as_os_str().as_encoded_bytes();
-        let name = format!(
-            "{}.{}",
-            self.options.name,
-            &format!("{:x}", Sha256::digest(root))[..8]
-        );
+        let name = self.options.name.clone() + &cgroup_suffix(self.data_dir.root());
         let mut mounts = cgroup::parse_mounts(&mounts);
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let has_root = !self.options.cgroup_root.as_os_str().is_empty();
@@ -116,6 +110,9 @@ impl Service {
             mount.path.push(&self.options.cgroup_root);
         }
         let cgroups = Cgroups::open(&mounts, &name);
+        if let Err(error) = cgroups.record(self.data_dir.root()) {
+            warn!(%error, "cannot record the agent's cgroups");
+        }
         for line in &cgroups.not_enforced {
             warn!("not enforced on this host: {line}");
         }
@@ -158,6 +155,13 @@ impl Service {
             sandboxes_dir: self.data_dir.sandboxes().display().to_string(),
         })
     }
+}
+
+/// Returns the end of the name of an agent's cgroups. It is a hash of the data directory's path,
+/// because agents of different clusters may run on one host under the same name.
+pub(crate) fn cgroup_suffix(data_dir: &Path) -> String {
+    let hash = Sha256::digest(data_dir.as_os_str().as_encoded_bytes());
+    format!(".{}", &format!("{hash:x}")[..8])
 }
 
 /// Binds the addresses of the Ingress.

@@ -28,6 +28,7 @@ use runtime::edge::keyed_mutex::KeyedMutex;
 use tokio::sync::{Notify, Semaphore};
 use tracing::warn;
 
+pub(super) use self::node::forget_publications;
 use self::plugins::PluginClient;
 use super::config_client::{LazyClient, post};
 

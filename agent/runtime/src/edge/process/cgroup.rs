@@ -3,6 +3,7 @@
 pub mod container;
 pub mod delegation;
 pub mod executor;
+pub mod removal;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

@@ -42,6 +42,16 @@ pub fn recover_runs(data_dir: &AgentDataDir) -> io::Result<Vec<RecoveredRun>> {
     Ok(found)
 }
 
+/// Settles the runs that were stopped without their agent, before their mounts and networks are
+/// removed. After a reboot, the next agent process does that.
+pub fn release_stopped_runs(data_dir: &AgentDataDir) -> io::Result<()> {
+    if downtime::detect(data_dir.root())? == DowntimeCause::Rebooted {
+        return Ok(());
+    }
+    recover_runs(data_dir)?;
+    interrupted::forget_preparations(data_dir)
+}
+
 /// Recovers one run. Returns `None` if the agent died before checkpointing the run, which means
 /// that no process was started.
 fn recover_run(

@@ -197,14 +197,23 @@ impl CsiVolumes {
         if key.is_empty() || key.starts_with('.') || key.contains('/') {
             return Err(format!("{key:?} is not the name of a volume"));
         }
-        let path = self.root().join("volumes").join(key);
-        let record = match fs::read(path.join(RECORD_FILE)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(CsiRecord::default()),
-            bytes => bytes.and_then(|bytes| Ok(codec::from_slice(&bytes)?)),
-        };
-        let record = record.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        Ok(CsiVolumeDir { path, record })
+        CsiVolumeDir::read(self.root().join("volumes").join(key))
     }
+}
+
+/// Makes the runs that start again publish the volumes with these directories again. Without this,
+/// they would write to the bare mount point of a volume that was unmounted without its plugin.
+pub(in crate::edge::volume) fn forget_publications(dirs: &[PathBuf]) -> io::Result<()> {
+    for path in dirs {
+        let mut dir = CsiVolumeDir::read(path.clone()).map_err(io::Error::other)?;
+        for (run, user) in dir.record.users.clone() {
+            if matches!(user.publication, CsiPublication::Published(_)) {
+                dir.update(|record| set_publication(record, &run, CsiPublication::Unknown))
+                    .map_err(io::Error::other)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn set_publication(record: &mut CsiRecord, run: &str, publication: CsiPublication) {
@@ -214,6 +223,15 @@ fn set_publication(record: &mut CsiRecord, run: &str, publication: CsiPublicatio
 }
 
 impl CsiVolumeDir {
+    fn read(path: PathBuf) -> Result<Self, String> {
+        let record = match fs::read(path.join(RECORD_FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(CsiRecord::default()),
+            bytes => bytes.and_then(|bytes| Ok(codec::from_slice(&bytes)?)),
+        };
+        let record = record.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        Ok(Self { path, record })
+    }
+
     /// Changes the record durably.
     pub(super) fn update(&mut self, change: impl FnOnce(&mut CsiRecord)) -> Result<(), String> {
         change(&mut self.record);

@@ -1,0 +1,93 @@
+//! `stoa agent shutdown` and `stoa agent reset`: stop the work of an agent on this host.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ::agent::ResetVolumes;
+use manifests::duration::Span;
+
+use super::DATA_DIR_DEFAULT;
+use crate::exit::{CliError, CliResult};
+use crate::{config, output};
+
+/// The subcommands of `agent`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum AgentStopCommand {
+    /// Stop all tasks of this host's agent gracefully, before the host shuts down
+    Shutdown {
+        #[command(flatten)]
+        agent: AgentLocationFlags,
+        /// Longest grace period that a task gets [default: 5m]
+        #[arg(long, value_name = "TIME")]
+        max_grace_period: Option<Span>,
+    },
+    /// Stop the tasks of a stopped agent, and remove its mounts, cgroups, links and rules
+    Reset {
+        #[command(flatten)]
+        agent: AgentLocationFlags,
+        /// Also delete the persistent volumes and emptyDirs in the data directory, permanently
+        #[arg(long)]
+        delete_volumes: bool,
+    },
+}
+
+/// Flags that select an agent of this host.
+#[derive(Debug, clap::Args)]
+pub(crate) struct AgentLocationFlags {
+    /// The agent's data directory [default: that of --config, or stoa-data/agent]
+    #[arg(long, env = "STOA_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The agent's configuration file [default: /etc/stoa/agent.yaml, unless stoa-data/agent exists]
+    #[arg(long, env = "STOA_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl AgentLocationFlags {
+    fn data_dir(&self) -> CliResult<PathBuf> {
+        if let Some(dir) = &self.data_dir {
+            return Ok(dir.clone());
+        }
+        let (default, packaged) = (Path::new(DATA_DIR_DEFAULT), Path::new(config::AGENT_FILE));
+        let packaged = (packaged.exists() && !default.exists()).then_some(packaged);
+        let configured = self.config.as_deref().or(packaged).map(config::data_dir);
+        Ok(configured
+            .transpose()?
+            .flatten()
+            .unwrap_or_else(|| default.to_owned()))
+    }
+}
+
+/// Runs the subcommand. It blocks.
+pub(super) fn run(command: &AgentStopCommand) -> CliResult {
+    let (agent, verb) = match command {
+        AgentStopCommand::Shutdown { agent, .. } => (agent, "shut down"),
+        AgentStopCommand::Reset { agent, .. } => (agent, "reset"),
+    };
+    let dir = agent.data_dir()?;
+    let path = dir.display();
+    let failed = || CliError::new(format!("cannot {verb} the agent of {path}"));
+    if !::agent::has_agent_state(&dir).map_err(|e| failed().with_cause(e))? {
+        return output::line(&format!("no agent has run in {path}: nothing to do"));
+    }
+    match command {
+        AgentStopCommand::Shutdown {
+            max_grace_period, ..
+        } => {
+            let grace_max = max_grace_period.map_or(::agent::GRACE_MAX_DEFAULT, |it| {
+                Duration::from_millis(it.ms())
+            });
+            ::agent::stop_tasks(&dir, grace_max).map_err(|e| failed().with_cause(e))?;
+            output::line(&format!("stopped the tasks of the agent of {path}"))
+        }
+        AgentStopCommand::Reset { delete_volumes, .. } => {
+            let (volumes, outcome) = match delete_volumes {
+                true => (ResetVolumes::Delete, "deleted"),
+                false => (ResetVolumes::Keep, "kept"),
+            };
+            ::agent::reset(&dir, volumes).map_err(|e| failed().with_cause(e))?;
+            output::line(&format!(
+                "reset the agent of {path}, and {outcome} its volumes"
+            ))
+        }
+    }
+}
