@@ -35,3 +35,5 @@ pub(crate) mod shutdown;
 pub(crate) mod runner;
 
 pub(crate) mod reset;
+
+pub(crate) mod doctor;

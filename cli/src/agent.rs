@@ -17,6 +17,7 @@ use crate::heap;
 use crate::runtime::{self, Logging};
 use crate::server::resolve_address;
 
+const SERVER_DEFAULT: &str = "https://127.0.0.1:7443";
 const DATA_DIR_DEFAULT: &str = "stoa-data/agent";
 
 /// Flags of `agent`.
@@ -41,7 +42,7 @@ pub(crate) struct Args {
         long = "server",
         env = "STOA_SERVER",
         value_delimiter = ',',
-        default_value = "https://127.0.0.1:7443",
+        default_value = SERVER_DEFAULT,
         value_name = "URL"
     )]
     server: Vec<String>,
@@ -170,6 +171,32 @@ pub(crate) struct Args {
     exit_with_parent: bool,
     #[command(flatten)]
     logging: Logging,
+}
+
+impl Args {
+    /// Adds what this agent uses to the checks of `stoa doctor`.
+    pub(crate) fn add_checks(self, plan: &mut ::agent::DoctorPlan) {
+        let data_dir = plan.agent_dir.get_or_insert(self.data_dir);
+        // The package installs the sample configuration also on hosts that run no agent.
+        if self.server != [SERVER_DEFAULT]
+            || self.token.is_some()
+            || ::agent::has_agent_state(data_dir).unwrap_or(true)
+        {
+            plan.servers.retain(|url| !self.server.contains(url));
+            plan.servers.extend(self.server);
+        }
+        plan.keep_free_bytes = Some(self.keep_free);
+        plan.has_cluster_network = self.task_subnet.is_none();
+        plan.has_vxlan = plan.has_cluster_network && self.pod_routing != PodRouting::Direct;
+        for (flag, address) in [
+            ("agent --listen", Some(self.listen)),
+            ("agent --ingress-http", self.ingress_http),
+            ("agent --ingress-https", self.ingress_https),
+        ] {
+            plan.listeners
+                .extend(address.map(|address| (flag, address)));
+        }
+    }
 }
 
 fn parse_routing(text: &str) -> Result<PodRouting, &'static str> {

@@ -9,7 +9,7 @@ use crate::command::{
     token, top, version, wait, why,
 };
 use crate::connect::ConnectionFlags;
-use crate::{agent, server, up};
+use crate::{agent, doctor, server, up};
 
 /// A single-binary cluster manager: two-level scheduling behind the Kubernetes API, with state in
 /// Raft.
@@ -110,6 +110,8 @@ pub(crate) enum CliCommand {
     Server(Box<server::Args>),
     /// Run an agent, which offers this host's resources and runs tasks
     Agent(Box<agent::Args>),
+    /// Check whether this host can run Stoa and reach its cluster; changes nothing
+    Doctor(doctor::Args),
     /// Check permissions and identity, and manage credentials
     Auth(auth::Args),
     /// Create join tokens

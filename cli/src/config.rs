@@ -16,6 +16,9 @@ use crate::exit::{CliError, CliResult};
 /// The agent's configuration file in the package.
 pub(crate) const AGENT_FILE: &str = "/etc/stoa/agent.yaml";
 
+/// The server's configuration file in the package.
+pub(crate) const SERVER_FILE: &str = "/etc/stoa/server.yaml";
+
 /// Returns the command line with the flags from its configuration file appended, or `None` if there
 /// is no `--config`.
 pub(crate) fn args_with_config(
@@ -46,6 +49,28 @@ pub(crate) fn args_with_config(
         }
     }
     Ok(Some(words))
+}
+
+/// Returns the flags that a service with this file has. It does not have this process's environment.
+pub(crate) fn parse<A: clap::Args>(file: Option<&Path>) -> CliResult<A> {
+    let entries = file.map(read).transpose()?.unwrap_or_default();
+    let words = entries.iter().flat_map(|(key, value)| to_flags(key, value));
+    let command = A::augment_args(clap::Command::new("stoa").no_binary_name(true));
+    let matches = command
+        .mut_args(|flag| flag.env(None::<&'static str>))
+        .try_get_matches_from(words);
+    matches
+        .and_then(|matches| A::from_arg_matches(&matches))
+        .map_err(|error| {
+            let text = error.to_string();
+            let problem = text
+                .split("\n\n")
+                .next()
+                .unwrap_or_default()
+                .replace("\n ", "");
+            let path = file.unwrap_or(Path::new("")).display();
+            CliError::usage(format!("{path}: {}", problem.trim_start_matches("error: ")))
+        })
 }
 
 /// Returns a file's `data-dir`. A mistake in another entry must not prevent a graceful shutdown.

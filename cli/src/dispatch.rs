@@ -13,7 +13,7 @@ use crate::command::{
     token, top, version, wait, why,
 };
 use crate::exit::{CliError, CliResult};
-use crate::{agent, config, server, up};
+use crate::{agent, config, doctor, server, up};
 
 /// Worker threads of an agent: one for watches and status reports, one for slow fsyncs.
 const AGENT_THREADS: usize = 2;
@@ -93,6 +93,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Member(_)
         | CliCommand::ApiResources(_)
         | CliCommand::Secrets(_)
+        | CliCommand::Doctor(_)
         | CliCommand::Token(_)
         | CliCommand::Completion(_)
         | CliCommand::Man(_)
@@ -155,6 +156,7 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::ApiResources(args) => Box::pin(resources::run(args, &outer)).await,
         CliCommand::Server(args) => Box::pin(server::run(*args)).await,
         CliCommand::Agent(args) => Box::pin(agent::run(*args)).await,
+        CliCommand::Doctor(args) => Box::pin(doctor::run(args, &outer)).await,
         CliCommand::Token(args) => Box::pin(token::run(args, &outer)).await,
         CliCommand::Completion(args) => completion::run(&args, Cli::command()),
         CliCommand::Man(args) => man::run(&args, Cli::command()),

@@ -75,6 +75,8 @@ mod agent;
 
 mod up;
 
+mod doctor;
+
 mod dispatch;
 
 fn main() -> ExitCode {

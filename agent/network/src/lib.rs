@@ -45,6 +45,7 @@ use std::path::PathBuf;
 use manifests::kinds::pod_network::PodRouting;
 use serde::{Deserialize, Serialize};
 
+pub use route::VXLAN_PORT;
 pub use subnet::Subnet;
 
 /// The operator's network settings.

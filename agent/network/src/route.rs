@@ -11,7 +11,7 @@ use super::message::{
 use super::subnet::{Subnet, block_id, subnet_at};
 
 /// The UDP port of VXLAN. Flannel uses 8472, and Calico and Docker use 4789.
-pub(crate) const VXLAN_PORT: u16 = 8473;
+pub const VXLAN_PORT: u16 = 8473;
 
 /// The outer IP, UDP and VXLAN headers, and the inner Ethernet header.
 pub(crate) const VXLAN_OVERHEAD_BYTES: u32 = 50;

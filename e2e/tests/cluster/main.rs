@@ -13,6 +13,7 @@ mod claims;
 mod console_sign_in;
 mod csi;
 mod deleting;
+mod doctor;
 mod exec;
 mod external;
 mod formats;

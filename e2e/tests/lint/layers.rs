@@ -45,7 +45,7 @@ const TABLES: &[LayerTable] = &[
             &["wait"],
             &["apply"],
             &["command", "server", "agent"],
-            &["up"],
+            &["up", "doctor"],
             &["args"],
             &["dispatch"],
         ],
@@ -166,7 +166,7 @@ const TABLES: &[LayerTable] = &[
         "agent/src",
         &[
             &["options", "failback", "task", "probe", "gpu", "pressure"],
-            &["executor", "volume", "lifecycle"],
+            &["executor", "volume", "lifecycle", "finding"],
             &["edge"],
         ],
     ),
@@ -225,7 +225,7 @@ const TABLES: &[LayerTable] = &[
             &["streaming", "lifecycle"],
             &["mesos_api"],
             &["runner"],
-            &["reset"],
+            &["reset", "doctor"],
         ],
     ),
 ];

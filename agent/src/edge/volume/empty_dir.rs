@@ -29,7 +29,7 @@ use super::volume_dirs::{create_dir, is_mounted};
 const LOOP_FS_BYTES_MIN: u64 = 4 << 20;
 
 /// Search path for `mkfs.ext4` and `mount`.
-pub(super) const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Memory limit for the paths of directories that are queued for measuring.
 const PATH_MEMORY_MAX: usize = 64 << 20;

@@ -36,6 +36,13 @@ pub async fn sleep_until(at_ms: Option<u64>) {
     }
 }
 
+/// Returns whether a time service keeps the wall clock right.
+pub fn is_synchronised() -> io::Result<bool> {
+    /// Without updates, the kernel's bound on the error grows to this value.
+    const UNSYNCHRONISED_US: nix::libc::c_long = 16_000_000;
+    Ok(super::raw::clock_error_max_us()? < UNSYNCHRONISED_US)
+}
+
 /// Returns a new random UUID.
 pub fn uuid() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/uuid")?

@@ -207,6 +207,15 @@ pub(crate) fn restore_default_action(signal: libc::c_int) -> io::Result<()> {
     check_result(result)
 }
 
+/// Returns the kernel's bound on the error of the wall clock, in microseconds (`adjtimex`).
+pub(crate) fn clock_error_max_us() -> io::Result<libc::c_long> {
+    // SAFETY: the structure consists of integers.
+    let mut state: libc::timex = unsafe { std::mem::zeroed() };
+    // SAFETY: the structure outlives the call, which only reads because no mode is set.
+    check_result(unsafe { libc::adjtimex(&raw mut state) }.into())?;
+    Ok(state.maxerror)
+}
+
 fn check_result(result: libc::c_long) -> io::Result<()> {
     if result < 0 {
         return Err(io::Error::last_os_error());
