@@ -284,7 +284,7 @@ impl RunSpec {
 
     /// Whether the run is a Pod that starts again after a reboot or the loss of its supervisor.
     #[must_use]
-    pub(crate) fn is_resumable(&self) -> bool {
+    pub fn is_resumable(&self) -> bool {
         self.pod()
             .is_some_and(|pod| pod.restart_policy != RestartPolicy::Never)
     }

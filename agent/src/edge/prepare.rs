@@ -128,6 +128,7 @@ impl RunPreparer {
         let images = ImageManager::open(data_dir.clone())?;
         let volumes = VolumeManager::new(data_dir.clone(), config.client)
             .with_events(events.clone())
+            .with_persistent(config.min_free, events.clone())
             .with_allocatable(config.allocatable);
         let networks = NetworkManager::open(data_dir.clone(), config.networks)?;
         if downtime::has_rebooted(data_dir.root())? {

@@ -31,6 +31,7 @@ use client::Backoff;
 use image::login::PullSecret;
 use manifests::resources::Resources;
 use runtime::container_spec::RunContainers;
+use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::host;
 use runtime::{RunId, RunSpec, StopReason};
@@ -114,7 +115,11 @@ impl VolumeManager {
     pub(crate) fn new(data_dir: Arc<AgentDataDir>, client: LazyClient) -> Self {
         Self {
             provisioner: Arc::new(VolumeProvisioner::new(Arc::clone(&data_dir))),
-            persistent: Arc::new(PersistentVolumes::new(Arc::clone(&data_dir))),
+            persistent: Arc::new(PersistentVolumes::new(
+                Arc::clone(&data_dir),
+                DiskThreshold::from_bytes(0),
+                None,
+            )),
             csi: Arc::new(CsiVolumes::new(Arc::clone(&data_dir), client.clone())),
             config_client: ConfigClient::new(client),
             capacity: host::measure(data_dir.root()).capacity(),
@@ -130,6 +135,20 @@ impl VolumeManager {
     pub(crate) fn with_events(self, events: mpsc::Sender<Event>) -> Self {
         Self {
             events: Some(events),
+            ..self
+        }
+    }
+
+    /// Sets the disk space that persistent volumes leave free, and the channel through which they
+    /// stop the users of a failed volume.
+    pub(crate) fn with_persistent(
+        self,
+        min_free: DiskThreshold,
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        let persistent = PersistentVolumes::new(Arc::clone(&self.data_dir), min_free, Some(events));
+        Self {
+            persistent: Arc::new(persistent),
             ..self
         }
     }

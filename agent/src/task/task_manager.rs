@@ -75,7 +75,7 @@ pub enum Event {
 /// Why the agent stops a run on its own initiative.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunFailure {
-    /// The stop reason. It is always a reason that counts as a failure.
+    /// The stop reason. It counts as a failure, or is `AgentStopped` for a Pod that starts again.
     pub stop: StopReason,
     /// The text for `status.message`.
     pub message: String,

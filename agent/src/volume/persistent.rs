@@ -7,6 +7,10 @@ use manifests::kinds::{VolumeObject, VolumePhase, VolumeStatus};
 use manifests::resources::Milli;
 use serde::{Deserialize, Serialize};
 
+/// The conditions that a Volume has only while they are true. A controller copies them to its claim.
+const FAILED: &str = "FileSystemFailed";
+const NOT_RESERVED: &str = "SpaceNotReserved";
+
 /// The `volume.json` in a volume's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -45,6 +49,15 @@ pub(crate) enum PersistentDiskState {
     Present(PersistentRecord),
 }
 
+/// What is wrong with a volume that exists.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PersistentHealth {
+    /// Why tasks cannot use it.
+    pub(crate) failure: Option<String>,
+    /// Why it does not own its space.
+    pub(crate) unreserved: Option<String>,
+}
+
 /// The next step for a Volume. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PersistentStep {
@@ -55,6 +68,23 @@ pub(crate) enum PersistentStep {
     Delete,
     /// The Volume is being deleted but is in use. Holds the message for its status.
     AwaitRuns(String),
+}
+
+/// Returns the size of a file system with `bytes` for files. Inodes and the journal take at most
+/// 1/64 each, the kernel keeps back 1/50, and the smallest journal has 4 MiB.
+pub(crate) const fn image_size(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 16 + (8 << 20))
+}
+
+/// Returns the message of the condition `FileSystemFailed`.
+pub(crate) fn failure_message(status: &VolumeStatus) -> Option<&str> {
+    let failed = status.conditions.iter().find(|one| one.kind == FAILED)?;
+    failed.message.as_deref()
+}
+
+/// Returns the failure that the servers have stored.
+pub(crate) fn reported_failure(volume: &VolumeObject) -> Option<&str> {
+    failure_message(volume.status.as_ref()?)
 }
 
 fn phase(volume: &VolumeObject) -> VolumePhase {
@@ -90,10 +120,16 @@ pub(crate) fn observed_status(
     volume: &VolumeObject,
     disk: &PersistentDiskState,
     problem: Option<String>,
+    health: PersistentHealth,
     now: Time,
 ) -> VolumeStatus {
     let mut status = volume.status.clone().unwrap_or_default();
-    status.message = problem;
+    status.message = health.failure.clone().or(problem);
+    let unreserved = health
+        .unreserved
+        .map(|reason| format!("writes can fail if the host's disk fills up: {reason}"));
+    set_fault_condition(&mut status, FAILED, health.failure, &now);
+    set_fault_condition(&mut status, NOT_RESERVED, unreserved.clone(), &now);
     match disk {
         PersistentDiskState::Present(record) => {
             status.phase = VolumePhase::Ready;
@@ -102,7 +138,9 @@ pub(crate) fn observed_status(
                 Some(_) | None => Some(size_text(record.bytes)),
             };
             status.not_enforced = match &record.backing {
-                PersistentBacking::Image { .. } => Vec::new(),
+                PersistentBacking::Image { .. } => {
+                    Vec::from_iter(unreserved.map(|text| format!("space: {text}")))
+                }
                 PersistentBacking::Directory { reason } => vec![format!(
                     "size: {reason}, so the agent measures the volume and stops a task that exceeds it"
                 )],
@@ -126,13 +164,29 @@ pub(crate) fn observed_status(
     status
 }
 
-/// Makes the condition `Ready` match the phase.
+/// Sets a condition, or removes it if there is no message.
+fn set_fault_condition(status: &mut VolumeStatus, kind: &str, message: Option<String>, now: &Time) {
+    if message.is_none() {
+        return status.conditions.retain(|one| one.kind != kind);
+    }
+    let fault = Condition {
+        kind: kind.to_owned(),
+        status: "True".to_owned(),
+        reason: None,
+        message,
+        last_transition_time: Some(now.clone()),
+    };
+    condition::set(&mut status.conditions, fault);
+}
+
+/// Makes the condition `Ready` match the phase and the state of the file system.
 pub(crate) fn set_ready_condition(status: &mut VolumeStatus, now: Time) {
-    let is_ready = status.phase == VolumePhase::Ready;
+    let failed = failure_message(status).map(|_| FAILED.to_owned());
+    let is_ready = status.phase == VolumePhase::Ready && failed.is_none();
     let ready = Condition {
         kind: "Ready".to_owned(),
         status: if is_ready { "True" } else { "False" }.to_owned(),
-        reason: Some(format!("{:?}", status.phase)),
+        reason: failed.or_else(|| Some(format!("{:?}", status.phase))),
         message: status.message.clone().filter(|_| !is_ready),
         last_transition_time: Some(now),
     };
@@ -158,6 +212,8 @@ pub(crate) fn wait_reason(volume: &VolumeObject, others: &[String]) -> Option<St
         Some("is being deleted".to_owned())
     } else if status.phase != VolumePhase::Ready {
         Some(format!("is {:?}{detail}", status.phase))
+    } else if let Some(failure) = failure_message(&status) {
+        Some(format!("has failed: {failure}"))
     } else if is_undecided {
         Some("is being resized".to_owned())
     } else {
@@ -210,7 +266,7 @@ mod tests {
             let (live, deleted) = (volume(&status, false), volume(&status, true));
             assert_eq!(next_step(&live, &disk, &[]), step, "{status} {disk:?}");
             let now = Time(jiff::Timestamp::UNIX_EPOCH);
-            let observed = observed_status(&live, &disk, None, now);
+            let observed = observed_status(&live, &disk, None, PersistentHealth::default(), now);
             assert_eq!(observed.phase, after, "{status} {disk:?}");
             assert_eq!(observed.message.is_some(), after == Lost);
             assert_eq!(next_step(&deleted, &disk, &[]), Delete);

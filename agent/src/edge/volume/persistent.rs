@@ -2,11 +2,14 @@
 //!
 //! `reconcile.rs` watches the agent's Volumes and creates, resizes and deletes their directories.
 //! `directory.rs` has the layout on disk, and `filesystem.rs` the ext4 image that enforces the size.
+//! `allocation.rs` keeps the image's space, and `health.rs` has a failed image repaired.
 //! This file gives volumes to runs. An image is mounted only while a run uses it, so a restart or a
 //! reboot needs no recovery.
 
+mod allocation;
 mod directory;
 mod filesystem;
+mod health;
 mod reconcile;
 
 use std::collections::BTreeMap;
@@ -20,9 +23,10 @@ use std::time::Duration;
 use manifests::kinds::VolumeObject;
 use manifests::storage::VOLUME_NAMESPACE;
 use runtime::container_spec::RunContainers;
+use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::{RunId, RunSpec};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
@@ -30,8 +34,10 @@ use tracing::{debug, warn};
 use self::directory::{PersistentDir, PersistentUser};
 pub(super) use self::reconcile::{VolumeReport, send_report};
 use super::empty_dir::disk_usage;
+use crate::task::Event;
 use crate::volume::persistent::{
-    PersistentBacking, PersistentDiskState, PersistentStep, next_step, size_text, wait_reason,
+    PersistentBacking, PersistentDiskState, PersistentStep, next_step, reported_failure, size_text,
+    wait_reason,
 };
 
 /// Interval at which a waiting run tries again after an I/O error.
@@ -49,6 +55,10 @@ pub(crate) struct PersistentVolumes {
     data_dir: Arc<AgentDataDir>,
     /// Also marked as changed when a run releases a volume.
     objects: watch::Sender<VolumeCache>,
+    /// The disk space that no image may take.
+    min_free: DiskThreshold,
+    /// The channel to the task manager, which stops the users of a failed volume.
+    events: Option<mpsc::Sender<Event>>,
 }
 
 /// A Volume that a run mounts.
@@ -70,10 +80,16 @@ pub(crate) struct PersistentOwner {
 }
 
 impl PersistentVolumes {
-    pub(super) fn new(data_dir: Arc<AgentDataDir>) -> Self {
+    pub(super) fn new(
+        data_dir: Arc<AgentDataDir>,
+        min_free: DiskThreshold,
+        events: Option<mpsc::Sender<Event>>,
+    ) -> Self {
         Self {
             data_dir,
             objects: watch::Sender::default(),
+            min_free,
+            events,
         }
     }
 
@@ -96,11 +112,15 @@ impl PersistentVolumes {
         let (mut objects, began) = (self.objects.subscribe(), Instant::now());
         loop {
             let wanted = wanted_volumes(&objects.borrow_and_update(), &spec.namespace, pod);
+            let has_failed = wanted
+                .iter()
+                .flatten()
+                .any(|one| reported_failure(&one.object).is_some());
             let (this, run, task) = (Arc::clone(self), id.clone(), spec.name.clone());
             let taken = spawn_blocking(move || this.take_all(&run, &task, &wanted?)).await;
             let delay = match taken.map_err(|error| error.to_string()).flatten() {
                 Ok(paths) => return Some(paths),
-                Err(_) if began.elapsed() < SILENT_WAIT => SILENT_WAIT,
+                Err(_) if !has_failed && began.elapsed() < SILENT_WAIT => SILENT_WAIT,
                 Err(reason) => {
                     report(format!("waiting for {reason}"));
                     RETRY_INTERVAL
@@ -126,7 +146,7 @@ impl PersistentVolumes {
         }
         let mut paths = BTreeMap::new();
         for (one, dir) in wanted.iter().zip(&locked) {
-            match take(dir, id, task, one) {
+            match take(dir, id, task, one, self.min_free) {
                 Ok(path) => paths.extend(one.names.iter().map(|name| (name.clone(), path.clone()))),
                 Err(error) => {
                     // The next reconciliation repeats a release that fails here.
@@ -284,14 +304,20 @@ fn describe(volume: &VolumeObject, reason: &str) -> String {
 }
 
 /// Records the run as a user of the volume and mounts it. Returns the path of its data.
-fn take(dir: &PersistentDir, id: &RunId, task: &str, wanted: &WantedVolume) -> io::Result<PathBuf> {
+fn take(
+    dir: &PersistentDir,
+    id: &RunId,
+    task: &str,
+    wanted: &WantedVolume,
+    min_free: DiskThreshold,
+) -> io::Result<PathBuf> {
     let disk = dir.state()?;
     let PersistentDiskState::Present(record) = &disk else {
         return Err(io::Error::other("its directory is incomplete"));
     };
     // This may be the only time that no run uses the volume. The status reports a failure.
     if let PersistentStep::Resize(bytes) = next_step(&wanted.object, &disk, &[])
-        && let Err(error) = dir.resize(record, bytes)
+        && let Err(error) = dir.resize(record, bytes, min_free)
     {
         warn!(volume = record.volume, %error, "cannot resize the volume");
     }

@@ -31,8 +31,14 @@ impl EffectRunner {
         info!(run = %id, "the Pod's supervisor has exited before the Pod has ended");
         self.workers.stop(id).await;
         let was_stopped = dir.kill_record()?.is_some();
+        // A Pod that was stopped for the repair of a volume must wait for that volume again.
+        let cause = if was_stopped {
+            DowntimeCause::Restarted
+        } else {
+            DowntimeCause::Crashed
+        };
         self.run_blocking(BlockingJobKind::Exit, move |_| {
-            interrupted::reset(&dir, DowntimeCause::Crashed)
+            interrupted::reset(&dir, cause)
         })
         .await?;
         self.report_containers(id).await;

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use manifests::codec;
 use runtime::RunId;
+use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::data_dir::remove_tree;
 use runtime::edge::files::{sync_dir, write_atomic};
 use serde::{Deserialize, Serialize};
@@ -85,7 +86,7 @@ impl PersistentDir {
         self.path.join("root/data")
     }
 
-    fn image(&self) -> VolumeImage<'_> {
+    pub(super) fn image(&self) -> VolumeImage<'_> {
         VolumeImage::new(&self.path, &self.lock)
     }
 
@@ -126,7 +127,7 @@ impl PersistentDir {
         Ok(users)
     }
 
-    /// Records a user. The file needs no fsync, because no run survives a reboot.
+    /// Records a user. The file needs no fsync, because a Pod writes it again after a reboot.
     pub(super) fn add_user(&self, id: &RunId, user: &PersistentUser) -> io::Result<()> {
         create_dir(&self.path.join(USERS), 0o700)?;
         fs::write(user_file(&self.path, id), serde_json::to_vec(user)?)
@@ -163,7 +164,12 @@ impl PersistentDir {
     }
 
     /// Changes the size. Fails, and changes nothing for tasks, if the data does not fit.
-    pub(super) fn resize(&self, record: &PersistentRecord, bytes: u64) -> io::Result<()> {
+    pub(super) fn resize(
+        &self,
+        record: &PersistentRecord,
+        bytes: u64,
+        min_free: DiskThreshold,
+    ) -> io::Result<()> {
         let mut record = record.clone();
         match record.backing {
             PersistentBacking::Image {
@@ -171,7 +177,7 @@ impl PersistentDir {
                 empty_bytes,
             } => {
                 self.unmount_if_unused()?;
-                let image_bytes = self.image().grow(image_bytes, bytes)?;
+                let image_bytes = self.image().grow(image_bytes, bytes, min_free)?;
                 record.backing = PersistentBacking::Image {
                     image_bytes,
                     empty_bytes,

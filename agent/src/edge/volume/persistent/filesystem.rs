@@ -1,29 +1,39 @@
-//! The ext4 image of a persistent volume: a sparse file on a loop device.
+//! The ext4 image of a persistent volume: an allocated file on a loop device.
 //!
 //! The file system is a little larger than the volume. A preallocated file beside the tasks'
-//! directory, `reserved`, takes the difference, and uses no space on the host. Shrinking only
-//! enlarges that file, so it moves no data and works while the volume is in use.
+//! directory, `reserved`, takes the difference. Shrinking only enlarges that file, so it moves no
+//! data and works while the volume is in use.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use runtime::edge::files::disk_space::measure;
+use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::write_atomic;
 use runtime::edge::kernel::host;
-use rustix::fs::{FallocateFlags, fallocate, statvfs, syncfs};
+use rustix::fs::{FallocateFlags, fallocate, major, minor, statvfs, syncfs};
+use rustix::io::Errno;
+use tracing::warn;
 
+use super::allocation;
 use crate::edge::volume::empty_dir::PATH;
-use crate::edge::volume::volume_dirs::{create_dir, is_mounted, unmount_below};
-use crate::volume::persistent::{PersistentBacking, size_text};
+use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
+use crate::volume::persistent::{PersistentBacking, image_size, size_text};
 
 /// Extra space, so that a file of exactly the volume's size fits with its metadata.
 const SLACK_BYTES: u64 = 64 << 10;
 
-/// A file that exists while the unmounted file system grows. It then needs a check before a mount.
-const GROWING: &str = "growing";
+/// A file that exists while the unmounted file system grows or is repaired. It then needs a check
+/// before a mount.
+const NEEDS_CHECK: &str = "growing";
+
+/// The position of `s_magic` and `s_state` of the superblock, and their value without errors. With a
+/// journal, a crash does not change it.
+const STATE_OFFSET: u64 = 1_080;
+const CLEAN_STATE: [u8; 4] = [0x53, 0xef, 1, 0];
 
 /// How often, and at which interval, the agent checks that the kernel has detached the loop device
 /// of an unmounted image.
@@ -35,12 +45,6 @@ const DETACH_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct VolumeImage<'a> {
     dir: &'a Path,
     lock: &'a File,
-}
-
-/// Returns the size of a file system with `bytes` for files. Inodes and the journal take at most
-/// 1/64 each, the kernel keeps back 1/50, and the smallest journal has 4 MiB.
-const fn image_size(bytes: u64) -> u64 {
-    bytes.saturating_add(bytes / 16 + (8 << 20))
 }
 
 impl<'a> VolumeImage<'a> {
@@ -66,14 +70,10 @@ impl<'a> VolumeImage<'a> {
         if !host::features().mounts {
             return Ok(Err("the agent may not mount file systems".to_owned()));
         }
-        // On a full disk, a sparse image loses writes that a plain directory would reject.
         let image_bytes = image_size(bytes);
-        if measure(self.dir)?.free_bytes < image_bytes {
-            return Ok(Err("the disk has less free space than the size".to_owned()));
-        }
-        let file = File::create(self.file())?;
-        file.set_len(image_bytes)?;
-        if let Err(error) = self.format(bytes).and_then(|()| self.mount()) {
+        create_dir(&self.root(), 0o700)?;
+        let file = allocation::create(&self.file(), image_bytes)?;
+        if let Err(error) = self.format(bytes).and_then(|()| self.attach()) {
             self.unmount()?;
             fs::remove_file(self.file())?;
             return Ok(Err(error.to_string()));
@@ -102,22 +102,96 @@ impl<'a> VolumeImage<'a> {
         self.run(mkfs.arg(self.file()), 0).map(|_output| ())
     }
 
-    /// Mounts the image. Idempotent. If a process still has the file system open, `mount` reuses its
-    /// loop device, so the kernel never has two instances of it.
+    /// Mounts the image, and repairs it if replaying the journal is not enough. Idempotent.
     pub(super) fn mount(&self) -> io::Result<()> {
-        if is_mounted(&self.root())? {
-            return Ok(());
+        match (self.is_mounted(), self.failure()) {
+            (true, None) => Ok(()),
+            (true, Some(failure)) => Err(io::Error::other(format!("its file system {failure}"))),
+            (false, None) if self.attach().is_ok() && self.failure().is_none() => Ok(()),
+            (false, Some(_) | None) => self.repair(),
         }
-        if fs::exists(self.dir.join(GROWING))? {
-            self.check()?;
-            fs::remove_file(self.dir.join(GROWING))?;
-        }
+    }
+
+    /// If a process still has the file system open, `mount` reuses its loop device, so the kernel
+    /// never has two instances of it.
+    fn attach(&self) -> io::Result<()> {
         create_dir(&self.root(), 0o700)?;
-        // `discard` and `noinit_itable` keep the image sparse.
-        let options = "loop,nosuid,nodev,discard,noinit_itable";
+        // Discarding blocks and zeroing the inode tables would punch holes into the image.
+        let options = "loop,nosuid,nodev,nodiscard,noinit_itable,errors=remount-ro";
         let mut mount = Command::new("mount");
         mount.args(["-t", "ext4", "-o", options]).arg(self.file());
-        self.run(mount.arg(self.root()), 0).map(|_output| ())
+        self.run(mount.arg(self.root()), 0)?;
+        self.prevent_holes();
+        Ok(())
+    }
+
+    pub(super) fn is_mounted(&self) -> bool {
+        self.mounted_device().is_some()
+    }
+
+    fn mounted_device(&self) -> Option<u64> {
+        let device = fs::metadata(self.root()).ok()?.dev();
+        (device != self.lock.metadata().ok()?.dev()).then_some(device)
+    }
+
+    /// Returns the name that sysfs has for the device of the mounted image.
+    fn device_name(&self) -> Option<String> {
+        let device = self.mounted_device()?;
+        let link = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+        Some(fs::read_link(link).ok()?.file_name()?.to_str()?.to_owned())
+    }
+
+    fn prevent_holes(&self) {
+        if let Some(device) = self.device_name() {
+            allocation::prevent_holes(&device);
+        }
+    }
+
+    /// Allocates the image. One of Stoa 0.1 is sparse, and may still be mounted with `discard`.
+    pub(super) fn reserve(&self, min_free: DiskThreshold) -> io::Result<()> {
+        self.prevent_holes();
+        allocation::ensure_allocated(&self.file(), min_free)
+    }
+
+    /// Returns how the file system has failed, as the end of a sentence about it. Writes nothing.
+    pub(super) fn failure(&self) -> Option<&'static str> {
+        if !self.is_mounted() {
+            let (file, mut state) = (File::open(self.file()).ok()?, [0; 4]);
+            let is_clean = file.read_exact_at(&mut state, STATE_OFFSET).is_ok()
+                && state == CLEAN_STATE
+                && !self.dir.join(NEEDS_CHECK).exists();
+            return (!is_clean).then_some("needs a check");
+        }
+        // Recent kernels do not mark the mount of an aborted file system as read-only.
+        let opened = File::options()
+            .write(true)
+            .open(self.root().join("reserved"));
+        match opened.err().as_ref().and_then(Errno::from_io_error) {
+            Some(Errno::ROFS) => Some("has become read-only"),
+            Some(Errno::IO) => Some("has aborted"),
+            Some(_) | None => {
+                let count = fs::read(format!("/sys/fs/ext4/{}/errors_count", self.device_name()?));
+                (count.ok()? != b"0\n").then_some("has errors")
+            }
+        }
+    }
+
+    /// Checks the file system, which no process may use, and leaves it mounted.
+    pub(super) fn repair(&self) -> io::Result<()> {
+        self.unmount()?;
+        // A full disk must not prevent the repair.
+        let marked = write_atomic(&self.dir.join(NEEDS_CHECK), b"");
+        self.check()?;
+        self.attach()?;
+        if !self.root().join("data").is_dir() {
+            self.unmount()?;
+            return Err(io::Error::other(format!(
+                "the directory `data` is gone; mount {}, and restore it from lost+found",
+                self.file().display()
+            )));
+        }
+        let removed = fs::remove_file(self.dir.join(NEEDS_CHECK));
+        marked.map_or(Ok(()), |()| removed)
     }
 
     /// Unmounts the image. Idempotent. Removing the mount point also detaches the copies of the mount
@@ -131,30 +205,34 @@ impl<'a> VolumeImage<'a> {
     }
 
     /// Grows the file system of `image_bytes` so that `bytes` fit. Returns its new size.
-    pub(super) fn grow(&self, image_bytes: u64, bytes: u64) -> io::Result<u64> {
+    pub(super) fn grow(
+        &self,
+        image_bytes: u64,
+        bytes: u64,
+        min_free: DiskThreshold,
+    ) -> io::Result<u64> {
         let wanted = image_size(bytes);
         if wanted <= image_bytes {
             return Ok(image_bytes);
         }
-        if measure(self.dir)?.free_bytes < wanted - image_bytes {
-            return Err(io::Error::other("the disk has too little free space"));
-        }
         let file = File::options().write(true).open(self.file())?;
         let wanted = wanted.max(file.metadata()?.len());
-        file.set_len(wanted)?;
-        file.sync_all()?;
-        if is_mounted(&self.root())? {
+        allocation::check_space(&self.file(), wanted, min_free)?;
+        allocation::allocate(&file, wanted)?;
+        if self.is_mounted() {
             self.grow_mounted().map_err(|error| {
                 tracing::debug!(%error, "cannot enlarge a mounted file system");
                 io::Error::other("it grows when no task uses it; restart its tasks")
             })?;
         } else {
             self.check()?;
-            write_atomic(&self.dir.join(GROWING), b"")?;
+            write_atomic(&self.dir.join(NEEDS_CHECK), b"")?;
             self.run(Command::new("resize2fs").arg(self.file()), 0)?;
             file.sync_all()?;
-            fs::remove_file(self.dir.join(GROWING))?;
+            fs::remove_file(self.dir.join(NEEDS_CHECK))?;
         }
+        // Zeroing the new inode tables can punch holes.
+        let _repeated_by_reserve = allocation::allocate(&file, wanted);
         Ok(wanted)
     }
 
@@ -170,14 +248,24 @@ impl<'a> VolumeImage<'a> {
     fn check(&self) -> io::Result<()> {
         for _ in 0..DETACH_TRIES {
             if self.loop_device()?.is_none() {
-                let mut fsck = Command::new("e2fsck");
-                // Exit code 1 means that it has repaired all errors.
-                let checked = self.run(fsck.args(["-f", "-p"]).arg(self.file()), 1);
-                return checked.map(|_output| ());
+                return self.fsck("-p").or_else(|error| {
+                    warn!(%error, "repairing {}; damaged files may be lost", self.file().display());
+                    // A write that fails during this repair would do more damage.
+                    let bytes = fs::metadata(self.file())?.len();
+                    allocation::check_space(&self.file(), bytes, DiskThreshold::from_bytes(0))?;
+                    self.fsck("-y")
+                });
             }
             std::thread::sleep(DETACH_INTERVAL);
         }
         Err(io::Error::other("a process still has its file system open"))
+    }
+
+    fn fsck(&self, mode: &str) -> io::Result<()> {
+        let mut fsck = Command::new("e2fsck");
+        fsck.args(["-f", mode, "-E", "nodiscard"]).arg(self.file());
+        // Exit codes 1 to 3 mean that it has repaired all errors.
+        self.run(&mut fsck, 3).map(|_output| ())
     }
 
     fn loop_device(&self) -> io::Result<Option<String>> {

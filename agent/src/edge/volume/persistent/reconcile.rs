@@ -12,24 +12,26 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{VOLUME_FINALIZER, VolumeObject, VolumePhase, VolumeStatus};
+use runtime::edge::kernel::host;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use super::PersistentVolumes;
 use super::directory::{self, CREATION, DELETION, PersistentDir};
+use super::{PersistentVolumes, allocation};
 use crate::volume::persistent::{
-    PersistentDiskState, PersistentStep, next_step, observed_status, size_text,
+    PersistentDiskState, PersistentHealth, PersistentStep, failure_message, image_size, next_step,
+    observed_status, size_text,
 };
 
-/// Interval between reconciliations without an event. They find lost directories, and repeat steps
-/// that failed.
+/// Interval between reconciliations without an event. They find lost directories and failed file
+/// systems, and repeat steps that failed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Delay after a failed write to the servers.
-const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay after a failed write to the servers, and while the users of a failed volume stop.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum backoff between attempts to list or watch Volumes.
 const BACKOFF_MAX_MS: u64 = 2_000;
@@ -92,20 +94,34 @@ impl PersistentVolumes {
                 .collect();
             let mut delay = RESYNC_INTERVAL;
             for volume in all {
-                let (this, object) = (Arc::clone(self), Arc::clone(&volume));
-                let report = spawn_blocking(move || this.reconcile(&object)).await;
-                match report.map_err(io::Error::other).flatten() {
-                    Ok(report) => {
-                        if let Err(error) = send_report(client, &volume, report).await {
-                            debug!(error = %error_chain(&error), "cannot update a Volume; retrying");
-                            delay = WRITE_RETRY_DELAY;
-                        }
-                    }
+                match self.sync_volume(client, &volume).await {
+                    Ok(next) => delay = delay.min(next),
                     Err(error) => warn!(volume = volume.name_any(), %error, "cannot read a volume"),
                 }
             }
             let _changed_or_due = timeout(delay, objects.changed()).await;
         }
+    }
+
+    /// Reconciles a Volume and reports its status. Returns the delay until the next time.
+    async fn sync_volume(
+        self: &Arc<Self>,
+        client: &kube::Client,
+        volume: &Arc<VolumeObject>,
+    ) -> io::Result<Duration> {
+        let (this, object) = (Arc::clone(self), Arc::clone(volume));
+        let report = spawn_blocking(move || this.reconcile(&object)).await??;
+        let has_failed =
+            matches!(&report, VolumeReport::Status(status) if failure_message(status).is_some());
+        if let Err(error) = send_report(client, volume, report).await {
+            debug!(error = %error_chain(&error), "cannot update a Volume; retrying");
+            return Ok(RETRY_DELAY);
+        }
+        let (this, object) = (Arc::clone(self), Arc::clone(volume));
+        if has_failed && spawn_blocking(move || this.stop_users(&object)).await?? {
+            return Ok(RETRY_DELAY);
+        }
+        Ok(RESYNC_INTERVAL)
     }
 
     /// Finishes what a killed agent has left undone, for volumes with or without an object.
@@ -141,16 +157,14 @@ impl PersistentVolumes {
         let failed = |verb: &str, error: io::Error| format!("cannot {verb}: {error}");
         let problem = match (next_step(volume, &disk, &users), &dir, &disk) {
             (PersistentStep::Create(bytes), ..) => {
-                info!(volume = name, bytes, "creating a persistent volume");
-                let mut record = directory::initial_record(name, bytes);
-                let created = CREATION
-                    .iter()
-                    .try_for_each(|step| step(&path, &mut record));
+                let created = self.create(&path, name, bytes);
                 created.err().map(|error| failed("create it", error))
             }
-            (PersistentStep::Resize(bytes), Some(dir), PersistentDiskState::Present(record)) => {
+            (PersistentStep::Resize(bytes), Some(dir), PersistentDiskState::Present(record))
+                if dir.image().failure().is_none() =>
+            {
                 let verb = format!("resize it to {} yet", size_text(bytes));
-                dir.resize(record, bytes)
+                dir.resize(record, bytes, self.min_free)
                     .err()
                     .map(|error| failed(&verb, error))
             }
@@ -167,15 +181,26 @@ impl PersistentVolumes {
             (PersistentStep::Keep | PersistentStep::Resize(_), ..) => None,
         };
         drop(dir);
-        let disk = PersistentDir::lock(&path)?.map(|dir| dir.state());
-        let disk = disk.transpose()?.unwrap_or(PersistentDiskState::Absent);
-        let status = observed_status(volume, &disk, problem, Time(Timestamp::now()));
+        let (disk, health) = match PersistentDir::lock(&path)? {
+            Some(dir) => (dir.state()?, self.ensure_healthy(volume, &dir)?),
+            None => (PersistentDiskState::Absent, PersistentHealth::default()),
+        };
+        let status = observed_status(volume, &disk, problem, health, Time(Timestamp::now()));
         let was = volume.status.as_ref().map(|status| status.phase);
         if status.phase == VolumePhase::Ready && was != Some(VolumePhase::Ready) {
             // An agent that was killed may have renamed the directory without making that durable.
             directory::sync_parent(&path)?;
         }
         Ok(VolumeReport::Status(Box::new(status)))
+    }
+
+    fn create(&self, path: &Path, name: String, bytes: u64) -> io::Result<()> {
+        if host::features().mounts {
+            allocation::check_space(self.data_dir.root(), image_size(bytes), self.min_free)?;
+        }
+        info!(volume = name, bytes, "creating a persistent volume");
+        let mut record = directory::initial_record(name, bytes);
+        CREATION.iter().try_for_each(|step| step(path, &mut record))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests persistent volumes on disk. With root and loop devices they are images, and otherwise
 //! plain directories.
 
+use std::process::Command;
+
 use manifests::kinds::{VolumePhase, VolumeStatus};
 use serde_json::json;
 
@@ -25,13 +27,53 @@ impl Drop for VolumeFixture {
 
 impl VolumeFixture {
     fn new() -> Self {
+        Self::at(tempfile::tempdir().unwrap())
+    }
+
+    /// Puts the agent's directory on a file system of 64 MiB in `disk`, which is created if it is
+    /// missing. Returns `None` on a host that cannot mount it.
+    fn on_disk(disk: &Path) -> Option<Self> {
         let root = tempfile::tempdir().unwrap();
+        let script = format!(
+            "{{ test -e {0} || mkfs.ext4 -q -m 0 -b 4096 {0} 64M; }} && mount -o loop {0} $PWD",
+            disk.display()
+        );
+        shell(root.path(), &script).then(|| Self::at(root))
+    }
+
+    fn fill_disk(&self) {
+        let script = "fallocate -l 64M other; head -c 64M /dev/zero >>other";
+        assert!(!shell(self.root.path(), script));
+    }
+
+    fn free_disk(&self) {
+        assert!(shell(self.root.path(), "rm other && sync -f ."));
+    }
+
+    fn is_allocated(&self) -> bool {
+        let image = fs::metadata(self.path().join("image")).unwrap();
+        image.blocks() * 512 >= image.len()
+    }
+
+    /// Reconciles, and returns the true conditions.
+    fn conditions(&mut self) -> Vec<String> {
+        let all = self.reconcile().unwrap().conditions.into_iter();
+        all.filter(|one| one.status == "True")
+            .map(|one| one.kind)
+            .collect()
+    }
+
+    fn at(root: tempfile::TempDir) -> Self {
         let object = json!({
             "metadata": {"name": "v", "namespace": "d", "uid": "u"},
             "spec": {"agent": "a1", "pool": "p", "size": "4Mi"}, "status": {"allocated": "4Mi"},
         });
         Self {
-            volumes: PersistentVolumes::new(Arc::new(AgentDataDir::open(root.path()).unwrap())),
+            volumes: PersistentVolumes::new(
+                Arc::new(AgentDataDir::open(root.path()).unwrap()),
+                DiskThreshold::from_bytes(0),
+                None,
+            ),
             object: serde_json::from_value(object).unwrap(),
             root,
         }
@@ -86,6 +128,23 @@ impl VolumeFixture {
         _ = fs::remove_file(data.join("probe"));
         rustix::fs::syncfs(fs::File::open(data).unwrap()).unwrap();
         fits
+    }
+}
+
+fn shell(dir: &Path, script: &str) -> bool {
+    let mut command = Command::new("sh");
+    command.env("PATH", crate::edge::volume::empty_dir::PATH);
+    let done = command.args(["-c", script]).current_dir(dir).output();
+    done.unwrap().status.success()
+}
+
+/// Runs a test with the path of a disk of its own, if this host can mount one.
+fn with_disk(test: impl FnOnce(VolumeFixture, &Path)) {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = dir.path().join("disk");
+    match VolumeFixture::on_disk(&disk) {
+        Some(fixture) => test(fixture, &disk),
+        None => eprintln!("skipped: this host cannot mount an image"),
     }
 }
 
@@ -192,4 +251,89 @@ fn the_size_is_enforced_and_changes_without_losing_data() {
     fixture.take("t").unwrap();
     assert!(fixture.fits(&data, 30 * MIB));
     assert!(fs::read(data.join("rows")).unwrap() == vec![7; 3 * MIB]);
+}
+
+#[test]
+fn a_grown_and_trimmed_volume_is_writable_on_a_full_disk() {
+    with_disk(|mut fixture, _| {
+        fixture.reconcile();
+        assert!(fixture.is_allocated());
+        let refused = fixture.resize("100Mi").message.unwrap();
+        assert!(refused.contains("too little free space"), "{refused}");
+        assert_eq!(fixture.resize("8Mi").message, None);
+        let data = fixture.take("t").unwrap();
+        shell(&data, "fstrim ..");
+        assert!(fixture.is_allocated());
+        fixture.fill_disk();
+        assert!(fixture.fits(&data, 7 * MIB));
+        assert_eq!(fixture.conditions(), ["Ready"]);
+    });
+}
+
+#[test]
+fn new_and_sparse_volumes_are_allocated_once_the_disk_has_space() {
+    with_disk(|mut fixture, _| {
+        fixture.fill_disk();
+        let waiting = fixture.reconcile().unwrap();
+        assert_eq!(waiting.phase, VolumePhase::Pending);
+        assert!(waiting.message.unwrap().contains("too little free space"));
+        fixture.free_disk();
+        assert_eq!(fixture.conditions(), ["Ready"]);
+
+        let script = "cp --sparse=always image sparse && mv sparse image && sync -f .";
+        assert!(shell(&fixture.path(), script));
+        fixture.take("t").unwrap();
+        fixture.fill_disk();
+        assert_eq!(fixture.conditions(), ["Ready", "SpaceNotReserved"]);
+        fixture.free_disk();
+        assert_eq!(fixture.conditions(), ["Ready"]);
+        assert!(fixture.is_allocated());
+    });
+}
+
+#[test]
+fn a_failed_file_system_is_reported_and_then_repaired() {
+    with_disk(|mut fixture, _| {
+        fixture.reconcile();
+        let data = fixture.take("t").unwrap();
+        assert!(shell(&data, "echo 1 >rows && sync -f ."));
+        for fault in [
+            "mount -o remount,abort $PWD/root",
+            "mount -o remount,ro $PWD/root",
+            // `e2fsck -p` does not repair this one.
+            "umount root && printf 'unlink reserved\\nssv state 3\\n' | debugfs -w -f - image",
+        ] {
+            shell(&fixture.path(), fault);
+            assert_eq!(fixture.conditions(), ["FileSystemFailed"], "{fault}");
+            assert!(fixture.take("t").unwrap_err().contains("has failed"));
+            assert_eq!(fixture.conditions(), ["Ready"], "{fault}");
+            assert_eq!(fs::read_to_string(data.join("rows")).unwrap(), "1\n");
+            assert!(fixture.fits(&data, MIB) && fixture.is_allocated());
+        }
+    });
+}
+
+#[test]
+fn a_power_cut_during_or_after_creation_loses_no_synced_record() {
+    with_disk(|mut fixture, disk| {
+        // A copy of the disk lacks what is only in the page cache of its file system.
+        let after_power_cut = |name: &str, object: &VolumeObject| {
+            assert!(shell(disk.parent().unwrap(), &format!("cp disk {name}")));
+            let mut after = VolumeFixture::on_disk(&disk.with_file_name(name)).unwrap();
+            after.object = object.clone();
+            assert_eq!(after.conditions(), ["Ready"], "{name}");
+            fs::read_to_string(after.take("t").unwrap().join("rows")).ok()
+        };
+        let mut record = initial_record("d/v".to_owned(), 4 << 20);
+        for (index, step) in CREATION.iter().enumerate() {
+            step(&fixture.path(), &mut record).unwrap();
+            assert_eq!(after_power_cut(&index.to_string(), &fixture.object), None);
+        }
+        fixture.reconcile();
+        assert!(shell(
+            &fixture.take("t").unwrap(),
+            "echo 1 >rows && sync rows ."
+        ));
+        assert_eq!(after_power_cut("used", &fixture.object).unwrap(), "1\n");
+    });
 }
