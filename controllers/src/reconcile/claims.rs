@@ -2,6 +2,7 @@
 //! deleted claim once no task uses it. The server derives the phases and applies the reclaim policy
 //! (`apiserver/registry/src/verbs/paired/claim.rs`).
 
+mod conditions;
 mod expansion;
 
 use std::collections::BTreeMap;

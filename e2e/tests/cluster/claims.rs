@@ -1,15 +1,18 @@
 //! A claim of the default class, from its first task to the deletion of its data.
 
+use std::path::Path;
 use std::time::Duration;
 
 use harness::cluster::{ClusterConfig, TestCluster};
 use harness::{TestResult, connect, error, host, objects, wait};
 use kube::Client;
 use manifests::lifecycle::TaskState::Finished;
+use rustix::mount::{MountFlags, mount_remount};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+const PODS: &str = "/api/v1/namespaces/default/pods";
 const TASKS: &str = "/apis/stoa.dev/v1/namespaces/default/tasks";
 
 #[test]
@@ -44,6 +47,72 @@ fn a_task_follows_the_volume_of_its_claim() {
         cluster.finish();
         Ok(())
     });
+}
+
+#[test]
+fn a_pod_restarts_on_the_repaired_file_system_of_its_claim() {
+    host::run_test(async || {
+        let plan = ClusterConfig::new(1, 1).resources("cpus=4;mem=4Gi;disk=1Gi");
+        let cluster = TestCluster::start(plan).await?;
+        let client = cluster.client("s1").await?;
+        create_claim(&client).await?;
+        let script = "echo started >>data/rows && sync data/rows data && exec sleep 600";
+        let pod = json!({"metadata": {"name": "db"}, "spec": {
+            "runtimeClassName": "process",
+            "containers": [{
+                "name": "db", "command": ["sh", "-c", script],
+                "volumeMounts": [{"name": "v", "mountPath": "data"}],
+            }],
+            "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "rows"}}],
+        }});
+        connect::write_json(&client, "POST", PODS, &pod).await?;
+        let (pod, claim) = (format!("{PODS}/db"), format!("{CLAIMS}/rows"));
+        wait_for(&client, &pod, |pod| has_condition(pod, "Ready")).await?;
+        let mut volumes = std::fs::read_dir(cluster.data_dir("a1").join("persistent"))?;
+        let dir = volumes.next().unwrap()?.path();
+        if !dir.join("image").exists() {
+            wait_for(&client, &claim, |it| has_condition(it, "SpaceNotReserved")).await?;
+            cluster.finish();
+            return Ok(());
+        }
+        let rows = dir.join("root/data/rows");
+        wait_for_lines(&rows, 1).await?;
+
+        // The open file delays the repair until the test has seen the reports.
+        let open = std::fs::File::open(&rows)?;
+        open.sync_all()?;
+        mount_remount(dir.join("root"), MountFlags::empty(), "abort")
+            .map_err(std::io::Error::from)?;
+        wait_for(&client, &claim, |it| has_condition(it, "FileSystemFailed")).await?;
+        wait_for(&client, &pod, |pod| !has_condition(pod, "Ready")).await?;
+        let names_cause = |events: &Value| events.to_string().contains("which has failed");
+        wait_for(&client, "/api/v1/namespaces/default/events", names_cause).await?;
+        drop(open);
+
+        wait_for(&client, &pod, |pod| has_condition(pod, "Ready")).await?;
+        wait_for_lines(&rows, 2).await?;
+        wait_for(&client, &claim, |it| !has_condition(it, "FileSystemFailed")).await?;
+        cluster.stoa(&["delete", "pod/db"]).await?.ok()?;
+        delete_claim(&cluster, &client, "a1").await?;
+        cluster.finish();
+        Ok(())
+    });
+}
+
+fn has_condition(object: &Value, kind: &str) -> bool {
+    let mut all = object["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    all.any(|one| one["type"] == kind && one["status"] == "True")
+}
+
+async fn wait_for_lines(file: &Path, count: usize) -> TestResult<()> {
+    wait::until("the Pod's records", TIMEOUT, async || {
+        let text = std::fs::read_to_string(file)?;
+        error::ensure(text.lines().count() == count, || text.clone())
+    })
+    .await
 }
 
 async fn create_claim(client: &Client) -> TestResult<()> {
@@ -101,7 +170,8 @@ async fn expand(client: &Client) -> TestResult<()> {
     connect::write_json(client, "PATCH", &path, &request("16Mi")).await?;
     let has_grown = |claim: &Value| {
         let status = &claim["status"];
-        status["capacity"]["storage"] == "16Mi" && status["conditions"].is_null()
+        status["capacity"]["storage"] == "16Mi"
+            && !status["conditions"].to_string().contains("Resizing")
     };
     wait_for(client, &path, has_grown).await?;
     let script = "test -s data/rows && head -c 12000000 /dev/zero > data/more";
@@ -155,7 +225,7 @@ async fn a_pod_of_any_user_can_write(client: &Client) -> TestResult<()> {
         "containers": [container("second", 3000, "logs/second")],
         "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "rows"}}],
     }});
-    connect::write_json(client, "POST", "/api/v1/namespaces/default/pods", &pod).await?;
+    connect::write_json(client, "POST", PODS, &pod).await?;
     let finished = objects::wait_for_state(client, "users", Finished, TIMEOUT);
     finished.await.map(drop)
 }

@@ -1,19 +1,15 @@
 //! Expansion of a bound claim. Its request becomes the size of its Volume, and the size that the agent
 //! reports becomes the capacity of its PersistentVolume.
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaimCondition;
 use manifests::bundle::TransactionOperation;
 use manifests::resources::Milli;
 use manifests::storage::{self, STORAGE, VOLUME_NAMESPACE};
 use serde_json::json;
 
-use super::CachedClaim;
+use super::{CachedClaim, conditions};
 use crate::model::ObjectKey;
 use crate::object_cache::{ObjectCache, object_ref};
 use crate::ops;
-
-/// The condition of a claim whose volume is smaller than it requests.
-const RESIZING: &str = "Resizing";
 
 /// Returns the next writes for a bound claim.
 pub(super) fn operations(
@@ -54,31 +50,7 @@ pub(super) fn operations(
         Some(_) => problem.unwrap_or_else(|| "the volume is being enlarged".to_owned()),
         None => format!("waiting for an administrator to enlarge the PersistentVolume {name}"),
     });
-    set_condition(claim, message, now_ms).into_iter().collect()
-}
-
-/// Sets the condition `Resizing`, or removes it if there is no message.
-fn set_condition(
-    claim: &CachedClaim,
-    message: Option<String>,
-    now_ms: u64,
-) -> Option<TransactionOperation> {
-    let conditions = claim.object.status.as_ref()?.conditions.iter().flatten();
-    let (own, mut others): (Vec<_>, Vec<_>) =
-        conditions.cloned().partition(|one| one.type_ == RESIZING);
-    let own = own.into_iter().next().unwrap_or_default();
-    if own.message == message {
-        return None;
-    }
-    let since = own.last_transition_time;
-    others.extend(message.map(|message| PersistentVolumeClaimCondition {
-        type_: RESIZING.to_owned(),
-        status: "True".to_owned(),
-        message: Some(message),
-        last_transition_time: since.or(Some(ops::condition_time(now_ms))),
-        ..PersistentVolumeClaimCondition::default()
-    }));
-    let status = json!({ "conditions": Some(others).filter(|all| !all.is_empty()) });
-    let body = json!({"metadata": ops::preconditions(&claim.meta), "status": status});
-    Some(ops::patch_object_status(&object_ref(claim), body))
+    conditions::update(claim, status, message, now_ms)
+        .into_iter()
+        .collect()
 }
