@@ -39,10 +39,7 @@ pub fn offered_resources(
     let mut offered = Resources::new([
         (CPUS, to_milli(detected.cores)),
         (MEM, to_milli(subtract_reserve(detected.memory_bytes, GIB))),
-        (
-            DISK,
-            to_milli(subtract_reserve(detected.disk_bytes, 5 * GIB)),
-        ),
+        (DISK, offered_disk(detected.disk_bytes)),
         (GPUS, to_milli(gpus as u64)),
     ]);
     offered.set_ports(Ranges::new([DEFAULT_PORTS]));
@@ -56,6 +53,12 @@ pub fn offered_resources(
         offered.set_ports(configured.ports().clone());
     }
     offered
+}
+
+/// Returns the disk space to offer out of `usable_bytes`, in whole MiB.
+pub fn offered_disk(usable_bytes: u64) -> Milli {
+    let bytes = subtract_reserve(usable_bytes, 5 * GIB);
+    to_milli(bytes - bytes % (1 << 20))
 }
 
 /// Subtracts the reserve, but never more than half of the total.

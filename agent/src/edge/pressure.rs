@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use self::usage::RunUsageMeter;
+pub(crate) use self::usage::charged_disk_usage;
 use crate::pressure::{PressureAction, PressureManager, PressureReadings, parse_psi_avg10};
 use crate::task::{Event, RunFailure, RunNote};
 

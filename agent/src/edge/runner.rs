@@ -16,8 +16,7 @@ use std::sync::{Arc, OnceLock};
 use client::{JoinError, SharedServerList};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use manifests::resources::Resources;
-use runtime::detect;
+use manifests::resources::{DISK, Resources};
 use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::{clock, host};
@@ -46,7 +45,7 @@ use super::sync::tunnels::TunnelDialer;
 use super::sync::watch::TaskSubscribers;
 use super::sync::{heartbeat, report, watch};
 use super::volume::{self, LazyClient};
-use super::{gpu, http, lifecycle};
+use super::{http, lifecycle};
 use crate::options::{Options, advertised_address};
 use crate::task::{Event, RunState, StatusReport, TaskManager, TaskManagerSettings};
 
@@ -191,11 +190,7 @@ impl Service {
                 &host::hostname(),
                 &options.servers,
             );
-            let (found, gpus) = (
-                host::measure(data_dir.root()),
-                gpu::count(options.find_gpus),
-            );
-            let resources = detect::offered_resources(found, gpus, options.resources.as_ref());
+            let resources = setup::offered_resources(&options, &data_dir);
             let handle = Handle {
                 bound,
                 address: address.clone(),
@@ -380,6 +375,7 @@ impl Service {
             run_queries,
         ));
         let disk_monitor = DiskMonitor {
+            detected: setup::detects_disk(&self.options).then(|| self.resources.get(DISK)),
             data_dir: self.data_dir.clone(),
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             events: events.clone(),

@@ -119,9 +119,7 @@ impl MeteredRun {
             usage.cpu.used = self.cpu_millicores(now.cpu_us, clock::now_ms() * 1_000);
         }
         if matters(PressureResource::Disk) {
-            let volumes = data_dir.volumes().join(id.to_string());
-            let records = data_dir.run(id).path().to_path_buf();
-            usage.disk.used = disk_usage(vec![records, volumes, data_dir.sandbox(id)]);
+            usage.disk.used = run_disk_usage(data_dir, id);
         }
         usage
     }
@@ -134,6 +132,25 @@ impl MeteredRun {
         let (used, passed) = (used_us.saturating_sub(used), now_us.saturating_sub(at));
         used.saturating_mul(1_000) / passed.max(1)
     }
+}
+
+/// Returns the bytes that the live runs use of their disk requests.
+pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir) -> u64 {
+    let charged = |id: RunId| {
+        let requested = data_dir.run(&id).spec().ok()??.requests?.disk;
+        (requested > 0).then(|| run_disk_usage(data_dir, &id).min(requested))
+    };
+    live_runs(data_dir)
+        .into_iter()
+        .flatten()
+        .filter_map(charged)
+        .sum()
+}
+
+fn run_disk_usage(data_dir: &AgentDataDir, id: &RunId) -> u64 {
+    let volumes = data_dir.volumes().join(id.to_string());
+    let records = data_dir.run(id).path().to_path_buf();
+    disk_usage(vec![records, volumes, data_dir.sandbox(id)])
 }
 
 /// Returns the disk usage of these directories, in bytes. Does not follow symlinks. Skips other

@@ -6,12 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::SharedServerList;
+use manifests::resources::{DISK, Resources};
 use network::NetworkOptions;
-use runtime::CgroupVersion;
 use runtime::disk_space::DiskThreshold;
-use runtime::edge::kernel::clock;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::{clock, host};
 use runtime::edge::process::cgroup;
 use runtime::edge::process::cgroup::Cgroups;
+use runtime::{CgroupVersion, detect};
 use services::IngressOptions;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
@@ -22,10 +24,11 @@ use super::{AgentRunError, AgentStartError, Service};
 use crate::edge::http::metrics::{self, AgentMetricsState};
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
+use crate::edge::sync::disk_offer;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::edge::sync::register::AgentRegistration;
 use crate::edge::volume::LazyClient;
-use crate::edge::{http, streaming};
+use crate::edge::{gpu, http, streaming};
 use crate::executor::LocalAgentInfo;
 use crate::options::Options;
 use crate::task::Event;
@@ -162,6 +165,22 @@ impl Service {
 pub(crate) fn cgroup_suffix(data_dir: &Path) -> String {
     let hash = Sha256::digest(data_dir.as_os_str().as_encoded_bytes());
     format!(".{}", &format!("{hash:x}")[..8])
+}
+
+/// Returns what the agent offers when it starts.
+pub(super) fn offered_resources(options: &Options, data_dir: &AgentDataDir) -> Resources {
+    let mut found = host::measure(data_dir.root());
+    if detects_disk(options) {
+        found.disk_bytes = disk_offer::usable_bytes(data_dir);
+    }
+    let gpus = gpu::count(options.find_gpus);
+    detect::offered_resources(found, gpus, options.resources.as_ref())
+}
+
+/// Whether the operator has left the amount of disk space to the agent.
+pub(super) fn detects_disk(options: &Options) -> bool {
+    let mut configured = options.resources.iter().flat_map(|all| all.scalars());
+    configured.all(|(name, _)| name != DISK)
 }
 
 /// Binds the addresses of the Ingress.

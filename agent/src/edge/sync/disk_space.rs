@@ -7,6 +7,7 @@ use std::time::Duration;
 use client::{Backoff, error_chain};
 use jiff::Timestamp;
 use manifests::condition::Condition;
+use manifests::resources::Milli;
 use network::edge::agent_condition::write_condition;
 use runtime::disk_space::{
     DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
@@ -17,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
+use super::disk_offer;
 use crate::edge::pressure::PressureMonitor;
 use crate::task::Event;
 
@@ -36,6 +38,8 @@ const BACKOFF_MAX_MS: u64 = 5_000;
 pub(crate) struct DiskMonitor {
     pub(crate) data_dir: Arc<AgentDataDir>,
     pub(crate) min_free: DiskThreshold,
+    /// The disk space with which the agent registers, unless the operator has set it.
+    pub(crate) detected: Option<Milli>,
     pub(crate) events: mpsc::Sender<Event>,
 }
 
@@ -50,6 +54,7 @@ impl DiskMonitor {
             events: self.events.clone(),
         };
         tokio::select! {
+            () = disk_offer::run(&self, &client, &agent) => {}
             () = self.watch(&sender) => {}
             () = report_conditions(&client, &agent, receiver) => {}
             () = pressure.run() => {}

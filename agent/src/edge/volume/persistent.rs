@@ -250,6 +250,17 @@ impl PersistentVolumes {
         found.flatten().collect()
     }
 
+    /// Returns the bytes that the volumes take on the host, as far as their sizes account for them.
+    pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir) -> u64 {
+        let entries = fs::read_dir(data_dir.persistent_volumes())
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .filter_map(|entry| directory::charged_bytes(&entry.path()))
+            .sum()
+    }
+
     fn path(&self, volume: &VolumeObject) -> io::Result<PathBuf> {
         let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
         let uid = volume.metadata.uid.as_deref();

@@ -21,11 +21,12 @@ use runtime::edge::files::{sync_dir, write_atomic};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use super::allocation::allocated_bytes;
 use super::filesystem::VolumeImage;
 use crate::edge::volume::empty_dir::disk_usage;
 use crate::edge::volume::volume_dirs::{create_dir, unmount_below};
 use crate::volume::persistent::{
-    PersistentBacking, PersistentDiskState, PersistentRecord, size_text,
+    PersistentBacking, PersistentDiskState, PersistentRecord, image_size, size_text,
 };
 
 const NEW: &str = "new";
@@ -206,6 +207,15 @@ fn user_file(path: &Path, id: &RunId) -> PathBuf {
 /// Returns true if the run uses the volume at `path`. Needs no lock.
 pub(super) fn has_user(path: &Path, id: &RunId) -> bool {
     user_file(path, id).exists()
+}
+
+/// Returns what the volume at `path` takes on the host, up to its size. Needs no lock.
+pub(super) fn charged_bytes(path: &Path) -> Option<u64> {
+    let record: PersistentRecord = codec::from_slice(&fs::read(path.join(RECORD)).ok()?).ok()?;
+    Some(match allocated_bytes(&path.join("image")) {
+        Ok(bytes) => bytes.min(image_size(record.bytes)),
+        Err(_) => disk_usage(path, record.bytes).min(record.bytes),
+    })
 }
 
 /// Returns the record with which the steps of [`CREATION`] start.

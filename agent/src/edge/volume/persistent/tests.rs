@@ -9,6 +9,7 @@ use serde_json::json;
 use super::directory::{CREATION, DELETION, initial_record};
 use super::reconcile::VolumeReport;
 use super::*;
+use crate::edge::sync::disk_offer::usable_bytes;
 use crate::edge::volume::volume_dirs::unmount_below;
 
 const MIB: usize = 1 << 20;
@@ -335,5 +336,17 @@ fn a_power_cut_during_or_after_creation_loses_no_synced_record() {
             "echo 1 >rows && sync rows ."
         ));
         assert_eq!(after_power_cut("used", &fixture.object).unwrap(), "1\n");
+    });
+}
+
+#[test]
+fn other_files_reduce_the_offered_disk_space_and_volumes_do_not() {
+    with_disk(|mut fixture, _| {
+        let data_dir = Arc::clone(&fixture.volumes.data_dir);
+        let empty = usable_bytes(&data_dir);
+        fixture.reconcile();
+        assert_eq!(empty.abs_diff(usable_bytes(&data_dir)) >> 20, 0);
+        assert!(shell(fixture.root.path(), "fallocate -l 18M other"));
+        assert!((16..=18).contains(&((empty - usable_bytes(&data_dir)) >> 20)));
     });
 }

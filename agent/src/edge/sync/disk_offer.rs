@@ -1,0 +1,75 @@
+//! Keeps the disk space that the agent offers in line with what other programs leave of the disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Api, error_chain};
+use kube::api::{Patch, PatchParams};
+use manifests::kinds::Agent;
+use manifests::resources::{DISK, Milli};
+use runtime::detect::offered_disk;
+use runtime::disk_space::shortage;
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::disk_space::measure;
+use serde_json::json;
+use tokio::task::spawn_blocking;
+use tracing::debug;
+
+use super::disk_space::DiskMonitor;
+use crate::edge::pressure::charged_disk_usage;
+use crate::edge::volume::PersistentVolumes;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Number of checks after which the files are measured even if the free space is the same. A run
+/// that ends leaves its files, but is no longer charged for them.
+const CHECKS_PER_MEASUREMENT: u64 = 20;
+
+/// Returns the space for tasks and volumes: what is free, and what they use of their requests, which
+/// the allocator subtracts again. A seventeenth is left for the metadata of images. Blocks.
+pub(crate) fn usable_bytes(data_dir: &AgentDataDir) -> u64 {
+    let used = PersistentVolumes::charged_disk_usage(data_dir) + charged_disk_usage(data_dir);
+    let free = measure(data_dir.root()).map_or(0, |stats| stats.free_bytes);
+    free.saturating_add(used) / 17 * 16
+}
+
+/// Whether a change exceeds 2 %. Each decrease rescinds the agent's outstanding offers.
+const fn differs(before: u64, now: u64) -> bool {
+    before.abs_diff(now) > before / 50
+}
+
+/// Runs forever.
+pub(super) async fn run(monitor: &DiskMonitor, client: &kube::Client, agent: &str) {
+    let (data_dir, Some(registered)) = (&monitor.data_dir, monitor.detected) else {
+        return std::future::pending().await;
+    };
+    let agents: Api<Agent> = Api::all(client.clone());
+    let (mut changed, mut measured_free) = (None::<Milli>, 0);
+    for check in 0_u64.. {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        // Disk pressure keeps new tasks away, and must not cost a reservation its agent.
+        if let Ok(stats) = measure(data_dir.root())
+            && shortage(stats, monitor.min_free, true).is_none()
+            && (differs(measured_free, stats.free_bytes)
+                || check.is_multiple_of(CHECKS_PER_MEASUREMENT))
+        {
+            measured_free = stats.free_bytes;
+            let dir = Arc::clone(data_dir);
+            if let Ok(now) = spawn_blocking(move || offered_disk(usable_bytes(&dir))).await
+                && differs(changed.unwrap_or(registered).floor(), now.floor())
+            {
+                changed = Some(now);
+            }
+        }
+        // The write is repeated, because the agent may have registered again.
+        let Some(amount) = changed else { continue };
+        let disk = json!({DISK: amount.bytes_text()});
+        let patch = Patch::Merge(json!({"status": {"capacity": disk, "allocatable": disk}}));
+        if let Err(error) = agents
+            .patch_status(agent, &PatchParams::default(), &patch)
+            .await
+        {
+            debug!(error = %error_chain(&error), "cannot update the offered disk space yet");
+        }
+    }
+}
