@@ -161,6 +161,10 @@ impl PersistentVolumes {
 
     /// Locks a volume's directory, or returns why the run must wait.
     fn lock_if_free(&self, id: &RunId, volume: &VolumeObject) -> Result<PersistentDir, String> {
+        // A repair holds the lock, possibly for minutes.
+        if let Some(reason) = wait_reason(volume, &[]) {
+            return Err(reason);
+        }
         let unreadable = |error: io::Error| format!("cannot be read: {error}");
         let path = self.path(volume).map_err(unreadable)?;
         let dir = PersistentDir::lock(&path).map_err(unreadable)?;
@@ -343,6 +347,10 @@ fn take(
 }
 
 fn size_violations(path: &Path) -> io::Result<Vec<(RunId, String)>> {
+    // The kernel enforces the size of an image, whose lock a repair may hold.
+    if path.join("image").exists() {
+        return Ok(Vec::new());
+    }
     let Some(dir) = PersistentDir::lock(path)? else {
         return Ok(Vec::new());
     };
