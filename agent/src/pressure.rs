@@ -1,5 +1,5 @@
 //! Node-pressure handling: which runs to freeze, thaw or evict when the host is short of CPU,
-//! memory or disk.
+//! memory, disk or process ids.
 //!
 //! Only runs that use more than they requested are affected, lowest priority first. The agent acts
 //! on one run at a time, so that each action has time to take effect.
@@ -7,8 +7,9 @@
 //! The kernel already shares CPU in proportion to requests. Under CPU pressure, a run is therefore
 //! frozen only if a higher-priority run is on the host, and no run is evicted. A frozen run keeps
 //! its memory and disk space, so if freezing does not relieve memory or disk pressure, the worst
-//! offender is evicted.
+//! offender is evicted. If memory or process ids are nearly used up, it is evicted at once.
 
+mod exhaustion;
 mod messages;
 
 use std::cmp::Reverse;
@@ -16,11 +17,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runtime::RunId;
 
+pub(crate) use self::exhaustion::{CapacityUsage, UsageAndTotal};
+pub(crate) use self::messages::{memory_condition, pid_condition};
+
 /// A resource that can be under pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PressureResource {
     /// Bytes of memory.
     Memory,
+    /// Processes and threads.
+    Pids,
     /// Bytes on disk.
     Disk,
     /// Millicores.
@@ -29,19 +35,20 @@ pub(crate) enum PressureResource {
 
 impl PressureResource {
     /// All resources, the most urgent first.
-    const ALL: [Self; 3] = [Self::Memory, Self::Disk, Self::Cpu];
+    const ALL: [Self; 4] = [Self::Memory, Self::Pids, Self::Disk, Self::Cpu];
 
     /// Usage this far above the request is tolerated, since requests are estimates.
     const fn tolerance(self) -> u64 {
         match self {
             Self::Memory => 16 << 20,
             Self::Disk => 64 << 20,
+            Self::Pids => 64,
             Self::Cpu => 100,
         }
     }
 }
 
-/// The host's pressure readings: PSI for CPU and memory, and the disk state.
+/// The host's pressure readings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PressureReadings {
     /// Percentage of the last ten seconds in which some process waited for a CPU.
@@ -50,6 +57,11 @@ pub(crate) struct PressureReadings {
     pub(crate) memory: u32,
     /// Whether free disk space is below the threshold.
     pub(crate) disk: bool,
+    pub(crate) host: CapacityUsage,
+    /// The usage of all runs, and what is allocatable.
+    pub(crate) runs: CapacityUsage,
+    /// Whether the runs together ran out of memory since the previous reading.
+    pub(crate) had_oom: bool,
 }
 
 impl PressureReadings {
@@ -58,6 +70,7 @@ impl PressureReadings {
     const fn is_under_pressure(self, resource: PressureResource, was_short: bool) -> bool {
         match resource {
             PressureResource::Memory => self.memory >= if was_short { 5 } else { 20 },
+            PressureResource::Pids => false,
             PressureResource::Disk => self.disk,
             PressureResource::Cpu => self.cpu >= if was_short { 50 } else { 90 },
         }
@@ -81,12 +94,19 @@ pub(crate) struct RunPressureUsage {
     pub(crate) memory: UsageAndRequest,
     pub(crate) disk: UsageAndRequest,
     pub(crate) cpu: UsageAndRequest,
+    /// The part of its memory that is in a tmpfs or in shared memory.
+    pub(crate) shared_bytes: u64,
+    pub(crate) pids: u64,
 }
 
 impl RunPressureUsage {
     const fn usage(&self, resource: PressureResource) -> UsageAndRequest {
         match resource {
             PressureResource::Memory => self.memory,
+            PressureResource::Pids => UsageAndRequest {
+                used: self.pids,
+                requested: 0,
+            },
             PressureResource::Disk => self.disk,
             PressureResource::Cpu => self.cpu,
         }
@@ -107,6 +127,8 @@ pub(crate) enum PressureAction {
     Thaw(RunId),
     /// Evict a run, with this status message.
     Evict(RunId, String),
+    /// Evict a run without a grace period, with this status message.
+    EvictNow(RunId, String),
 }
 
 /// The state of a run that pressure handling has acted on.
@@ -128,6 +150,9 @@ enum PressureVictimState {
 pub(crate) struct PressureManager {
     /// The resources under pressure, each with the time at which its pressure started.
     pressured_since: BTreeMap<PressureResource, u64>,
+    readings: PressureReadings,
+    /// When each resource was last seen nearly used up.
+    exhausted_at: BTreeMap<PressureResource, u64>,
     /// When the last action was taken.
     last_action_ms: Option<u64>,
     victims: BTreeMap<RunId, PressureVictimState>,
@@ -150,11 +175,21 @@ const FREEZE_MAX_MS: u64 = 300_000;
 /// How long a thawed run is protected from being frozen again for CPU pressure.
 const EXEMPT_MS: u64 = 60_000;
 
+/// How long a condition outlasts its cause, so that the replacement of an evicted run goes to
+/// another agent.
+const CONDITION_HOLD_MS: u64 = 30_000;
+
 impl PressureManager {
     /// Records the pressure readings. Returns true if there is pressure or a frozen run, in which
     /// case the caller must measure usage and call [`Self::step`].
     pub(crate) fn observe(&mut self, readings: PressureReadings, now_ms: u64) -> bool {
+        self.readings = readings;
+        self.exhausted_at
+            .retain(|_, at_ms| now_ms.abs_diff(*at_ms) < CONDITION_HOLD_MS);
         for resource in PressureResource::ALL {
+            if readings.was_exhausted(resource) {
+                self.exhausted_at.insert(resource, now_ms);
+            }
             if readings.is_under_pressure(resource, self.pressured_since.contains_key(&resource)) {
                 self.pressured_since.entry(resource).or_insert(now_ms);
             } else {
@@ -163,12 +198,18 @@ impl PressureManager {
         }
         let is_frozen =
             |victim: &PressureVictimState| matches!(victim, PressureVictimState::Frozen { .. });
-        !self.pressured_since.is_empty() || self.victims.values().any(is_frozen)
+        !self.pressured_resources().is_empty() || self.victims.values().any(is_frozen)
     }
 
     /// Returns the resources under pressure.
     pub(crate) fn pressured_resources(&self) -> BTreeSet<PressureResource> {
-        self.pressured_since.keys().copied().collect()
+        let all = self.pressured_since.keys().chain(self.exhausted_at.keys());
+        all.copied().collect()
+    }
+
+    /// Whether the Agent's pressure condition for memory or for process ids is True.
+    pub(crate) fn has_condition(&self, resource: PressureResource) -> bool {
+        self.exhausted_at.contains_key(&resource)
     }
 
     /// Returns the next action, if any. `runs` must list every run that is currently running.
@@ -185,7 +226,10 @@ impl PressureManager {
         {
             return None;
         }
-        let mut action = self.thaw_next(runs, now_ms);
+        let evicted = PressureResource::ALL
+            .into_iter()
+            .find_map(|resource| self.evict_now(resource, runs));
+        let mut action = evicted.or_else(|| self.thaw_next(runs, now_ms));
         for resource in PressureResource::ALL {
             action = action.or_else(|| self.relieve(resource, runs, now_ms));
         }
@@ -193,6 +237,19 @@ impl PressureManager {
             self.last_action_ms = Some(now_ms);
         }
         action
+    }
+
+    /// Evicts the victim of an exhausted resource, even if it is already stopping.
+    fn evict_now(
+        &mut self,
+        resource: PressureResource,
+        runs: &[RunPressureUsage],
+    ) -> Option<PressureAction> {
+        let run = self.readings.victim(resource, runs)?;
+        self.victims
+            .insert(run.id.clone(), PressureVictimState::Evicted);
+        let message = messages::evicted(resource, run.usage(resource));
+        Some(PressureAction::EvictNow(run.id.clone(), message))
     }
 
     /// Thaws the highest-priority run among those that are due to be thawed.

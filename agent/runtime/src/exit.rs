@@ -276,7 +276,7 @@ fn command_failure(
         Some(OomScope::Host) => failed(
             "MachineOutOfMemory",
             &format!(
-                "the host ran out of memory, though the task was within its limit; the command {how}"
+                "the host ran out of memory for tasks, though the task was within its limit; the command {how}"
             ),
         ),
     }

@@ -1,5 +1,5 @@
-//! Monitors CPU, memory and disk pressure on the host, and freezes or evicts runs that use more
-//! than they requested. `crate::pressure` selects the runs.
+//! Monitors the host's resource pressure, reports it as conditions, and freezes or evicts runs that
+//! use more than they requested. `crate::pressure` selects the runs.
 
 mod usage;
 
@@ -7,24 +7,34 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use jiff::Timestamp;
+use manifests::condition::Condition;
 use runtime::disk_space::{DiskThreshold, shortage};
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::disk_space::measure;
 use runtime::edge::kernel::clock;
+use runtime::edge::process::cgroup::allocatable::{AllocatableLimits, host_pids_max};
 use runtime::edge::process::freezer;
+use runtime::edge::process::usage::field;
 use runtime::{RunId, StopReason};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use self::usage::RunUsageMeter;
 pub(crate) use self::usage::charged_disk_usage;
-use crate::pressure::{PressureAction, PressureManager, PressureReadings, parse_psi_avg10};
+use super::sync::disk_space::report_conditions;
+use crate::pressure::{
+    CapacityUsage, PressureAction, PressureManager, PressureReadings, PressureResource,
+    UsageAndTotal, memory_condition, parse_psi_avg10, pid_condition,
+};
 use crate::task::{Event, RunFailure, RunNote};
 
 /// Interval between pressure checks. A check takes microseconds when there is no pressure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+type ConditionSender = watch::Sender<Option<Condition>>;
 
 /// The loop that monitors host pressure and reports its actions to the task manager.
 #[derive(Debug)]
@@ -32,57 +42,85 @@ pub(crate) struct PressureMonitor {
     pub(crate) data_dir: Arc<AgentDataDir>,
     /// Disk space to keep free.
     pub(crate) min_free: DiskThreshold,
+    pub(crate) limits: AllocatableLimits,
     pub(crate) events: mpsc::Sender<Event>,
 }
 
 impl PressureMonitor {
-    /// Monitors and relieves pressure forever. On kernels without PSI, only disk pressure is
-    /// detected.
-    pub(crate) async fn run(self) {
-        let (mut manager, mut meter) = (PressureManager::default(), RunUsageMeter::default());
-        let mut has_disk = true;
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            let readings = self.read_pressure(has_disk);
-            has_disk = !readings.disk;
-            if !manager.observe(readings, clock::now_ms()) {
-                meter = RunUsageMeter::default();
-                continue;
-            }
-            let (data_dir, short) = (Arc::clone(&self.data_dir), manager.pressured_resources());
-            let measured = spawn_blocking(move || {
-                let runs = meter.measure(&data_dir, &short);
-                (meter, runs)
-            });
-            let runs = match measured.await {
-                Ok((used, runs)) => {
-                    meter = used;
-                    runs
-                }
-                Err(error) => {
-                    warn!(%error, "measuring task resource usage failed");
-                    meter = RunUsageMeter::default();
-                    continue;
-                }
-            };
-            match runs {
-                Ok(runs) => {
-                    if let Some(action) = manager.step(&runs, clock::now_ms()) {
-                        self.perform(action).await;
-                    }
-                }
-                Err(error) => warn!(%error, "cannot measure the resource usage of tasks"),
-            }
+    /// Monitors, reports and relieves pressure forever.
+    pub(crate) async fn run(self, client: kube::Client, agent: String) {
+        let (memory, pids) = (watch::Sender::new(None), watch::Sender::new(None));
+        tokio::select! {
+            () = report_conditions(&client, &agent, memory.subscribe()) => {}
+            () = report_conditions(&client, &agent, pids.subscribe()) => {}
+            () = self.monitor(&memory, &pids) => {}
         }
     }
 
-    fn read_pressure(&self, had_disk: bool) -> PressureReadings {
+    async fn monitor(mut self, memory: &ConditionSender, pids: &ConditionSender) {
+        let (mut manager, mut meter) = (PressureManager::default(), RunUsageMeter::default());
+        let mut has_disk = true;
+        loop {
+            if let Err(error) = self.limits.enforce() {
+                debug!(%error, "cannot limit all tasks together yet");
+            }
+            let readings = self.read_pressure(has_disk);
+            has_disk = !readings.disk;
+            let is_needed = manager.observe(readings, clock::now_ms());
+            let now = Timestamp::now();
+            publish(
+                memory,
+                memory_condition(manager.has_condition(PressureResource::Memory), now),
+            );
+            publish(
+                pids,
+                pid_condition(manager.has_condition(PressureResource::Pids), now),
+            );
+            if !is_needed {
+                meter = RunUsageMeter::default();
+            } else if let Err(error) = self.relieve(&mut manager, &mut meter).await {
+                warn!(%error, "cannot measure the resource usage of tasks");
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn relieve(
+        &self,
+        manager: &mut PressureManager,
+        meter: &mut RunUsageMeter,
+    ) -> io::Result<()> {
+        let (data_dir, short) = (Arc::clone(&self.data_dir), manager.pressured_resources());
+        let mut taken = std::mem::take(meter);
+        let measured = spawn_blocking(move || (taken.measure(&data_dir, &short), taken));
+        let (runs, used) = measured.await.map_err(io::Error::other)?;
+        *meter = used;
+        if let Some(action) = manager.step(&runs?, clock::now_ms()) {
+            self.perform(action).await;
+        }
+        Ok(())
+    }
+
+    fn read_pressure(&mut self, had_disk: bool) -> PressureReadings {
         let avg10 = |resource: &str, line: &str| {
             let text = fs::read_to_string(format!("/proc/pressure/{resource}")).unwrap_or_default();
             parse_psi_avg10(&text, line).unwrap_or(0)
         };
         let metrics = measure(self.data_dir.root());
+        let used = self.limits.usage();
         PressureReadings {
+            host: host_usage().unwrap_or_default(),
+            runs: CapacityUsage {
+                memory: UsageAndTotal {
+                    used: used.memory_bytes,
+                    total: self.limits.memory_bytes,
+                },
+                pids: UsageAndTotal {
+                    used: used.pids,
+                    total: self.limits.pids_max,
+                },
+            },
+            had_oom: self.limits.take_oom(),
             cpu: avg10("cpu", "some"),
             memory: avg10("memory", "full"),
             disk: metrics
@@ -109,16 +147,19 @@ impl PressureMonitor {
                 }
                 Err(error) => warn!(run = %id, %error, "cannot resume the run"),
             },
-            PressureAction::Evict(id, message) => {
-                warn!(run = %id, "evicting the run: {message}");
-                let failure = RunFailure {
-                    stop: StopReason::Evicted,
-                    message,
-                    grace_ms: None,
-                };
-                self.send(Event::Failing(id, failure)).await;
-            }
+            PressureAction::Evict(id, message) => self.evict(id, message, None).await,
+            PressureAction::EvictNow(id, message) => self.evict(id, message, Some(0)).await,
         }
+    }
+
+    async fn evict(&self, id: RunId, message: String, grace_ms: Option<u64>) {
+        warn!(run = %id, "evicting the run: {message}");
+        let failure = RunFailure {
+            stop: StopReason::Evicted,
+            message,
+            grace_ms,
+        };
+        self.send(Event::Failing(id, failure)).await;
     }
 
     async fn set_paused(&self, id: &RunId, pause: bool) -> io::Result<()> {
@@ -134,4 +175,34 @@ impl PressureMonitor {
         // The send only fails while the agent is shutting down.
         let _stopping = self.events.send(event).await;
     }
+}
+
+/// Passes a condition on if its status has changed.
+fn publish(sender: &ConditionSender, condition: Condition) {
+    if sender
+        .borrow()
+        .as_ref()
+        .is_some_and(|old| old.status == condition.status)
+    {
+        return;
+    }
+    if condition.status == "True" {
+        warn!("{}", condition.message.as_deref().unwrap_or_default());
+    }
+    sender.send_replace(Some(condition));
+}
+
+fn host_usage() -> Option<CapacityUsage> {
+    let memory = fs::read_to_string("/proc/meminfo").ok()?;
+    let total = field(&memory, "MemTotal:")? << 10;
+    let used = total.saturating_sub(field(&memory, "MemAvailable:")? << 10);
+    // The number of threads follows the slash: `0.10 0.20 0.30 2/345 6789`.
+    let load = fs::read_to_string("/proc/loadavg").ok()?;
+    Some(CapacityUsage {
+        memory: UsageAndTotal { used, total },
+        pids: UsageAndTotal {
+            used: load.split([' ', '/']).nth(4)?.parse().ok()?,
+            total: host_pids_max(),
+        },
+    })
 }

@@ -38,6 +38,7 @@ use super::executor::objects::ExecutorObjects;
 use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
 use super::mesos_api::MesosAgentApi;
 use super::prepare::RunPreparer;
+use super::pressure::PressureMonitor;
 use super::sync::disk_space::DiskMonitor;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
 use super::sync::tls::AgentTlsConfigs;
@@ -224,6 +225,7 @@ impl Service {
             let (batches, outbox) = mpsc::channel(1);
             let (run_queries, query_receiver) = mpsc::channel(1);
             let cgroups = Arc::new(self.open_cgroups());
+            let pressure = self.limit_runs(&cgroups, &events);
             let streams = Arc::<ExecutorStreams>::default();
             let client = LazyClient::default();
             let shutdown = AgentShutdown::new(&self.options, shutdown, client.clone());
@@ -244,7 +246,7 @@ impl Service {
             not_enforced.extend(host::features().missing());
             components.spawn(preparer.clone().run_maintenance().map(Ok));
             components.spawn(self.connect(
-                not_enforced,
+                (not_enforced, pressure),
                 events,
                 run_queries,
                 outbox,
@@ -320,6 +322,15 @@ impl Service {
         Ok(core)
     }
 
+    fn disk_monitor(&self, events: &mpsc::Sender<Event>) -> DiskMonitor {
+        DiskMonitor {
+            detected: setup::detects_disk(&self.options).then(|| self.resources.get(DISK)),
+            data_dir: self.data_dir.clone(),
+            min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
+            events: events.clone(),
+        }
+    }
+
     fn enrolment(&self, servers: &SharedServerList) -> Enrolment {
         Enrolment {
             data_dir: self.data_dir.clone(),
@@ -334,7 +345,7 @@ impl Service {
     /// agent stops.
     async fn connect(
         mut self,
-        not_enforced: Vec<String>,
+        (not_enforced, pressure): (Vec<String>, PressureMonitor),
         events: mpsc::Sender<Event>,
         run_queries: mpsc::Sender<RunListQuery>,
         outbox: mpsc::Receiver<Vec<StatusReport>>,
@@ -347,6 +358,7 @@ impl Service {
         let agent = self.registration(not_enforced)?;
         let routing = self.service_network_config(&preparer, &servers, &agent);
         let router = self.api_router(&preparer, &servers, run_queries.clone());
+        let disk_monitor = self.disk_monitor(&events);
         let agent_info = self.agent_info().map_err(AgentRunError::Recover)?;
         let executors =
             ExecutorServer::recover(self.endpoint, self.data_dir.clone(), agent_info, streams);
@@ -374,12 +386,6 @@ impl Service {
             agent.clone(),
             run_queries,
         ));
-        let disk_monitor = DiskMonitor {
-            detected: setup::detects_disk(&self.options).then(|| self.resources.get(DISK)),
-            data_dir: self.data_dir.clone(),
-            min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
-            events: events.clone(),
-        };
         let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
@@ -388,6 +394,7 @@ impl Service {
         tasks.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_rx));
         tasks.spawn(dialer.run(servers.clone()));
         tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
+        tasks.spawn(pressure.run(client.clone(), agent.name.clone()));
         let (api, uploader) = (client.clone(), inventory.clone());
         let exchange = preparer.services.exchange.clone();
         tasks.spawn(heartbeat::run(

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use client::Backoff;
 use image::login::PullSecret;
-use manifests::resources::Resources;
+use manifests::resources::{MEM, Resources};
 use runtime::container_spec::RunContainers;
 use runtime::disk_space::DiskThreshold;
 use runtime::edge::files::data_dir::AgentDataDir;
@@ -198,7 +198,8 @@ impl VolumeManager {
             id.clone(),
             Arc::new(pod.clone()),
         );
-        let (wanted, memory_bytes) = (Arc::clone(&pod), spec.limits.memory_bytes);
+        let allocatable = Some(self.allocatable.get(MEM).floor()).filter(|bytes| *bytes > 0);
+        let (wanted, memory_bytes) = (Arc::clone(&pod), spec.limits.memory_bytes.or(allocatable));
         let created =
             spawn_blocking(move || provisioner.provision(&run, &wanted, &files, memory_bytes))
                 .await;

@@ -1,5 +1,8 @@
-//! Status messages for runs that are frozen or evicted under pressure.
+//! Status messages for runs that are frozen or evicted under pressure, and the Agent's conditions.
 
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::condition::Condition;
 use manifests::resources::Milli;
 use runtime::disk_space;
 
@@ -9,6 +12,7 @@ use super::{PressureResource, UsageAndRequest};
 pub(super) fn frozen(resource: PressureResource, usage: UsageAndRequest) -> String {
     let what = match resource {
         PressureResource::Memory => "memory",
+        PressureResource::Pids => "process ids",
         PressureResource::Disk => "disk space",
         PressureResource::Cpu => "CPU",
     };
@@ -21,11 +25,53 @@ pub(super) fn frozen(resource: PressureResource, usage: UsageAndRequest) -> Stri
 pub(super) fn evicted(resource: PressureResource, usage: UsageAndRequest) -> String {
     let what = match resource {
         PressureResource::Memory => "memory",
+        PressureResource::Pids => "pids",
         PressureResource::Disk => "ephemeral-storage",
         PressureResource::Cpu => "cpu",
     };
     let account = describe_usage(resource, usage);
     format!("The node was low on resource: {what}. {account}")
+}
+
+/// Builds the `MemoryPressure` condition, with the kubelet's reasons.
+pub(crate) fn memory_condition(is_short: bool, now: Timestamp) -> Condition {
+    let text = if is_short {
+        (
+            "KubeletHasInsufficientMemory",
+            "the host's or the allocatable memory is nearly used up; tasks above their request are evicted",
+        )
+    } else {
+        ("KubeletHasSufficientMemory", "enough memory is free")
+    };
+    condition("MemoryPressure", is_short, text, now)
+}
+
+/// Builds the `PIDPressure` condition, with the kubelet's reasons.
+pub(crate) fn pid_condition(is_short: bool, now: Timestamp) -> Condition {
+    let text = if is_short {
+        (
+            "KubeletHasInsufficientPID",
+            "process ids are nearly used up; the tasks that have the most are evicted",
+        )
+    } else {
+        ("KubeletHasSufficientPID", "enough process ids are free")
+    };
+    condition("PIDPressure", is_short, text, now)
+}
+
+fn condition(
+    kind: &str,
+    is_true: bool,
+    (reason, message): (&str, &str),
+    now: Timestamp,
+) -> Condition {
+    Condition {
+        kind: kind.to_owned(),
+        status: if is_true { "True" } else { "False" }.to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_transition_time: Some(Time(now)),
+    }
 }
 
 fn describe_usage(
@@ -34,6 +80,7 @@ fn describe_usage(
 ) -> String {
     let text = |amount: u64| match resource {
         PressureResource::Memory | PressureResource::Disk => disk_space::format_bytes(amount),
+        PressureResource::Pids => amount.to_string(),
         PressureResource::Cpu => {
             let amount = i64::try_from(amount).ok().and_then(Milli::new);
             format!("{} cpus", amount.unwrap_or(Milli::MAX))

@@ -8,7 +8,24 @@ const NO_PRESSURE: PressureReadings = PressureReadings {
     cpu: 0,
     memory: 0,
     disk: false,
+    host: used(0, 0),
+    runs: used(0, 0),
+    had_oom: false,
 };
+
+/// Usage out of 1,000 MiB and 1,000 process ids.
+const fn used(memory_mib: u64, pids: u64) -> CapacityUsage {
+    CapacityUsage {
+        memory: UsageAndTotal {
+            used: memory_mib * MIB,
+            total: 1_000 * MIB,
+        },
+        pids: UsageAndTotal {
+            used: pids,
+            total: 1_000,
+        },
+    }
+}
 
 const MEMORY_PRESSURE: PressureReadings = PressureReadings {
     memory: 60,
@@ -34,6 +51,8 @@ fn run(name: &str, priority: i32, memory_mib: u64, cpu: u64) -> RunPressureUsage
             used: memory_mib * MIB,
             requested: 64 * MIB,
         },
+        shared_bytes: 0,
+        pids: 40,
         disk: UsageAndRequest::default(),
         cpu: UsageAndRequest {
             used: cpu,
@@ -59,6 +78,7 @@ fn actions_during(
             PressureAction::Freeze(id, _) => format!("{second} pause {}", id.uid()),
             PressureAction::Thaw(id) => format!("{second} resume {}", id.uid()),
             PressureAction::Evict(id, _) => format!("{second} end {}", id.uid()),
+            PressureAction::EvictNow(id, _) => format!("{second} kill {}", id.uid()),
         })
     });
     actions.collect()
@@ -122,6 +142,60 @@ fn cpu_pressure_freezes_only_lower_priorities_and_evicts_nothing() {
     );
     let actions = actions_during(&mut relief, NO_PRESSURE, &runs, [400, 500]);
     assert_eq!(actions, ["400 resume burner"]);
+}
+
+#[test]
+fn exhaustion_evicts_one_offender_at_once() {
+    let runs = [
+        run("within", -5, 64, 0),
+        run("slightly", -5, 70, 0),
+        run("large", 0, 400, 0),
+        RunPressureUsage {
+            shared_bytes: 300 * MIB,
+            ..run("tmpfs", 0, 300, 0)
+        },
+        RunPressureUsage {
+            pids: 900,
+            ..run("bomb", 0, 1, 0)
+        },
+    ];
+    let (idle, full) = (used(0, 0), used(960, 0));
+    for (host, all, had_oom, count, wanted) in [
+        (idle, used(940, 940), false, 5, ""),
+        (idle, full, false, 5, "0 kill large"),
+        (full, idle, false, 5, "0 kill large"),
+        (idle, full, false, 2, ""),
+        (used(0, 960), idle, false, 4, ""),
+        (idle, used(0, 960), false, 5, "0 kill bomb"),
+        (idle, used(800, 0), true, 5, "0 kill tmpfs"),
+        (idle, used(800, 0), true, 3, ""),
+    ] {
+        let readings = PressureReadings {
+            host,
+            runs: all,
+            had_oom,
+            ..NO_PRESSURE
+        };
+        let mut relief = PressureManager::default();
+        let actions = actions_during(&mut relief, readings, &runs[..count], [0, 10]);
+        assert_eq!(actions.join(", "), wanted, "{readings:?}");
+    }
+}
+
+#[test]
+fn a_condition_outlasts_its_cause() {
+    let mut relief = PressureManager::default();
+    for (had_oom, second, wanted) in [(true, 0, true), (false, 25, true), (false, 30, false)] {
+        relief.observe(
+            PressureReadings {
+                had_oom,
+                ..NO_PRESSURE
+            },
+            second * 1_000,
+        );
+        assert_eq!(relief.has_condition(PressureResource::Memory), wanted);
+        assert!(!relief.has_condition(PressureResource::Pids));
+    }
 }
 
 #[test]

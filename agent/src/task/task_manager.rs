@@ -269,6 +269,13 @@ impl TaskManager {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
+        // An eviction without a grace period also ends that of a run which is already stopping.
+        if let RunState::Killing { kill, .. } = entry.run
+            && (failure.stop, failure.grace_ms) == (StopReason::Evicted, Some(0))
+        {
+            let (grace_ms, stop) = (0, kill.stop);
+            return self.apply(id, RunEvent::Kill { grace_ms, stop }, now_ms, effects);
+        }
         // A fast probe may fail before the manager learns that the command has started.
         let has_command = matches!(
             entry.run,

@@ -572,7 +572,17 @@ async fn patch_agent(State(cluster): State<Arc<FakeCluster>>, body: Bytes) -> Re
     let Some(agent) = store.agent.as_mut() else {
         return status(404, "no such agent");
     };
-    merge(agent, &serde_json::from_slice(&body).unwrap());
+    let patch: Value = serde_json::from_slice(&body).unwrap();
+    let version = agent["metadata"]["resourceVersion"].clone();
+    if patch
+        .pointer("/metadata/resourceVersion")
+        .is_some_and(|read| *read != version)
+    {
+        return status(409, "the agent has changed");
+    }
+    merge(agent, &patch);
+    let version: u64 = version.as_str().map_or(0, |text| text.parse().unwrap());
+    agent["metadata"]["resourceVersion"] = json!((version + 1).to_string());
     axum::Json(agent.clone()).into_response()
 }
 

@@ -9,6 +9,7 @@
     reason = "a test's unwrap is its assertion, and a scenario reads best as one function"
 )]
 
+mod allocatable;
 mod cgroups;
 mod cluster;
 mod disk;
@@ -212,6 +213,11 @@ fn trials() -> Vec<Trial> {
     let containers = allowed.clone().and_then(|()| cgroups::can_limit_memory());
     trials.extend(supported_trials! {
         containers.clone();
+        allocatable {
+            a_pod_that_fills_a_memory_volume_is_evicted_and_its_neighbour_stays
+            adopted_runs_count_and_the_limit_follows_their_eviction
+            process_ids_are_limited_for_each_agent
+        }
         image_runtime {
             a_program_is_pid_1_on_request_or_if_it_is_an_init_system
             a_user_has_its_groups_working_directory_and_default_signals

@@ -146,6 +146,19 @@ impl TestHost {
         })
     }
 
+    /// Waits until a condition of the Agent has this status.
+    pub(crate) fn until_condition(&self, kind: &str, status: &str) {
+        wait::until(|| {
+            let agent = self.cluster.agent().unwrap_or_default();
+            let mut all = agent["status"]["conditions"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let is_set = all.any(|one| one["type"] == kind && one["status"] == status);
+            is_set.then_some(()).ok_or_else(|| agent.to_string())
+        });
+    }
+
     /// Simulates `stoa auth rotate-ca --finish --force`.
     pub(crate) fn replace_ca(&mut self) {
         self.cluster = self.servers.block_on(self.cluster.with_new_ca());

@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::clock;
+use runtime::edge::process::cgroup::allocatable::UnreclaimableUsage;
 use runtime::edge::process::usage::cgroup_usage;
 use runtime::{RunId, RunRequests};
 
@@ -112,10 +113,16 @@ impl MeteredRun {
             memory: share(memory),
             disk: share(disk),
             cpu: share(cpu),
+            shared_bytes: 0,
+            pids: 0,
         };
-        if matters(PressureResource::Memory) || matters(PressureResource::Cpu) {
-            let now = cgroup_usage(&self.cgroups);
+        if matters(PressureResource::Memory) || matters(PressureResource::Pids) {
+            let now = UnreclaimableUsage::read(&self.cgroups);
             usage.memory.used = now.memory_bytes;
+            (usage.shared_bytes, usage.pids) = (now.shared_bytes, now.pids);
+        }
+        if matters(PressureResource::Cpu) {
+            let now = cgroup_usage(&self.cgroups);
             usage.cpu.used = self.cpu_millicores(now.cpu_us, clock::now_ms() * 1_000);
         }
         if matters(PressureResource::Disk) {

@@ -13,6 +13,7 @@ use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::{clock, host};
 use runtime::edge::process::cgroup;
 use runtime::edge::process::cgroup::Cgroups;
+use runtime::edge::process::cgroup::allocatable::AllocatableLimits;
 use runtime::{CgroupVersion, detect};
 use services::IngressOptions;
 use sha2::{Digest, Sha256};
@@ -23,6 +24,7 @@ use tracing::warn;
 use super::{AgentRunError, AgentStartError, Service};
 use crate::edge::http::metrics::{self, AgentMetricsState};
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
+use crate::edge::pressure::PressureMonitor;
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
 use crate::edge::sync::disk_offer;
 use crate::edge::sync::inventory::RunListQuery;
@@ -99,11 +101,8 @@ impl Service {
     }
 
     pub(super) fn open_cgroups(&self) -> Cgroups {
-        // Mount paths are not necessarily valid UTF-8.
-        let mounts = std::fs::read("/proc/self/mounts").unwrap_or_default();
-        let mounts = String::from_utf8_lossy(&mounts);
         let name = self.options.name.clone() + &cgroup_suffix(self.data_dir.root());
-        let mut mounts = cgroup::parse_mounts(&mounts);
+        let mut mounts = cgroup::mounts();
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let has_root = !self.options.cgroup_root.as_os_str().is_empty();
         for mount in &mut mounts {
@@ -120,6 +119,24 @@ impl Service {
             warn!("not enforced on this host: {line}");
         }
         cgroups
+    }
+
+    /// Limits all runs together, and returns the monitor that evicts runs near those limits.
+    pub(super) fn limit_runs(
+        &self,
+        cgroups: &Cgroups,
+        events: &mpsc::Sender<Event>,
+    ) -> PressureMonitor {
+        let mut limits = AllocatableLimits::new(cgroups, &self.resources);
+        if let Err(error) = limits.enforce() {
+            warn!(%error, "cannot limit the memory and process ids of all tasks together; retrying");
+        }
+        PressureMonitor {
+            data_dir: self.data_dir.clone(),
+            min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
+            limits,
+            events: events.clone(),
+        }
     }
 
     /// Returns what the agent reports about itself.

@@ -4,11 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Backoff, error_chain};
 use jiff::Timestamp;
 use manifests::condition::Condition;
 use manifests::resources::Milli;
-use network::edge::agent_condition::write_condition;
 use runtime::disk_space::{
     DiskShortage, DiskThreshold, FilesystemStats, condition as pressure_condition, shortage,
 };
@@ -16,22 +14,15 @@ use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::files::disk_space::{measure, reclaim};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::disk_offer;
-use crate::edge::pressure::PressureMonitor;
+use crate::edge::pressure::report_conditions;
 use crate::task::Event;
 
 /// Interval between measurements of the free disk space. A measurement takes about a microsecond,
 /// and a fast task can write a gigabyte in one interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Interval at which the `DiskPressure` condition is rewritten while disk space is low. The Agent
-/// object may have been deleted and recreated without the condition.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Maximum backoff between attempts to write the condition.
-const BACKOFF_MAX_MS: u64 = 5_000;
 
 /// The loop that monitors the agent's free disk space.
 #[derive(Debug)]
@@ -44,20 +35,13 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// Runs forever: reclaims disk space, updates the `DiskPressure` condition, and runs the
-    /// pressure monitor that pauses or evicts runs.
+    /// Runs forever: reclaims disk space and updates the `DiskPressure` condition.
     pub(crate) async fn run(self, client: kube::Client, agent: String) {
         let (sender, receiver) = watch::channel(None);
-        let pressure = PressureMonitor {
-            data_dir: Arc::clone(&self.data_dir),
-            min_free: self.min_free,
-            events: self.events.clone(),
-        };
         tokio::select! {
             () = disk_offer::run(&self, &client, &agent) => {}
             () = self.watch(&sender) => {}
             () = report_conditions(&client, &agent, receiver) => {}
-            () = pressure.run() => {}
         }
     }
 
@@ -118,41 +102,6 @@ impl DiskMonitor {
         });
         if let Err(error) = reclaimed.await {
             warn!(%error, "reclaiming disk space failed");
-        }
-    }
-}
-
-/// Writes each new condition to the Agent object.
-async fn report_conditions(
-    client: &kube::Client,
-    agent: &str,
-    mut receiver: watch::Receiver<Option<Condition>>,
-) {
-    loop {
-        let current = receiver.borrow().clone();
-        let is_short = current.is_some_and(|current_condition| current_condition.status == "True");
-        let interval = if is_short {
-            RESYNC_INTERVAL
-        } else {
-            Duration::MAX
-        };
-        if let Ok(Err(_ended)) = tokio::time::timeout(interval, receiver.changed()).await {
-            return;
-        }
-        let mut backoff = Backoff::exponential(100, BACKOFF_MAX_MS);
-        loop {
-            let Some(current_condition) = receiver.borrow_and_update().clone() else {
-                break;
-            };
-            match write_condition(client, agent, |_agent| current_condition).await {
-                Ok(()) => break,
-                // Either the agent is still registering, or the write conflicted with another
-                // update. If the servers are unreachable, the heartbeat loop logs that.
-                Err(error) => {
-                    debug!(error = %error_chain(&error), "cannot update the DiskPressure condition yet")
-                }
-            }
-            backoff.sleep().await;
         }
     }
 }

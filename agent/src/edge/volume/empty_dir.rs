@@ -63,7 +63,7 @@ pub(super) struct EmptyDirProvisioner {
 pub(super) struct EmptyDirOwner {
     /// The group that owns the directory.
     pub(super) group: Option<u32>,
-    /// The memory limit of the run.
+    /// The memory limit of the run, or else of all the agent's runs.
     pub(super) memory_bytes: Option<u64>,
 }
 
@@ -94,10 +94,10 @@ impl EmptyDirProvisioner {
                 None
             }
             // A Pod starts again after a reboot, and keeps its data.
-            None | Some("") if !is_ready && !is_new && image.exists() && repair_image(&image) => {
-                loop_mount(&image, path)
+            None | Some("") if !is_ready && !is_new && image.exists() => {
+                let has_image = remount(&image, path)
                     .map_err(|error| format!("cannot mount the emptyDir again: {error}"))?;
-                None
+                limit.filter(|_| !has_image)
             }
             None | Some("") if is_ready || !is_new => limit.filter(|_| !is_ready),
             None | Some("") => limit.filter(|bytes| !self.mount_loop_fs(path, *bytes)),
@@ -240,23 +240,27 @@ fn create_fs_image(image: &Path, bytes: u64) -> Result<(), String> {
     run(Command::new("mkfs.ext4").args(words).arg(image))
 }
 
-/// Repairs an image, which has no journal to survive a power cut. Returns false if it is beyond
-/// repair and was removed. The volume is then an empty directory.
-fn repair_image(image: &Path) -> bool {
+/// Repairs and mounts an image, which has no journal to survive a power cut. Returns false if it is
+/// beyond repair and was removed. The volume is then an empty directory.
+fn remount(image: &Path, path: &Path) -> Result<bool, String> {
     /// The bits of e2fsck's exit code for uncorrected errors and for an unreadable file system.
     const UNUSABLE: i32 = 4 | 8;
     let mut command = Command::new("e2fsck");
     command.env_clear().env("PATH", PATH).stdin(Stdio::null());
     let checked = command.arg("-fy").arg(image).output();
     let code = checked.ok().and_then(|done| done.status.code());
-    if code.is_none_or(|code| code & UNUSABLE == 0) {
-        return true;
+    let is_damaged = code.is_some_and(|code| code & UNUSABLE != 0);
+    if is_damaged && !measure(path).is_ok_and(|disk| disk.free_bytes >= LOOP_FS_BYTES_MIN) {
+        return Err("its repair needs free space on the agent's disk".to_owned());
     }
-    warn!(
-        "removing the emptyDir {}, which e2fsck cannot repair",
-        image.display()
-    );
-    fs::remove_file(image).is_err()
+    match loop_mount(image, path) {
+        Err(error) if is_damaged => {
+            warn!(%error, "removing {}, which e2fsck cannot repair", image.display());
+            fs::remove_file(image).map_err(|error| error.to_string())?;
+            Ok(false)
+        }
+        mounted => mounted.map(|()| true),
+    }
 }
 
 fn loop_mount(image: &Path, path: &Path) -> Result<(), String> {

@@ -1,5 +1,6 @@
 //! Cgroups (v1 and v2): finds the controllers, and creates and removes the cgroups of each run.
 
+pub mod allocatable;
 pub mod container;
 pub mod delegation;
 pub mod executor;
@@ -11,6 +12,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
+
+use crate::host_problem::HostProblem;
 use crate::{
     CgroupController, CgroupLimits, CgroupSetting, CgroupVersion, OomScope, oom_scope, settings,
 };
@@ -36,7 +40,7 @@ pub struct CgroupMount {
 
 /// Finds the controllers in the content of `/proc/self/mounts`. A v1 mount takes precedence,
 /// because a controller mounted there is unavailable in v2.
-pub fn parse_mounts(text: &str) -> Vec<CgroupMount> {
+fn parse_mounts(text: &str) -> Vec<CgroupMount> {
     let mut found: Vec<CgroupMount> = Vec::new();
     let lines = || text.lines().map(|line| line.split(' ').collect::<Vec<_>>());
     for fields in lines() {
@@ -75,6 +79,47 @@ pub fn parse_mounts(text: &str) -> Vec<CgroupMount> {
         }
     }
     found
+}
+
+/// Finds the controllers of this host.
+pub fn mounts() -> Vec<CgroupMount> {
+    // Mount paths are not necessarily valid UTF-8.
+    let table = fs::read("/proc/self/mounts").unwrap_or_default();
+    parse_mounts(&String::from_utf8_lossy(&table))
+}
+
+/// Returns what keeps even an agent that runs as root from limiting its tasks. Changes nothing.
+pub fn problems() -> Vec<HostProblem> {
+    let mounts = mounts();
+    let problem = |controller: CgroupController| {
+        let name = controller.name();
+        let Some(mount) = mounts.iter().find(|one| one.controller == controller) else {
+            return Some(HostProblem {
+                reason: "CgroupControllerMissing",
+                message: format!(
+                    "the cgroup controller {name} is missing, so tasks have no {name} limit"
+                ),
+                remedy: format!(
+                    "mount cgroup2 at /sys/fs/cgroup, and boot without cgroup_disable={name} (on \
+                     Raspberry Pi OS, with cgroup_enable={name})"
+                ),
+            });
+        };
+        let (flags, path) = (statvfs(&mount.path).ok()?.f_flag, mount.path.display());
+        flags
+            .contains(StatVfsMountFlags::RDONLY)
+            .then(|| HostProblem {
+                reason: "CgroupReadOnly",
+                message: format!("{path} is read-only, so tasks have no {name} limit"),
+                remedy: format!(
+                    "run `mount -o remount,rw {path}`, or make the agent's container privileged"
+                ),
+            })
+    };
+    let all = CgroupController::ALL.into_iter();
+    all.filter(|one| !one.is_for_containers())
+        .filter_map(problem)
+        .collect()
 }
 
 impl Cgroups {
@@ -236,6 +281,15 @@ fn write_settings(cgroup: &Path, settings: &[CgroupSetting]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Like [`write_settings`], for a cgroup that may have limits already. On cgroup v1 the memory limit
+/// cannot exceed the limit for memory and swap together, so the two are raised in reverse order.
+fn update_settings(cgroup: &Path, mut settings: Vec<CgroupSetting>) -> io::Result<()> {
+    write_settings(cgroup, &settings).or_else(|_rejected| {
+        settings.reverse();
+        write_settings(cgroup, &settings)
+    })
 }
 
 /// Whether a cgroup belongs to cgroup v2.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::{children, ensure_dir, write_settings};
+use super::{children, ensure_dir, update_settings, write_settings};
 use crate::container_spec::ProcessPlan;
 use crate::{CONTAINER_CGROUP_PREFIX, CgroupController, CgroupLimits, CgroupVersion, settings};
 
@@ -54,13 +54,7 @@ pub(crate) fn resize(cgroups: &[PathBuf], limits: &CgroupLimits) -> io::Result<(
             if controller == CgroupController::Memory {
                 check_memory_fits(cgroup, limits)?;
             }
-            let mut settings = settings(controller, version, limits);
-            if write_settings(cgroup, &settings).is_err() {
-                // On cgroup v1 the memory limit cannot exceed the limit for memory and swap
-                // together, so the two must be raised in reverse order.
-                settings.reverse();
-                write_settings(cgroup, &settings)?;
-            }
+            update_settings(cgroup, settings(controller, version, limits))?;
         }
     }
     Ok(())

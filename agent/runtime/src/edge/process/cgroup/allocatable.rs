@@ -1,0 +1,195 @@
+//! Limits the memory and the process ids of all runs together, in the agent's parent cgroups.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use manifests::resources::{MEM, PIDS, Resources};
+use rustix::event::{EventfdFlags, eventfd};
+
+use super::{Cgroups, update_settings};
+use crate::edge::process::usage::{field, read_or_empty};
+use crate::{CgroupController, CgroupLimits, CgroupVersion, settings};
+
+/// How far adopted runs may grow while they use more than the allocatable memory.
+const ADOPTION_MARGIN_BYTES: u64 = 64 << 20;
+
+/// What processes hold, and the kernel cannot take back from them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UnreclaimableUsage {
+    /// Memory without the page cache and the kernel's caches.
+    pub memory_bytes: u64,
+    /// The part of it that is in a tmpfs or in shared memory, and so outlives an OOM kill.
+    pub shared_bytes: u64,
+    /// Processes and threads.
+    pub pids: u64,
+}
+
+impl UnreclaimableUsage {
+    /// Reads the usage of one cgroup, given its directory in each hierarchy.
+    pub fn read(cgroups: &[PathBuf]) -> Self {
+        let read = |file: &str| {
+            let mut texts = cgroups.iter().map(|one| read_or_empty(&one.join(file)));
+            texts.find(|text| !text.is_empty()).unwrap_or_default()
+        };
+        let number = |file: &str| read(file).trim().parse::<u64>().ok();
+        let text = read("memory.stat");
+        // On cgroup v1, only the `total_` values include child cgroups.
+        let stat = |name: &str| {
+            let total = field(&text, &format!("total_{name}"));
+            total.or_else(|| field(&text, name)).unwrap_or(0)
+        };
+        let all = number("memory.current").or_else(|| number("memory.usage_in_bytes"));
+        let kernel =
+            number("memory.kmem.usage_in_bytes").unwrap_or_else(|| stat("slab_reclaimable"));
+        let caches = stat("active_file") + stat("inactive_file") + kernel;
+        Self {
+            memory_bytes: all.unwrap_or(0).saturating_sub(caches),
+            shared_bytes: stat("shmem"),
+            pids: number("pids.current").unwrap_or(0),
+        }
+    }
+}
+
+/// The limits that all runs of one agent share.
+#[derive(Debug)]
+pub struct AllocatableLimits {
+    /// The memory that the agent offers.
+    pub memory_bytes: u64,
+    /// Maximum number of processes and threads.
+    pub pids_max: u64,
+    parents: Vec<(CgroupController, CgroupVersion, PathBuf)>,
+    /// The memory limit that was last written.
+    written_bytes: Option<u64>,
+    /// cgroup v1 reports a cgroup's own OOMs only through an eventfd.
+    oom_events: Option<OwnedFd>,
+    /// The last reading of the OOM counter of cgroup v2.
+    ooms: u64,
+}
+
+impl AllocatableLimits {
+    /// Derives the limits from what the agent offers. Unless that includes `pids`, a tenth of the
+    /// host's process ids is kept for its other programs.
+    pub fn new(cgroups: &Cgroups, offered: &Resources) -> Self {
+        let mut parents = cgroups.parents.clone();
+        parents
+            .retain(|(one, ..)| matches!(one, CgroupController::Memory | CgroupController::Pids));
+        let pids = Some(offered.get(PIDS).floor()).filter(|pids| *pids > 0);
+        let oom_events = parents.iter().find_map(|(.., dir)| watch_ooms(dir).ok());
+        let mut limits = Self {
+            memory_bytes: offered.get(MEM).floor(),
+            pids_max: pids.unwrap_or(u64::MAX).min(host_pids_max() / 10 * 9),
+            parents,
+            written_bytes: None,
+            oom_events,
+            ooms: 0,
+        };
+        limits.take_oom();
+        limits
+    }
+
+    /// Returns the usage of all runs.
+    pub fn usage(&self) -> UnreclaimableUsage {
+        let dirs: Vec<PathBuf> = self.parents.iter().map(|(.., dir)| dir.clone()).collect();
+        UnreclaimableUsage::read(&dirs)
+    }
+
+    /// Writes the limits, unless the cgroups have them. Call it again from time to time: adopted
+    /// runs may use more memory, and the limit then stays above their usage until evictions have
+    /// lowered that. cgroup v2 would otherwise kill processes regardless of their priority.
+    ///
+    /// # Errors
+    /// The kernel rejects a value.
+    pub fn enforce(&mut self) -> io::Result<()> {
+        if self.written_bytes == Some(self.memory_bytes) {
+            return Ok(());
+        }
+        let used = self.usage().memory_bytes;
+        let bytes = if used > self.memory_bytes {
+            (used + ADOPTION_MARGIN_BYTES).min(self.written_bytes.unwrap_or(u64::MAX))
+        } else {
+            self.memory_bytes
+        };
+        let limits = CgroupLimits {
+            memory_bytes: Some(bytes).filter(|_| self.memory_bytes > 0),
+            pids_max: self.pids_max,
+            ..CgroupLimits::default()
+        };
+        // Memory comes last, because only its limit is likely to be rejected.
+        for (controller, version, dir) in self.parents.iter().rev() {
+            update_settings(dir, settings(*controller, *version, &limits))?;
+        }
+        self.written_bytes = Some(bytes);
+        Ok(())
+    }
+
+    /// Returns true if the runs together have run out of memory since the last call. A run that
+    /// reaches its own limit does not count.
+    pub fn take_oom(&mut self) -> bool {
+        if let Some(events) = &self.oom_events {
+            return rustix::io::read(events, &mut [0_u8; 8]).is_ok();
+        }
+        let count = |dir: &Path| field(&read_or_empty(&dir.join("memory.events.local")), "oom");
+        let ooms = self
+            .parents
+            .iter()
+            .find_map(|(.., dir)| count(dir))
+            .unwrap_or(0);
+        std::mem::replace(&mut self.ooms, ooms) < ooms
+    }
+}
+
+fn watch_ooms(cgroup: &Path) -> io::Result<OwnedFd> {
+    let control = File::open(cgroup.join("memory.oom_control"))?;
+    let events = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+    let request = format!("{} {}", events.as_raw_fd(), control.as_raw_fd());
+    fs::write(cgroup.join("cgroup.event_control"), request)?;
+    Ok(events)
+}
+
+/// Returns how many processes and threads the host can have.
+pub fn host_pids_max() -> u64 {
+    const KERNEL_DEFAULT: u64 = 32_768;
+    let read = |name: &str| {
+        let text = read_or_empty(&Path::new("/proc/sys/kernel").join(name));
+        text.trim().parse().unwrap_or(KERNEL_DEFAULT)
+    };
+    u64::min(read("pid_max"), read("threads-max"))
+}
+
+#[cfg(test)]
+mod tests {
+    use manifests::resources::ResourceList;
+
+    use super::*;
+
+    #[test]
+    fn the_v2_limit_follows_adopted_runs_down_and_ignores_caches() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |file: &str, text: &str| fs::write(root.path().join(file), text).unwrap();
+        let read = |file: &str| read_or_empty(&root.path().join(file));
+        let parent = |controller| (controller, CgroupVersion::V2, root.path().to_path_buf());
+        let cgroups = Cgroups {
+            parents: CgroupController::ALL.map(parent).into(),
+            ..Cgroups::default()
+        };
+        write(
+            "memory.stat",
+            "active_file 300\ninactive_file 100\nslab_reclaimable 100",
+        );
+        write("memory.events.local", "oom 3");
+        let offered: ResourceList = [("mem", "1Ki"), ("pids", "99")].into_iter().collect();
+        let mut limits = AllocatableLimits::new(&cgroups, &offered.exact().unwrap());
+        let above = 2_000 + ADOPTION_MARGIN_BYTES;
+        for (current, wanted) in [("2500", above), ("9000", above), ("1500", 1_024)] {
+            write("memory.current", current);
+            limits.enforce().unwrap();
+            assert_eq!(read("memory.max"), wanted.to_string());
+        }
+        assert_eq!(read("pids.max"), "99");
+        assert!(!limits.take_oom());
+        write("memory.events.local", "oom 4");
+        assert_eq!([limits.take_oom(), limits.take_oom()], [true, false]);
+    }
+}

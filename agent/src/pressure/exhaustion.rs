@@ -1,0 +1,78 @@
+//! Memory and process ids that are nearly used up: when that is the case, and which run to evict.
+
+use std::cmp::Reverse;
+
+use super::{PressureReadings, PressureResource, RunPressureUsage};
+
+/// The kubelet's default eviction threshold for memory.
+const FREE_BYTES_MIN: u64 = 100 << 20;
+
+/// How much of a resource is in use, and how much there is. A total of 0 means unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UsageAndTotal {
+    pub(crate) used: u64,
+    pub(crate) total: u64,
+}
+
+impl UsageAndTotal {
+    /// Whether less than a twentieth is free, and also less than `enough`.
+    fn is_exhausted(self, enough: u64) -> bool {
+        self.total.saturating_sub(self.used) < enough.min(self.total / 20)
+    }
+}
+
+/// The memory and the process ids of the host, or of all runs together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CapacityUsage {
+    pub(crate) memory: UsageAndTotal,
+    pub(crate) pids: UsageAndTotal,
+}
+
+impl PressureReadings {
+    fn is_exhausted(self, resource: PressureResource) -> bool {
+        [self.host, self.runs].iter().any(|all| match resource {
+            PressureResource::Memory => all.memory.is_exhausted(FREE_BYTES_MIN),
+            PressureResource::Pids => all.pids.is_exhausted(u64::MAX),
+            PressureResource::Disk | PressureResource::Cpu => false,
+        })
+    }
+
+    /// Whether the resource is nearly used up, or was since the previous reading.
+    pub(super) fn was_exhausted(self, resource: PressureResource) -> bool {
+        self.is_exhausted(resource) || (self.had_oom && resource == PressureResource::Memory)
+    }
+
+    /// Returns the run whose eviction relieves an exhausted resource.
+    pub(super) fn victim(
+        self,
+        resource: PressureResource,
+        runs: &[RunPressureUsage],
+    ) -> Option<&RunPressureUsage> {
+        if !self.was_exhausted(resource) {
+            return None;
+        }
+        let over = |run: &RunPressureUsage| {
+            let usage = run.usage(resource);
+            usage.used.saturating_sub(usage.requested)
+        };
+        // An OOM kill frees no tmpfs. Enough may be free after it only because a neighbour was
+        // killed, and that neighbour would be killed again at each start.
+        let has_large_tmpfs = |run: &RunPressureUsage| {
+            run.shared_bytes.saturating_sub(run.memory.requested) > self.runs.memory.total / 10
+        };
+        // No run requests process ids, so only a large share of them makes it an offender.
+        let over_min = match resource {
+            PressureResource::Pids => self.runs.pids.total / 20,
+            PressureResource::Memory | PressureResource::Disk | PressureResource::Cpu => 0,
+        };
+        let candidates = runs.iter().filter(|run| {
+            !run.is_executor
+                && over(run) > over_min
+                && (self.is_exhausted(resource) || has_large_tmpfs(run))
+        });
+        let gain: u64 = candidates.clone().map(over).sum();
+        candidates
+            .min_by_key(|run| (run.excess(resource) == 0, run.priority, Reverse(over(run))))
+            .filter(|_| gain > resource.tolerance())
+    }
+}

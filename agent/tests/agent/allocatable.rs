@@ -1,0 +1,87 @@
+//! All runs of an agent together stay within its memory and process ids.
+
+use manifests::resources::ResourceList;
+use serde_json::{Value, json};
+
+use super::image_host::{ImageHost, pod};
+use super::test_host::TestHost;
+use super::wait;
+
+fn restart_with(host: &mut TestHost, resources: &str) {
+    host.stop();
+    let offered = resources.parse::<ResourceList>().unwrap().exact().unwrap();
+    host.start_with(|options| options.resources = Some(offered));
+}
+
+fn assert_evicted(status: &Value, resource: &str) {
+    assert_eq!(status["reason"], "Evicted", "{status}");
+    assert!(
+        status["message"].as_str().unwrap().contains(resource),
+        "{status}"
+    );
+}
+
+/// Starts the Pod `hog`, which writes to a memory emptyDir at each start.
+fn start_hog(host: &ImageHost, mib: u32) {
+    let script = format!("head -c {mib}M /dev/zero >> /m/f; echo full; exec sleep 1000");
+    let mounts = json!({"volumeMounts": [{"name": "m", "mountPath": "/m"}]});
+    let volumes = json!({"volumes": [{"name": "m", "emptyDir": {"medium": "Memory"}}]});
+    let spec = pod(json!({"restartPolicy": "Always"}), volumes);
+    host.start("hog", &[host.container("main", &script, mounts)], spec);
+}
+
+pub(crate) fn a_pod_that_fills_a_memory_volume_is_evicted_and_its_neighbour_stays() {
+    let mut host = ImageHost::new();
+    restart_with(&mut host.host, "mem=96Mi");
+    host.host.until_condition("MemoryPressure", "False");
+    let script = "trap 'exit 0' TERM; echo up; sleep 1000 & wait";
+    host.start(
+        "neighbour",
+        &[host.container("main", script, json!({}))],
+        json!({}),
+    );
+    host.until_output("neighbour", "main", "up\n");
+    start_hog(&host, 200);
+    assert_evicted(&host.until_ended("hog"), "memory");
+    host.host.until_condition("MemoryPressure", "True");
+    host.exec(
+        "neighbour",
+        "main",
+        "dd if=/dev/zero of=/dev/null bs=48M count=1",
+    );
+    host.stop("neighbour", "0s");
+}
+
+pub(crate) fn adopted_runs_count_and_the_limit_follows_their_eviction() {
+    let mut host = ImageHost::new();
+    start_hog(&host, 80);
+    host.until_output("hog", "main", "full\n");
+    let spec = std::fs::read(host.host.run_dir("hog", 0).join("spec.json")).unwrap();
+    let spec: runtime::RunSpec = serde_json::from_slice(&spec).unwrap();
+    restart_with(&mut host.host, "mem=64Mi");
+    assert_evicted(&host.until_ended("hog"), "memory");
+    wait::until_true("the parent cgroup has the limit", || {
+        let names = ["memory.max", "memory.limit_in_bytes"];
+        let mut files = spec
+            .cgroups
+            .iter()
+            .flat_map(|run| names.map(|name| run.with_file_name(name)));
+        files.any(|file| std::fs::read_to_string(file).is_ok_and(|text| text == "67108864\n"))
+    });
+}
+
+pub(crate) fn process_ids_are_limited_for_each_agent() {
+    let (mut small, mut large) = (TestHost::started(), TestHost::new());
+    restart_with(&mut small, "pids=80");
+    large.start_with(|options| options.cgroup_root = small.groups.name.clone().into());
+    let forks = |count: u32, then: &str| {
+        let script = format!("(for n in `seq {count}`; do sleep 100 & done){then}");
+        json!({"spec": {"command": ["sh", "-c", script]}})
+    };
+    small.cluster.put("forks", &forks(100, "; exec sleep 100"));
+    large.cluster.put("forks", &forks(100, ""));
+    large.until_state("forks", "Finished");
+    assert_evicted(&small.until_state("forks", "Failed"), "pids");
+    small.until_condition("PIDPressure", "True");
+    large.until_condition("PIDPressure", "False");
+}
