@@ -38,5 +38,6 @@ pub use network::edge::NetworkManager;
 pub use network::edge::service_table::can_program_nftables;
 pub use network::{NetworkOptions, Subnet};
 pub use options::Options;
+pub use runtime::edge::kernel::oom_score::protect_from_oom_killer;
 pub use runtime::edge::kernel::signals::unblock_signals;
 pub use runtime::edge::process::supervise::supervise;

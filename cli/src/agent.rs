@@ -307,6 +307,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     }
     let shutdown = runtime::shutdown_token(args.exit_with_parent)?;
     let options = options(args)?;
+    ::agent::protect_from_oom_killer();
     let name = options.name.clone();
     let failed = |e: Box<dyn std::error::Error + Send + Sync>| {
         CliError::new(format!("agent {name} cannot run")).with_cause(e)

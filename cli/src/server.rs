@@ -274,6 +274,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let _heap_releaser = AbortOnDropHandle::new(tokio::spawn(heap::release_periodically()));
     let _heap_policy = AbortOnDropHandle::new(tokio::spawn(heap::follow_load()));
     runtime::raise_nofile_limit();
+    ::agent::protect_from_oom_killer();
     let options = options(&args)?;
     let failed = |has_left: bool, e: Box<dyn std::error::Error + Send + Sync>| {
         let code = if has_left {

@@ -24,6 +24,7 @@ mod loopback;
 mod multi_process;
 mod namespace_user;
 mod network;
+mod oom_score;
 mod paused;
 mod pod_host;
 mod pod_images;
@@ -266,6 +267,10 @@ fn trials() -> Vec<Trial> {
             an_oom_kill_ends_the_whole_container
             processes_in_the_delegated_cgroup_move_to_a_leaf
         }
+    });
+    trials.extend(supported_trials! {
+        oom_score::can_lower();
+        oom_score { no_command_hook_or_probe_inherits_the_protection }
     });
     for (name, test) in isolate::TESTS.into_iter().chain(namespace_user::TESTS) {
         trials.push(if_supported(allowed.clone(), name, test));

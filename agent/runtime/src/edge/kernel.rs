@@ -6,6 +6,7 @@ pub(crate) mod exec;
 pub(crate) mod fork;
 pub mod host;
 pub mod inotify;
+pub mod oom_score;
 pub mod procs;
 pub(crate) mod raw;
 pub mod readonly_exe;

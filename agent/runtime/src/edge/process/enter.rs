@@ -152,6 +152,7 @@ impl ContainerExec {
         namespaces: ThreadNameSpaceType,
         users: Option<&UserNamespace>,
     ) -> io::Result<()> {
+        launch::reset_oom_score(&self.plan)?;
         // Join the cgroups first, because their paths are only valid in the host's mount namespace.
         for path in self.plan.cgroups() {
             match cgroup::join(&path) {

@@ -19,7 +19,7 @@ use super::{cgroup, init, program, steps};
 use crate::IsolationStep;
 use crate::container_spec::ProcessPlan;
 use crate::edge::kernel::fork::{ParentProcess, SingleThreaded};
-use crate::edge::kernel::resolve;
+use crate::edge::kernel::{oom_score, resolve};
 use crate::program::NOT_EXECUTABLE;
 
 /// The state of a forked child that is about to exec a command.
@@ -76,6 +76,7 @@ impl LaunchStage {
     fn prepare(&self) -> io::Result<Option<Pid>> {
         // The command dies with the supervisor, so that nothing runs unsupervised.
         self.parent.die_with_parent()?;
+        reset_oom_score(&self.plan)?;
         self.connect_stdio()?;
         cgroup::container::create(&self.plan)
             .map_err(|e| io::Error::new(e.kind(), format!("cannot create its cgroups: {e}")))?;
@@ -194,6 +195,15 @@ pub(super) fn enter_working_dir(plan: &ProcessPlan) -> io::Result<()> {
     entered.map_err(|e| {
         let message = format!("the working directory {}: {e}", path.display());
         io::Error::new(e.kind(), message)
+    })
+}
+
+/// Replaces the supervisor's OOM score with the container's. This precedes joining the cgroups: if
+/// they are out of memory, the kernel would otherwise kill a neighbour in place of this process.
+pub(super) fn reset_oom_score(plan: &ProcessPlan) -> io::Result<()> {
+    oom_score::drop_protection();
+    apply_steps(plan, None, |step| {
+        matches!(step, IsolationStep::OomScore { .. })
     })
 }
 

@@ -33,7 +33,7 @@ pub(super) use self::seccomp::compile_default_filters;
 pub(super) use self::user_namespace::UserNamespace;
 use super::cgroup;
 use crate::container_spec::ProcessPlan;
-use crate::edge::kernel::raw;
+use crate::edge::kernel::{oom_score, raw};
 use crate::{IsolationStep, RlimitResource, UnsharedNamespace};
 
 /// Applies a step to this process. The effect is inherited across exec. `users` is the run's user
@@ -75,9 +75,7 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
         }
         IsolationStep::OomScore { priority } => {
             let host = sysinfo();
-            let score = priority.score(host.totalram * u64::from(host.mem_unit));
-            // Lowering the score needs CAP_SYS_RESOURCE, which an agent in a container may lack.
-            let _not_permitted = fs::write("/proc/self/oom_score_adj", score.to_string());
+            oom_score::set(priority.score(host.totalram * u64::from(host.mem_unit)));
         }
         IsolationStep::Root(tree) => root::enter(tree, users)?,
         IsolationStep::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
