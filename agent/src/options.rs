@@ -103,17 +103,16 @@ impl Default for Options {
 
 /// Returns the `host:port` to advertise, from the `advertise` option and the listening address.
 /// Frameworks treat the advertised host as the agent's hostname, so a loopback address is only
-/// advertised if all `servers` (`https://host:port`) are on this host. Remote servers connect
-/// through the agent's tunnels instead.
+/// advertised if the cluster cannot have other hosts. Servers connect through the agent's tunnels.
 pub(crate) fn advertised_address(
     advertise: Option<&str>,
     bound: SocketAddr,
     hostname: &str,
-    servers: &[String],
+    may_have_peers: bool,
 ) -> String {
     let port = bound.port();
-    // Whether the servers can reach the address that the agent listens on.
-    let is_reachable = !bound.ip().is_loopback() || servers.iter().all(|url| is_loopback(url));
+    // Whether the whole cluster can reach the address that the agent listens on.
+    let is_reachable = !bound.ip().is_loopback() || !may_have_peers;
     match advertise {
         Some(address) if address.parse::<SocketAddr>().is_ok() => address.to_owned(),
         Some(address) => match address.rsplit_once(':') {
@@ -129,7 +128,7 @@ pub(crate) fn advertised_address(
 }
 
 /// Whether the URL points at this host's loopback.
-fn is_loopback(url: &str) -> bool {
+pub(crate) fn is_loopback(url: &str) -> bool {
     let address = server_host_port(url);
     let host = address.rsplit_once(':').map_or("", |(host, _port)| host);
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -153,7 +152,7 @@ mod tests {
             (Some("[fe80::1]:80"), "[::]:9", "[fe80::1]:80"),
         ];
         for (advertise, bound, wanted) in table {
-            let address = advertised_address(advertise, bound.parse().unwrap(), "here", &[]);
+            let address = advertised_address(advertise, bound.parse().unwrap(), "here", false);
             assert_eq!(address, wanted, "{advertise:?} {bound}");
         }
     }
@@ -171,8 +170,8 @@ mod tests {
             ("https://s1.lan:7443", "127.0.0.1:9", "here:9"),
             ("https://s1.lan:7443", "10.0.0.7:9", "10.0.0.7:9"),
         ] {
-            let urls: Vec<String> = servers.split(' ').map(str::to_owned).collect();
-            let address = advertised_address(None, bound.parse().unwrap(), "here", &urls);
+            let may_have_peers = !servers.split(' ').all(is_loopback);
+            let address = advertised_address(None, bound.parse().unwrap(), "here", may_have_peers);
             assert_eq!(address, wanted, "{servers} {bound}");
         }
     }

@@ -37,6 +37,7 @@ use tracing::warn;
 pub(crate) use self::containers::{ContainerPlanRequest, PrepareProgress, PreparedRun};
 use super::gpu::{GpuAllocator, GpuSearchPaths};
 use super::service_network::ServiceNetwork;
+use super::sync::address::AddressTracker;
 use super::volume::{LazyClient, VolumeManager};
 use crate::task::Event;
 use network::NetworkOptions;
@@ -68,8 +69,7 @@ pub(crate) struct RunPreparer {
     pub(crate) networks: NetworkManager,
     pub(crate) services: Arc<ServiceNetwork>,
     gpus: Arc<GpuAllocator>,
-    /// The host part of the agent's address.
-    address: String,
+    address: AddressTracker,
     min_free: DiskThreshold,
     events: mpsc::Sender<Event>,
     /// Serializes preparation and release per run ID.
@@ -85,8 +85,8 @@ pub(crate) struct PreparerConfig {
     pub(crate) registries: RegistryOptions,
     /// Settings for runs that have their own network namespace.
     pub(crate) networks: NetworkOptions,
-    /// The host part of the agent's address.
-    pub(crate) address: String,
+    /// The agent's address.
+    pub(crate) address: AddressTracker,
     /// The resources that the agent offers.
     pub(crate) allocatable: Resources,
     /// The API server client.
@@ -107,7 +107,7 @@ impl Default for PreparerConfig {
             min_free: DiskThreshold::from_bytes(0),
             registries: RegistryOptions::default(),
             networks: NetworkOptions::default(),
-            address: String::new(),
+            address: AddressTracker::default(),
             allocatable: Resources::default(),
             client: LazyClient::default(),
             services: Arc::default(),

@@ -39,6 +39,7 @@ use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
 use super::mesos_api::MesosAgentApi;
 use super::prepare::RunPreparer;
 use super::pressure::PressureMonitor;
+use super::sync::address::AddressTracker;
 use super::sync::disk_space::DiskMonitor;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
 use super::sync::tls::AgentTlsConfigs;
@@ -47,7 +48,7 @@ use super::sync::watch::TaskSubscribers;
 use super::sync::{heartbeat, report, watch};
 use super::volume::{self, LazyClient};
 use super::{http, lifecycle};
-use crate::options::{Options, advertised_address};
+use crate::options::Options;
 use crate::task::{Event, RunState, StatusReport, TaskManager, TaskManagerSettings};
 
 /// An error that prevents an agent from starting.
@@ -116,7 +117,9 @@ pub struct Service {
     endpoint: ExecutorEndpoint,
     listener: TcpListener,
     ingress: IngressOptions,
+    /// The advertised address at the start.
     address: String,
+    tracker: AddressTracker,
     resources: Resources,
 }
 
@@ -185,12 +188,8 @@ impl Service {
             let listener = TcpListener::bind(options.listen).await.map_err(bind)?;
             let ingress = setup::bind_ingress(&options).await?;
             let bound = listener.local_addr().map_err(bind)?;
-            let address = advertised_address(
-                options.advertise.as_deref(),
-                bound,
-                &host::hostname(),
-                &options.servers,
-            );
+            let tracker = AddressTracker::new(&options, bound);
+            let address = tracker.address(None);
             let resources = setup::offered_resources(&options, &data_dir);
             let handle = Handle {
                 bound,
@@ -205,6 +204,7 @@ impl Service {
                     listener,
                     ingress,
                     address,
+                    tracker,
                     resources,
                 },
                 handle,
@@ -353,7 +353,7 @@ impl Service {
         (connected, preparer): (LazyClient, Arc<RunPreparer>),
     ) -> Result<(), AgentRunError> {
         let mut tasks = JoinSet::new();
-        let servers = SharedServerList::new(&self.options.name, &self.options.servers);
+        let servers = self.tracker.servers.clone();
         let enrolment = self.enrolment(&servers);
         let agent = self.registration(not_enforced)?;
         let routing = self.service_network_config(&preparer, &servers, &agent);

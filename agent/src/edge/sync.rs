@@ -1,6 +1,7 @@
 //! The agent as a client of the servers: joining, registration, heartbeats, the task watch, status
 //! reports, and reverse tunnels for the servers' requests.
 
+pub(crate) mod address;
 pub(crate) mod disk_offer;
 pub(crate) mod disk_space;
 pub(crate) mod heartbeat;

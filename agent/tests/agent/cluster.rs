@@ -70,6 +70,7 @@ pub(crate) struct FakeCluster {
     ca_pem: String,
     pub(crate) address: SocketAddr,
     servers: Mutex<Vec<Arc<FakeClusterServer>>>,
+    advertised: Mutex<Option<String>>,
     /// The year in which newly issued agent certificates expire. They are all valid from 1975.
     last_year: AtomicI32,
     /// The last client certificate that was presented.
@@ -114,6 +115,7 @@ impl FakeCluster {
             ca_pem: ca.pem(),
             address: listener.local_addr().unwrap(),
             servers: Mutex::default(),
+            advertised: Mutex::default(),
             last_year: AtomicI32::new(4_000),
             shown: Mutex::default(),
             tokens: AtomicU64::new(0),
@@ -147,6 +149,11 @@ impl FakeCluster {
 
     pub(crate) fn servers(&self) -> Vec<Arc<FakeClusterServer>> {
         self.servers.lock().unwrap().clone()
+    }
+
+    /// Adds a URL to the servers that heartbeats return.
+    pub(crate) fn advertise(&self, url: &str) {
+        *self.advertised.lock().unwrap() = Some(url.to_owned());
     }
 
     /// Agents get certificates that expire in this year from now on.
@@ -603,5 +610,6 @@ async fn heartbeat(
     let servers = listeners
         .iter()
         .map(|server| format!("https://{}", server.address));
+    let servers = servers.chain(cluster.advertised.lock().unwrap().clone());
     axum::Json(json!({"servers": servers.collect::<Vec<_>>()})).into_response()
 }

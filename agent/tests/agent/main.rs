@@ -9,6 +9,7 @@
     reason = "a test's unwrap is its assertion, and a scenario reads best as one function"
 )]
 
+mod address;
 mod allocatable;
 mod cgroups;
 mod cluster;
@@ -271,6 +272,13 @@ fn trials() -> Vec<Trial> {
     trials.extend(supported_trials! {
         oom_score::can_lower();
         oom_score { no_command_hook_or_probe_inherits_the_protection }
+    });
+    trials.extend(supported_trials! {
+        network::can_create_namespaces();
+        address {
+            an_agent_beside_its_server_follows_the_hosts_address_and_name
+            a_fixed_address_that_the_host_lacks_is_a_condition
+        }
     });
     for (name, test) in isolate::TESTS.into_iter().chain(namespace_user::TESTS) {
         trials.push(if_supported(allowed.clone(), name, test));

@@ -119,8 +119,11 @@ impl ServiceTable {
         self.write(Instant::now());
     }
 
-    /// Repairs what others may have changed: the table, the route and the ports in use.
-    pub fn repair(&mut self) {
+    /// Repairs what others may have changed: the table, the route, the ports in use and the host's
+    /// advertised address.
+    pub fn repair(&mut self, node_ip: Ipv4Addr) {
+        let host = self.rules.host().clone();
+        self.rules.set_host(ServiceHost { node_ip, ..host });
         if self.may_exist && has_rules(self.rules.table()).is_ok_and(|has| !has) {
             self.rules.forget_installed();
         }

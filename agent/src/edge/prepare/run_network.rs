@@ -49,6 +49,6 @@ impl RunPreparer {
             let all = resources.env.values_mut();
             all.for_each(|env| rewrite_container_ip(env, own));
         }
-        fill_addresses(&mut resources.env, &self.address, own);
+        fill_addresses(&mut resources.env, &self.address.host(), own);
     }
 }

@@ -42,7 +42,6 @@ impl Service {
         events: &mpsc::Sender<Event>,
         client: &LazyClient,
     ) -> Result<RunPreparer, AgentRunError> {
-        let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         let config = PreparerConfig {
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             registries: self.options.registries.clone(),
@@ -50,7 +49,7 @@ impl Service {
                 executor_port: Some(self.endpoint.port),
                 ..self.options.networks.clone()
             },
-            address: host.trim_matches(['[', ']']).to_owned(),
+            address: self.tracker.clone(),
             allocatable: self.resources.clone(),
             client: client.clone(),
             services: Arc::new(ServiceNetwork::new(&self.options.name)),
@@ -149,8 +148,7 @@ impl Service {
             attributes: self.options.attributes.clone(),
             reserved: self.options.reserved.clone(),
             resources: self.resources.clone(),
-            address: self.address.clone(),
-            server: self.options.servers.first().cloned().unwrap_or_default(),
+            address: self.tracker.clone(),
             boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
             not_enforced,
             serves_ingress: self

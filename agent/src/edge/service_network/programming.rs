@@ -1,6 +1,6 @@
 //! Chooses between nftables and the proxy, and passes every change of the routes on.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tracing::{debug, info, warn};
 
 use super::{ServiceMode, ServiceNetwork, dns, lock};
-use crate::edge::sync::register::{AgentRegistration, host_ip};
+use crate::edge::sync::address::AddressTracker;
+use crate::edge::sync::register::AgentRegistration;
 
 /// Interval between repairs of the table, and between checks of the ports that the host uses.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
@@ -75,11 +76,13 @@ impl ServiceNetwork {
             parts.spawn(services::run_proxy(routes.clone(), client.clone(), proxy()));
         }
         let range = self.fetch_range(&client).await;
+        let address = config.agent.address;
+        address.wait_until_known().await;
         let mut table = None;
         if let Some(dns_port) = dns_port {
             let host = ServiceHost {
                 range,
-                node_ip: node_ip(&config.agent).await,
+                node_ip: node_ip(&address),
                 addresses: Default::default(),
                 dns_port,
             };
@@ -93,7 +96,10 @@ impl ServiceNetwork {
         }
         let (programmed, reported) = watch::channel(0);
         parts.spawn(self.clone().report_revisions(reported));
-        parts.spawn(self.clone().follow_routes(table, range, programmed));
+        parts.spawn(
+            self.clone()
+                .follow_routes(table, range, address, programmed),
+        );
         parts.join_next().await;
     }
 
@@ -136,6 +142,7 @@ impl ServiceNetwork {
         self: Arc<Self>,
         table: Option<ServiceTable>,
         range: Subnet,
+        address: AddressTracker,
         programmed: watch::Sender<u64>,
     ) {
         let mut changes = self.routes.subscribe();
@@ -157,7 +164,8 @@ impl ServiceNetwork {
             tokio::select! {
                 next = changes.next() => self.apply(next, has_table, &programmed).await,
                 _ = repairs.tick(), if has_table => {
-                    self.with_table(ServiceTable::repair).await;
+                    let ip = node_ip(&address);
+                    self.with_table(move |table| table.repair(ip)).await;
                     publish(self.stats().map(|stats| stats.revision), &programmed);
                 }
             }
@@ -207,9 +215,8 @@ fn open_table(
         .ok()
 }
 
-async fn node_ip(agent: &AgentRegistration) -> Ipv4Addr {
-    let literal = agent.address.parse::<SocketAddr>().ok();
-    match host_ip(agent).await.or(literal.map(|at| at.ip())) {
+fn node_ip(address: &AddressTracker) -> Ipv4Addr {
+    match address.ip() {
         Some(IpAddr::V4(ip)) => ip,
         Some(IpAddr::V6(_)) | None => Ipv4Addr::UNSPECIFIED,
     }

@@ -11,9 +11,10 @@ use manifests::wire::{Heartbeat, HeartbeatAck};
 use runtime::edge::kernel::clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::{debug, info, warn};
 
+use super::address::AdvertisedAddress;
 use super::inventory::InventoryUploader;
 use super::register::{AgentRegistration, ensure_registered};
 use super::routing::RoutingExchange;
@@ -62,6 +63,8 @@ struct HeartbeatLoop {
     request_timeout: Duration,
     /// The server that acknowledged the last heartbeat.
     served_by: String,
+    /// The address that was last published since the registration.
+    published: Option<AdvertisedAddress>,
 }
 
 /// Registers the agent, then sends heartbeats forever. Registers again if the Agent object is
@@ -88,16 +91,24 @@ pub(crate) async fn run(
         failback: FailbackTimer::at_start(),
         request_timeout: HEARTBEAT_TIMEOUT,
         served_by: String::new(),
+        published: None,
     };
     heartbeats.register().await;
     let mut ticks = interval(Duration::from_millis(interval_ms.max(1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = heartbeats.routing.early_heartbeat() => {}
+    let address = heartbeats.registration.address.clone();
+    let beat = async {
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                () = heartbeats.routing.early_heartbeat() => {}
+            }
+            heartbeats.send_heartbeat().await;
         }
-        heartbeats.send_heartbeat().await;
+    };
+    tokio::select! {
+        () = Box::pin(beat) => {}
+        () = address.follow() => {}
     }
 }
 
@@ -122,6 +133,7 @@ impl HeartbeatLoop {
                     is_new
                 });
                 self.upload_inventory(ack.cluster);
+                self.publish_address().await;
                 self.fail_back().await;
             }
             Err(kube::Error::Api(status)) if status.code == 404 => {
@@ -168,7 +180,19 @@ impl HeartbeatLoop {
         };
         self.inventory.reconcile_synced(&synced_cluster);
         let AgentRegistration { name, address, .. } = &self.registration;
-        info!(agent = name, address, "registered");
+        info!(agent = name, address = address.host(), "registered");
+        self.published = None;
+    }
+
+    /// Publishes a changed address. After a failure, the next heartbeat tries again.
+    async fn publish_address(&mut self) {
+        let current = self.registration.address.current();
+        let Some(new) = current.filter(|new| self.published.as_ref() != Some(new)) else {
+            return;
+        };
+        let write = Box::pin(new.publish(&self.client, &self.registration.name));
+        let written = timeout(HEARTBEAT_TIMEOUT, write).await;
+        self.published = matches!(written, Ok(Ok(()))).then_some(new);
     }
 
     fn on_success(&mut self) {

@@ -1,21 +1,16 @@
 //! Registration: creates the Agent object on the first start and updates it on every restart.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::time::Duration;
 
 use client::Api;
-use client::edge::join::server_host_port;
 use kube::api::{Patch, PatchParams, PostParams};
 use manifests::kinds::{Agent, AgentSpec, HostDescription, Reserved};
 use manifests::resources::{ResourceList, Resources};
 use runtime::edge::kernel::host;
 use serde_json::{Map, Value, json};
 
+use super::address::AddressTracker;
 use super::shutdown_notice;
-
-/// Registration waits this long for DNS. Without a result, Mesos tasks report no address.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The host information that the agent publishes in its Agent object.
 #[derive(Clone, Debug)]
@@ -24,9 +19,7 @@ pub(crate) struct AgentRegistration {
     pub(crate) attributes: BTreeMap<String, String>,
     pub(crate) reserved: Vec<Reserved>,
     pub(crate) resources: Resources,
-    pub(crate) address: String,
-    /// The URL of a server.
-    pub(crate) server: String,
+    pub(crate) address: AddressTracker,
     pub(crate) boot_id: String,
     pub(crate) not_enforced: Vec<String>,
     pub(crate) serves_ingress: bool,
@@ -73,7 +66,13 @@ pub(crate) async fn ensure_registered(
         agents.patch(&registration.name, &params, &patch).await?;
     }
     let mut status = json!({"status": status_patch(&present, registration)});
-    status["status"]["ip"] = json!(host_ip(registration).await);
+    let previous = present
+        .status
+        .as_ref()
+        .and_then(|status| status.ip.as_ref()?.parse().ok());
+    let advertised = registration.address.refresh(previous).await;
+    status["status"]["address"] = json!(advertised.address);
+    status["status"]["ip"] = json!(advertised.resolved);
     agents
         .patch_status(&registration.name, &params, &Patch::Merge(status))
         .await?;
@@ -82,36 +81,6 @@ pub(crate) async fn ensure_registered(
     }
     let synced_cluster = present.status.and_then(|status| status.cluster);
     Ok(synced_cluster.unwrap_or_default())
-}
-
-/// Returns the host's IP address, if the agent advertises a name. Many distributions resolve their
-/// own name to loopback. Other hosts then need the address from which the agent reaches a server.
-pub(crate) async fn host_ip(registration: &AgentRegistration) -> Option<IpAddr> {
-    if registration.address.parse::<SocketAddr>().is_ok() {
-        return None;
-    }
-    let resolved = resolve(&registration.address).await;
-    if resolved.is_some_and(|ip| !ip.is_loopback()) {
-        return resolved;
-    }
-    let server = resolve(&server_host_port(&registration.server)).await;
-    let source = server.filter(|ip| !ip.is_loopback()).and_then(|server| {
-        // Connecting a UDP socket chooses a route, and sends nothing.
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-        socket.connect((server, 1)).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    });
-    source.or(resolved)
-}
-
-/// Returns the IP address for `host:port`, preferably of IPv4 as in Mesos.
-async fn resolve(address: &str) -> Option<IpAddr> {
-    let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await;
-    found
-        .ok()?
-        .ok()?
-        .map(|at| at.ip())
-        .min_by_key(IpAddr::is_ipv6)
 }
 
 fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
@@ -131,7 +100,6 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
     json!({
         "capacity": resources_patch(capacity, &wanted),
         "allocatable": resources_patch(allocatable, &wanted),
-        "address": registration.address,
         "version": env!("CARGO_PKG_VERSION"),
         "host": describe_host(),
         "bootId": registration.boot_id,

@@ -1,0 +1,262 @@
+//! The address that the agent advertises. It follows the host's name and IP address, unless a flag
+//! fixes it.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use client::edge::join::server_host_port;
+use client::{Api, SharedServerList};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::api::{Patch, PatchParams};
+use manifests::condition::Condition;
+use manifests::kinds::Agent;
+use network::edge::agent_condition::write_condition;
+use runtime::edge::kernel::host;
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use crate::options::{Options, advertised_address, is_loopback};
+
+/// How long to wait for DNS.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Interval between checks. While the address is usable, a check sends no packet.
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Further delay between lookups of an `--advertise` name. Behind NAT they never end.
+const LOOKUP_DELAY: Duration = Duration::from_secs(30);
+
+/// Condition that is True while no interface of the host has the advertised address.
+const ADDRESS_UNAVAILABLE: &str = "AddressUnavailable";
+
+/// Where other hosts find this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AdvertisedAddress {
+    /// `host:port`.
+    pub(crate) address: String,
+    /// The host's IP address, if `address` has a name.
+    pub(crate) resolved: Option<IpAddr>,
+    /// Whether no interface has the IP address.
+    is_missing: bool,
+}
+
+impl AdvertisedAddress {
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        let literal = self.address.parse::<SocketAddr>().ok();
+        literal.map(|at| at.ip()).or(self.resolved)
+    }
+
+    /// Writes the address to the Agent. The servers derive the Node's and the PodBlock's from it.
+    pub(super) async fn publish(&self, client: &kube::Client, name: &str) -> kube::Result<()> {
+        let patch = Patch::Merge(json!({"status": {"address": self.address, "ip": self.resolved}}));
+        let (agents, params) = (Api::<Agent>::all(client.clone()), PatchParams::default());
+        let agent = agents.patch_status(name, &params, &patch).await?;
+        let conditions = agent.status.unwrap_or_default().conditions;
+        let (status, reason) = match self.is_missing {
+            true => ("True", "NotOnThisHost"),
+            false if conditions.iter().any(|one| one.kind == ADDRESS_UNAVAILABLE) => {
+                ("False", "Resolved")
+            }
+            false => return Ok(()),
+        };
+        let message = self.ip().filter(|_| self.is_missing).map(|ip| {
+            format!(
+                "no interface of the host has {ip}, to which other hosts send the packets for its \
+                 Pods: correct or remove --advertise and --listen, and run `systemctl restart stoa-agent`"
+            )
+        });
+        let condition = Condition {
+            kind: ADDRESS_UNAVAILABLE.to_owned(),
+            status: status.to_owned(),
+            reason: Some(reason.to_owned()),
+            message,
+            last_transition_time: Some(Time(Timestamp::now())),
+        };
+        write_condition(client, name, |_agent| condition).await
+    }
+}
+
+/// Keeps the advertised address up to date. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct AddressTracker {
+    advertise: Option<String>,
+    bound: SocketAddr,
+    /// The configured servers. Routes to them are preferred over routes to the discovered ones.
+    configured: Vec<String>,
+    pub(crate) servers: SharedServerList,
+    /// `None` until the agent registers.
+    current: watch::Sender<Option<AdvertisedAddress>>,
+}
+
+impl Default for AddressTracker {
+    fn default() -> Self {
+        Self::new(&Options::default(), (Ipv4Addr::LOCALHOST, 0).into())
+    }
+}
+
+impl AddressTracker {
+    pub(crate) fn new(options: &Options, bound: SocketAddr) -> Self {
+        Self {
+            advertise: options.advertise.clone(),
+            bound,
+            configured: options.servers.clone(),
+            servers: SharedServerList::new(&options.name, &options.servers),
+            current: watch::Sender::new(None),
+        }
+    }
+
+    pub(crate) fn current(&self) -> Option<AdvertisedAddress> {
+        self.current.borrow().clone()
+    }
+
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        self.current()?.ip()
+    }
+
+    /// Returns the IP address, or the host name while that is unknown.
+    pub(crate) fn host(&self) -> String {
+        let address = self.address(None);
+        let (host, _port) = address.rsplit_once(':').unwrap_or_default();
+        self.ip().map_or_else(
+            || host.trim_matches(['[', ']']).to_owned(),
+            |ip| ip.to_string(),
+        )
+    }
+
+    /// Waits until the agent has begun to register.
+    pub(crate) async fn wait_until_known(&self) {
+        let mut changes = self.current.subscribe();
+        // Waiting fails only without a sender.
+        drop(changes.wait_for(Option::is_some).await);
+    }
+
+    /// Returns `host:port`. `previous` is the IP address to which the host's name last resolved.
+    pub(crate) fn address(&self, previous: Option<IpAddr>) -> String {
+        let is_shared = self.may_have_peers(previous);
+        advertised_address(
+            self.advertise.as_deref(),
+            self.bound,
+            &host::hostname(),
+            is_shared,
+        )
+    }
+
+    /// Whether other hosts can join the cluster. An agent that reaches its server over loopback
+    /// learns that from a heartbeat. Until then, it must not withdraw its previous address.
+    fn may_have_peers(&self, previous: Option<IpAddr>) -> bool {
+        previous.is_some_and(|ip| !ip.is_loopback())
+            || self.servers.all().iter().any(|url| !is_loopback(url))
+    }
+
+    /// Follows the host forever. An IP address is kept for as long as the host has it.
+    pub(super) async fn follow(&self) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let Some(old) = self.current() else { continue };
+            let is_private = !self.may_have_peers(old.resolved);
+            let is_usable = old.ip().map_or(is_private, |ip| {
+                is_local(ip) && (is_private || !ip.is_loopback())
+            });
+            if is_usable && !old.is_missing && old.address == self.address(old.resolved) {
+                continue;
+            }
+            let new = self.refresh(old.resolved).await;
+            if new != old {
+                info!(address = new.address, ip = ?new.ip(), is_missing = new.is_missing, "the host's address has changed");
+            } else if self.advertise.is_some() && new.resolved.is_some() {
+                sleep(LOOKUP_DELAY).await;
+            }
+        }
+    }
+
+    /// Determines the address again, and returns it.
+    pub(super) async fn refresh(&self, previous: Option<IpAddr>) -> AdvertisedAddress {
+        let mut new = AdvertisedAddress {
+            address: self.address(previous),
+            resolved: None,
+            is_missing: false,
+        };
+        if new.ip().is_none() {
+            new.resolved = self.find_ip(&new.address, previous).await;
+        }
+        new.is_missing = new.ip().is_some_and(|ip| !is_local(ip));
+        self.current.send_replace(Some(new.clone()));
+        new
+    }
+
+    /// Many distributions resolve the host's name to loopback, and `/etc/hosts` may be outdated.
+    /// Other hosts then need the source address of the route to a server, or of the default route.
+    async fn find_ip(&self, address: &str, previous: Option<IpAddr>) -> Option<IpAddr> {
+        let previous = previous.filter(|ip| !ip.is_loopback());
+        let named = resolve(address).await.or(previous);
+        let is_usable =
+            |ip: IpAddr| !ip.is_loopback() && (self.advertise.is_some() || is_local(ip));
+        if named.is_some_and(is_usable) || !self.may_have_peers(previous) {
+            return named;
+        }
+        for url in [self.configured.clone(), self.servers.all()].concat() {
+            if let Some(source) = resolve(&server_host_port(&url))
+                .await
+                .and_then(route_source)
+            {
+                return Some(source);
+            }
+        }
+        let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+        let kept = previous.filter(|ip| is_local(*ip));
+        kept.or_else(|| route_source(default_gateway(&routes)?))
+            .or(previous)
+            .or(named)
+    }
+}
+
+/// Returns the IP address for `host:port`, preferably of IPv4 as in Mesos.
+async fn resolve(address: &str) -> Option<IpAddr> {
+    let found = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address)).await;
+    found
+        .ok()?
+        .ok()?
+        .map(|at| at.ip())
+        .min_by_key(IpAddr::is_ipv6)
+}
+
+/// Returns the source address of the route to `peer`, unless it is loopback.
+fn route_source(peer: IpAddr) -> Option<IpAddr> {
+    // Connecting a UDP socket chooses a route, and sends nothing.
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((peer, 1)).ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback())
+}
+
+/// Whether an interface has this address. With `ip_nonlocal_bind`, binding alone always succeeds.
+fn is_local(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_ok_and(|socket| socket.connect((ip, 1)).is_ok())
+}
+
+/// Finds the gateway of the preferred default route in `/proc/net/route`.
+fn default_gateway(routes: &str) -> Option<IpAddr> {
+    routes.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, "00000000", gateway, _, _, _, _, "00000000", ..] = fields[..] else {
+            return None;
+        };
+        Some(IpAddr::from(
+            u32::from_str_radix(gateway, 16).ok()?.to_ne_bytes(),
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_gateway_is_parsed() {
+        let routes =
+            "tun 00000000 0100080A 3 0 0 0 00000080 0\neth 00000000 FE00000A 3 0 0 0 00000000 0";
+        assert_eq!(default_gateway(routes), Some([10, 0, 0, 254].into()));
+    }
+}
