@@ -26,7 +26,7 @@ const DATA_DIR_DEFAULT: &str = "stoa-data/agent";
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<stop::AgentStopCommand>,
-    /// Unique name of this agent [default: the host name]
+    /// Unique name of this agent [default: the name under which it has joined, or the host name]
     #[arg(long, env = "STOA_NAME", value_name = "NAME")]
     name: Option<String>,
     /// Directory for the agent's keys, run state and sandboxes
@@ -327,7 +327,8 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         CliError::new("cannot determine the path of the stoa executable").with_cause(e)
     })?;
     validate_reservations(&args.reserve, args.resources.as_ref())?;
-    let name = args.name.map_or_else(host_name, Ok)?;
+    let name = args.name.or_else(|| ::agent::joined_name(&args.data_dir));
+    let name = name.map_or_else(host_name, Ok)?;
     let optional = |flag, text: Option<String>| text.map(|text| resolve_address(flag, &text));
     Ok(::agent::Options {
         name,

@@ -175,6 +175,7 @@ impl Service {
                     }
                 }
             })?;
+            setup::validate_name(&options)?;
             let bind = |source| AgentStartError::Listen {
                 address: options.listen,
                 source,

@@ -106,3 +106,27 @@ pub(crate) fn a_locked_out_agent_rejoins_with_a_fresh_token_and_keeps_its_tasks(
     assert_eq!(std::fs::read(&key_path).unwrap(), key, "it owns the name");
     assert_eq!(host.cluster.token_uses(), 1, "a token is the last resort");
 }
+
+pub(crate) fn an_agent_keeps_the_name_in_its_certificate() {
+    let mut host = TestHost::started();
+    wait::until_true("heartbeats", || host.cluster.heartbeats() > 0);
+    host.stop();
+    assert_eq!(agent::joined_name(host.data.path()).as_deref(), Some("a1"));
+    let renamed = agent::Options {
+        name: "a2".to_owned(),
+        data_dir: host.data.path().to_path_buf(),
+        servers: vec![format!("https://{}", host.cluster.address)],
+        listen: "127.0.0.1:0".parse().unwrap(),
+        supervisor: vec!["true".to_owned()],
+        ..agent::Options::default()
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    // The lock of the stopped agent is released a moment later.
+    wait::until(|| {
+        let refused = runtime.block_on(agent::Service::start(renamed.clone()));
+        let text = refused.unwrap_err().to_string();
+        text.contains("agent a1: start without --name")
+            .then_some(())
+            .ok_or(text)
+    });
+}

@@ -27,6 +27,7 @@ use crate::edge::prepare::{PreparerConfig, RunPreparer};
 use crate::edge::pressure::PressureMonitor;
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
 use crate::edge::sync::disk_offer;
+use crate::edge::sync::identity::joined_name;
 use crate::edge::sync::inventory::RunListQuery;
 use crate::edge::sync::register::AgentRegistration;
 use crate::edge::volume::LazyClient;
@@ -228,4 +229,16 @@ pub(super) fn validate_options(options: &Options) -> Result<(), AgentStartError>
         return invalid("no server is configured; specify at least one as https://host:port");
     }
     Ok(())
+}
+
+/// Rejects a name for which the agent's certificate permits nothing.
+pub(super) fn validate_name(options: &Options) -> Result<(), AgentStartError> {
+    match joined_name(&options.data_dir) {
+        Some(joined) if joined != options.name => Err(AgentStartError::Option(format!(
+            "the certificate in {} is that of agent {joined}: start without --name, or join under \
+             the new name with another --data-dir",
+            options.data_dir.display()
+        ))),
+        Some(_) | None => Ok(()),
+    }
 }

@@ -87,6 +87,15 @@ pub(crate) fn load(pki: &Path) -> io::Result<Option<AgentIdentity>> {
     }))
 }
 
+/// Returns the name under which the agent of this data directory has joined its cluster, if it has.
+#[must_use]
+pub fn joined_name(data_dir: &Path) -> Option<String> {
+    let identity = load(&data_dir.join("pki")).ok()??;
+    let (_, parsed) = x509_parser::parse_x509_certificate(&identity.certificate).ok()?;
+    let user = parsed.subject().iter_common_name().next()?.as_str().ok()?;
+    user.strip_prefix("stoa:agent:").map(str::to_owned)
+}
+
 /// Parses all CA certificates in the file. There are two during a CA rotation.
 fn parse_ca_bundle(pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
