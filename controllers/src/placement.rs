@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{Constraint, Strategy};
 use manifests::ports::HostPortRequest;
-use manifests::resources::{PORTS, Ranges, ResourceShortfall, Resources};
+use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resources};
 use manifests::selector::tolerates;
 
 pub(crate) use choose::choose;
@@ -263,8 +263,31 @@ fn check_agent_properties(
         if let Some(taint) = taints.find(keeps) {
             return Err(PlacementObstacle::Tainted(format_taint(taint)));
         }
+        if let Some(taint) = pressure_taint(agent, shape) {
+            return Err(PlacementObstacle::Tainted(format_taint(&taint)));
+        }
     }
     Ok(())
+}
+
+/// Returns the taint of a pressure condition that the task does not tolerate. As in Kubernetes,
+/// memory pressure repels only tasks without requests.
+fn pressure_taint(agent: &CachedAgent, shape: &TaskShape) -> Option<Taint> {
+    let lacks = |name: &str| shape.resources.get(name).is_zero();
+    let mut present = agent.conditions.iter().filter(|one| one.status == "True");
+    present.find_map(|condition| {
+        let key = match condition.kind.as_str() {
+            "MemoryPressure" if lacks(CPUS) && lacks(MEM) => "node.kubernetes.io/memory-pressure",
+            "PIDPressure" => "node.kubernetes.io/pid-pressure",
+            _ => return None,
+        };
+        let taint = Taint {
+            key: key.to_owned(),
+            effect: "NoSchedule".to_owned(),
+            ..Taint::default()
+        };
+        (!tolerates(tolerations(shape), &taint)).then_some(taint)
+    })
 }
 
 fn tolerations(shape: &TaskShape) -> &[Toleration] {

@@ -327,3 +327,32 @@ fn a_bridged_task_avoids_an_agent_without_pod_addresses() {
         assert_eq!(fits, expected, "{mode} {reason}");
     }
 }
+
+#[test]
+fn pressure_repels_tasks_as_in_kubernetes() {
+    let tolerant = json!([{"key": "node.kubernetes.io/pid-pressure", "operator": "Exists"}]);
+    for (kind, status, spec, fits) in [
+        ("MemoryPressure", "True", json!({}), true),
+        ("MemoryPressure", "True", json!({"resources": {}}), false),
+        ("PIDPressure", "True", json!({}), false),
+        ("PIDPressure", "False", json!({}), true),
+        (
+            "PIDPressure",
+            "True",
+            json!({"tolerations": tolerant}),
+            true,
+        ),
+    ] {
+        let mut cache = ObjectCache::default();
+        let object = json!({
+            "apiVersion": "stoa.dev/v1", "kind": "Agent", "metadata": {"name": "n"}, "spec": {},
+            "status": {"conditions": [{"type": kind, "status": status}]},
+        });
+        observe(&mut cache, "agents", &object);
+        task(&mut cache, "t", "web", &spec);
+        let pending = cache.tasks.get(&ObjectKey::new("default", "t")).unwrap();
+        let query = request(&pending.shape, "p", Strategy::Spread);
+        let checked = check_agent_properties(cache.agents.iter().next().unwrap(), &query);
+        assert_eq!(checked.is_ok(), fits, "{kind} {status} {spec}");
+    }
+}

@@ -34,6 +34,13 @@ pub(super) const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// The taint of a node whose agent sends no heartbeats.
 const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 
+/// The pressure conditions, and the taints that show them.
+const PRESSURE_TAINTS: [(&str, &str); 3] = [
+    ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
+    ("DiskPressure", "node.kubernetes.io/disk-pressure"),
+    ("PIDPressure", "node.kubernetes.io/pid-pressure"),
+];
+
 impl KindStrategy for Node {
     fn set_defaults(&mut self) {
         self.spec.get_or_insert_default();
@@ -161,7 +168,10 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
     let spec = node.spec.clone().unwrap_or_default();
     agent.spec.unschedulable = spec.unschedulable == Some(true);
     let stored = std::mem::replace(&mut agent.spec.taints, spec.taints.unwrap_or_default());
-    let is_derived = |key: &str| [UNSCHEDULABLE_TAINT, UNREACHABLE_TAINT].contains(&key);
+    let is_derived = |key: &str| {
+        [UNSCHEDULABLE_TAINT, UNREACHABLE_TAINT].contains(&key)
+            || PRESSURE_TAINTS.iter().any(|(_, taint)| *taint == key)
+    };
     (agent.spec.taints).retain(|taint| !is_derived(&taint.key) || stored.contains(taint));
     agent
         .metadata
@@ -211,8 +221,13 @@ fn taints(agent: &Agent) -> Vec<Taint> {
         (UNREACHABLE_TAINT, "NoSchedule", silent.is_some()),
         (UNREACHABLE_TAINT, "NoExecute", silent.is_some()),
     ];
+    let pressures = PRESSURE_TAINTS.map(|(kind, key)| {
+        let mut all = status.into_iter().flat_map(|status| &status.conditions);
+        let applies = all.any(|one| one.kind == kind && one.status == "True");
+        (key, "NoSchedule", applies)
+    });
     let mut all = agent.spec.taints.clone();
-    for (key, effect, applies) in derived {
+    for (key, effect, applies) in derived.into_iter().chain(pressures) {
         if applies && !all.iter().any(|own| own.key == key && own.effect == effect) {
             all.push(Taint {
                 key: key.to_owned(),

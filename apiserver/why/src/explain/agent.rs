@@ -55,6 +55,14 @@ fn unschedulable_reasons(agent: &Agent, status: &AgentStatus) -> Vec<String> {
     if conditions.any(|one| one.kind == DISK_PRESSURE && one.status == "True") {
         lines.push("accepts no new tasks: its disk is nearly full".to_owned());
     }
+    for condition in status.conditions.iter().filter(|one| one.status == "True") {
+        let line = match condition.kind.as_str() {
+            "MemoryPressure" => "accepts no new tasks without requests: it is short of memory",
+            "PIDPressure" => "accepts no new tasks: it is short of process ids",
+            _ => continue,
+        };
+        lines.push(line.to_owned());
+    }
     let taints = agent.spec.taints.iter().map(|taint| {
         let value = taint.value.as_ref().map(|value| format!("={value}"));
         let value = value.unwrap_or_default();
