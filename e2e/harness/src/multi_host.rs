@@ -57,6 +57,9 @@ pub enum MultiHostScenario {
     /// Check the Pod network and NetworkPolicies; then update a Deployment, drain an agent and kill
     /// the servers under HTTP load; needs a static busybox
     Services,
+    /// Under HTTP load, upgrade from --old (or else restart) one node at a time, and shut down an
+    /// agent's host; needs a static busybox
+    Shutdown,
 }
 
 /// Options of the multi-host scenarios.
@@ -78,9 +81,12 @@ impl MultiHostScenario {
     pub fn skip_reason(self, options: &Options) -> Option<&'static str> {
         match self {
             Self::Upgrade if options.old.is_none() => Some("needs an older binary: pass --old"),
-            Self::Services if !services::has_web_server() => Some("needs a static busybox"),
+            Self::Services | Self::Shutdown if !services::has_web_server() => {
+                Some("needs a static busybox")
+            }
             Self::BringUp
             | Self::Services
+            | Self::Shutdown
             | Self::Rolling
             | Self::Upgrade
             | Self::LostServer
@@ -108,6 +114,7 @@ impl MultiHostScenario {
             Self::LostAgent => Box::pin(lost_agent::run(options)).await,
             Self::Restore => Box::pin(restore::run(options)).await,
             Self::Services => Box::pin(services::run(options)).await,
+            Self::Shutdown => Box::pin(services::shutdown::run(options)).await,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Short multi-host test: servers and agents start with the commands from the operations guide, and
-//! the leader is lost twice. Then a Service is updated under load. `stoa-e2e machines` runs the other
-//! scenarios.
+//! the leader is lost twice. Then a Service is updated under load, and a host shuts down.
+//! `stoa-e2e machines` runs the other scenarios.
 
 use std::ffi::OsString;
 
@@ -20,6 +20,7 @@ pub(crate) fn trial() -> Trial {
                 "--rollouts=1",
                 "lost-server",
                 "services",
+                "shutdown",
             ];
             let code = namespaces::enter(&words.map(OsString::from));
             let code = code.expect("stoa-e2e can be started");

@@ -202,6 +202,34 @@ impl MultiHostCluster {
         })
     }
 
+    /// Shuts down an agent's host in systemd's order: the tasks, the agent, the link, and any other
+    /// process.
+    ///
+    /// # Errors
+    /// Fails if `stoa agent shutdown` or the agent fails.
+    pub(super) async fn shut_down_host(&mut self, agent: &str) -> TestResult<()> {
+        let data_dir = self.data_dir(agent);
+        let network = format!("--net={}", self.host_network(agent)?.0.display());
+        let (stoa, dir) = (
+            self.stoa.display().to_string(),
+            data_dir.display().to_string(),
+        );
+        let args = [
+            network.as_str(),
+            &stoa,
+            "agent",
+            "shutdown",
+            "--data-dir",
+            &dir,
+        ];
+        let output = command::run(Path::new("nsenter"), &args, &[], &self.root, "").await?;
+        output.ok()?;
+        self.stop(agent).await?;
+        self.set_link(agent, false)?;
+        process::kill_leftovers(&data_dir);
+        Ok(())
+    }
+
     /// Restarts a node with its previous arguments.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use crate::fault_test::TestReport;
 use crate::{TestError, TestResult};
 
 /// Any upgrade order is supported. This one mixes old and new servers and agents.
-const UPGRADE_ORDER: [&str; 5] = ["a4", "s2", "s1", "a5", "s3"];
+pub(super) const UPGRADE_ORDER: [&str; 5] = ["a4", "s2", "s1", "a5", "s3"];
 
 /// The downgrade uses a different order.
 const DOWNGRADE_ORDER: [&str; 5] = ["s3", "a5", "s2", "a4", "s1"];
@@ -64,7 +64,8 @@ pub(super) async fn upgrade(options: &Options) -> TestResult<TestReport> {
     })
 }
 
-async fn roll_out(
+/// Restarts these nodes with another binary, one at a time.
+pub(super) async fn roll_out(
     cluster: &mut MultiHostCluster,
     stoa: &Path,
     order: impl IntoIterator<Item = &str>,

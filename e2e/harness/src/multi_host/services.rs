@@ -9,8 +9,11 @@ mod deployment;
 mod endpoint;
 mod policies;
 mod reachability;
+pub(super) mod shutdown;
 mod traffic;
 
+use std::net::SocketAddrV4;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -42,9 +45,7 @@ pub(super) fn has_web_server() -> bool {
 }
 
 pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
-    let ingress = format!("--ingress-http=0.0.0.0:{INGRESS_PORT}");
-    let mut cluster =
-        MultiHostCluster::start_with(options, &options.stoa, AGENT_TIMEOUT, &[&ingress]).await?;
+    let mut cluster = start_cluster(options, &options.stoa).await?;
     let web = WebDeployment::create(&cluster).await?;
     let a = web.start_client(&cluster, "a", "a4").await?;
     let b = web.start_client(&cluster, "b", "a5").await?;
@@ -58,7 +59,7 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     let deletion = ["delete", "pod", "b", "c", "d"];
     cluster.stoa(&deletion).await?;
 
-    let traffic = start_traffic(&cluster, &web, &a).await?;
+    let traffic = start_traffic(all_clients(&cluster, &web, &a)?).await?;
     let started = Instant::now();
     for version in 1..=options.rollouts {
         web.roll_out(&cluster, version).await?;
@@ -95,12 +96,17 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
     })
 }
 
-/// Starts a client in a Pod, one on each agent's host, and one for each agent's Ingress.
-async fn start_traffic(
+async fn start_cluster(options: &Options, stoa: &Path) -> TestResult<MultiHostCluster> {
+    let ingress = format!("--ingress-http=0.0.0.0:{INGRESS_PORT}");
+    MultiHostCluster::start_with(options, stoa, AGENT_TIMEOUT, &[&ingress]).await
+}
+
+/// Returns a client in a Pod, one on each agent's host, and one for each agent's Ingress.
+fn all_clients(
     cluster: &MultiHostCluster,
     web: &WebDeployment,
     pod: &NetworkEndpoint,
-) -> TestResult<HttpTraffic> {
+) -> TestResult<Vec<(NetworkEndpoint, SocketAddrV4)>> {
     let mut clients = vec![(pod.clone(), web.service)];
     for agent in AGENTS {
         let host = NetworkEndpoint::host(cluster, agent)?;
@@ -108,6 +114,11 @@ async fn start_traffic(
         clients.push((outside, host.at(INGRESS_PORT)));
         clients.push((host, web.service));
     }
+    Ok(clients)
+}
+
+/// Starts the clients once each has had a response from its target.
+async fn start_traffic(clients: Vec<(NetworkEndpoint, SocketAddrV4)>) -> TestResult<HttpTraffic> {
     for (client, target) in &clients {
         let what = format!("the first response from {target}");
         wait::until(&what, STEP_TIMEOUT, async || {

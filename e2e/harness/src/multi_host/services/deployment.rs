@@ -176,13 +176,19 @@ impl WebDeployment {
     }
 
     pub(super) async fn drain(&self, cluster: &MultiHostCluster, agent: &str) -> TestResult<()> {
-        let has_replica = |agents: Vec<String>| agents.iter().any(|own| own == agent);
-        let before = has_replica(Self::agents(cluster).await?);
-        error::ensure(before, || format!("{agent} has no replica to move"))?;
+        Self::ensure_replica_on(cluster, agent).await?;
         cluster.stoa(&["drain", agent]).await?;
         self.wait_available(cluster).await?;
-        let after = has_replica(Self::agents(cluster).await?);
+        let after = Self::agents(cluster).await?.iter().any(|own| own == agent);
         error::ensure(!after, || format!("{agent} still has a replica"))
+    }
+
+    pub(super) async fn ensure_replica_on(
+        cluster: &MultiHostCluster,
+        agent: &str,
+    ) -> TestResult<()> {
+        let has_replica = Self::agents(cluster).await?.iter().any(|own| own == agent);
+        error::ensure(has_replica, || format!("{agent} has no replica"))
     }
 
     /// Returns the agent of each replica that has not ended.
