@@ -64,6 +64,9 @@ enum E2eCommand {
     /// Run a five-host cluster through upgrades, server losses, partitions and a restore, and check
     /// that nothing is lost. Needs root.
     Machines(cli::multi_host::Args),
+    /// Install the package in a Debian VM, and take it through an upgrade, reboots, power cuts, a
+    /// full disk, exhausted memory, firewalls and a purge. Needs root.
+    Host(cli::real_host::Args),
     /// Test tasks with images: isolation, agent crashes, resource hogs and error messages. Needs
     /// root.
     Containers(cli::containers::Args),
@@ -133,6 +136,8 @@ fn run(command: E2eCommand) -> TestResult<ExitCode> {
             }
             None => run_exclusive(cli::containers::run(&args)),
         },
+        // Needs no lock: its cluster is in a VM, and it has no target for a time.
+        E2eCommand::Host(args) => cli::real_host::run(&args),
         E2eCommand::Systems(args) => run_with(host::HostLock::shared()?, cli::systems::run(&args)),
         E2eCommand::Csi(args) => run_with(host::HostLock::shared()?, cli::csi::run(&args)),
         // Needs no lock: it starts no cluster and measures nothing.

@@ -9,6 +9,7 @@
 //!
 //! `multi_host.rs` tests operator procedures: servers and agents on separate hosts are upgraded,
 //! lost, partitioned and restored. `containers.rs` checks the guarantees of tasks with images.
+//! `real_host.rs` takes the package through reboots, power cuts and other faults in a VM.
 //!
 //! The store is also tested alone, without the API server: `node.rs` (a bare replica as a process),
 //! `store_cluster.rs` (a cluster of them), `nemesis.rs` (network partitions and power loss),
@@ -46,6 +47,8 @@ pub mod error;
 pub mod campaign;
 
 pub mod multi_host;
+
+pub mod real_host;
 
 pub mod containers;
 

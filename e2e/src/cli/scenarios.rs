@@ -114,7 +114,8 @@ pub(super) fn list<S: ValueEnum + Copy>() {
     }
 }
 
-fn name<S: ValueEnum + Copy>(scenario: S) -> String {
+/// Returns the scenario's name on the command line.
+pub(super) fn name<S: ValueEnum + Copy>(scenario: S) -> String {
     let value = scenario.to_possible_value();
     value.map_or_else(String::new, |value| value.get_name().to_owned())
 }

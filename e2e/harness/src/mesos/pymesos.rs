@@ -49,6 +49,15 @@ impl Python {
         })
     }
 
+    /// Returns the command of `keeper.py`, a scheduler that keeps one task running.
+    #[must_use]
+    pub fn keeper(&self) -> std::process::Command {
+        let mut command = std::process::Command::new(&self.program);
+        command.arg(scripts_dir().join("keeper.py"));
+        command.env("PYTHONPATH", &self.library);
+        command
+    }
+
     fn command(&self, script: &str) -> JobCommand {
         JobCommand::new(&self.program)
             .arg(scripts_dir().join(script))
