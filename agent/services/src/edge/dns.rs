@@ -1,9 +1,9 @@
 //! Serves DNS on a UDP and a TCP socket, and forwards other names to the host's resolvers.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use client::random_u64;
 use domain::base::iana::{OptRcode, Rcode};
@@ -30,36 +30,40 @@ const CONNECTIONS_MAX: usize = 256;
 /// How long a TCP client may take to send a query or to read a response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
+type ResolverSource = Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>;
+
 /// The sockets and neighbours of a DNS server.
-#[derive(Debug)]
 pub struct DnsOptions {
     /// It must be bound to one address, from which the responses then come.
     pub udp: UdpSocket,
     /// The listener on the same address.
     pub tcp: TcpListener,
-    /// The resolvers for names outside the cluster, in order of preference.
-    pub upstreams: Vec<SocketAddr>,
+    /// Returns the current resolvers for names outside the cluster, in order of preference.
+    pub upstreams: ResolverSource,
     /// Who may query, besides loopback addresses and the server's own.
     pub clients: Vec<SourceRange>,
 }
 
-#[derive(Debug)]
+impl fmt::Debug for DnsOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DnsOptions").finish_non_exhaustive()
+    }
+}
+
 struct DnsServer {
     handle: ServicesHandle,
     udp: UdpSocket,
     own_ip: Option<IpAddr>,
-    upstreams: Vec<SocketAddr>,
+    upstreams: ResolverSource,
     clients: Vec<SourceRange>,
     forwards: Semaphore,
 }
 
 /// Serves DNS until the future is dropped.
-pub fn serve_dns(handle: ServicesHandle, mut options: DnsOptions) -> BoxFuture<'static, ()> {
+pub fn serve_dns(handle: ServicesHandle, options: DnsOptions) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (scope, _guard) = TaskScope::new();
         let own = options.udp.local_addr().ok();
-        // A host that uses this server as its resolver would make it forward to itself.
-        options.upstreams.retain(|upstream| Some(*upstream) != own);
         let server = Arc::new(DnsServer {
             handle,
             udp: options.udp,
@@ -157,7 +161,10 @@ impl DnsServer {
     /// Returns the first useful response of a resolver.
     async fn forward(&self, query: &[u8], transport: DnsTransport) -> Option<Vec<u8>> {
         let _permit = self.forwards.try_acquire().ok()?;
-        for upstream in &self.upstreams {
+        let (mut upstreams, own) = ((self.upstreams)(), self.udp.local_addr().ok());
+        // A host that uses this server as its resolver would make it forward to itself.
+        upstreams.retain(|upstream| Some(*upstream) != own);
+        for upstream in &upstreams {
             // A client with predictable ids must not make forged responses easier.
             let mut sent = query.to_vec();
             sent[..2].copy_from_slice(&random_u64().to_be_bytes()[..2]);

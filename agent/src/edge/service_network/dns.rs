@@ -1,6 +1,6 @@
 //! Starts the agent's DNS server, to which the rules lead the cluster IP of `kube-dns`.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::{fs, io};
 
@@ -36,16 +36,20 @@ pub(super) async fn serve_on_loopback(
     {
         warn!(%error, "cannot write {}", file.display());
     }
-    let resolv_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let options = DnsOptions {
         udp,
         tcp,
-        upstreams: services::resolver_addresses(&resolv_conf),
+        upstreams: Box::new(host_resolvers),
         // Only the host and the agent's bridge can reach the address.
         clients: vec![SourceRange::around(Ipv4Addr::UNSPECIFIED, 0)],
     };
     parts.spawn(services::serve_dns(routes.clone(), options));
     Some(port)
+}
+
+/// Reading the file costs less than the socket that a forwarded query needs anyway.
+fn host_resolvers() -> Vec<SocketAddr> {
+    services::resolver_addresses(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
 async fn bind(port: u16) -> io::Result<(u16, UdpSocket, TcpListener)> {

@@ -57,7 +57,7 @@ async fn start(mut upstreams: Vec<SocketAddr>) -> SocketAddr {
     let options = DnsOptions {
         udp,
         tcp,
-        upstreams,
+        upstreams: Box::new(move || upstreams.clone()),
         clients: Vec::new(),
     };
     tokio::spawn(serve_dns(handle(cluster()), options));
@@ -98,7 +98,7 @@ async fn only_the_host_and_its_pods_may_query() {
         handle: handle(cluster()),
         udp: sockets().await.0,
         own_ip: "10.96.0.10".parse().ok(),
-        upstreams: Vec::new(),
+        upstreams: Box::new(Vec::new),
         clients: Vec::from_iter(SourceRange::parse("10.192.0.0/12")),
         forwards: Semaphore::new(1),
     };
@@ -112,4 +112,21 @@ async fn only_the_host_and_its_pods_may_query() {
         let plan = server.plan(&query, client.parse().unwrap());
         assert_eq!(summary(&server.complete(&query, plan).await), expected);
     }
+}
+
+#[tokio::test]
+async fn a_new_resolver_gets_the_next_query() {
+    let (resolvers, current) = tokio::sync::watch::channel(Vec::<SocketAddr>::new());
+    let server = DnsServer {
+        handle: handle(cluster()),
+        udp: sockets().await.0,
+        own_ip: None,
+        upstreams: Box::new(move || current.borrow().clone()),
+        clients: Vec::new(),
+        forwards: Semaphore::new(1),
+    };
+    let query = query("example.com A", None);
+    assert!(server.forward(&query, DnsTransport::Udp).await.is_none());
+    resolvers.send_replace(vec![resolver(Rcode::NOERROR).await]);
+    assert!(server.forward(&query, DnsTransport::Udp).await.is_some());
 }
