@@ -159,6 +159,10 @@ pub(crate) struct Args {
         conflicts_with = "task_subnet"
     )]
     pod_routing: PodRouting,
+    /// Add no rules to the host's firewall; by default the agent lets the traffic of its Pods,
+    /// Services and Ingress through chains that deny by default
+    #[arg(long, env = "STOA_NO_FIREWALL_RULES")]
+    no_firewall_rules: bool,
     /// Kill tasks when the agent stops; by default they keep running and the agent recovers them on
     /// restart
     #[arg(long, env = "STOA_KILL_TASKS_ON_EXIT")]
@@ -360,6 +364,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
             subnet: args.task_subnet.unwrap_or_default(),
             is_host_local: args.task_subnet.is_some(),
             routing: args.pod_routing,
+            edits_firewall: !args.no_firewall_rules,
             ..NetworkOptions::default()
         },
         kill_tasks_on_exit: args.kill_tasks_on_exit,

@@ -14,9 +14,12 @@ mod bridge;
 mod bridges;
 mod cluster;
 mod etc_files;
+mod firewall;
 mod flows;
+pub mod host;
 mod mac;
 mod mirror;
+mod monitor;
 mod namespace;
 mod network_dir;
 mod peer_routes;
@@ -24,13 +27,15 @@ mod plugins;
 mod policies;
 mod ports;
 mod problem;
+mod reconcile;
+mod saved_tables;
 pub mod service_table;
 mod socket;
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ContainerPort;
@@ -38,12 +43,14 @@ use runtime::RunId;
 use runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::keyed_mutex::KeyedMutex;
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
 use self::bridges::AgentBridges;
 use self::etc_files::EtcFiles;
+use self::firewall::HostFirewall;
 use self::network_dir::NetworkDir;
 use self::plugins::CniAttachment;
 use crate::dns::Dns;
@@ -64,6 +71,10 @@ struct Inner {
     data_dir: Arc<AgentDataDir>,
     options: NetworkOptions,
     bridges: AgentBridges,
+    /// `None` without root, and once the agent has removed its networks.
+    firewall: Mutex<Option<HostFirewall>>,
+    /// Notified when another program has changed the table of Services.
+    service_damage: Arc<Notify>,
     /// Serializes network setup and teardown per run ID.
     locks: KeyedMutex<()>,
 }
@@ -87,8 +98,12 @@ impl NetworkManager {
         options: NetworkOptions,
         joins_cluster: bool,
     ) -> io::Result<Self> {
+        let bridges = AgentBridges::recover(&data_dir.networks(), &options, joins_cluster)?;
+        let firewall = HostFirewall::new(bridges.owner, options.edits_firewall);
         let inner = Inner {
-            bridges: AgentBridges::recover(&data_dir.networks(), &options, joins_cluster)?,
+            bridges,
+            firewall: Mutex::new(joins_cluster.then_some(firewall)),
+            service_damage: Arc::default(),
             data_dir,
             options,
             locks: KeyedMutex::default(),
@@ -195,6 +210,9 @@ impl NetworkManager {
         if let Err(error) = self.blocking(|inner| inner.bridges.cluster.remove()).await {
             warn!(%error, "cannot remove the bridge");
         }
+        if let Err(error) = self.blocking(Inner::close_firewall).await {
+            warn!(%error, "cannot remove the agent's rules from the host's firewall");
+        }
     }
 
     async fn remove(&self, id: &RunId) -> io::Result<()> {
@@ -204,21 +222,8 @@ impl NetworkManager {
             self.inner.bridges.cluster.remove_if_idle().await;
         }
         let dir = self.inner.network_dir(id);
-        if let Some(NetworkRecord::Cni {
-            chain,
-            ports,
-            result,
-        }) = &record
-        {
-            let attachment = CniAttachment {
-                options: &self.inner.options,
-                chain,
-                ports,
-                id,
-                dir: &dir,
-            };
-            let deleted = attachment.delete(result.as_ref()).await;
-            deleted.map_err(io::Error::other)?;
+        if let Some(record) = &record {
+            plugins::delete_recorded(&self.inner.options, id, &dir, record).await?;
         }
         self.blocking(move |_| dir.remove()).await
     }

@@ -6,7 +6,8 @@
 //! Each agent has its own bridge and address block (`subnet.rs`). Links and addresses are
 //! configured over netlink (`message.rs`, `link.rs`), as are the nftables tables that publish
 //! ports (`nftables.rs`), admit other agents (`peers.rs`) and enforce policies (`policy.rs`), so
-//! nothing needs to be installed on the host.
+//! nothing needs to be installed on the host. `edge/reconcile.rs` restores what other programs
+//! change, and keeps the host's firewall open (`firewall.rs`).
 //!
 //! Start reading at `edge.rs`. Messages are tested here, and real networks in `agent/tests`.
 #![cfg_attr(
@@ -25,6 +26,7 @@ pub(crate) mod link;
 pub(crate) mod nftables;
 pub(crate) mod route;
 
+pub(crate) mod firewall;
 pub(crate) mod peers;
 pub(crate) mod policy;
 
@@ -39,7 +41,7 @@ pub mod dns;
 pub mod edge;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use manifests::kinds::pod_network::PodRouting;
@@ -65,6 +67,10 @@ pub struct NetworkOptions {
     /// The port on 127.0.0.1 at which Mesos executors reach the agent. A run that is attached to
     /// the bridge uses the same port at the bridge's address.
     pub executor_port: Option<u16>,
+    /// Whether the agent adds rules for its own traffic to the host's firewall.
+    pub edits_firewall: bool,
+    /// The addresses of the Ingress, which those rules open.
+    pub ingress: Vec<SocketAddr>,
 }
 
 impl Default for NetworkOptions {
@@ -76,6 +82,8 @@ impl Default for NetworkOptions {
             cni_configs: PathBuf::from("/etc/cni/net.d"),
             cni_plugins: vec![PathBuf::from("/opt/cni/bin"), PathBuf::from("/usr/lib/cni")],
             executor_port: None,
+            edits_firewall: true,
+            ingress: Vec::new(),
         }
     }
 }

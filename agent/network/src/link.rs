@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use super::message::{
-    ACKNOWLEDGE, CREATE, DUMP, EXCLUSIVE, attribute, find_attribute, message, nest, read_i32,
-    string, u32_ne,
+    ACKNOWLEDGE, CREATE, DUMP, EXCLUSIVE, attribute, find_attribute, find_string, message, nest,
+    read_i32, string, u32_ne,
 };
 use super::subnet::Subnet;
 
@@ -110,6 +110,17 @@ pub(crate) fn set_up(index: InterfaceIndex) -> Vec<u8> {
     message(SET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, true), &[])
 }
 
+/// Makes an interface a port of a bridge, and brings it up.
+pub(crate) fn set_master(index: InterfaceIndex, bridge: InterfaceIndex) -> Vec<u8> {
+    let master = u32_ne(MASTER, bridge);
+    message(SET_LINK, ACKNOWLEDGE, &ifinfomsg(0, index, true), &[master])
+}
+
+/// Requests all interfaces.
+pub(crate) fn dump_links() -> Vec<u8> {
+    message(GET_LINK, DUMP, &ifinfomsg(0, 0, false), &[])
+}
+
 /// Requests an interface by name.
 pub(crate) fn get_by_name(name: &str) -> Vec<u8> {
     message(
@@ -157,6 +168,19 @@ pub(crate) fn add_default_route(index: InterfaceIndex, gateway: Ipv4Addr) -> Vec
     message(NEW_ROUTE, flags, &RTMSG, &attributes)
 }
 
+/// Adds the route that the kernel creates together with the gateway's address.
+pub(crate) fn add_subnet_route(index: InterfaceIndex, subnet: Subnet) -> Vec<u8> {
+    // The main table, `RTPROT_KERNEL`, link scope, unicast.
+    let fixed = [IPV4, subnet.prefix(), 0, 0, 254, 2, 253, 1, 0, 0, 0, 0];
+    let attributes = [
+        attribute(1, &subnet.network().octets()),
+        u32_ne(4, index),
+        attribute(7, &subnet.gateway().octets()),
+    ];
+    let flags = ACKNOWLEDGE | CREATE | EXCLUSIVE;
+    message(NEW_ROUTE, flags, &fixed, &attributes)
+}
+
 /// Requests all IPv4 addresses of the host.
 pub(crate) fn dump_addresses() -> Vec<u8> {
     message(GET_ADDRESS, DUMP, &[IPV4, 0, 0, 0, 0, 0, 0, 0], &[])
@@ -168,13 +192,27 @@ pub(crate) struct LinkInfo {
     pub(crate) index: InterfaceIndex,
     /// `None` for interfaces without an Ethernet address.
     pub(crate) mac: Option<Mac>,
+    pub(crate) is_up: bool,
+    /// The bridge of which it is a port.
+    pub(crate) master: Option<InterfaceIndex>,
 }
 
 /// Parses the response to [`get_by_name`].
 pub(crate) fn read_link(body: &[u8]) -> Option<LinkInfo> {
     let index = u32::try_from(read_i32(body, 4)?).ok()?;
     let mac = find_attribute(body.get(16..)?, ADDRESS).and_then(|mac| mac.try_into().ok());
-    Some(LinkInfo { index, mac })
+    let master = find_attribute(body.get(16..)?, MASTER).and_then(|value| read_i32(value, 0));
+    Some(LinkInfo {
+        index,
+        mac,
+        is_up: read_i32(body, 8)? & 1 != 0,
+        master: master.map(i32::cast_unsigned),
+    })
+}
+
+/// Returns the name in one response to [`dump_links`].
+pub(crate) fn read_name(body: &[u8]) -> Option<&str> {
+    find_string(body.get(16..)?, NAME)
 }
 
 /// Returns the MTU in the response to [`get_by_index`].
@@ -275,6 +313,8 @@ mod tests {
         let found = LinkInfo {
             index: 7,
             mac: Some([2, 0, 0, 0, 0, 1]),
+            is_up: true,
+            master: None,
         };
         assert_eq!(read_link(&link), Some(found));
         assert_eq!(read_link(&link[..10]), None);

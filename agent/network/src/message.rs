@@ -62,7 +62,7 @@ pub(crate) fn message(kind: u16, flags: u16, fixed: &[u8], attributes: &[Vec<u8>
     bytes.extend(length.to_ne_bytes());
     bytes.extend(kind.to_ne_bytes());
     bytes.extend((flags | REQUEST).to_ne_bytes());
-    // Sequence number and port ID stay zero, since each socket carries one request.
+    // The socket sets the sequence number, and the kernel knows the port ID.
     bytes.extend([0; 8]);
     bytes.extend(fixed);
     bytes.extend(attributes);
@@ -85,14 +85,11 @@ pub(crate) enum NetlinkResponse {
 }
 
 /// Splits received bytes into messages. Parsing stops at the first truncated message.
-pub(crate) fn parse_responses(mut bytes: &[u8]) -> Vec<NetlinkResponse> {
+pub(crate) fn parse_responses(bytes: &[u8]) -> Vec<NetlinkResponse> {
     const ERROR: u16 = 2;
     const DONE: u16 = 3;
     let mut responses = Vec::new();
-    while let Some((length, kind)) = parse_header(bytes) {
-        let Some(body) = bytes.get(HEADER_BYTES..length) else {
-            break;
-        };
+    for (kind, _sequence, body) in split_messages(bytes) {
         responses.push(match kind {
             ERROR => match read_i32(body, 0) {
                 Some(0) => NetlinkResponse::Done,
@@ -102,9 +99,28 @@ pub(crate) fn parse_responses(mut bytes: &[u8]) -> Vec<NetlinkResponse> {
             DONE => NetlinkResponse::Done,
             _ => NetlinkResponse::Payload(body.to_vec()),
         });
-        bytes = bytes.get(padded(length)..).unwrap_or_default();
     }
     responses
+}
+
+/// Returns the type, sequence number and body of each complete message.
+pub(crate) fn split_messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, i32, &[u8])> {
+    std::iter::from_fn(move || {
+        let (length, kind) = parse_header(bytes)?;
+        let found = (kind, read_i32(bytes, 8)?, bytes.get(HEADER_BYTES..length)?);
+        bytes = bytes.get(padded(length)..).unwrap_or_default();
+        Some(found)
+    })
+}
+
+/// Sets the sequence number of every message.
+pub(crate) fn with_sequence(messages: &[u8], sequence: i32) -> Vec<u8> {
+    let (mut bytes, mut start) = (messages.to_vec(), 0);
+    for (_, _, body) in split_messages(messages) {
+        bytes[start + 8..start + 12].copy_from_slice(&sequence.to_ne_bytes());
+        start += padded(HEADER_BYTES + body.len());
+    }
+    bytes
 }
 
 /// Returns the length and type of the first message.
@@ -120,17 +136,32 @@ pub(crate) fn read_i32(bytes: &[u8], at: usize) -> Option<i32> {
     Some(i32::from_ne_bytes(*bytes))
 }
 
-/// Returns the value of the first attribute of this type.
-pub(crate) fn find_attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
-    loop {
+/// Returns the type and value of each attribute.
+pub(crate) fn split_attributes(mut attributes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
         let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
         let kind = u16::from_ne_bytes(*attributes.get(2..)?.first_chunk()?);
         let value = attributes.get(4..length)?;
-        if kind & !NESTED == wanted {
-            return Some(value);
-        }
-        attributes = attributes.get(padded(length)..)?;
-    }
+        attributes = attributes.get(padded(length)..).unwrap_or_default();
+        Some((kind & !NESTED, value))
+    })
+}
+
+/// Returns the value of the first attribute of this type.
+pub(crate) fn find_attribute(attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+    split_attributes(attributes).find_map(|(kind, value)| (kind == wanted).then_some(value))
+}
+
+/// Decodes what [`string`] encodes.
+pub(crate) fn find_string(attributes: &[u8], wanted: u16) -> Option<&str> {
+    let value = std::ffi::CStr::from_bytes_until_nul(find_attribute(attributes, wanted)?);
+    value.ok()?.to_str().ok()
+}
+
+/// Decodes what [`u32_be`] encodes.
+pub(crate) fn find_u32_be(attributes: &[u8], wanted: u16) -> Option<u32> {
+    let value = find_attribute(attributes, wanted)?;
+    Some(u32::from_be_bytes(*value.first_chunk()?))
 }
 
 #[cfg(test)]
@@ -172,6 +203,9 @@ mod tests {
             NetlinkResponse::Done,
         ];
         assert_eq!(parse_responses(&all), wanted);
+        let numbered = with_sequence(&all, 7);
+        assert_eq!(parse_responses(&numbered), wanted);
+        assert!(split_messages(&numbered).all(|(_, sequence, _)| sequence == 7));
         for cut in 0..all.len() {
             assert!(parse_responses(&all[..cut]).len() < 4, "{cut}");
         }

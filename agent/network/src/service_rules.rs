@@ -28,7 +28,7 @@ use std::sync::Arc;
 pub use frontend::ServiceHost;
 pub(crate) use frontend::ServiceHostPort;
 use frontend::{Frontend, FrontendKey, TrafficOrigin, frontends, is_api, is_dns};
-pub(crate) use hooks::OUTPUT_CHAIN;
+pub(crate) use hooks::{DNAT_PRIORITY, OUTPUT_CHAIN};
 use objects::NftObjectCounts;
 use services::{ServicePortId, ServicePortRoute, ServiceProtocol};
 

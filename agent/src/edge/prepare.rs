@@ -242,11 +242,12 @@ impl RunPreparer {
         }
     }
 
-    /// Runs forever: refreshes volumes and garbage-collects unused networks and images.
+    /// Runs forever: refreshes volumes, repairs networks, and collects unused networks and images.
     pub(crate) async fn run_maintenance(self: Arc<Self>) {
         let volumes = self.volumes.clone().run_maintenance();
         tokio::join!(
             self.networks.collect_garbage(),
+            Box::pin(self.networks.reconcile_host()),
             volumes,
             self.collect_images()
         );

@@ -191,7 +191,7 @@ pub fn kill_leftovers(root: &Path) {
 fn delete_nftables(dir: &Path, depth: u8) {
     let key = fs::read_to_string(dir.join("networks/key")).unwrap_or_default();
     if let Some(id) = key.get(..8) {
-        for table in [format!("stoa-services-{id}"), format!("stoa-policy-{id}")] {
+        for table in ["services", "policy", "firewall"].map(|kind| format!("stoa-{kind}-{id}")) {
             #[expect(clippy::disallowed_methods, reason = "a destructor cannot await")]
             let mut nft = std::process::Command::new("nft");
             // Most agents have no table, and only root's can have one.

@@ -1,6 +1,8 @@
 //! A Linux bridge of the agent. A host-local bridge is created for the first run that needs it and
 //! removed after the last such run has finished. `cluster.rs` creates and removes the other kind.
 
+mod repair;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -65,6 +67,29 @@ pub(super) struct IpLease {
     pub(super) mtu: Option<u32>,
 }
 
+impl BridgeDevice {
+    fn lease(&self, address: Ipv4Addr, mtu: Option<u32>) -> IpLease {
+        IpLease {
+            bridge: self.name.clone(),
+            subnet: self.subnet,
+            index: self.index,
+            address,
+            mtu,
+        }
+    }
+}
+
+impl BridgeEndpoint {
+    /// Makes the clients that came while the ports were not published start again.
+    fn reset_early_clients(&self, id: &RunId) {
+        self.reserved_ports.iter().for_each(ports::close_pending);
+        if let Err(error) = flows::flush_conntrack(&self.ports) {
+            warn!(%error, run = %id, "cannot flush conntrack entries; existing UDP senders may not reach the task \
+                 until their entries expire");
+        }
+    }
+}
+
 impl BridgeManager {
     pub(super) fn new(
         options: NetworkOptions,
@@ -110,10 +135,11 @@ impl BridgeManager {
     }
 
     /// Recovers the bridge and its endpoints after an agent restart. Removes a host-local bridge
-    /// that has no runs.
+    /// that has no runs. `in_use` is the bridge of a run whose namespace still exists.
     pub(super) fn recover(
         &mut self,
         names: &[(String, Subnet)],
+        in_use: Option<(String, Subnet)>,
         endpoints: BTreeMap<RunId, BridgeEndpoint>,
     ) -> io::Result<()> {
         let outer = NetlinkSocket::route()?;
@@ -140,6 +166,21 @@ impl BridgeManager {
                 leases,
             }));
         }
+        if let Some((name, subnet)) = in_use
+            && self.device.is_none()
+            && outer.find_link(&name)?.is_none()
+        {
+            let leases = IpLeases::new(subnet, endpoints.values().map(|one| one.address));
+            // No interface has the index 0, so the device is created.
+            self.set_device(Some(BridgeDevice {
+                name,
+                subnet,
+                index: 0,
+                leases,
+            }));
+            self.endpoints = endpoints;
+            return self.ensure_device(&outer).map(drop);
+        }
         // After a reboot the bridge is gone, and the runs' records are stale.
         if self.device.is_some() {
             self.endpoints = endpoints;
@@ -155,19 +196,17 @@ impl BridgeManager {
         reserved_ports: Vec<OwnedFd>,
     ) -> io::Result<IpLease> {
         if self.options.is_host_local && !self.is_present()? {
-            self.create_local_device()?;
+            // Another agent may have taken the name of a deleted bridge.
+            let restored = self.ensure_device(&NetlinkSocket::route()?);
+            if !restored.unwrap_or(false) {
+                self.create_local_device()?;
+            }
         }
         let device = self.device.as_mut().ok_or(io::ErrorKind::NotFound)?;
         let address = device.leases.allocate().ok_or_else(|| {
             io::Error::other(format!("all addresses of {} are in use", device.subnet))
         })?;
-        let lease = IpLease {
-            bridge: device.name.clone(),
-            subnet: device.subnet,
-            index: device.index,
-            address,
-            mtu: None,
-        };
+        let lease = device.lease(address, None);
         let endpoint = BridgeEndpoint {
             address,
             ports,
@@ -232,16 +271,9 @@ impl BridgeManager {
             return Ok(());
         };
         outer.request(&link::set_alias(device.index, "tasks of a Stoa agent"))?;
-        outer.request(&link::add_address(
-            device.index,
-            device.subnet.gateway(),
-            device.subnet,
-        ))?;
         load_bridge_netfilter();
         outer.request(&link::filter_bridged_traffic(device.index))?;
-        enable_sysctl("ip_forward")?;
-        // Ports are also published on 127.0.0.1.
-        enable_sysctl(&format!("conf/{}/route_localnet", device.name))?;
+        device.ensure_routing(outer)?;
         self.write_rules()
     }
 
@@ -264,14 +296,7 @@ impl BridgeManager {
             warn!(%error, bridge = %device.name, "the nftables table was modified externally; recreating it");
             self.write_rules()?;
         }
-        endpoint
-            .reserved_ports
-            .iter()
-            .for_each(ports::close_pending);
-        if let Err(error) = flows::flush_conntrack(&endpoint.ports) {
-            warn!(%error, run = %id, "cannot flush conntrack entries; existing UDP senders may not reach the task \
-                 until their entries expire");
-        }
+        endpoint.reset_early_clients(id);
         Ok(())
     }
 
@@ -361,14 +386,17 @@ fn load_bridge_netfilter() {
     }
 }
 
-/// Enables an IPv4 sysctl unless it is already on. Inside a container, the sysctl is often
+/// Sets an IPv4 sysctl unless it has the value. Inside a container, the sysctl is often
 /// read-only but may already have the right value.
-fn enable_sysctl(name: &str) -> io::Result<()> {
+pub(super) fn ensure_sysctl(name: &str, value: &str) -> io::Result<()> {
     let path = format!("/proc/sys/net/ipv4/{name}");
-    if fs::read_to_string(&path).is_ok_and(|text| text.trim() == "1") {
+    if fs::read_to_string(&path).is_ok_and(|text| text.trim() == value) {
         return Ok(());
     }
-    fs::write(&path, "1").map_err(|e| io::Error::new(e.kind(), format!("cannot set {path}: {e}")))
+    fs::write(&path, value).map_err(|error| {
+        let text = format!("cannot set {path}: {error}; run `sysctl -w net/ipv4/{name}={value}`");
+        io::Error::new(error.kind(), text)
+    })
 }
 
 /// Returns the name of the host end of a run's veth pair.
@@ -410,7 +438,7 @@ pub(super) fn disconnect(veth: &str) -> io::Result<()> {
 
 /// Removes a bridge and its nftables table. The bridge is removed last: if the agent crashes
 /// between the two steps, it finds the bridge after restarting and finishes the cleanup.
-fn remove(bridge: &str) -> io::Result<()> {
+pub(super) fn remove(bridge: &str) -> io::Result<()> {
     NetlinkSocket::netfilter()?.request(&nftables::delete_table(bridge))?;
     NetlinkSocket::route()?.remove_link(bridge)
 }

@@ -22,9 +22,12 @@ use super::etc_files::EtcFiles;
 use super::mac::bridge_mac;
 use super::network_dir::{NetworkDir, list_runs};
 use super::policies::{PolicyEnforcer, wait_for};
+use super::problem::NetworkProblem;
+use super::saved_tables::SavedTables;
 use super::socket::NetlinkSocket;
 use super::{NetworkManager, namespace, ports, setup_error};
 use crate::dns::Dns;
+use crate::link::Mac;
 use crate::port::PublishedPort;
 use crate::subnet::{Subnet, bridge_name, local_blocks, subnet_at};
 use crate::{NetworkOptions, NetworkRecord};
@@ -33,12 +36,15 @@ use crate::{NetworkOptions, NetworkRecord};
 #[derive(Debug)]
 pub(super) struct AgentBridges {
     /// False without root, and for a manager without an agent.
-    joins_cluster: bool,
+    pub(super) joins_cluster: bool,
     member: watch::Sender<Option<ClusterMember>>,
-    subnets: watch::Sender<BTreeMap<String, Subnet>>,
+    pub(super) subnets: watch::Sender<BTreeMap<String, Subnet>>,
     local: Mutex<BridgeManager>,
     pub(super) cluster: Arc<ClusterNetwork>,
-    policies: Arc<PolicyEnforcer>,
+    pub(super) policies: Arc<PolicyEnforcer>,
+    pub(super) owner: Mac,
+    /// What `reconcile.rs` cannot repair.
+    pub(super) degraded: NetworkProblem,
 }
 
 /// What an earlier agent process has left of one kind of bridge.
@@ -46,6 +52,8 @@ pub(super) struct AgentBridges {
 struct RecordedBridge {
     /// The names and subnets that the bridge may have.
     candidates: Vec<(String, Subnet)>,
+    /// The candidate of a run whose namespace still exists.
+    in_use: Option<(String, Subnet)>,
     endpoints: BTreeMap<RunId, BridgeEndpoint>,
 }
 
@@ -66,12 +74,17 @@ impl AgentBridges {
             let mut bridge = BridgeManager::new(options, owner, subnets.clone());
             // A failed recovery is not fatal: existing runs keep working, and the next run that
             // needs the bridge will report the error.
-            if let Err(error) = bridge.recover(&recorded.candidates, recorded.endpoints) {
+            if let Err(error) =
+                bridge.recover(&recorded.candidates, recorded.in_use, recorded.endpoints)
+            {
                 warn!(%error, "cannot recover the networks of running tasks");
             }
             bridge
         };
         let (local, cluster) = (open(local, true), open(cluster, false));
+        if local.is_idle() && cluster.is_idle() {
+            SavedTables::new(dir).discard();
+        }
         let runs = local.addresses().chain(cluster.addresses()).collect();
         Ok(Self {
             joins_cluster,
@@ -80,10 +93,12 @@ impl AgentBridges {
             cluster: Arc::new(ClusterNetwork::new(options.clone(), cluster)),
             policies: Arc::new(PolicyEnforcer::new(owner, runs)),
             subnets,
+            owner,
+            degraded: NetworkProblem::new("NetworkDegraded"),
         })
     }
 
-    fn bridge(&self, is_host_local: bool) -> MutexGuard<'_, BridgeManager> {
+    pub(super) fn bridge(&self, is_host_local: bool) -> MutexGuard<'_, BridgeManager> {
         if is_host_local {
             self.local.lock().unwrap_or_else(PoisonError::into_inner)
         } else {
@@ -112,16 +127,20 @@ impl AgentBridges {
 fn read_records(dir: &Path) -> io::Result<[RecordedBridge; 2]> {
     let mut found: [RecordedBridge; 2] = Default::default();
     for id in list_runs(dir)? {
+        let files = NetworkDir(dir.join(id.to_string()));
         let Ok(Some(NetworkRecord::Bridged {
             bridge,
             subnet,
             address,
             ports,
-        })) = NetworkDir(dir.join(id.to_string())).read()
+        })) = files.read()
         else {
             continue;
         };
         let own = &mut found[usize::from(bridge == bridge_name(subnet))];
+        if namespace::is_pinned(&files.namespace()) {
+            own.in_use = Some((bridge.clone(), subnet));
+        }
         if own.candidates.iter().all(|(name, _)| *name != bridge) {
             own.candidates.push((bridge, subnet));
         }
@@ -157,6 +176,7 @@ impl NetworkManager {
         tokio::join!(
             Box::pin(bridges.cluster.run(&member)),
             Box::pin(bridges.policies.run(&member.client, &member.agent)),
+            Box::pin(bridges.degraded.report(&member.client, &member.agent)),
         );
     }
 
@@ -221,6 +241,8 @@ impl NetworkManager {
             inner.bridges.policies.add_run(&id, lease.address)?;
             namespace::create(&dir.namespace(), |handles| bridge::connect(handles, &lease))?;
             inner.bridges.bridge(is_host_local).publish(&id)?;
+            // This does nothing unless the bridge is new.
+            let _reported_by_next_pass = inner.open_firewall();
             Ok(RunNetwork {
                 gateway: Some(lease.subnet.gateway().into()),
                 ..files.write(&dir, Some(lease.address.into()), &Dns::default())?

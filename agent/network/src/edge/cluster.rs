@@ -25,6 +25,7 @@ use super::mirror::{self, KindMirror, is_unknown_kind};
 use super::peer_routes::{self, PeerRoutes};
 use super::policies::wait_for;
 use super::problem::{NetworkProblem, ProblemText, RESYNC_INTERVAL};
+use super::reconcile::RepairPass;
 use super::setup_error;
 use super::socket::NetlinkSocket;
 use crate::peers::ClaimedBlock;
@@ -181,12 +182,25 @@ impl ClusterNetwork {
 
     /// Removes everything that belongs to the block from the host.
     pub(super) fn remove(&self) -> io::Result<()> {
-        let Some(block) = self.bridge().subnet() else {
+        let mut bridge = self.bridge();
+        let Some(block) = bridge.subnet() else {
             return Ok(());
         };
         *self.routes() = PeerRoutes::default();
         peer_routes::remove(block)?;
-        self.bridge().remove_device()
+        bridge.remove_device()
+    }
+
+    /// Restores the table of peers. The bridge's lock keeps the block from being removed meanwhile.
+    pub(super) fn repair(&self, pass: &RepairPass) -> io::Result<()> {
+        let bridge = self.bridge();
+        bridge
+            .subnet()
+            .map_or(Ok(()), |block| self.routes().repair_table(block, pass))
+    }
+
+    pub(super) fn pod_mtu(&self) -> Option<u32> {
+        self.routes().mtu
     }
 
     fn claimed_blocks(&self) -> Vec<ClaimedBlock> {

@@ -14,8 +14,7 @@ use crate::link::Mac;
 /// so it is stable across restarts.
 pub(super) fn bridge_mac(dir: &Path) -> io::Result<Mac> {
     let path = dir.join("key");
-    let before = fs::read_to_string(&path).ok();
-    if let Some(owner) = before.as_deref().and_then(mac_from_key) {
+    if let Some(owner) = read_mac(dir) {
         return Ok(owner);
     }
     let new_key = clock::uuid()?;
@@ -24,6 +23,17 @@ pub(super) fn bridge_mac(dir: &Path) -> io::Result<Mac> {
         warn!(%error, "cannot write {}", path.display());
     }
     mac_from_key(&new_key).ok_or_else(|| ErrorKind::InvalidData.into())
+}
+
+/// Returns that address if the key exists.
+pub(super) fn read_mac(dir: &Path) -> Option<Mac> {
+    mac_from_key(&fs::read_to_string(dir.join("key")).ok()?)
+}
+
+/// Returns the eight hex digits in the names of the agent's tables.
+pub(super) fn agent_id(owner: Mac) -> String {
+    let [_, _, id @ ..] = owner;
+    format!("{:08x}", u32::from_be_bytes(id))
 }
 
 fn mac_from_key(key: &str) -> Option<Mac> {

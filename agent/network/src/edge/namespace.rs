@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::{io, thread};
 
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
@@ -39,8 +39,7 @@ pub(super) fn create(
     path: &Path,
     configure: impl FnOnce(&NamespaceHandles) -> io::Result<()> + Send,
 ) -> io::Result<()> {
-    // Use a throwaway thread, because a thread that has left the host's namespace cannot be reused.
-    let work = || {
+    on_own_thread(|| {
         let outer = NetlinkSocket::route()?;
         unshare(CloneFlags::CLONE_NEWNET)?;
         for (path, value) in UNPRIVILEGED_SYSCTLS {
@@ -57,7 +56,33 @@ pub(super) fn create(
         mount_bind(THREAD_NETNS, path)?;
         handles.inner.request(&set_up(LOOPBACK))?;
         configure(&handles)
-    };
+    })
+}
+
+/// Calls `configure` in the namespace that is pinned at `path`.
+pub(super) fn enter(
+    path: &Path,
+    configure: impl FnOnce(&NamespaceHandles) -> io::Result<()> + Send,
+) -> io::Result<()> {
+    on_own_thread(|| {
+        let (outer, namespace) = (NetlinkSocket::route()?, File::open(path)?);
+        setns(&namespace, CloneFlags::CLONE_NEWNET)?;
+        configure(&NamespaceHandles {
+            outer,
+            inner: NetlinkSocket::route()?,
+            namespace,
+        })
+    })
+}
+
+/// Returns true if a namespace is mounted at `path`. After a reboot there is only a file.
+pub(super) fn is_pinned(path: &Path) -> bool {
+    const NSFS_MAGIC: rustix::fs::FsWord = 0x6e73_6673;
+    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == NSFS_MAGIC)
+}
+
+/// A thread that has left the host's namespace cannot be reused.
+fn on_own_thread(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
     thread::scope(|scope| {
         let thread = scope.spawn(work).join();
         thread.unwrap_or_else(|_panic| Err(io::Error::other("the network setup thread panicked")))

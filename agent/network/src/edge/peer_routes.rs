@@ -2,13 +2,14 @@
 //! the others. They all outlive the agent.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::Ipv4Addr;
-use std::{fs, io};
 
 use manifests::kinds::pod_network::PodRouting;
-use rustix::io::Errno;
 
-use super::socket::{NetlinkSocket, is_errno};
+use super::bridge::ensure_sysctl;
+use super::reconcile::RepairPass;
+use super::socket::NetlinkSocket;
 use crate::link::InterfaceIndex;
 use crate::nftables::batch::NftBatch;
 use crate::peers::{ClaimedBlock, PeerPlan, PeerRoute};
@@ -19,6 +20,8 @@ use crate::{link, peers, route};
 #[derive(Debug, Default)]
 pub(super) struct PeerRoutes {
     installed: Option<PeerPlan>,
+    /// What the copy on disk was made from.
+    saved: Option<PeerPlan>,
     /// The VXLAN device and the source address of its packets.
     vxlan: Option<(InterfaceIndex, Ipv4Addr)>,
     /// The MTU of new Pods. `None` until the table is installed.
@@ -67,6 +70,24 @@ impl PeerRoutes {
         outcome
     }
 
+    /// Restores the table if it is damaged, and keeps its copy up to date.
+    pub(super) fn repair_table(&mut self, own: Subnet, pass: &RepairPass) -> io::Result<()> {
+        let table = peers::table_name(own);
+        if pass.is_damaged(&table, "forward")? {
+            match &self.installed {
+                Some(plan) => write_table(own, plan, None)?,
+                None => pass.saved.restore(&table)?,
+            }
+        }
+        if let Some(plan) = &self.installed
+            && self.saved != self.installed
+            && pass.saved.save(&table, &plan.replace_table(own)).is_ok()
+        {
+            self.saved = Some(plan.clone());
+        }
+        Ok(())
+    }
+
     fn remove_route(&self, socket: &NetlinkSocket, own: Subnet, block: Subnet) -> io::Result<()> {
         if let Some((index, _)) = self.vxlan {
             for request in route::vxlan_neighbours(index, block, None) {
@@ -85,22 +106,20 @@ impl PeerRoutes {
         mtu: u32,
     ) -> io::Result<InterfaceIndex> {
         let name = route::vxlan_name(own);
-        if socket.find_link(&name)?.is_none() {
+        let found = socket.find_link(&name)?;
+        if found.is_none() {
             socket.request(&route::create_vxlan(own, source, mtu))?;
         }
         let index = socket.link_index(&name)?;
-        if self.vxlan == Some((index, source)) {
-            return Ok(index);
+        if self.vxlan != Some((index, source)) || found.is_some_and(|link| !link.is_up) {
+            socket.request(&route::set_vxlan_source(index, source))?;
         }
-        socket.request(&route::set_vxlan_source(index, source))?;
         // Masquerading takes its address from the outgoing device.
-        match socket.request(&link::add_address_with_prefix(index, own.gateway(), 32)) {
-            Err(error) if !is_errno(&error, Errno::EXIST) => return Err(error),
-            Ok(_) | Err(_) => {}
-        }
+        socket.ensure(&link::add_address_with_prefix(index, own.gateway(), 32))?;
+        ensure_sysctl(&format!("conf/{name}/forwarding"), "1")?;
         // With several agents on the host, replies may leave through another agent's device, which
         // strict reverse path filtering forbids.
-        let _read_only = fs::write(format!("/proc/sys/net/ipv4/conf/{name}/rp_filter"), "2");
+        let _read_only = ensure_sysctl(&format!("conf/{name}/rp_filter"), "2");
         self.vxlan = Some((index, source));
         Ok(index)
     }

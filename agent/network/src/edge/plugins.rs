@@ -17,7 +17,7 @@ use super::network_dir::NetworkDir;
 use crate::cni::{CniCommand, CniConfigList};
 use crate::link::CONTAINER_INTERFACE;
 use crate::port::PublishedPort;
-use crate::{NetworkOptions, cni};
+use crate::{NetworkOptions, NetworkRecord, cni};
 
 /// Timeout of a plugin call. A plugin may have to request an address from a server.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,6 +66,32 @@ fn config_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+/// Runs DEL on the plugins that created a run's network, if any did.
+pub(super) async fn delete_recorded(
+    options: &NetworkOptions,
+    id: &RunId,
+    dir: &NetworkDir,
+    record: &NetworkRecord,
+) -> io::Result<()> {
+    let NetworkRecord::Cni {
+        chain,
+        ports,
+        result,
+    } = record
+    else {
+        return Ok(());
+    };
+    let attachment = CniAttachment {
+        options,
+        chain,
+        ports,
+        id,
+        dir,
+    };
+    let deleted = attachment.delete(result.as_ref()).await;
+    deleted.map_err(io::Error::other)
+}
+
 /// A CNI plugin chain applied to one run.
 #[derive(Debug)]
 pub(super) struct CniAttachment<'a> {
@@ -109,7 +135,7 @@ impl CniAttachment<'_> {
     }
 
     /// Runs DEL on each plugin in reverse order. Continues after a failure.
-    pub(super) async fn delete(&self, result: Option<&Value>) -> Result<(), String> {
+    async fn delete(&self, result: Option<&Value>) -> Result<(), String> {
         let mut errors = Vec::new();
         for plugin in self.chain.plugins.iter().rev() {
             let request = self.chain.request(plugin, self.ports, result);

@@ -21,8 +21,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::bridge::is_bridged_traffic_filtered;
+use super::mac::agent_id;
 use super::mirror::{self, KindMirror};
 use super::problem::{NetworkProblem, RESYNC_INTERVAL};
+use super::reconcile::RepairPass;
 use super::socket::NetlinkSocket;
 use crate::link::Mac;
 use crate::nftables::batch::NftBatch;
@@ -51,16 +53,17 @@ struct EnforcerState {
     runs: BTreeMap<RunId, (Ipv4Addr, Option<PolicyTarget>)>,
     /// What the kernel has. `None` if that is unknown.
     installed: Option<PolicyTable>,
+    /// True if the copy on disk is older than `installed`.
+    is_unsaved: bool,
 }
 
 impl PolicyEnforcer {
     /// `runs` are those of an earlier agent process.
     pub(super) fn new(owner: Mac, runs: BTreeMap<RunId, Ipv4Addr>) -> Self {
-        let [_, _, id @ ..] = owner;
         let has_runs = !runs.is_empty();
         let runs = runs.into_iter().map(|(id, address)| (id, (address, None)));
         Self {
-            table: format!("stoa-policy-{:08x}", u32::from_be_bytes(id)),
+            table: table_name(owner),
             is_needed: watch::Sender::new(has_runs),
             tasks: watch::Sender::default(),
             policies: KindMirror::default(),
@@ -68,6 +71,7 @@ impl PolicyEnforcer {
             state: Mutex::new(EnforcerState {
                 runs: runs.collect(),
                 installed: (!has_runs).then(PolicyTable::default),
+                is_unsaved: false,
             }),
             problem: NetworkProblem::new("NetworkPolicyUnenforced"),
         }
@@ -151,6 +155,22 @@ impl PolicyEnforcer {
         }
     }
 
+    /// Restores the table if it is damaged, and keeps its copy up to date.
+    pub(super) fn repair(&self, pass: &RepairPass) -> io::Result<()> {
+        let mut state = self.state();
+        if !state.runs.is_empty() && pass.is_damaged(&self.table, "ingress")? {
+            match &state.installed {
+                Some(installed) => self.write(installed, None)?,
+                None => pass.saved.restore(&self.table)?,
+            }
+        }
+        if let Some(installed) = state.installed.as_ref().filter(|_| state.is_unsaved) {
+            let batch = installed.replace(&self.table);
+            state.is_unsaved = pass.saved.save(&self.table, &batch).is_err();
+        }
+        Ok(())
+    }
+
     fn target(&self, id: &RunId) -> Option<PolicyTarget> {
         self.tasks.borrow().synced_records()?.get(id.uid()).cloned()
     }
@@ -187,6 +207,7 @@ impl PolicyEnforcer {
         if state.installed.as_ref() == Some(&wanted) && (wanted.is_empty() || !is_resync) {
             return Ok(());
         }
+        state.is_unsaved |= state.installed.as_ref() != Some(&wanted);
         let written = self.write(&wanted, state.installed.take().as_ref());
         self.problem.set(match &written {
             Err(error) => Some(("RulesRejected", error.to_string())),
@@ -214,6 +235,10 @@ impl PolicyEnforcer {
             io::Error::new(error.kind(), text)
         })
     }
+}
+
+pub(super) fn table_name(owner: Mac) -> String {
+    format!("stoa-policy-{}", agent_id(owner))
 }
 
 /// Waits until the value has a property.

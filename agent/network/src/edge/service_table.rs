@@ -2,8 +2,10 @@
 //! ports, the removal of stale UDP flows, and the route to cluster IPs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,11 +14,13 @@ use runtime::RunId;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use services::{ServiceEventRecorder, ServicePortId, ServicePortRoute, ServiceProtocol};
+use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use super::NetworkManager;
-use super::mac::bridge_mac;
+use super::mac::agent_id;
 use super::socket::{NetlinkSocket, is_errno};
+use crate::link::Mac;
 use crate::nftables::batch::NftBatch;
 use crate::service_rules::{OUTPUT_CHAIN, ServiceHost, ServiceHostPort, ServiceRules};
 use crate::{conntrack, link, service_route};
@@ -24,6 +28,9 @@ use crate::{conntrack, link, service_route};
 /// How long a port stays with the host after a program last listened on it, so that the program
 /// can restart.
 const PORT_KEPT: Duration = Duration::from_secs(60);
+
+/// The file with the range of cluster IPs, for removing its route without a server.
+const RANGE_FILE: &str = "service-range";
 
 /// What the agent's metrics say about the table.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,9 +75,22 @@ pub fn can_program_nftables() -> bool {
     has_rules("stoa").is_ok()
 }
 
-fn has_rules(table: &str) -> io::Result<bool> {
-    let rules = NetlinkSocket::netfilter()?.request(&NftBatch::dump_rules(table, OUTPUT_CHAIN))?;
-    Ok(!rules.is_empty())
+pub(super) fn has_rules(table: &str) -> io::Result<bool> {
+    NetlinkSocket::netfilter()?.has_rules(table, OUTPUT_CHAIN)
+}
+
+pub(super) fn table_name(owner: Mac) -> String {
+    format!("stoa-services-{}", agent_id(owner))
+}
+
+/// Removes the route to cluster IPs that a stopped agent may have added.
+pub(super) fn remove_recorded_route(networks: &Path) -> io::Result<()> {
+    let path = networks.join(RANGE_FILE);
+    if let Ok(range) = fs::read_to_string(&path).unwrap_or_default().parse() {
+        let _was_not_needed = NetlinkSocket::route()?.request(&service_route::delete(range));
+        fs::remove_file(path)?;
+    }
+    Ok(())
 }
 
 impl ServiceTable {
@@ -80,8 +100,9 @@ impl ServiceTable {
         host: ServiceHost,
         events: ServiceEventRecorder,
     ) -> io::Result<Self> {
-        let [_, _, id @ ..] = bridge_mac(&networks.inner.data_dir.networks())?;
-        let name = format!("stoa-services-{:08x}", u32::from_be_bytes(id));
+        let name = table_name(networks.inner.bridges.owner);
+        let range_file = networks.inner.data_dir.networks().join(RANGE_FILE);
+        let _disk_is_full = fs::write(range_file, host.range.to_string());
         Ok(Self {
             may_exist: has_rules(&name)?,
             rules: ServiceRules::new(name, host),
@@ -129,6 +150,19 @@ impl ServiceTable {
         }
         self.used_ports.retain(|_, at| at.elapsed() < PORT_KEPT);
         self.rules.recheck_host_ports();
+        self.refresh();
+    }
+
+    /// Returns the signal that another program has changed the table. [`Self::rewrite`] is then due.
+    #[must_use]
+    pub fn damage(&self) -> Arc<Notify> {
+        Arc::clone(&self.networks.inner.service_damage)
+    }
+
+    /// Replaces the table, whatever it contains.
+    pub fn rewrite(&mut self) {
+        self.may_exist = true;
+        self.rules.forget_installed();
         self.refresh();
     }
 
@@ -310,13 +344,14 @@ fn delete_stale_flows(
 fn ensure_route(host: &ServiceHost) -> io::Result<()> {
     // Connecting a UDP socket looks up the route and sends nothing.
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    let source = Some(host.node_ip).filter(|own| host.has_address(*own));
     if socket.connect((host.range.address_at(1), 443)).is_ok() {
+        if socket.local_addr()?.ip().is_loopback() && source.is_some_and(|own| !own.is_loopback()) {
+            // The route was added while the host had no address. The next repair replaces it.
+            NetlinkSocket::route()?.request(&service_route::delete(host.range))?;
+        }
         return Ok(());
     }
-    let source = Some(host.node_ip).filter(|own| host.has_address(*own));
     let route = service_route::add(host.range, source.unwrap_or(Ipv4Addr::LOCALHOST));
-    match NetlinkSocket::route()?.request(&route) {
-        Err(error) if !is_errno(&error, Errno::EXIST) => Err(error),
-        Ok(_) | Err(_) => Ok(()),
-    }
+    NetlinkSocket::route()?.ensure(&route)
 }

@@ -16,14 +16,19 @@ use rustix::net::{
 
 use crate::link;
 use crate::link::LinkInfo;
-use crate::message::{NetlinkResponse, parse_responses};
+use crate::message::{NetlinkResponse, parse_responses, with_sequence};
+use crate::nftables::batch::NftBatch;
+
+/// The sequence number of every request. It identifies Stoa's transactions in notifications. Other
+/// programs count from zero or from the current time.
+pub(super) const OWN_SEQUENCE: i32 = i32::from_be_bytes(*b"Stoa");
 
 /// Receive timeout. The kernel normally replies immediately, so this only prevents hanging forever.
 const RECV_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Size of the receive buffer, in bytes. It is larger than any netlink datagram that the kernel
 /// sends.
-const DATAGRAM_BYTES_MAX: usize = 64 * 1_024;
+pub(super) const DATAGRAM_BYTES_MAX: usize = 64 * 1_024;
 
 /// Messages up to this size fit in the default socket buffer.
 const DEFAULT_BUFFER_BYTES: usize = 64 * 1_024;
@@ -50,6 +55,10 @@ impl NetlinkSocket {
         Ok(Self(socket))
     }
 
+    pub(super) fn into_fd(self) -> OwnedFd {
+        self.0
+    }
+
     /// Sends a request and waits for its completion. Returns the bodies of the replies.
     pub(super) fn request(&self, message: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         if message.len() > DEFAULT_BUFFER_BYTES {
@@ -58,7 +67,11 @@ impl NetlinkSocket {
             set_socket_send_buffer_size_force(&self.0, message.len() * 2)?;
             set_socket_recv_buffer_size_force(&self.0, message.len() * 2)?;
         }
-        send(&self.0, message, SendFlags::empty())?;
+        send(
+            &self.0,
+            &with_sequence(message, OWN_SEQUENCE),
+            SendFlags::empty(),
+        )?;
         let mut buffer = vec![0_u8; DATAGRAM_BYTES_MAX];
         let mut found = Vec::new();
         loop {
@@ -76,6 +89,20 @@ impl NetlinkSocket {
                 }
             }
         }
+    }
+
+    /// Sends a request that creates something. It is no error if that exists.
+    pub(super) fn ensure(&self, message: &[u8]) -> io::Result<()> {
+        match self.request(message) {
+            Err(error) if !is_errno(&error, Errno::EXIST) => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns true if an nftables chain exists and has a rule.
+    pub(super) fn has_rules(&self, table: &str, chain: &str) -> io::Result<bool> {
+        let rules = self.request(&NftBatch::dump_rules(table, chain))?;
+        Ok(!rules.is_empty())
     }
 
     /// Looks up an interface by name.

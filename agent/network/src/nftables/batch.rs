@@ -11,13 +11,16 @@ const NEW_TABLE: u16 = 0;
 const DELETE_TABLE: u16 = 2;
 const NEW_CHAIN: u16 = 3;
 const DELETE_CHAIN: u16 = 5;
-const NEW_RULE: u16 = 6;
-const GET_RULE: u16 = 7;
-const DELETE_RULE: u16 = 8;
+pub(crate) const NEW_RULE: u16 = 6;
+pub(crate) const GET_RULE: u16 = 7;
+pub(crate) const DELETE_RULE: u16 = 8;
 const NEW_SET: u16 = 9;
 const DELETE_SET: u16 = 11;
 const NEW_ELEMENTS: u16 = 12;
 const DELETE_ELEMENTS: u16 = 14;
+
+/// The family `ip`.
+pub(crate) const IPV4: u8 = 2;
 
 /// Batch delimiters. The messages between them are applied atomically.
 const BATCH_BEGIN: u16 = 16;
@@ -78,12 +81,12 @@ impl NftBatch {
         let mut batch = Self::update(table);
         batch.push(NEW_TABLE, CREATE, &[]);
         batch.push(DELETE_TABLE, ACKNOWLEDGE, &[]);
-        batch.delimited()
+        delimit(batch.messages, None)
     }
 
     /// Returns the request for the rules of a chain. A missing table or chain has none.
     pub(crate) fn dump_rules(table: &str, chain: &str) -> Vec<u8> {
-        nft_message(GET_RULE, DUMP, &[string(1, table), string(2, chain)])
+        family_message(IPV4, GET_RULE, DUMP, &[string(1, table), string(2, chain)])
     }
 
     /// Adds a chain that rules and verdict maps can jump to. It is no error if it exists.
@@ -158,12 +161,7 @@ impl NftBatch {
     /// signals that the transaction is complete.
     pub(crate) fn finish(mut self) -> Vec<u8> {
         self.push(NEW_TABLE, CREATE | ACKNOWLEDGE, &[]);
-        self.delimited()
-    }
-
-    fn delimited(self) -> Vec<u8> {
-        let delimiter = |kind| message(kind, 0, &[0, 0, 0, 10], &[]);
-        [delimiter(BATCH_BEGIN), self.messages, delimiter(BATCH_END)].concat()
+        delimit(self.messages, None)
     }
 
     fn push_elements(
@@ -187,14 +185,27 @@ impl NftBatch {
     /// Appends a message. The first attribute of every message is the table's name.
     fn push(&mut self, kind: u16, flags: u16, attributes: &[Vec<u8>]) {
         let attributes = [string(1, &self.table), attributes.concat()];
-        let encoded = nft_message(kind, flags, &attributes);
+        let encoded = family_message(IPV4, kind, flags, &attributes);
         self.messages.extend(encoded);
     }
 }
 
-/// Builds an nftables message for the IPv4 family.
-fn nft_message(kind: u16, flags: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
-    message(SUBSYS_NFTABLES | kind, flags, &[2, 0, 0, 0], attributes)
+/// Makes messages one transaction. With a generation, it fails if the ruleset has another.
+pub(crate) fn delimit(messages: Vec<u8>, generation: Option<u32>) -> Vec<u8> {
+    const FIXED: [u8; 4] = [0, 0, 0, 10];
+    let guard = generation.map(|generation| u32_be(1, generation));
+    let begin = message(BATCH_BEGIN, 0, &FIXED, guard.as_slice());
+    [begin, messages, message(BATCH_END, 0, &FIXED, &[])].concat()
+}
+
+/// Builds an nftables message.
+pub(crate) fn family_message(family: u8, kind: u16, flags: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+    message(
+        SUBSYS_NFTABLES | kind,
+        flags,
+        &[family, 0, 0, 0],
+        attributes,
+    )
 }
 
 #[cfg(test)]

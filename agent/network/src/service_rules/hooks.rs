@@ -21,6 +21,9 @@ use crate::subnet::Subnet;
 /// A chain that always has rules. If it has none, somebody has flushed the table.
 pub(crate) const OUTPUT_CHAIN: &str = "output";
 
+/// The priority at which the connections of this and other hosts are redirected.
+pub(crate) const DNAT_PRIORITY: i32 = -110;
+
 /// The bit of the packet mark that requests masquerading. kube-proxy uses the same, so host
 /// firewalls leave it alone.
 const MASQUERADE_BIT: u32 = 0x4000;
@@ -59,8 +62,16 @@ fn dnat(bridges: &[u32]) -> Vec<FixedChain> {
         (MARK_CHAIN, None, mark.concat()),
         ("internal", None, lookups(TrafficOrigin::Internal)),
         ("pods", nat(Prerouting, -120), from_bridge(internal)),
-        ("external", nat(Prerouting, -110), external.concat()),
-        (OUTPUT_CHAIN, nat(Output, -110), vec![verdict(internal)]),
+        (
+            "external",
+            nat(Prerouting, DNAT_PRIORITY),
+            external.concat(),
+        ),
+        (
+            OUTPUT_CHAIN,
+            nat(Output, DNAT_PRIORITY),
+            vec![verdict(internal)],
+        ),
     ]
 }
 

@@ -43,11 +43,13 @@ impl Service {
         events: &mpsc::Sender<Event>,
         client: &LazyClient,
     ) -> Result<RunPreparer, AgentRunError> {
+        let listeners = self.ingress.http.iter().chain(&self.ingress.https);
         let config = PreparerConfig {
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             registries: self.options.registries.clone(),
             networks: NetworkOptions {
                 executor_port: Some(self.endpoint.port),
+                ingress: listeners.filter_map(|one| one.local_addr().ok()).collect(),
                 ..self.options.networks.clone()
             },
             address: self.tracker.clone(),

@@ -148,6 +148,7 @@ impl ServiceNetwork {
         let mut changes = self.routes.subscribe();
         let first = changes.next().await;
         let has_table = table.is_some();
+        let damage = table.as_ref().map(ServiceTable::damage).unwrap_or_default();
         // Nothing else writes the table before the mode is set.
         *lock(&self.table) = table;
         self.apply(first, has_table, &programmed).await;
@@ -163,6 +164,7 @@ impl ServiceNetwork {
         loop {
             tokio::select! {
                 next = changes.next() => self.apply(next, has_table, &programmed).await,
+                () = damage.notified() => self.with_table(ServiceTable::rewrite).await,
                 _ = repairs.tick(), if has_table => {
                     let ip = node_ip(&address);
                     self.with_table(move |table| table.repair(ip)).await;

@@ -19,7 +19,7 @@ const RUN_DIRS: [&str; 5] = [
 ];
 
 /// Files in those directories that belong to the agent itself.
-const AGENT_FILES: [&str; 1] = ["key"];
+const AGENT_FILES: [&str; 3] = ["key", "service-range", "tables"];
 
 /// Returns one line per resource leaked by the tasks with these UIDs. The agents' data directories
 /// are in `root`.

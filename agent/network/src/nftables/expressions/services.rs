@@ -1,4 +1,4 @@
-//! The matches and statements that only the rules of Services use.
+//! The matches and statements that only the rules of Services and of the firewall use.
 
 use std::net::SocketAddrV4;
 
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::message::{attribute, string, u32_be};
 
-/// `NFT_META_MARK`.
+/// `NFT_META_MARK`, and also `NFT_CT_MARK`.
 const MARK: u32 = 3;
 
 /// `iif INDEX`.
@@ -29,6 +29,22 @@ pub(crate) fn has_mark(bit: u32) -> Expressions {
 
 /// Sets or clears one bit of the packet's mark.
 pub(crate) fn set_mark(bit: u32, is_set: bool) -> Expressions {
+    let store = expression("meta", &[u32_be(2, MARK), u32_be(3, REG_1)]);
+    vec![meta(MARK, REG_1), set_bit(bit, is_set), store]
+}
+
+/// `ct mark & BIT != 0`.
+pub(crate) fn has_ct_mark(bit: u32) -> Expressions {
+    vec![ct(MARK), mask(bit.to_ne_bytes()), compare(false, &[0; 4])]
+}
+
+/// Sets or clears one bit of the connection's mark.
+pub(crate) fn set_ct_mark(bit: u32, is_set: bool) -> Expressions {
+    let store = expression("ct", &[u32_be(2, MARK), u32_be(4, REG_1)]);
+    vec![ct(MARK), set_bit(bit, is_set), store]
+}
+
+fn set_bit(bit: u32, is_set: bool) -> Vec<u8> {
     let flipped = if is_set { bit } else { 0 };
     let bitwise = [
         u32_be(1, REG_1),
@@ -37,8 +53,7 @@ pub(crate) fn set_mark(bit: u32, is_set: bool) -> Expressions {
         value(4, &(!bit).to_ne_bytes()),
         value(5, &flipped.to_ne_bytes()),
     ];
-    let store = expression("meta", &[u32_be(2, MARK), u32_be(3, REG_1)]);
-    vec![meta(MARK, REG_1), expression("bitwise", &bitwise), store]
+    expression("bitwise", &bitwise)
 }
 
 /// `ct state invalid`.
