@@ -4,6 +4,7 @@ Run it in a network namespace of its own: `unshare -n python3 services.py STOA`.
 """
 import concurrent.futures
 import ctypes
+import errno
 import http.client
 import json
 import os
@@ -78,10 +79,10 @@ def start_server():
     start("s1", "server", "--listen", f"{SERVER}:7443", "--token-auth-file", ROOT / "tokens")
 
 
-def start_agent(name):
+def start_agent(name, *flags):
     token = until("the join token", (ROOT / "s1/tokens/agent").read_text).strip()
     start(name, "agent", "--server", f"https://{SERVER}:7443", "--token", token, "--listen", f"{NODES[name]}:5051",
-          "--kill-tasks-on-exit", "--heartbeat", "1s", "--resources", "cpus=8;mem=8Gi")
+          "--kill-tasks-on-exit", "--heartbeat", "1s", "--resources", "cpus=8;mem=8Gi", *flags)
 
 
 def stop(name, how=subprocess.Popen.terminate):
@@ -122,6 +123,12 @@ def is_refused(namespace, host, port):
         call(namespace, host, port)
     except ConnectionRefusedError:
         return True
+
+
+def is_dropped(namespace, host, port):
+    with socket_in(namespace) as connection:
+        connection.settimeout(0.3)
+        return connection.connect_ex((host, port)) == errno.EAGAIN
 
 
 def task(name, agent):
@@ -295,6 +302,72 @@ def test_outages(web, pod):
     assert names(pod, web, 80) == {"one", "two"}
 
 
+def load_firewall():
+    """Reloads an nftables.conf that denies by policy and by a last rule."""
+    run("""nft flush ruleset; add table inet host;
+        add chain inet host input { type filter hook input priority 0; };
+        add rule inet host input iif lo accept; add rule inet host input drop;
+        add chain inet host forward { type filter hook forward priority 0; policy drop; };""")
+
+
+def test_links_are_restored(web, pod):
+    address = api("GET", f"{TASKS}/one")["status"]["address"]
+    bridge = re.search(r"dev (\w+)", run(f"ip route get {address}"))[1]
+    veth = re.search(rf"{bridge}-\w+", run("ip link"))[0]
+    forwarding = pathlib.Path("/proc/sys/net/ipv4/ip_forward")
+    forwarding.write_text("0")
+    until("forwarding", lambda: forwarding.read_text() == "1\n")
+    for damage in [f"link set dev {bridge} down", f"address flush dev {bridge}", f"route flush dev {bridge}",
+                   f"link delete dev {veth}", f"link delete dev {bridge}"]:
+        run(f"ip {damage}")
+        until(f"the repair after {damage}", lambda: names(pod, web, 80) == {"one", "two"})
+
+
+def test_firewall(web, pod, outside):
+    port = api("GET", f"{SERVICES}/node")["spec"]["ports"][0]["nodePort"]
+    rules = lambda: run("nft list table inet host").count("stoa-firewall-")
+    load_firewall()
+    until("each agent's rule in both chains", lambda: rules() == 4)
+    until("the cluster IP", lambda: names(pod, web, 80) == {"one", "two"})
+    until("DNS", lambda: resolves(pod, "web.default.svc.cluster.local", web))
+    until("the node port", lambda: names(outside, NODES["a1"], port) == {"one", "two"})
+    assert is_dropped(outside, SERVER, 7443), "the host's own ports stay closed"
+    run(f"nft add rule inet host forward ip saddr {CLIENT} drop")
+    until("the administrator's rule to win", lambda: is_dropped(outside, NODES["a1"], port))
+
+    def condition():
+        conditions = api("GET", "/api/v1/nodes/a1")["status"]["conditions"]
+        return {one["type"]: one for one in conditions}["NetworkDegraded"]
+    stop("a1", subprocess.Popen.kill), start_agent("a1", "--no-firewall-rules")
+    command = until("the condition", lambda: re.search("`(nft .*)`", condition()["message"]))[1]
+    assert rules() == 2
+    subprocess.run(command, shell=True, check=True)
+    until("the condition to clear", lambda: condition()["status"] == "False")
+    until("DNS after the command", lambda: resolves(pod, "web.default.svc.cluster.local", web))
+    stop("a1", subprocess.Popen.kill), start_agent("a1")
+    until("the rules again", lambda: rules() == 4)
+
+
+def test_tables_are_restored(pod):
+    """A policy survives damage to its table, also if the agent restarts while no server runs."""
+    address = api("GET", f"{TASKS}/two")["status"]["address"]
+    api("POST", "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies",
+        {"metadata": {"name": "two"}, "spec": {"podSelector": {"matchLabels": {"name": "two"}}}})
+    table = until("the policy", lambda: re.search(r"stoa-policy-\w+", run("nft list tables")))[0]
+    for damage in [f"flush table ip {table}", f"flush map ip {table} ingress", "flush ruleset"]:
+        run(f"nft {damage}")
+        until(f"isolation after {damage}", lambda: is_dropped(pod, address, 8080))
+    until("the copy on disk", lambda: address.encode() in (ROOT / "a2/networks/tables" / table).read_bytes())
+    stop("s1"), stop("a2", subprocess.Popen.kill)
+    load_firewall()
+    start_agent("a2")
+    counts = lambda: [len(re.findall(name, run("nft list tables"))) for name in [table, "-peers", "-firewall", r"stoa\w+\n"]]
+    until("the tables without servers", lambda: counts() == [1, 2, 2, 2])
+    assert is_dropped(pod, address, 8080) and call(None, address, 8080)
+    start_server()
+    until("the restarted agent to list", lambda: metric("a2", "changes_total"))
+
+
 def main():
     outside = make_network()
     start_cluster()
@@ -305,8 +378,11 @@ def main():
     test_variables(web)
     test_stop_is_delayed(web, pod)
     test_outages(web, pod)
+    test_links_are_restored(web, pod)
+    test_firewall(web, pod, outside)
+    test_tables_are_restored(pod)
     stop("a1"), stop("a2")
-    assert "stoa-services" not in run("nft list tables") and "10.96.0.0" not in run("ip route")
+    assert "stoa" not in run("nft list ruleset") and "10.96.0.0" not in run("ip route")
 
 
 try:

@@ -325,7 +325,7 @@ fn trials() -> Vec<Trial> {
         "paused::a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped",
         paused::a_paused_run_goes_on_with_the_next_agent_and_when_it_is_stopped,
     ));
-    let networks: [(&str, fn()); 5] = [
+    let networks: [(&str, fn()); 6] = [
         (
             "network::a_published_port_leads_to_its_run",
             network::a_published_port_leads_to_its_run,
@@ -337,6 +337,10 @@ fn trials() -> Vec<Trial> {
         (
             "network::networks_outlive_their_agent",
             network::networks_outlive_their_agent,
+        ),
+        (
+            "network::removal_spares_the_other_agents",
+            network::removal_spares_the_other_agents,
         ),
         (
             "network::agents_of_one_host_have_bridges_of_their_own",

@@ -13,6 +13,7 @@ use std::time::Duration;
 use agent::{NetworkManager, NetworkOptions};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::ContainerPort;
+use network::edge::host::remove_all;
 use nix::sched::{CloneFlags, unshare};
 use runtime::RunId;
 use runtime::container_spec::{NetworkMode, RunContainers, RunNetwork};
@@ -246,6 +247,28 @@ pub(crate) fn networks_outlive_their_agent() {
         for name in ["web", "other"] {
             block_on(second.release(&id(name))).unwrap();
         }
+        assert_eq!(interfaces(), [""; 0]);
+    });
+}
+
+pub(crate) fn removal_spares_the_other_agents() {
+    in_own_namespace(|data| {
+        let other = data.with_extension("other");
+        let start = |dir: &Path, outside| {
+            let networks = NetworkManager::standalone(dir, NetworkOptions::default()).unwrap();
+            attach(&networks, "web", NetworkMode::Bridge, &[port(outside, 80)]).unwrap()
+        };
+        let runs = [start(data, 8080), start(&other, 8081)];
+        let servers = runs.map(|run| inside(&run, || TcpListener::bind(("0.0.0.0", 80)).unwrap()));
+        for _ in 0..2 {
+            remove_all(data).unwrap();
+            assert_eq!(interfaces().len(), 2, "the other bridge and its veth pair");
+            assert_eq!(leftover_runs(data), [""; 0]);
+        }
+        connect_and_accept(([127, 0, 0, 1], 8081), &servers[1]);
+        let freed = TcpListener::bind(("127.0.0.1", 8080)).unwrap();
+        connect_and_accept(([127, 0, 0, 1], 8080), &freed);
+        remove_all(&other).unwrap();
         assert_eq!(interfaces(), [""; 0]);
     });
 }
