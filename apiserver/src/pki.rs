@@ -73,3 +73,11 @@ pub enum PkiError {
     #[error("`{0}` is not a valid name: use at most 253 lower case letters, digits, `-` and `.`")]
     Name(String),
 }
+
+impl PkiError {
+    /// Returns true if a file could not be written for lack of disk space.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+    }
+}

@@ -200,7 +200,7 @@ impl Service {
                 Arc::clone(&context),
                 identity.files,
                 identity.tls,
-                &identity.server,
+                identity.saved.as_ref(),
             );
             let listener = ApiListener {
                 tcp: bound.api,

@@ -1,9 +1,9 @@
 //! Stores the CA and certificates in files. Only their owner can read the keys.
 
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
@@ -50,8 +50,8 @@ impl ClusterCa {
     /// # Errors
     /// A file cannot be written.
     pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
-        write_secret(&dir.join("ca.key"), self.key_pem())?;
-        write_secret(&dir.join("ca.crt"), self.certificate_pem())
+        let (key, certificate) = (self.key_pem(), self.certificate_pem());
+        write_secrets(&[(dir.join("ca.key"), key), (dir.join("ca.crt"), certificate)])
     }
 }
 
@@ -61,42 +61,77 @@ impl CertAndKey {
     /// # Errors
     /// A file cannot be written.
     pub fn save(&self, dir: &Path, name: &str) -> Result<(), PkiError> {
-        write_secret(&dir.join(format!("{name}.key")), &self.key)?;
-        write_secret(&dir.join(format!("{name}.crt")), &self.certificate)
+        write_secrets(&[
+            (dir.join(format!("{name}.key")), self.key.as_str()),
+            (dir.join(format!("{name}.crt")), self.certificate.as_str()),
+        ])
     }
 }
 
-/// Replaces a file atomically. Its mode is 0600, and a missing directory is created with mode 0700.
+/// Replaces a file atomically and durably. Its mode is 0600, and a missing directory is created
+/// with mode 0700.
 ///
 /// # Errors
 /// The directory or file cannot be written.
 pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), PkiError> {
-    if let Some(parent) = path.parent() {
-        let made = fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(parent);
-        made.map_err(|source| PkiError::Io {
-            path: parent.to_path_buf(),
-            source,
-        })?;
-    }
-    let fresh = path.with_extension(format!("new-{}", std::process::id()));
-    let written = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&fresh)
-        .and_then(|mut file| {
-            file.write_all(text.as_bytes())?;
-            file.sync_all()
+    write_secrets(&[(path.to_owned(), text)])
+}
+
+/// Replaces files of one directory. All are written before the first is renamed, so that a full
+/// disk cannot leave a key with another key's certificate.
+fn write_secrets(files: &[(PathBuf, &str)]) -> Result<(), PkiError> {
+    let for_each = |step: fn(&Path, &str) -> io::Result<()>| {
+        files.iter().try_for_each(|(path, text)| {
+            step(path, text).map_err(|source| PkiError::Io {
+                path: path.clone(),
+                source,
+            })
         })
-        .and_then(|()| fs::rename(&fresh, path));
-    written.map_err(|source| PkiError::Io {
-        path: path.to_path_buf(),
-        source,
-    })
+    };
+    let written = for_each(write_staged)
+        .and_then(|()| for_each(|path, _| fs::rename(staged_path(path), path)))
+        .and_then(|()| for_each(|path, _| sync_parent(path)));
+    if written.is_err() {
+        for (path, _) in files {
+            fs::remove_file(staged_path(path)).ok();
+        }
+    }
+    written
+}
+
+/// The name has the process id because servers on one host may share the directory of the CA.
+fn staged_path(path: &Path) -> PathBuf {
+    let mut staged = path.as_os_str().to_owned();
+    staged.push(format!(".new-{}", std::process::id()));
+    staged.into()
+}
+
+fn write_staged(path: &Path, text: &str) -> io::Result<()> {
+    ensure_dir(parent(path))?;
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = options.open(staged_path(path))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+fn ensure_dir(dir: &Path) -> io::Result<()> {
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
+    let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)?;
+    missing.into_iter().try_for_each(sync_parent)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    fs::File::open(parent(path))?.sync_all()
+}
+
+fn parent(path: &Path) -> &Path {
+    let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
 }
 
 /// The text of a file; none if there is no such file.
@@ -114,6 +149,18 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_write_keeps_the_old_pair_and_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = &dir.path().join("data/pki");
+        let old = ClusterCa::load_or_create(dir, CLOCK_MIN_S).unwrap();
+        std::os::unix::fs::symlink("/dev/full", staged_path(&dir.join("ca.crt"))).unwrap();
+        let new = ClusterCa::create(CLOCK_MIN_S).unwrap();
+        assert!(new.save(dir).unwrap_err().is_disk_full());
+        assert_eq!(read(&dir.join("ca.key")).unwrap().unwrap(), old.key_pem());
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 2);
+    }
 
     #[test]
     fn no_ca_is_made_before_the_clock_is_set() {

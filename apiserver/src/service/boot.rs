@@ -23,7 +23,7 @@ use crate::edge::auth::token_auth::TokenAuthenticator;
 use crate::edge::auth::token_file::TokenFile;
 use crate::edge::transport::join_client;
 use crate::pki::{
-    self, CaSet, CertAndKey, ClusterCa, CredentialFiles, ReloadableTls, TrustState,
+    self, CaSet, CertAndKey, ClusterCa, CredentialFiles, PkiError, ReloadableTls, TrustState,
     token_lifetime_s,
 };
 
@@ -31,7 +31,8 @@ use crate::pki::{
 pub(super) struct ServerIdentity {
     pub(super) trust: TrustState,
     pub(super) files: CredentialFiles,
-    pub(super) server: CertAndKey,
+    /// The server's certificate, unless the disk was too full to write the credential files.
+    pub(super) saved: Option<CertAndKey>,
     /// The certificate and trusted CAs behind all of the server's TLS configurations.
     pub(super) tls: ReloadableTls,
     bootstrap: store::StoreBootstrap,
@@ -63,18 +64,39 @@ pub(super) async fn identity(
         url: format!("https://{}", bound.api_address),
     };
     let trust = files.trust(ca)?;
-    let server = files.renew(&trust, now_s)?;
-    let cas = CaSet::from(trust.clone());
-    for role in [JoinRole::Agent, JoinRole::Server] {
-        files.write_join_token(role, &issue_join_token(&cas, role, now_s))?;
-    }
+    let (server, is_saved) = match write_credentials(&files, &trust, now_s) {
+        Ok(server) => (server, true),
+        // The files of the last start still work, and an operator needs the API to free space.
+        Err(error) if error.is_disk_full() => {
+            tracing::warn!(%error, "the kubeconfig and join tokens will be renewed once the disk has space");
+            (
+                trust.issue_server_cert(&files.name, &files.sans, now_s)?,
+                false,
+            )
+        }
+        Err(error) => return Err(error.into()),
+    };
     Ok(ServerIdentity {
         tls: ReloadableTls::new(&trust, &server)?,
         trust,
         files,
-        server,
+        saved: is_saved.then_some(server),
         bootstrap,
     })
+}
+
+/// Writes new certificates, a kubeconfig and join tokens. Returns the server's certificate.
+fn write_credentials(
+    files: &CredentialFiles,
+    trust: &TrustState,
+    now_s: u64,
+) -> Result<CertAndKey, PkiError> {
+    let server = files.renew(trust, now_s)?;
+    let cas = CaSet::from(trust.clone());
+    for role in [JoinRole::Agent, JoinRole::Server] {
+        files.write_join_token(role, &issue_join_token(&cas, role, now_s))?;
+    }
+    Ok(server)
 }
 
 /// The store's subdirectory of the data directory.

@@ -36,8 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// token records.
 const LEADER_PASSES: u32 = 8;
 
-/// Backoff after a failed renewal, in seconds.
-const RETRY_BACKOFF_S: u64 = 30;
+/// Backoff after a failed renewal, in seconds. The files are current this soon after a full disk
+/// has space again.
+const RETRY_BACKOFF_S: u64 = 5;
 
 /// How many names of users with old certificates a server reports.
 const LATE_USERS_MAX: usize = 20;
@@ -68,12 +69,13 @@ pub(crate) struct CertRotator {
 }
 
 impl CertRotator {
-    /// Takes over the credentials that the server started with.
+    /// Takes over the credentials that the server started with. Without a `saved` certificate, they
+    /// are due for renewal.
     pub(crate) fn new(
         context: Arc<ApiContext>,
         files: CredentialFiles,
         tls: ReloadableTls,
-        own: &CertAndKey,
+        saved: Option<&CertAndKey>,
     ) -> Self {
         let mut servers = context.store().servers();
         // The servers that are already known are not in the kubeconfig yet.
@@ -91,7 +93,9 @@ impl CertRotator {
             failure_log: LogThrottle::new(),
             passes: 0,
         };
-        rotator.record_expiry(own);
+        if let Some(own) = saved {
+            rotator.record_expiry(own);
+        }
         rotator
     }
 
@@ -99,10 +103,10 @@ impl CertRotator {
     pub(crate) async fn run(mut self) {
         loop {
             let now_s = ambient::now_s();
-            self.update_kubeconfig().await;
             self.sync_rotation(now_s).await;
             if now_s >= self.retry_at_s {
-                let renewed = self.renew(now_s).await;
+                let listed = self.update_kubeconfig().await;
+                let renewed = self.renew(now_s).await.and(listed);
                 self.record_renewal(&renewed, now_s);
             }
             self.passes = self.passes.wrapping_add(1);
@@ -141,9 +145,9 @@ impl CertRotator {
 
     /// Updates the kubeconfig's server list when it has changed. Nothing else writes this file
     /// concurrently.
-    async fn update_kubeconfig(&mut self) {
+    async fn update_kubeconfig(&mut self) -> Result<(), PkiError> {
         if !self.servers.has_changed().unwrap_or(false) {
-            return;
+            return Ok(());
         }
         let urls: Vec<String> = {
             let addresses = self.servers.borrow_and_update();
@@ -153,12 +157,11 @@ impl CertRotator {
                 .collect()
         };
         if urls.is_empty() {
-            return;
+            return Ok(());
         }
         let files = self.files.clone();
-        if let Err(error) = blocking(move || files.set_kubeconfig_servers(&urls)).await {
-            tracing::warn!(%error, "cannot update the list of servers in the kubeconfig");
-        }
+        let written = blocking(move || files.set_kubeconfig_servers(&urls)).await;
+        written.inspect_err(|_| self.servers.mark_changed())
     }
 
     /// Records the expiry of the server's certificate and of the kubeconfig's.
