@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -132,7 +132,18 @@ fn open(path: &Path) -> io::Result<(BufWriter<File>, u64)> {
     let mut options = OpenOptions::new();
     let file = options.create(true).append(true).mode(0o600).open(path)?;
     let bytes = file.metadata()?.len();
-    Ok((BufWriter::with_capacity(64 << 10, file), bytes))
+    let mut file = BufWriter::with_capacity(64 << 10, file);
+    if bytes > 0 && byte_at(path, bytes - 1).is_ok_and(|last| last != b'\n') {
+        // A power cut or a full disk has torn the last record. The next one must stay readable.
+        file.write_all(b"\n")?;
+    }
+    Ok((file, bytes))
+}
+
+fn byte_at(path: &Path, offset: u64) -> io::Result<u8> {
+    let mut byte = [0];
+    File::open(path)?.read_exact_at(&mut byte, offset)?;
+    Ok(byte[0])
 }
 
 /// `audit.log` becomes `audit-2026-01-31T12-00-00.000.log`.
@@ -201,6 +212,16 @@ mod tests {
             backups: 2,
             age_max: Duration::ZERO,
         }
+    }
+
+    #[test]
+    fn a_torn_record_is_ended_once() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        fs::write(log.path(), "one\ntw").unwrap();
+        for _ in 0..2 {
+            open(log.path()).unwrap().0.write_all(b"x\n").unwrap();
+        }
+        assert_eq!(fs::read_to_string(log.path()).unwrap(), "one\ntw\nx\nx\n");
     }
 
     #[test]
