@@ -329,8 +329,6 @@ fn status_to_cli_error(status: &FailureStatus) -> CliError {
         409 if status.reason == "Conflict" => {
             failure.hint("the object was modified concurrently; get it again and retry")
         }
-        503 => failure
-            .hint("the cluster currently has no leader; try again, or check `stoa member list`"),
         _ => failure,
     }
 }
