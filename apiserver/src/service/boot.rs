@@ -231,7 +231,9 @@ async fn join(
     if let Some(ca) = ClusterCa::load(dir)? {
         // The store writes this file last when it becomes a member, and from then on ignores the
         // bootstrap options.
-        if options.data_dir.join(STORE_DIR).join("identity").exists() {
+        let path = options.data_dir.join(STORE_DIR).join("identity");
+        let is_member = path.try_exists();
+        if is_member.map_err(|source| ServerStartError::Io { path, source })? {
             let nobody = store::StoreBootstrap::Join {
                 node_id: 0,
                 cluster_id: 0,

@@ -149,9 +149,7 @@ fn unwritable(path: &Path) -> impl Fn(io::Error) -> CliError + use<> {
 
 fn verify(file: &Path) -> CliResult<BackupSummary> {
     backup::verify(file).map_err(|error| {
-        CliError::new(format!("{} is not a valid snapshot", file.display()))
-            .with_cause(error)
-            .hint("use another copy of it, or an older snapshot")
+        CliError::new(format!("{} is not a valid snapshot", file.display())).with_cause(error)
     })
 }
 

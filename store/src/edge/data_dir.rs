@@ -1,14 +1,16 @@
 //! Opens the log of a data directory, for a start or for a recovery.
 
+use std::fs::{self, File};
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::edge::checkpoint::GENERATIONS;
 use crate::edge::core::StopCause;
 use crate::edge::log::LogStore;
 use crate::edge::metrics::Metrics;
-use crate::edge::wal;
+use crate::edge::{files, wal};
 use crate::error::StartError;
 use crate::faults::Faults;
 
@@ -23,7 +25,11 @@ pub(crate) async fn open_log(
     fault: &Arc<StopCause>,
     metrics: &Metrics,
 ) -> Result<LogStore, StartError> {
+    for generation in GENERATIONS {
+        ensure_readable(&dir.join(generation))?;
+    }
     let dir = log_dir(dir);
+    ensure_readable(&dir)?;
     let damaged = |detail: String| StartError::LogDamaged {
         dir: dir.clone(),
         detail,
@@ -42,6 +48,8 @@ pub(crate) async fn open_log(
     let opened = opened.map_err(|error| {
         if error.kind() == io::ErrorKind::WouldBlock {
             StartError::InUse { dir: dir.clone() }
+        } else if is_refused(&error) || files::is_full(&error) {
+            io_error_at(&dir)(error)
         } else {
             damaged(error.to_string())
         }
@@ -52,6 +60,26 @@ pub(crate) async fn open_log(
         fault.set(StopCause::from_io_error(error));
     });
     LogStore::new(opened, on_fault, metrics.clone()).map_err(io_error_at(&dir))
+}
+
+/// Returns true if the host denied the access, which says nothing about the data.
+fn is_refused(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
+    )
+}
+
+/// Fails if this user may not read the directory or one of its files. Such a checkpoint would
+/// otherwise be set aside as corrupt.
+fn ensure_readable(dir: &Path) -> Result<(), StartError> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    for path in entries.map(|entry| entry.path()).chain([dir.to_owned()]) {
+        if let Some(source) = File::open(&path).err().filter(is_refused) {
+            return Err(StartError::Io { path, source });
+        }
+    }
+    Ok(())
 }
 
 /// Returns a function that adds the path to an I/O error.

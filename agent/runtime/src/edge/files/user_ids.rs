@@ -71,6 +71,7 @@ impl UserIds {
     fn read(&self, record: &Path) -> io::Result<Option<u32>> {
         let target = match fs::read_link(record) {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(e) if e.kind() == ErrorKind::PermissionDenied => return Err(e),
             target => target.ok(),
         };
         let id = target.and_then(|target| target.to_str()?.parse().ok());
