@@ -11,17 +11,17 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use apiserver::ServerBootstrap;
 use apiserver::rate::RateLimit;
+use apiserver::{ServerBootstrap, ServerStartError};
 use manifests::duration::Span;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::resources::canonical;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exit::{CliError, CliExitCode, CliResult};
-use crate::heap;
 use crate::quote::quoted;
 use crate::runtime::{self, Logging};
+use crate::{data_owner, heap};
 
 /// Flags of `server`.
 #[derive(Debug, clap::Args)]
@@ -286,10 +286,10 @@ pub(crate) async fn run(args: Args) -> CliResult {
         failure.with_code(code)
     };
     let (service, handle) = apiserver::Service::start(options).await.map_err(|e| {
-        let rejoin = e.existing_cluster().map(|api| join_command(&args, api));
+        let hint = start_hint(&args, &e);
         let failure = failed(e.has_left(), Box::new(e));
-        match rejoin {
-            Some(command) => failure.hint(command),
+        match hint {
+            Some(hint) => failure.hint(hint),
             None => failure,
         }
     })?;
@@ -330,6 +330,22 @@ pub(crate) async fn run(args: Args) -> CliResult {
     }
     tracing::info!("stopped");
     outcome
+}
+
+/// Returns the remedy for a failed start, if it depends on the flags.
+fn start_hint(args: &Args, error: &ServerStartError) -> Option<String> {
+    if let Some(api) = error.existing_cluster() {
+        return Some(join_command(args, api));
+    }
+    if matches!(
+        error,
+        ServerStartError::Listen { .. } | ServerStartError::Join(_)
+    ) {
+        return None;
+    }
+    let mut dirs = vec![args.data_dir.as_path()];
+    dirs.extend(args.pki_dir.as_deref());
+    data_owner::access_hint(error, &dirs)
 }
 
 /// Returns the command that rejoins this server to its former cluster.

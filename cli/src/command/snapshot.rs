@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::{output, server};
+use crate::{data_owner, output, server};
 
 /// Flags of `snapshot`.
 #[derive(Debug, clap::Args)]
@@ -154,6 +154,7 @@ fn verify(file: &Path) -> CliResult<BackupSummary> {
 }
 
 fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
+    data_owner::act_as_owner(&to.data_dir)?;
     let summary = backup::restore(file, to).map_err(|error| {
         CliError::new(format!(
             "cannot restore {} from {}",

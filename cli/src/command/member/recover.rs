@@ -2,14 +2,13 @@
 //! server's data.
 
 use std::io::{IsTerminal, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use apiserver::backup::{self, SurvivingMember};
 
 use crate::exit::{CliError, CliResult};
-use crate::output;
 use crate::quote::quoted;
+use crate::{data_owner, output};
 
 /// Flags of `member recover`.
 #[derive(Debug, clap::Args)]
@@ -35,7 +34,7 @@ pub(super) async fn run(args: Args) -> CliResult {
     let failed = |error: backup::RecoverError| {
         CliError::new(format!("cannot recover {}", dir.display())).with_cause(error)
     };
-    ensure_owner(dir)?;
+    data_owner::act_as_owner(dir)?;
     let survivor = backup::open_survivor(dir).await.map_err(failed)?;
     let name = survivor.name().to_owned();
     if let Some(expected) = args.name.filter(|expected| *expected != name) {
@@ -88,24 +87,6 @@ async fn ensure_quorum_lost(survivor: &SurvivingMember) -> CliResult {
         return Err(CliError::new(what).hint(hint));
     }
     Ok(())
-}
-
-/// Refuses to run as a user other than the directory's owner, such as root, because the server
-/// could not read the new files.
-fn ensure_owner(dir: &Path) -> CliResult {
-    let Ok(found) = std::fs::metadata(dir) else {
-        // Opening the store reports a missing directory.
-        return Ok(());
-    };
-    let (owner, euid) = (found.uid(), rustix::process::geteuid().as_raw());
-    if owner == euid {
-        return Ok(());
-    }
-    let what = format!("{} is owned by UID {owner}", dir.display());
-    let hint = format!(
-        "run this command as the server's user: sudo -u '#{owner}' stoa member recover ..."
-    );
-    Err(CliError::new(what).hint(hint))
 }
 
 /// Returns the warning that is shown before the old cluster is abandoned.
