@@ -28,6 +28,7 @@ use crate::edge::auth::cert_rotation::CertRotator;
 use crate::edge::auth::console_sessions;
 use crate::edge::context::{ApiContext, leader_handler};
 use crate::edge::handlers::explanations::ExplanationSource;
+use crate::edge::handlers::health::readiness_failure;
 use crate::edge::live;
 use crate::edge::pipeline::ApiHandler;
 use crate::edge::transport::in_process_client::InProcessClient;
@@ -339,6 +340,11 @@ impl Handle {
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<ServerLeadership> {
         self.leadership.clone()
+    }
+
+    /// Returns why clients should not use this server, or `None` if it is ready.
+    pub async fn readiness_failure(&self) -> Option<String> {
+        readiness_failure(self.api.context()).await
     }
 
     /// This server's certificate, for other listeners that speak HTTP/1.1.

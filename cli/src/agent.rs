@@ -5,7 +5,7 @@ mod stop;
 use std::path::PathBuf;
 
 use ::agent::task::LogRotation;
-use ::agent::{NetworkOptions, Subnet};
+use ::agent::{HeartbeatState, NetworkOptions, Subnet};
 use manifests::duration::Span;
 use manifests::kinds::Reserved;
 use manifests::kinds::pod_network::PodRouting;
@@ -16,6 +16,7 @@ use crate::exit::{CliError, CliResult};
 use crate::heap;
 use crate::runtime::{self, Logging};
 use crate::server::resolve_address;
+use crate::systemd;
 
 const SERVER_DEFAULT: &str = "https://127.0.0.1:7443";
 const DATA_DIR_DEFAULT: &str = "stoa-data/agent";
@@ -316,14 +317,34 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let failed = |e: Box<dyn std::error::Error + Send + Sync>| {
         CliError::new(format!("agent {name} cannot run")).with_cause(e)
     };
-    let (service, _handle) = ::agent::Service::start(options)
+    let servers = options.servers.join(", ");
+    tokio::spawn(systemd::report_start_and_stop(shutdown.clone()));
+    let (service, handle) = ::agent::Service::start(options)
         .await
         .map_err(|e| failed(Box::new(e)))?;
     tracing::info!(name, pid = std::process::id(), "running");
+    tokio::spawn(report_readiness(handle, servers));
     let _heap_releaser = AbortOnDropHandle::new(tokio::spawn(heap::release_periodically()));
     let outcome = service.run(shutdown).await.map_err(|e| failed(Box::new(e)));
     tracing::info!("stopped");
     outcome
+}
+
+/// Reports to systemd whether the agent reaches a server.
+async fn report_readiness(agent: ::agent::Handle, servers: String) {
+    let mut heartbeats = agent.heartbeats();
+    heartbeats.mark_changed();
+    while heartbeats.changed().await.is_ok() {
+        let state = heartbeats.borrow_and_update().clone();
+        let waiting = format!("waiting for a server ({servers})");
+        match state {
+            HeartbeatState::Starting => systemd::report_status(&waiting),
+            HeartbeatState::Failed(error) => systemd::report_status(&format!("{waiting}: {error}")),
+            HeartbeatState::Acknowledged(url) => {
+                systemd::report_ready(&format!("connected to {url}"))
+            }
+        }
+    }
 }
 
 fn options(args: Args) -> CliResult<::agent::Options> {

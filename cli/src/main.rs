@@ -31,6 +31,8 @@ mod config;
 
 mod runtime;
 
+mod systemd;
+
 mod data_owner;
 
 mod heap;

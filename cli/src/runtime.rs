@@ -7,8 +7,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use crate::exit::{CliError, CliResult};
+use crate::systemd::JournalWriter;
 
 /// Exit code after a second Ctrl-C: 128 + SIGINT, as in shells.
 const EXIT_SIGINT: i32 = 130;
@@ -57,10 +59,17 @@ impl Logging {
         let filter: EnvFilter = filter
             .parse()
             .map_err(|e| CliError::usage(format!("invalid log filter {filter:?}")).with_cause(e))?;
+        let journal = JournalWriter::detect();
+        let writer =
+            journal.map_or_else(|| BoxMakeWriter::new(std::io::stderr), BoxMakeWriter::new);
+        // Reporting a failed write would panic if standard error is a file on a full disk.
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
-            .with_writer(std::io::stderr);
+            .log_internal_errors(false)
+            .with_writer(writer);
         match self.log_format {
+            // The journal has its own timestamps.
+            LogFormatArg::Text if journal.is_some() => log.with_ansi(false).without_time().init(),
             LogFormatArg::Text => log.with_ansi(false).init(),
             LogFormatArg::Json => log.json().init(),
         }

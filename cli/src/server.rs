@@ -5,23 +5,30 @@ mod audit;
 mod explanations;
 mod leader;
 mod mesos;
+mod readiness;
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use apiserver::rate::RateLimit;
 use apiserver::{ServerBootstrap, ServerStartError};
 use manifests::duration::Span;
 use manifests::kinds::pod_network::PodNetworkSpec;
 use manifests::resources::canonical;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::quote::quoted;
 use crate::runtime::{self, Logging};
-use crate::{data_owner, heap};
+use crate::{data_owner, heap, systemd};
+
+/// How long a start may continue after a shutdown signal. A join in progress should finish, because
+/// its token is valid only once.
+const START_GRACE: Duration = Duration::from_secs(3);
 
 /// Flags of `server`.
 #[derive(Debug, clap::Args)]
@@ -275,24 +282,11 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let _heap_policy = AbortOnDropHandle::new(tokio::spawn(heap::follow_load()));
     runtime::raise_nofile_limit();
     ::agent::protect_from_oom_killer();
-    let options = options(&args)?;
-    let failed = |has_left: bool, e: Box<dyn std::error::Error + Send + Sync>| {
-        let code = if has_left {
-            CliExitCode::LeftCluster
-        } else {
-            CliExitCode::Failure
-        };
-        let failure = CliError::new(format!("server {} cannot run", args.name)).with_cause(e);
-        failure.with_code(code)
+    tokio::spawn(systemd::report_start_and_stop(shutdown.clone()));
+    let Some((service, handle)) = start(&args, &shutdown).await? else {
+        tracing::info!("stopped before the start was complete");
+        return Ok(());
     };
-    let (service, handle) = apiserver::Service::start(options).await.map_err(|e| {
-        let hint = start_hint(&args, &e);
-        let failure = failed(e.has_left(), Box::new(e));
-        match hint {
-            Some(hint) => failure.hint(hint),
-            None => failure,
-        }
-    })?;
     tracing::info!(
         name = args.name,
         url = handle.url(),
@@ -304,6 +298,8 @@ pub(crate) async fn run(args: Args) -> CliResult {
         Some(address) => Some(mesos::serve(address, &args, &handle, &shutdown).await?),
         None => None,
     };
+    let _readiness =
+        AbortOnDropHandle::new(tokio::spawn(readiness::report_changes(handle.clone())));
     let controllers = controllers::Options {
         agent_timeout_ms: args.agent_timeout.ms(),
         offer_timeout_ms: args.offer_timeout.ms(),
@@ -318,7 +314,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     let outcome = service
         .run(shutdown.clone())
         .await
-        .map_err(|e| failed(e.has_left(), Box::new(e)));
+        .map_err(|e| cannot_run(&args, e.has_left()).with_cause(e));
     shutdown.cancel();
     if let Some(frameworks) = frameworks
         && let Err(error) = frameworks.await
@@ -330,6 +326,39 @@ pub(crate) async fn run(args: Args) -> CliResult {
     }
     tracing::info!("stopped");
     outcome
+}
+
+/// Starts the replica. Returns `None` if it is shut down while it waits for other servers.
+async fn start(
+    args: &Args,
+    shutdown: &CancellationToken,
+) -> CliResult<Option<(apiserver::Service, apiserver::Handle)>> {
+    let options = options(args)?;
+    readiness::report_starting(&options.bootstrap);
+    let cancelled = async {
+        shutdown.cancelled().await;
+        tokio::time::sleep(START_GRACE).await;
+    };
+    let started = tokio::select! {
+        started = apiserver::Service::start(options) => started,
+        () = cancelled => return Ok(None),
+    };
+    started.map(Some).map_err(|error| {
+        let failure = cannot_run(args, error.has_left());
+        match start_hint(args, &error) {
+            Some(hint) => failure.with_cause(error).hint(hint),
+            None => failure.with_cause(error),
+        }
+    })
+}
+
+fn cannot_run(args: &Args, has_left: bool) -> CliError {
+    let code = if has_left {
+        CliExitCode::LeftCluster
+    } else {
+        CliExitCode::Failure
+    };
+    CliError::new(format!("server {} cannot run", args.name)).with_code(code)
 }
 
 /// Returns the remedy for a failed start, if it depends on the flags.

@@ -41,6 +41,7 @@ use super::prepare::RunPreparer;
 use super::pressure::PressureMonitor;
 use super::sync::address::AddressTracker;
 use super::sync::disk_space::DiskMonitor;
+use super::sync::heartbeat::HeartbeatState;
 use super::sync::inventory::{InventoryUploader, RunListQuery};
 use super::sync::tls::AgentTlsConfigs;
 use super::sync::tunnels::TunnelDialer;
@@ -117,6 +118,7 @@ pub struct Service {
     endpoint: ExecutorEndpoint,
     listener: TcpListener,
     ingress: IngressOptions,
+    heartbeats: tokio::sync::watch::Sender<HeartbeatState>,
     /// The advertised address at the start.
     address: String,
     tracker: AddressTracker,
@@ -127,6 +129,7 @@ pub struct Service {
 #[derive(Clone, Debug)]
 pub struct Handle {
     bound: SocketAddr,
+    heartbeats: tokio::sync::watch::Receiver<HeartbeatState>,
     address: String,
     resources: Resources,
 }
@@ -142,6 +145,12 @@ impl Handle {
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Subscribes to the state of the agent's heartbeats.
+    #[must_use]
+    pub fn heartbeats(&self) -> tokio::sync::watch::Receiver<HeartbeatState> {
+        self.heartbeats.clone()
     }
 
     /// Returns the resources that the agent offers.
@@ -192,8 +201,10 @@ impl Service {
             let tracker = AddressTracker::new(&options, bound);
             let address = tracker.address(None);
             let resources = setup::offered_resources(&options, &data_dir);
+            let heartbeats = tokio::sync::watch::Sender::new(HeartbeatState::Starting);
             let handle = Handle {
                 bound,
+                heartbeats: heartbeats.subscribe(),
                 address: address.clone(),
                 resources: resources.clone(),
             };
@@ -204,6 +215,7 @@ impl Service {
                     endpoint,
                     listener,
                     ingress,
+                    heartbeats,
                     address,
                     tracker,
                     resources,
@@ -397,9 +409,9 @@ impl Service {
         tasks.spawn(disk_monitor.run(client.clone(), agent.name.clone()));
         tasks.spawn(pressure.run(client.clone(), agent.name.clone()));
         let (api, uploader) = (client.clone(), inventory.clone());
-        let exchange = preparer.services.exchange.clone();
+        let (exchange, outputs) = (preparer.services.exchange.clone(), (ca_tx, self.heartbeats));
         tasks.spawn(heartbeat::run(
-            api, agent, servers, uploader, ca_tx, exchange, period_ms,
+            api, agent, servers, uploader, outputs, exchange, period_ms,
         ));
         tasks.spawn(Box::pin(
             preparer.services.clone().run(client.clone(), routing),

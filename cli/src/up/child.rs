@@ -145,6 +145,7 @@ fn spawn(log: &Path, launch: &ChildCommand) -> std::io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(log)?;
     Command::new(std::env::current_exe()?)
         .args(&launch.args)
+        .env_remove(crate::systemd::NOTIFY_SOCKET)
         .envs(launch.env.iter().map(|(key, value)| (key, value)))
         // The child exits when this pipe closes, so it never outlives this process.
         .stdin(Stdio::piped())

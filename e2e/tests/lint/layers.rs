@@ -39,6 +39,7 @@ const TABLES: &[LayerTable] = &[
         &[
             &["ambient", "build_info", "exit", "heap", "quote"],
             &["effect", "final_state", "header", "text_diff"],
+            &["data_owner", "systemd"],
             &["config", "kubeconfig", "output", "runtime"],
             &["cluster", "source", "connect", "kinds"],
             &["follow", "resume", "progress", "target"],
@@ -223,7 +224,7 @@ const TABLES: &[LayerTable] = &[
             &["service_network"],
             &["http", "executor", "prepare"],
             &["streaming", "lifecycle"],
-            &["mesos_api"],
+            &["mesos_api", "shutdown"],
             &["runner"],
             &["reset", "doctor"],
         ],

@@ -41,6 +41,17 @@ const CA_MISMATCHES: [&str; 4] = [
     "peer certificate: BadSignature",
 ];
 
+/// Whether the agent's heartbeats reach a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HeartbeatState {
+    /// The agent has not joined or registered yet.
+    Starting,
+    /// The server with this URL acknowledged the last heartbeat.
+    Acknowledged(String),
+    /// The last heartbeat or registration failed with this error.
+    Failed(String),
+}
+
 /// State of the heartbeat loop.
 struct HeartbeatLoop {
     client: kube::Client,
@@ -65,6 +76,7 @@ struct HeartbeatLoop {
     served_by: String,
     /// The address that was last published since the registration.
     published: Option<AdvertisedAddress>,
+    state: watch::Sender<HeartbeatState>,
 }
 
 /// Registers the agent, then sends heartbeats forever. Registers again if the Agent object is
@@ -74,7 +86,7 @@ pub(crate) async fn run(
     registration: AgentRegistration,
     servers: SharedServerList,
     inventory: Arc<InventoryUploader>,
-    ca_version: watch::Sender<String>,
+    (ca_version, state): (watch::Sender<String>, watch::Sender<HeartbeatState>),
     routing: Arc<RoutingExchange>,
     interval_ms: u64,
 ) {
@@ -92,6 +104,7 @@ pub(crate) async fn run(
         request_timeout: HEARTBEAT_TIMEOUT,
         served_by: String::new(),
         published: None,
+        state,
     };
     heartbeats.register().await;
     let mut ticks = interval(Duration::from_millis(interval_ms.max(1)));
@@ -206,7 +219,14 @@ impl HeartbeatLoop {
             let log_throttles = self.servers.failure_summary();
             info!(server, log_throttles, "connected to a server");
         }
+        self.set_state(HeartbeatState::Acknowledged(server.clone()));
         self.served_by = server;
+    }
+
+    fn set_state(&self, state: HeartbeatState) {
+        if *self.state.borrow() != state {
+            self.state.send_replace(state);
+        }
     }
 
     /// Logs a failed heartbeat or registration, with throttling. No other part of the agent logs
@@ -214,6 +234,7 @@ impl HeartbeatLoop {
     fn on_failure(&mut self, error: &kube::Error) {
         let is_refused = matches!(error, kube::Error::Api(status) if status.code < 500);
         let error = error_chain(error);
+        self.set_state(HeartbeatState::Failed(error.clone()));
         self.is_locked_out |= CA_MISMATCHES.iter().any(|text| error.contains(text));
         let cause = (is_refused, self.is_locked_out);
         let Some(outage) = self.outage_log.observe(cause, Instant::now()) else {

@@ -139,6 +139,12 @@ fn liveness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
         .collect()
 }
 
+/// Returns the first reason why `/readyz` fails.
+pub(crate) async fn readiness_failure(context: &ApiContext) -> Option<String> {
+    let checks = readiness_checks(context).await;
+    checks.into_iter().find_map(|check| check.failure)
+}
+
 /// Checks whether clients should use this server: the store is healthy, a linearizable read works,
 /// and the cluster's initial objects exist.
 async fn readiness_checks(context: &ApiContext) -> Vec<HealthzCheck> {
