@@ -9,6 +9,8 @@
 mod apply;
 #[path = "cli/ends.rs"]
 mod ends;
+#[path = "cli/service.rs"]
+mod service;
 #[path = "cli/tour.rs"]
 mod tour;
 #[path = "cli/ways.rs"]
