@@ -188,7 +188,7 @@ impl NetworkManager {
         self.remove(id).await
     }
 
-    /// Removes the records of bridge addresses after a reboot. Other runs get those addresses now,
+    /// Removes the records of bridge addresses after a reboot. Other runs may get those addresses,
     /// so the next agent process would find two runs with the same one.
     pub fn remove_lease_records(&self) -> io::Result<()> {
         for id in self.inner.list_runs()? {

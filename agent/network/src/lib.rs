@@ -22,6 +22,7 @@ pub(crate) mod port;
 pub(crate) mod message;
 
 pub(crate) mod conntrack;
+mod former_leases;
 pub(crate) mod link;
 pub(crate) mod nftables;
 pub(crate) mod route;
@@ -41,7 +42,7 @@ pub mod dns;
 pub mod edge;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use manifests::kinds::pod_network::PodRouting;
@@ -69,8 +70,6 @@ pub struct NetworkOptions {
     pub executor_port: Option<u16>,
     /// Whether the agent adds rules for its own traffic to the host's firewall.
     pub edits_firewall: bool,
-    /// The addresses of the Ingress, which those rules open.
-    pub ingress: Vec<SocketAddr>,
 }
 
 impl Default for NetworkOptions {
@@ -83,7 +82,6 @@ impl Default for NetworkOptions {
             cni_plugins: vec![PathBuf::from("/opt/cni/bin"), PathBuf::from("/usr/lib/cni")],
             executor_port: None,
             edits_firewall: true,
-            ingress: Vec::new(),
         }
     }
 }

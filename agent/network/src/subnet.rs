@@ -67,11 +67,21 @@ impl IpLeases {
 
     /// Leases a free address, if there is one.
     pub(crate) fn allocate(&mut self) -> Option<Ipv4Addr> {
+        self.allocate_if(|_| true)
+    }
+
+    /// Leases the next free address that `is_allowed` accepts.
+    pub(crate) fn allocate_if(
+        &mut self,
+        is_allowed: impl Fn(Ipv4Addr) -> bool,
+    ) -> Option<Ipv4Addr> {
         // The last address is the broadcast address.
         let end = !self.subnet.mask().to_bits();
         let from = self.next.clamp(FIRST_OFFSET, end);
         let mut offsets = (from..end).chain(FIRST_OFFSET..from);
-        let free = offsets.find(|offset| !self.taken.contains(offset))?;
+        let free = offsets.find(|offset| {
+            !self.taken.contains(offset) && is_allowed(self.subnet.address_at(*offset))
+        })?;
         self.taken.insert(free);
         self.next = free + 1;
         Some(self.subnet.address_at(free))

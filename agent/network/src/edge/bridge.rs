@@ -8,9 +8,11 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use runtime::RunId;
+use runtime::edge::kernel::clock;
 use rustix::io::Errno;
 use tokio::sync::watch;
 use tracing::warn;
@@ -18,6 +20,7 @@ use tracing::warn;
 use super::namespace::NamespaceHandles;
 use super::socket::{NetlinkSocket, is_errno};
 use super::{flows, ports};
+use crate::former_leases::FormerLeases;
 use crate::link::{InterfaceIndex, Mac};
 use crate::nftables::{BridgeRules, DnatEntry};
 use crate::peers::is_free;
@@ -194,6 +197,7 @@ impl BridgeManager {
         id: &RunId,
         ports: Vec<PublishedPort>,
         reserved_ports: Vec<OwnedFd>,
+        former: &Mutex<FormerLeases>,
     ) -> io::Result<IpLease> {
         if self.options.is_host_local && !self.is_present()? {
             // Another agent may have taken the name of a deleted bridge.
@@ -203,7 +207,9 @@ impl BridgeManager {
             }
         }
         let device = self.device.as_mut().ok_or(io::ErrorKind::NotFound)?;
-        let address = device.leases.allocate().ok_or_else(|| {
+        let former = former.lock().unwrap_or_else(PoisonError::into_inner);
+        let address = former.allocate(&mut device.leases, id, clock::now_ms());
+        let address = address.ok_or_else(|| {
             io::Error::other(format!("all addresses of {} are in use", device.subnet))
         })?;
         let lease = device.lease(address, None);

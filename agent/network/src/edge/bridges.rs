@@ -12,6 +12,7 @@ use client::ListWatchUpdate;
 use manifests::kinds::Task;
 use runtime::RunId;
 use runtime::container_spec::{RunContainers, RunNetwork};
+use runtime::edge::kernel::clock;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
@@ -27,6 +28,7 @@ use super::saved_tables::SavedTables;
 use super::socket::NetlinkSocket;
 use super::{NetworkManager, namespace, ports, setup_error};
 use crate::dns::Dns;
+use crate::former_leases::FormerLeases;
 use crate::link::Mac;
 use crate::port::PublishedPort;
 use crate::subnet::{Subnet, bridge_name, local_blocks, subnet_at};
@@ -40,6 +42,7 @@ pub(super) struct AgentBridges {
     member: watch::Sender<Option<ClusterMember>>,
     pub(super) subnets: watch::Sender<BTreeMap<String, Subnet>>,
     local: Mutex<BridgeManager>,
+    former: Mutex<FormerLeases>,
     pub(super) cluster: Arc<ClusterNetwork>,
     pub(super) policies: Arc<PolicyEnforcer>,
     pub(super) owner: Mac,
@@ -66,6 +69,10 @@ impl AgentBridges {
     ) -> io::Result<Self> {
         let (owner, subnets) = (bridge_mac(dir)?, watch::Sender::default());
         let [mut local, mut cluster] = read_records(dir)?;
+        let mut former = FormerLeases::default();
+        for (id, endpoint) in local.endpoints.iter().chain(&cluster.endpoints) {
+            former.insert(endpoint.address, id.clone());
+        }
         local.candidates.extend(local_blocks(options.subnet));
         cluster.candidates.extend(blocks_of_host());
         let open = |recorded: RecordedBridge, is_host_local| {
@@ -90,6 +97,7 @@ impl AgentBridges {
             joins_cluster,
             member: watch::Sender::new(None),
             local: Mutex::new(local),
+            former: Mutex::new(former),
             cluster: Arc::new(ClusterNetwork::new(options.clone(), cluster)),
             policies: Arc::new(PolicyEnforcer::new(owner, runs)),
             subnets,
@@ -182,7 +190,17 @@ impl NetworkManager {
 
     /// Records an update of the agent's task watch.
     pub fn observe(&self, update: &ListWatchUpdate<Task>) {
-        self.inner.bridges.policies.observe(update);
+        let bridges = &self.inner.bridges;
+        bridges.policies.observe(update);
+        let mut former = bridges
+            .former
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        match update {
+            ListWatchUpdate::Item(task) => former.on_task(task),
+            ListWatchUpdate::Synced(_) => former.on_synced(clock::now_ms()),
+            ListWatchUpdate::Reset | ListWatchUpdate::Deleted(_) => {}
+        }
     }
 
     /// Returns the subnet of each of the agent's bridges, by name.
@@ -225,7 +243,7 @@ impl NetworkManager {
         let (run, published) = (id.clone(), ports.clone());
         let allocated = self.blocking(move |inner| {
             let mut bridge = inner.bridges.bridge(is_host_local);
-            bridge.allocate(&run, published, held)
+            bridge.allocate(&run, published, held, &inner.bridges.former)
         });
         let lease = allocated.await.map_err(failed)?;
         drop(hold);
