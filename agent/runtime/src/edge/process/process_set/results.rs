@@ -19,7 +19,7 @@ impl SupervisedRun<'_> {
     pub(super) fn sync_results(&self, index: usize) -> Result<(), String> {
         let name = &self.containers[index].plan.name;
         let run = self.spec.container_spec.as_ref();
-        if run.is_some_and(|run| !completes(run, name)) {
+        if self.is_interrupted() || run.is_some_and(|run| !completes(run, name)) {
             return Ok(());
         }
         // Without this record, a command that exits with 0 on SIGTERM would count as finished.
