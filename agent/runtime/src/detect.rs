@@ -39,7 +39,7 @@ pub fn offered_resources(
     let mut offered = Resources::new([
         (CPUS, to_milli(detected.cores)),
         (MEM, to_milli(subtract_reserve(detected.memory_bytes, GIB))),
-        (DISK, offered_disk(detected.disk_bytes)),
+        (DISK, offered_disk(detected.disk_bytes, 0)),
         (GPUS, to_milli(gpus as u64)),
     ]);
     offered.set_ports(Ranges::new([DEFAULT_PORTS]));
@@ -55,9 +55,10 @@ pub fn offered_resources(
     offered
 }
 
-/// Returns the disk space to offer out of `usable_bytes`, in whole MiB.
-pub fn offered_disk(usable_bytes: u64) -> Milli {
-    let bytes = subtract_reserve(usable_bytes, 5 * GIB);
+/// Returns the disk space to offer out of `usable_bytes`, in whole MiB. The reserve takes nothing
+/// from `used_bytes`, which tasks and volumes have already.
+pub fn offered_disk(usable_bytes: u64, used_bytes: u64) -> Milli {
+    let bytes = subtract_reserve(usable_bytes, 5 * GIB).max(used_bytes);
     to_milli(bytes - bytes % (1 << 20))
 }
 

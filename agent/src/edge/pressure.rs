@@ -1,6 +1,7 @@
 //! Monitors the host's resource pressure, reports it as conditions, and freezes or evicts runs that
 //! use more than they requested. `crate::pressure` selects the runs.
 
+mod report;
 mod usage;
 
 use std::sync::Arc;
@@ -22,9 +23,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
+pub(crate) use self::report::report_conditions;
 use self::usage::RunUsageMeter;
-pub(crate) use self::usage::charged_disk_usage;
-use super::sync::disk_space::report_conditions;
+pub(crate) use self::usage::{charged_disk_usage, run_disk_usage};
 use crate::pressure::{
     CapacityUsage, PressureAction, PressureManager, PressureReadings, PressureResource,
     UsageAndTotal, memory_condition, parse_psi_avg10, pid_condition,

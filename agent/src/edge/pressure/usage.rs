@@ -141,11 +141,11 @@ impl MeteredRun {
     }
 }
 
-/// Returns the bytes that the live runs use of their disk requests.
-pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir) -> u64 {
+/// Returns the bytes that the live runs use of their disk requests, according to `usage`.
+pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir, usage: impl Fn(&RunId) -> u64) -> u64 {
     let charged = |id: RunId| {
         let requested = data_dir.run(&id).spec().ok()??.requests?.disk;
-        (requested > 0).then(|| run_disk_usage(data_dir, &id).min(requested))
+        (requested > 0).then(|| usage(&id).min(requested))
     };
     live_runs(data_dir)
         .into_iter()
@@ -154,7 +154,7 @@ pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir) -> u64 {
         .sum()
 }
 
-fn run_disk_usage(data_dir: &AgentDataDir, id: &RunId) -> u64 {
+pub(crate) fn run_disk_usage(data_dir: &AgentDataDir, id: &RunId) -> u64 {
     let volumes = data_dir.volumes().join(id.to_string());
     let records = data_dir.run(id).path().to_path_buf();
     disk_usage(vec![records, volumes, data_dir.sandbox(id)])

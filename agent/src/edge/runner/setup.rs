@@ -43,13 +43,11 @@ impl Service {
         events: &mpsc::Sender<Event>,
         client: &LazyClient,
     ) -> Result<RunPreparer, AgentRunError> {
-        let listeners = self.ingress.http.iter().chain(&self.ingress.https);
         let config = PreparerConfig {
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             registries: self.options.registries.clone(),
             networks: NetworkOptions {
                 executor_port: Some(self.endpoint.port),
-                ingress: listeners.filter_map(|one| one.local_addr().ok()).collect(),
                 ..self.options.networks.clone()
             },
             address: self.tracker.clone(),
@@ -187,12 +185,15 @@ pub(crate) fn cgroup_suffix(data_dir: &Path) -> String {
 
 /// Returns what the agent offers when it starts.
 pub(super) fn offered_resources(options: &Options, data_dir: &AgentDataDir) -> Resources {
-    let mut found = host::measure(data_dir.root());
+    let (found, gpus) = (
+        host::measure(data_dir.root()),
+        gpu::count(options.find_gpus),
+    );
+    let mut offered = detect::offered_resources(found, gpus, options.resources.as_ref());
     if detects_disk(options) {
-        found.disk_bytes = disk_offer::usable_bytes(data_dir);
+        offered.set(DISK, disk_offer::initial_amount(data_dir));
     }
-    let gpus = gpu::count(options.find_gpus);
-    detect::offered_resources(found, gpus, options.resources.as_ref())
+    offered
 }
 
 /// Whether the operator has left the amount of disk space to the agent.

@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tracing::debug;
 
 use super::disk_space::DiskMonitor;
-use crate::edge::pressure::charged_disk_usage;
+use crate::edge::pressure::{charged_disk_usage, run_disk_usage};
 use crate::edge::volume::PersistentVolumes;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -27,10 +27,23 @@ const CHECKS_PER_MEASUREMENT: u64 = 20;
 
 /// Returns the space for tasks and volumes: what is free, and what they use of their requests, which
 /// the allocator subtracts again. A seventeenth is left for the metadata of images. Blocks.
-pub(crate) fn usable_bytes(data_dir: &AgentDataDir) -> u64 {
-    let used = PersistentVolumes::charged_disk_usage(data_dir) + charged_disk_usage(data_dir);
-    let free = measure(data_dir.root()).map_or(0, |stats| stats.free_bytes);
-    free.saturating_add(used) / 17 * 16
+fn amount(data_dir: &AgentDataDir, run_bytes: u64) -> Milli {
+    let stats = measure(data_dir.root()).unwrap_or_default();
+    let used = PersistentVolumes::charged_disk_usage(data_dir) + run_bytes;
+    let used = used.min(stats.bytes.saturating_sub(stats.free_bytes));
+    offered_disk((stats.free_bytes + used) / 17 * 16, used / 17 * 16)
+}
+
+/// Assumes that the runs use their whole requests, so that their files do not delay the agent's start.
+pub(crate) fn initial_amount(data_dir: &AgentDataDir) -> Milli {
+    amount(data_dir, charged_disk_usage(data_dir, |_| u64::MAX))
+}
+
+fn measured_amount(data_dir: &AgentDataDir) -> Milli {
+    amount(
+        data_dir,
+        charged_disk_usage(data_dir, |id| run_disk_usage(data_dir, id)),
+    )
 }
 
 /// Whether a change exceeds 2 %. Each decrease rescinds the agent's outstanding offers.
@@ -55,7 +68,7 @@ pub(super) async fn run(monitor: &DiskMonitor, client: &kube::Client, agent: &st
         {
             measured_free = stats.free_bytes;
             let dir = Arc::clone(data_dir);
-            if let Ok(now) = spawn_blocking(move || offered_disk(usable_bytes(&dir))).await
+            if let Ok(now) = spawn_blocking(move || measured_amount(&dir)).await
                 && differs(changed.unwrap_or(registered).floor(), now.floor())
             {
                 changed = Some(now);

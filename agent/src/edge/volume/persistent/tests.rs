@@ -9,7 +9,7 @@ use serde_json::json;
 use super::directory::{CREATION, DELETION, initial_record};
 use super::reconcile::VolumeReport;
 use super::*;
-use crate::edge::sync::disk_offer::usable_bytes;
+use crate::edge::sync::disk_offer::initial_amount;
 use crate::edge::volume::volume_dirs::unmount_below;
 
 const MIB: usize = 1 << 20;
@@ -343,10 +343,14 @@ fn a_power_cut_during_or_after_creation_loses_no_synced_record() {
 fn other_files_reduce_the_offered_disk_space_and_volumes_do_not() {
     with_disk(|mut fixture, _| {
         let data_dir = Arc::clone(&fixture.volumes.data_dir);
-        let empty = usable_bytes(&data_dir);
+        let offered_mib = || initial_amount(&data_dir).floor() >> 20;
+        let empty = offered_mib();
         fixture.reconcile();
-        assert_eq!(empty.abs_diff(usable_bytes(&data_dir)) >> 20, 0);
+        assert!(empty.abs_diff(offered_mib()) <= 1);
+        // Half of a small disk is offered.
         assert!(shell(fixture.root.path(), "fallocate -l 18M other"));
-        assert!((16..=18).contains(&((empty - usable_bytes(&data_dir)) >> 20)));
+        assert!((8..=9).contains(&(empty - offered_mib())));
+        fixture.fill_disk();
+        assert_eq!(offered_mib(), 11);
     });
 }
