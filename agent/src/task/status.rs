@@ -50,7 +50,7 @@ pub(super) struct RunNotes {
     blocker: Option<StartBlocker>,
     conditions: Vec<Condition>,
     containers: Option<Arc<ContainersReport>>,
-    failure: Option<String>,
+    pub(super) failure: Option<String>,
     paused: Option<String>,
     /// Whether the run is a Pod whose containers have stopped for a shutdown.
     pub(super) is_suspended: bool,
@@ -260,7 +260,11 @@ fn summarize(
         }
         // The next agent process starts this Pod again.
         RunState::Killing { kill, .. } if is_resumable && kill.stop == StopReason::AgentStopped => {
-            (TaskState::Running, Some(kill.stop.reason()), None)
+            (
+                TaskState::Running,
+                Some(kill.stop.reason()),
+                notes.failure.clone(),
+            )
         }
         RunState::Held if notes.is_suspended && stored.state == TaskState::Running => {
             (TaskState::Running, Some(lifecycle::AGENT_STOPPED), None)

@@ -58,6 +58,7 @@ impl TaskManager {
         let Some(entry) = self.runs.get_mut(id) else {
             return;
         };
+        entry.notes.failure = None;
         entry.notes.is_suspended = self.is_shutting_down;
         let abandoned = entry.is_abandoned.then_some(StopReason::Requested);
         let event = match abandoned.or(entry.stored_stop()) {

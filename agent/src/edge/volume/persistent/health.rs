@@ -65,7 +65,10 @@ impl PersistentVolumes {
         let reason = describe(volume, &format!("has a file system that {failure}"));
         for id in &users {
             let run = self.data_dir.run(id);
-            let (Some(events), None) = (&self.events, run.kill_record()?) else {
+            // A stop would end a Pod that is being prepared again. It loses its `pid` file before its
+            // kill record, so they are read in this order.
+            let (Some(events), None, Some(_)) = (&self.events, run.kill_record()?, run.started()?)
+            else {
                 continue;
             };
             warn!(run = %id, volume = volume.name_any(), "stopping the run: its volume {failure}");
@@ -84,11 +87,11 @@ impl PersistentVolumes {
         Ok(!users.is_empty())
     }
 
-    /// Returns the users that have processes. The others hold only the volume's path.
+    /// Returns the users that have a supervisor. The others hold only the volume's path.
     fn started_users(&self, dir: &PersistentDir) -> io::Result<Vec<RunId>> {
         let mut started = Vec::new();
         for id in self.live_users(dir)?.into_keys() {
-            if self.data_dir.run(&id).started()?.is_some() {
+            if self.data_dir.run(&id).read_claim()?.is_some() {
                 started.push(id);
             }
         }

@@ -342,8 +342,11 @@ impl ConditionWriter {
             )
         });
         let is_stopping = run.reason.as_deref() == Some(AGENT_STOPPED) && !run.state.is_terminal();
-        let shutdown =
-            is_stopping.then(|| (AGENT_STOPPED, Some("the node is shutting down".to_owned())));
+        let cause = run
+            .message
+            .as_deref()
+            .unwrap_or("the node is shutting down");
+        let shutdown = is_stopping.then(|| (AGENT_STOPPED, Some(cause.to_owned())));
         self.set(
             status,
             "Ready",
