@@ -11,7 +11,7 @@ use rustix::thread::{self, CapabilitySet};
 use crate::exit::{CliError, CliResult};
 use crate::quote::quoted;
 
-/// Makes root act as the owner of a server's data directory, and refuses other users. Every
+/// Makes root act as the owner of a server's data directory. Other users cannot. Every
 /// maintenance command calls this before it writes there, and before it starts a thread: only the
 /// calling thread and those that it starts later are affected.
 pub(crate) fn act_as_owner(dir: &Path) -> CliResult {
@@ -20,6 +20,7 @@ pub(crate) fn act_as_owner(dir: &Path) -> CliResult {
         return Ok(());
     };
     let owner = found.uid();
+    // A volume of root may be writable for a server that runs as another user.
     if owner == 0 || owner == geteuid().as_raw() {
         return Ok(());
     }
@@ -47,8 +48,8 @@ pub(crate) fn access_hint(error: &(dyn Error + 'static), dirs: &[&Path]) -> Opti
         .find_map(|error| error.downcast_ref::<io::Error>())?
         .kind();
     if kind == ErrorKind::ReadOnlyFilesystem {
-        let hint =
-            "under systemd, add the directory to ReadWritePaths= with `systemctl edit stoa-server`";
+        let hint = "under systemd, add the directory to ReadWritePaths= with `systemctl edit stoa-server`; \
+             otherwise look for disk errors in `dmesg`";
         return Some(hint.to_owned());
     }
     let dirs: Vec<String> = dirs.iter().map(quoted).collect();

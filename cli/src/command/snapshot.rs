@@ -12,6 +12,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
+use crate::quote::quoted;
 use crate::{data_owner, output, server};
 
 /// Flags of `snapshot`.
@@ -155,6 +156,7 @@ fn verify(file: &Path) -> CliResult<BackupSummary> {
 
 fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
     data_owner::act_as_owner(&to.data_dir)?;
+    let is_new = !to.data_dir.exists();
     let summary = backup::restore(file, to).map_err(|error| {
         CliError::new(format!(
             "cannot restore {} from {}",
@@ -163,6 +165,10 @@ fn restore(file: &Path, to: &RestoreTarget) -> CliResult {
         ))
         .with_cause(error)
     })?;
+    if is_new && rustix::process::geteuid().is_root() {
+        let dir = quoted(&to.data_dir);
+        eprintln!("{dir} is new. Unless the server runs as root, run: chown -R USER: {dir}");
+    }
     print_summary("restored", file, &summary)
 }
 
