@@ -160,8 +160,8 @@ pub(crate) struct Args {
         conflicts_with = "task_subnet"
     )]
     pod_routing: PodRouting,
-    /// Add no rules to the host's firewall; by default the agent lets the traffic of its Pods,
-    /// Services and Ingress through chains that deny by default
+    /// Add no rules to the host's firewall; by default the agent lets the traffic of its Pods
+    /// and Services through chains that deny by default
     #[arg(long, env = "STOA_NO_FIREWALL_RULES")]
     no_firewall_rules: bool,
     /// Kill tasks when the agent stops; by default they keep running and the agent recovers them on
@@ -191,6 +191,7 @@ impl Args {
             plan.servers.extend(self.server);
         }
         plan.keep_free_bytes = Some(self.keep_free);
+        plan.no_firewall_rules = self.no_firewall_rules;
         plan.has_cluster_network = self.task_subnet.is_none();
         plan.has_vxlan = plan.has_cluster_network && self.pod_routing != PodRouting::Direct;
         for (flag, address) in [

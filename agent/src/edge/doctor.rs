@@ -37,6 +37,8 @@ pub struct DoctorPlan {
     pub has_cluster_network: bool,
     /// Whether the agent may create a VXLAN device.
     pub has_vxlan: bool,
+    /// The agent's `--no-firewall-rules`.
+    pub no_firewall_rules: bool,
     /// The URLs of the API servers.
     pub servers: Vec<String>,
     /// The `host:port` of the replicas that the server first connects to.
@@ -49,7 +51,7 @@ impl DoctorPlan {
         let mut checks = vec![
             blocking("kernel", host::kernel),
             blocking("cgroups", host::cgroups),
-            blocking("network", host::network),
+            blocking("network", move || host::network(!self.no_firewall_rules)),
         ];
         for (flag, address) in self.listeners.clone() {
             checks.push(blocking("ports", move || vec![ports::tcp(flag, &address)]));

@@ -32,16 +32,20 @@ const MODULES: [(&str, &str); 4] = [
     ("vxlan", "Pods reach only the hosts on the same link"),
 ];
 
-/// Returns the missing kernel features, and the firewalls that an agent cannot open. It changes
-/// nothing. Only root can read the firewall.
+/// Returns the missing kernel features, and the firewalls that an agent cannot or may not open. It
+/// changes nothing. Only root can read the firewall.
 #[must_use]
-pub fn problems() -> Vec<HostProblem> {
+pub fn problems(edits_firewall: bool) -> Vec<HostProblem> {
     let missing = MODULES
         .into_iter()
         .filter(|(name, _)| is_module_missing(name));
     let mut problems: Vec<_> = missing.map(missing_module).collect();
     match NetlinkSocket::netfilter().and_then(|socket| read_tables(&socket)) {
-        Ok(tables) => problems.extend(tables.iter().filter_map(|table| table.problem(true))),
+        Ok(tables) => problems.extend(
+            tables
+                .iter()
+                .filter_map(|table| table.problem(edits_firewall)),
+        ),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         Err(_) => problems.push(missing_module(("nf_tables", NO_NETWORK))),
     }

@@ -31,18 +31,18 @@ pub(super) fn kernel() -> Vec<HostFinding> {
 }
 
 pub(super) fn cgroups() -> Vec<HostFinding> {
-    as_root(
+    findings(
         "cgroups",
         "the cpu, memory and pids controllers",
-        cgroup::problems,
+        cgroup::problems(),
     )
 }
 
-pub(super) fn network() -> Vec<HostFinding> {
+pub(super) fn network(edits_firewall: bool) -> Vec<HostFinding> {
     as_root(
         "network",
         "the kernel's network features and the firewall",
-        network::edge::host::problems,
+        || network::edge::host::problems(edits_firewall),
     )
 }
 
@@ -50,12 +50,15 @@ pub(super) fn network() -> Vec<HostFinding> {
 fn as_root(
     topic: &'static str,
     subject: &str,
-    problems: fn() -> Vec<HostProblem>,
+    problems: impl FnOnce() -> Vec<HostProblem>,
 ) -> Vec<HostFinding> {
     if !geteuid().is_root() {
         return vec![Skipped.finding(topic, format!("only root can check {subject}"), RUN_AS_ROOT)];
     }
-    let problems = problems();
+    findings(topic, subject, problems())
+}
+
+fn findings(topic: &'static str, subject: &str, problems: Vec<HostProblem>) -> Vec<HostFinding> {
     if problems.is_empty() {
         return vec![HostFinding::passed(topic, subject)];
     }
