@@ -41,7 +41,7 @@ pub enum AgentResetError {
     #[error("the agent ran as another user; run this command with `sudo -u '#{0}'`")]
     OtherUser(u32),
     /// The directory cannot be read.
-    #[error("the directory cannot be read")]
+    #[error("cannot open the directory, which only the agent's user may do")]
     Unreadable(#[from] io::Error),
     /// These steps failed.
     #[error("{}. Correct this or reboot, then run the command again", .0.join("; "))]

@@ -10,6 +10,8 @@ use super::DATA_DIR_DEFAULT;
 use crate::exit::{CliError, CliResult};
 use crate::{config, output};
 
+const PACKAGED_DATA_DIR: &str = "/var/lib/stoa-agent";
+
 /// The subcommands of `agent`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum AgentStopCommand {
@@ -34,36 +36,51 @@ pub(crate) enum AgentStopCommand {
 /// Flags that select an agent of this host.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AgentLocationFlags {
-    /// The agent's data directory [default: that of --config, or stoa-data/agent]
-    #[arg(long, env = "STOA_DATA_DIR", value_name = "DIR")]
+    /// The agent's data directory [default: that of --config, $STOA_DATA_DIR, or stoa-data/agent]
+    #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The agent's configuration file [default: /etc/stoa/agent.yaml, unless stoa-data/agent exists]
-    #[arg(long, env = "STOA_CONFIG", value_name = "FILE")]
+    /// The agent's configuration file [default: $STOA_CONFIG, or /etc/stoa/agent.yaml unless
+    /// stoa-data/agent exists]
+    #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
 
 impl AgentLocationFlags {
     fn data_dir(&self) -> CliResult<PathBuf> {
-        if let Some(dir) = &self.data_dir {
-            return Ok(dir.clone());
+        let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
+        // An inherited variable must not redirect the command to another agent than the named one.
+        let inherited = variable("STOA_DATA_DIR").filter(|_| self.config.is_none());
+        if let Some(dir) = self.data_dir.clone().or(inherited) {
+            return Ok(dir);
         }
         let (default, packaged) = (Path::new(DATA_DIR_DEFAULT), Path::new(config::AGENT_FILE));
         let packaged = (packaged.exists() && !default.exists()).then_some(packaged);
-        let configured = self.config.as_deref().or(packaged).map(config::data_dir);
+        let file = self.config.clone().or_else(|| variable("STOA_CONFIG"));
+        let configured = file.as_deref().or(packaged).map(config::data_dir);
         Ok(configured
             .transpose()?
             .flatten()
             .unwrap_or_else(|| default.to_owned()))
     }
+
+    /// A host shuts down even if the packaged configuration file is broken.
+    fn data_dir_or_packaged(&self) -> CliResult<PathBuf> {
+        match self.data_dir() {
+            Err(error) if self.config.as_deref() == Some(Path::new(config::AGENT_FILE)) => {
+                tracing::warn!(%error, "assuming the data directory {PACKAGED_DATA_DIR}");
+                Ok(PACKAGED_DATA_DIR.into())
+            }
+            found => found,
+        }
+    }
 }
 
 /// Runs the subcommand. It blocks.
 pub(super) fn run(command: &AgentStopCommand) -> CliResult {
-    let (agent, verb) = match command {
-        AgentStopCommand::Shutdown { agent, .. } => (agent, "shut down"),
-        AgentStopCommand::Reset { agent, .. } => (agent, "reset"),
+    let (dir, verb) = match command {
+        AgentStopCommand::Shutdown { agent, .. } => (agent.data_dir_or_packaged()?, "shut down"),
+        AgentStopCommand::Reset { agent, .. } => (agent.data_dir()?, "reset"),
     };
-    let dir = agent.data_dir()?;
     let path = dir.display();
     let failed = || CliError::new(format!("cannot {verb} the agent of {path}"));
     if !::agent::has_agent_state(&dir).map_err(|e| failed().with_cause(e))? {

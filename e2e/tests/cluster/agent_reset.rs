@@ -120,8 +120,12 @@ fn reset_and_shutdown_succeed_where_no_agent_has_run() {
             ("shutdown", "missing"),
         ] {
             fs::write(&file, format!("data-dir: {dir}\nname: a1\n"))?;
-            let env = [("STOA_CONFIG", file.clone())];
-            let text = command::run(&stoa, &["agent", verb], &env, root.path(), "")
+            let env = [
+                ("STOA_CONFIG", file.clone()),
+                ("STOA_DATA_DIR", "other".into()),
+            ];
+            let args = ["agent", verb, "--config", "agent.yaml"];
+            let text = command::run(&stoa, &args, &env, root.path(), "")
                 .await?
                 .ok()?;
             assert!(
