@@ -127,8 +127,7 @@ impl RunPreparer {
     ) -> io::Result<Self> {
         let images = ImageManager::open(data_dir.clone())?;
         let volumes = VolumeManager::new(data_dir.clone(), config.client)
-            .with_events(events.clone())
-            .with_persistent(config.min_free, events.clone())
+            .with_limits(events.clone(), config.min_free)
             .with_allocatable(config.allocatable);
         let networks = NetworkManager::open(data_dir.clone(), config.networks)?;
         if downtime::has_rebooted(data_dir.root())? {

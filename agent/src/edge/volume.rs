@@ -130,25 +130,13 @@ impl VolumeManager {
         }
     }
 
-    /// Sets the channel to the task manager. The channel is used to evict runs that exceed a
-    /// volume's size limit.
-    pub(crate) fn with_events(self, events: mpsc::Sender<Event>) -> Self {
+    /// Sets the channel through which runs are stopped when their volume is too full or has failed,
+    /// and the disk space that persistent volumes leave free.
+    pub(crate) fn with_limits(self, events: mpsc::Sender<Event>, min_free: DiskThreshold) -> Self {
+        let (data_dir, events) = (Arc::clone(&self.data_dir), Some(events));
         Self {
-            events: Some(events),
-            ..self
-        }
-    }
-
-    /// Sets the disk space that persistent volumes leave free, and the channel through which they
-    /// stop the users of a failed volume.
-    pub(crate) fn with_persistent(
-        self,
-        min_free: DiskThreshold,
-        events: mpsc::Sender<Event>,
-    ) -> Self {
-        let persistent = PersistentVolumes::new(Arc::clone(&self.data_dir), min_free, Some(events));
-        Self {
-            persistent: Arc::new(persistent),
+            persistent: Arc::new(PersistentVolumes::new(data_dir, min_free, events.clone())),
+            events,
             ..self
         }
     }

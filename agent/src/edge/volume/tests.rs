@@ -185,7 +185,7 @@ async fn run_that_exceeds_an_empty_dir_limit_is_evicted() {
     let data_dir = Arc::new(AgentDataDir::open(root.path()).unwrap());
     let (events, mut received) = mpsc::channel(4);
     let volumes = VolumeManager::new(Arc::clone(&data_dir), client(&FakeConfigStore::default()))
-        .with_events(events);
+        .with_limits(events, DiskThreshold::from_bytes(0));
     // Too small for a loop file system, so the agent measures it on every host.
     let bounded = json!([{"name": "v", "emptyDir": {"sizeLimit": "1Mi"}}]);
     let (id, spec, pod) = run(&data_dir, "u", bounded, json!([]));
