@@ -181,6 +181,7 @@ const TABLES: &[LayerTable] = &[
                 "stop",
                 "confine",
                 "start_blocker",
+                "host_problem",
                 "requests",
                 "detect",
                 "disk_space",

@@ -22,6 +22,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::libc;
+use tracing::warn;
 
 /// Replaces a file atomically: after a crash it has either the old or the new content.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -85,6 +86,35 @@ fn open_regular(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 /// Fsyncs a directory, which makes its entries durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
+}
+
+/// Maps a corrupt record (from a power loss or a manual edit) to `None`.
+pub fn unless_corrupt<T>(record: io::Result<T>) -> io::Result<Option<T>> {
+    match record {
+        Ok(record) => Ok(Some(record)),
+        Err(e) if matches!(e.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+/// Returns the result of a write, or `otherwise` if the disk is full.
+pub(crate) fn unless_disk_full<T>(written: io::Result<T>, otherwise: T) -> io::Result<T> {
+    match written {
+        Err(error) if is_disk_full(&error) => {
+            warn!(%error, "cannot write a run record");
+            Ok(otherwise)
+        }
+        other => other,
+    }
+}
+
+/// Returns true if `error` means that the disk is full or read-only. A disk can become read-only
+/// after file system errors.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::ReadOnlyFilesystem
+    )
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use std::io;
 
 use runtime::edge::files::run::RunDir;
+use runtime::edge::files::unless_corrupt;
 use runtime::edge::process::follow;
-use runtime::edge::process::follow::unless_corrupt;
 
 use crate::edge::probe;
 use crate::lifecycle::state::{LifecycleRecords, LifecycleState};

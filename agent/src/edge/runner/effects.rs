@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::files::is_disk_full;
 use runtime::edge::kernel::{clock, host, procs};
 use runtime::edge::process::cgroup::Cgroups;
 use runtime::edge::process::cgroup::executor::resize_before_start;
@@ -424,7 +425,7 @@ impl EffectRunner {
 /// fault.
 fn start_failure(what: &str, error: &io::Error) -> ExitCause {
     let message = format!("the agent cannot {what}: {error}");
-    if follow::is_disk_full(error) {
+    if is_disk_full(error) {
         ExitCause::DiskFull { message }
     } else {
         ExitCause::NotPrepared { message }

@@ -34,8 +34,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{preallocate, sync_dir, write_atomic, write_private};
 use crate::container_spec::{PreparedResources, ProcessPlan, ProcessRecord, RunContainers};
+use crate::edge::files::unless_corrupt;
 use crate::edge::kernel::{clock, procs};
-use crate::edge::process::follow::unless_corrupt;
 use crate::{ExitCause, Kill, RunExit, RunSpec, Started, StopReason};
 
 /// Records which process decided whether a run starts: either a supervisor that starts the run, or

@@ -12,10 +12,10 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
-use tracing::warn;
 
 use super::{cgroup, freezer, kill};
 use crate::edge::files::run::{RunClaim, RunDir};
+use crate::edge::files::{unless_corrupt, unless_disk_full};
 use crate::edge::kernel::inotify::FileWatcher;
 use crate::edge::kernel::readonly_exe::ReadOnlyExe;
 use crate::edge::kernel::ready::PollableFd;
@@ -271,35 +271,6 @@ pub fn forbid_start(dir: &RunDir) -> io::Result<bool> {
 /// Reads a run's checkpointed spec. Returns an empty spec if it is missing or corrupt.
 pub fn spec_or_default(dir: &RunDir) -> io::Result<RunSpec> {
     Ok(unless_corrupt(dir.spec())?.flatten().unwrap_or_default())
-}
-
-/// Maps a corrupt record (from a power loss or a manual edit) to `None`.
-pub fn unless_corrupt<T>(record: io::Result<T>) -> io::Result<Option<T>> {
-    match record {
-        Ok(record) => Ok(Some(record)),
-        Err(e) if matches!(e.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(None),
-        Err(e) => Err(e),
-    }
-}
-
-/// Returns the result of a write, or `otherwise` if the disk is full.
-pub(crate) fn unless_disk_full<T>(written: io::Result<T>, otherwise: T) -> io::Result<T> {
-    match written {
-        Err(error) if is_disk_full(&error) => {
-            warn!(%error, "cannot write a run record");
-            Ok(otherwise)
-        }
-        other => other,
-    }
-}
-
-/// Returns true if `error` means that the disk is full or read-only. A disk can become read-only
-/// after file system errors.
-pub fn is_disk_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::ReadOnlyFilesystem
-    )
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub fn resume(dir: &RunDir) -> io::Result<()> {
         return Ok(());
     }
     // A partially written freeze record means that nothing was frozen yet.
-    if let Some(paused) = super::follow::unless_corrupt(dir.paused())?.flatten() {
+    if let Some(paused) = crate::edge::files::unless_corrupt(dir.paused())?.flatten() {
         thaw(&paused)?;
     }
     dir.clear_paused()

@@ -3,11 +3,12 @@
 
 use std::io;
 
-use super::follow::{self, unless_corrupt, unless_disk_full};
+use super::follow;
 use super::{cgroup, freezer, kill};
 use crate::container_spec::{ContainerDirective, ContainerRole, InstanceExit};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::run::RunDir;
+use crate::edge::files::{unless_corrupt, unless_disk_full};
 use crate::edge::kernel::clock;
 use crate::{DowntimeCause, RunSpec, StopReason};
 

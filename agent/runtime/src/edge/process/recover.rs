@@ -6,11 +6,12 @@ use std::{fs, io};
 use tracing::{info, warn};
 
 use super::cgroup::{self, Cgroups};
-use super::follow::{self, unless_corrupt, unless_disk_full};
+use super::follow;
 use super::{downtime, freezer, interrupted, kill};
 use crate::edge::files::data_dir::AgentDataDir;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::files::tree;
+use crate::edge::files::{unless_corrupt, unless_disk_full};
 use crate::edge::kernel::clock;
 use crate::{DowntimeCause, RunDiskState, RunExit, RunId, RunSpec, lost_exit, reinterpret_exit};
 

@@ -19,7 +19,8 @@ use rustix::io::Errno;
 use rustix::process::{WaitOptions, getpid, set_child_subreaper, setsid, wait};
 
 use super::process_set::{ForkedChild, SupervisedRun};
-use super::{cgroup, enter, follow, fork_server, kill};
+use super::{cgroup, enter, fork_server, kill};
+use crate::edge::files::is_disk_full;
 use crate::edge::files::run::{RunClaim, RunDir};
 use crate::edge::kernel::fork::SingleThreaded;
 use crate::edge::kernel::signals::{self, SupervisorSignals};
@@ -237,7 +238,7 @@ const WRITE_TRIES: u32 = 100;
 fn write_exit_record(dir: &RunDir, end: &RunExit) -> io::Result<()> {
     for _ in 1..WRITE_TRIES {
         match dir.write_exit(end) {
-            Err(e) if follow::is_disk_full(&e) => thread::sleep(RETRY_INTERVAL),
+            Err(e) if is_disk_full(&e) => thread::sleep(RETRY_INTERVAL),
             other => return other,
         }
     }

@@ -6,7 +6,7 @@ use std::io;
 use super::{PROCESS_DIR, RunDir, process_record_path};
 use crate::RunSpec;
 use crate::edge::files::data_dir::remove_tree;
-use crate::edge::process::follow::{unless_corrupt, unless_disk_full};
+use crate::edge::files::{unless_corrupt, unless_disk_full};
 
 impl RunDir {
     /// Leaves an empty `spec.json`, which means that the run may have started in an earlier boot.
