@@ -332,6 +332,8 @@ def test_firewall(web, pod, outside):
     until("DNS", lambda: resolves(pod, "web.default.svc.cluster.local", web))
     until("the node port", lambda: names(outside, NODES["a1"], port) == {"one", "two"})
     assert is_dropped(outside, SERVER, 7443), "the host's own ports stay closed"
+    # A saved ruleset loads at boot, when none of the agents' links exists.
+    subprocess.run(["unshare", "-n", "nft", "-f", "-"], input=run("nft list ruleset"), text=True, check=True)
     run(f"nft add rule inet host forward ip saddr {CLIENT} drop")
     until("the administrator's rule to win", lambda: is_dropped(outside, NODES["a1"], port))
 

@@ -36,6 +36,7 @@
 pub(crate) mod batch;
 pub(crate) mod expressions;
 pub(crate) mod sets;
+mod type_of;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::expressions::{NftVerdict, value};
+use super::type_of;
 use crate::message::{attribute, nest, u32_be};
 
 /// The type of one field of a key or value. The numbers are those by which `nft` prints it.
@@ -50,8 +51,11 @@ impl NftSet {
                 (TIMEOUT | EVAL, key, vec![timeout])
             }
             Self::Map(key, data) => {
-                let data = vec![u32_be(6, type_id(data)), u32_be(7, length(data))];
-                (MAP, key, data)
+                let mut more = vec![u32_be(6, type_id(data)), u32_be(7, length(data))];
+                if key.contains(&NftType::Number) {
+                    more.push(attribute(13, &type_of::user_data(key, data)));
+                }
+                (MAP, key, more)
             }
             Self::Verdicts(key) => (MAP, key, vec![u32_be(6, DATA_VERDICT)]),
         };

@@ -72,6 +72,7 @@ impl HostCampaign {
             HostStep::Ufw => self.change_firewall(ENABLE_UFW)?,
             HostStep::FirewallReload => {
                 self.change_firewall("systemctl restart nftables")?;
+                self.vm.run("nft list ruleset | unshare -n nft -f -")?;
                 self.change_firewall("ufw reload")?;
             }
             HostStep::Purge => return self.purge(),

@@ -13,12 +13,20 @@ const MARK: u32 = 3;
 
 /// `iif INDEX`.
 pub(crate) fn input_interface(index: u32) -> Expressions {
-    vec![meta(4, REG_1), compare(true, &index.to_ne_bytes())]
+    interface_index(4, index)
 }
 
 /// `oif INDEX`.
 pub(crate) fn output_interface(index: u32) -> Expressions {
-    vec![meta(5, REG_1), compare(true, &index.to_ne_bytes())]
+    interface_index(5, index)
+}
+
+/// Sets an unused bit on both sides, so that `nft list ruleset` prints a number. It would otherwise
+/// print the bridge's name, and a saved ruleset would not load at boot, before the bridge exists.
+fn interface_index(key: u32, index: u32) -> Expressions {
+    const UNUSED_BIT: u32 = 1 << 30;
+    let wanted = compare(true, &(index | UNUSED_BIT).to_ne_bytes());
+    vec![meta(key, REG_1), set_bit(UNUSED_BIT, true), wanted]
 }
 
 /// `meta mark & BIT != 0`.
