@@ -102,7 +102,9 @@ pub(in crate::reconcile) fn unreachable_message(
         Some(at_ms) => format!("the task is replaced at {}", ops::format_time(at_ms)),
         None => "the task waits for the agent".to_owned(),
     };
-    let what = if agent.is_stopped() {
+    let what = if agent.is_stopped() && task.pod.is_some() {
+        "has stopped its Pods for a shutdown"
+    } else if agent.is_stopped() {
         "shut down without reporting how the task ended"
     } else {
         "may still be running the task"
