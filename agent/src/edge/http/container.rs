@@ -6,6 +6,7 @@ use runtime::container_spec::{ContainerRole, RunContainer};
 use runtime::edge::files::output::instances::{LogInstance, LogInstances};
 use runtime::edge::files::run::RunDir;
 use runtime::edge::files::segments::MAIN_PROCESS;
+use runtime::edge::process::follow::spec_or_default;
 
 /// Returns the name of the requested container, or of the first main container if the request names
 /// none. Also works before the run has started.
@@ -13,7 +14,7 @@ use runtime::edge::files::segments::MAIN_PROCESS;
 /// # Errors
 /// The run has no such container, or its records cannot be read.
 pub(crate) fn resolve_name(dir: &RunDir, named: Option<&str>) -> io::Result<String> {
-    let pod = dir.spec()?.and_then(|spec| spec.container_spec);
+    let pod = spec_or_default(dir)?.container_spec;
     choose(&pod.unwrap_or_default().containers, named).map_err(io::Error::other)
 }
 
@@ -28,7 +29,7 @@ pub(crate) fn resolve_log(
     previous: bool,
 ) -> io::Result<(String, Option<LogInstance>)> {
     let name = resolve_name(dir, named)?;
-    let spec = dir.spec()?.unwrap_or_default();
+    let spec = spec_or_default(dir)?;
     if !spec.policy().has_instance_streams {
         return Ok((name, None));
     }
@@ -73,6 +74,14 @@ mod tests {
     use k8s_openapi::api::core::v1::Container;
 
     use super::*;
+
+    #[test]
+    fn the_log_outlives_a_checkpoint_that_a_power_cut_has_emptied() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("spec.json"), "").unwrap();
+        let (name, _) = resolve_log(&RunDir::new(dir.path().to_owned()), None, false).unwrap();
+        assert_eq!(name, "main");
+    }
 
     #[test]
     fn chooses_the_named_or_first_main_container() {

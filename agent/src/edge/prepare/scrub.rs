@@ -3,13 +3,14 @@
 use std::io;
 
 use runtime::edge::files::run::RunDir;
+use runtime::edge::process::follow::spec_or_default;
 
 use crate::volume::references;
 
 /// Scrubs Secret values from the records of a finished run, because those records are kept for
 /// days.
 pub(super) fn scrub_secrets(dir: &RunDir) -> io::Result<()> {
-    let pod = dir.spec()?.and_then(|spec| spec.container_spec);
+    let pod = spec_or_default(dir)?.container_spec;
     if pod.is_none_or(|pod| references(&pod).secrets.is_empty()) {
         return Ok(());
     }
