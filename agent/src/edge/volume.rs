@@ -330,7 +330,7 @@ impl VolumeManager {
                     warn!(%error, "the scan for leftover volumes failed");
                 }
             }
-            if checks.is_multiple_of(CHECKS_PER_REFRESH) {
+            if checks.is_multiple_of(CHECKS_PER_REFRESH) && self.config_client.is_connected() {
                 self.renew_tokens().await;
                 self.refresh(volume::needs_refresh).await;
             }

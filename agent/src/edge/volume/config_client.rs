@@ -55,6 +55,10 @@ pub(super) struct ConfigClient {
 }
 
 impl ConfigClient {
+    pub(super) fn is_connected(&self) -> bool {
+        self.client.get().is_some()
+    }
+
     pub(super) fn new(client: LazyClient) -> Self {
         Self {
             client,
