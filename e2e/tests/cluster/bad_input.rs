@@ -11,6 +11,7 @@ use harness::{
     ClusterConfig, TestCluster, TestResult, connect, error, host, members, objects, wait,
 };
 use kube::Client;
+use tokio::time::Instant;
 
 /// Every collection that could have changed.
 const COLLECTIONS: [&str; 9] = [
@@ -47,16 +48,18 @@ async fn contents(client: &Client) -> TestResult<Contents> {
 /// Waits until the controllers have stopped writing.
 async fn wait_until_idle(client: &Client) -> TestResult<Contents> {
     let mut before = contents(client).await?;
-    let mut same = 0;
+    let mut since = Instant::now();
     wait::until(
         "the cluster to be at rest",
         Duration::from_secs(60),
         async || {
             let now = contents(client).await?;
-            same = if now == before { same + 1 } else { 0 };
-            before = now;
-            // A hundred consecutive polls outlast the slowest periodic status write (one second).
-            error::ensure(same > 100, || format!("the same for {same} looks"))
+            if now != before {
+                (before, since) = (now, Instant::now());
+            }
+            // This outlasts the slowest periodic status write (one second), also on a busy host.
+            let quiet = since.elapsed();
+            error::ensure(quiet.as_secs() >= 6, || format!("unchanged for {quiet:?}"))
         },
     )
     .await?;

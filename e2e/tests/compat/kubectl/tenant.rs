@@ -117,20 +117,19 @@ async fn check_apply(kubectl: &KubectlRunner) -> TestResult<()> {
         .await
 }
 
-/// Checks that `get -w` streams a change. Its own timeout ends it.
+/// Checks that `get -w` streams changes. Each step waits for the event of the previous one.
 async fn check_watch(kubectl: &KubectlRunner) -> TestResult<()> {
-    let writing = async {
-        kubectl
-            .expect_with_stdin("apply -f -", NOTE, &["created"])
-            .await?;
-        kubectl.expect("delete configmap noted", &["deleted"]).await
-    };
-    let watch = "get configmaps -w --request-timeout=5s --output-watch-events";
-    let (seen, written) = tokio::join!(kubectl.run(watch, ""), writing);
-    written?;
-    let seen = seen?.stdout;
-    for word in ["ADDED", "noted", "DELETED"] {
-        assert!(seen.contains(word), "{word} is not in {seen}");
-    }
-    Ok(())
+    let script = r#"
+        exec 3< <(exec kubectl get configmaps -w --output-watch-events </dev/null)
+        trap "kill $!" EXIT
+        wait_for() { while read -ru 3 line; do [[ $line != $1 ]] || return 0; done; return 1; }
+        wait_for 'ADDED *'
+        kubectl apply -f -
+        wait_for 'ADDED * noted *'
+        kubectl delete configmap noted
+        wait_for 'DELETED * noted *'
+    "#;
+    let (bash, args) = (Path::new("bash"), ["-ec", script]);
+    let output = kubectl.cluster.run_tool(bash, &args, NOTE).await?;
+    output.ok().map(drop)
 }
