@@ -8,6 +8,8 @@ pub mod pool;
 
 pub mod framework;
 
+pub(crate) mod demand;
+
 pub(crate) mod task;
 
 pub(crate) mod constraint;
@@ -53,8 +55,9 @@ pub use agent::{
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};
 pub use container::{Network, SandboxVolume, Security, TaskDnsPolicy, Volume};
 pub use csi::{CsiPlugin, CsiVolumeSpec, CsiVolumeStatus};
+pub use demand::{DemandSource, DemandStatus, OfferOutcome, PastOffer, TaskDemand};
 pub use framework::{
-    Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, Scheduler,
+    Demand, Framework, FrameworkSpec, FrameworkStatus, OfferConstraints, OfferMinimum, Scheduler,
 };
 pub use group::{
     Author, GroupMember, GroupPlacement, MemberStatus, TaskGroup, TaskGroupSpec, TaskGroupStatus,

@@ -45,6 +45,8 @@ pub mod references;
 
 pub mod selector;
 
+pub mod feasibility;
+
 pub mod storage;
 
 pub mod csi;

@@ -1,5 +1,6 @@
 //! `Framework`: a scheduler of tasks, charged to a pool.
 
+use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -7,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::constraint::Constraint;
+use super::demand::{DemandStatus, TaskDemand};
+use super::kubernetes;
 use super::mesos::Connection;
 use super::pool::QueuePolicy;
 use crate::condition::Condition;
@@ -62,6 +65,11 @@ pub struct FrameworkSpec {
     /// resources.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub demand: Option<Demand>,
+    /// Agent taints that all of the framework's tasks tolerate, besides those that its pool
+    /// tolerates. An external framework gets offers only from agents whose taints it tolerates.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "kubernetes::list::<Toleration>")]
+    pub tolerations: Vec<Toleration>,
     /// For a Mesos framework: the `FrameworkInfo` that it subscribed with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::any_object")]
@@ -94,6 +102,18 @@ pub struct Demand {
     /// The minimum size of an offer.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub minimum: ResourceList,
+    /// Replaces `minimum` for single pools (Mesos: `offer_filters`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool_minimums: Vec<OfferMinimum>,
+    /// The tasks that the framework wants to run. Capacity is held and reclaimed for them as for
+    /// pending tasks. Overrides the pool's `frameworkDemand`. If neither is set, the allocator
+    /// infers the demand from what the framework launches and declines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tasks: Option<TaskDemand>,
+    /// Tasks that the framework wants in addition to those that it runs (Mesos: REQUEST). The
+    /// request ends once the framework has launched that many, or declines an offer that fits one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<TaskDemand>,
     /// The maximum total of the framework's outstanding offers.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub total: ResourceList,
@@ -105,6 +125,18 @@ pub struct Demand {
     /// listed get offers from any agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constraints: Vec<OfferConstraints>,
+}
+
+/// The minimum size of a framework's offers for one of its pools.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OfferMinimum {
+    /// The pool that the minimum applies to.
+    #[schemars(length(min = 1))]
+    pub pool: String,
+    /// An offer must contain at least one of these.
+    #[schemars(length(min = 1))]
+    pub any_of: Vec<ResourceList>,
 }
 
 /// The agents from which a framework wants offers for one of its pools.
@@ -143,6 +175,9 @@ pub struct FrameworkStatus {
     /// Total resources of its placed tasks, excluding offers.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub used: ResourceList,
+    /// For an external framework: what it waits for, its latest offers, and what blocks the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demand: Option<DemandStatus>,
     /// For a Mesos framework: the state of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,

@@ -1,10 +1,13 @@
 //! `ResourcePool`: a node in the fair-share hierarchy, equivalent to a Mesos role.
 
+use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::demand::TaskDemand;
+use super::kubernetes;
 use crate::condition::Condition;
 use crate::duration::Span;
 use crate::resources::ResourceList;
@@ -90,6 +93,14 @@ pub struct ResourcePoolSpec {
     /// The pool's guaranteed resources, and the limits for it and its descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,
+    /// Agent taints that all tasks and offers of this pool tolerate. Descendants do not inherit them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "kubernetes::list::<Toleration>")]
+    pub tolerations: Vec<Toleration>,
+    /// The tasks that each external framework of this pool wants to run, unless the framework sets
+    /// `demand.tasks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub framework_demand: Option<TaskDemand>,
     /// The namespaces that may use this pool and its descendants. If empty, the list is inherited
     /// from the nearest ancestor that has one; if none does, every namespace may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -177,7 +188,8 @@ pub struct ResourcePoolStatus {
     /// What the pool and its children have used, weighted by `spec.usageHalfLife`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub past_usage: Option<PastUsage>,
-    /// `Guaranteed` is False while a task that fits within the pool's guarantee is waiting.
+    /// `Guaranteed` is False while a task, framework or reservation waits for resources that fit
+    /// within the pool's guarantee.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
+use crate::explain::Explanation;
 use crate::resources::ResourceList;
 
 /// Resources reserved for a pool on selected agents.
@@ -106,6 +107,9 @@ pub struct ReservationStatus {
     /// A human-readable reason why the reservation is not bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+    /// While the reservation waits for capacity: why, in the terms of a pending task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<Explanation>,
     /// `Bound` for `kubectl wait`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

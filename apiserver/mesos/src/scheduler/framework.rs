@@ -166,6 +166,7 @@ pub(crate) fn spec(
                 .and_then(|before| before.demand.clone())
                 .unwrap_or_default()
         }),
+        tolerations: before.map_or_else(Vec::new, |before| before.tolerations.clone()),
         mesos: Some(info.clone().into()),
     }
 }

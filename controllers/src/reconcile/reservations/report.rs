@@ -67,6 +67,7 @@ pub(super) fn build_status(
         bound,
         agents: choice.agents.clone(),
         message: message.reduce(|first, second| format!("{first}; {second}")),
+        waiting: reservation.status.waiting.clone(),
         conditions,
     }
 }

@@ -29,6 +29,14 @@ pub struct PodSettings {
     /// If true, the Pod never preempts other tasks (`preemptionPolicy: Never`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub never_preempts: bool,
+    /// If true, the Pod has a system-critical PriorityClass that its author may use across
+    /// namespaces. It preempts tasks of every pool, and may use reserved agents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub critical: bool,
+    /// The workload that replaces the Pod when it is deleted, as `Kind/name`. The Pod's capacity is
+    /// kept briefly for the next Pod with the same value. Not set for the Pods of Jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<String>,
     /// The handler of the Pod's RuntimeClass. An agent fails a Pod whose handler it does not have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime_handler: Option<String>,

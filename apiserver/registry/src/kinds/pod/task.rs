@@ -301,6 +301,8 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         containers(spec).filter_map(|one| one.security_context.as_ref()?.se_linux_options.as_ref());
     let mut labels = of_containers.chain(&security.se_linux_options);
     PodSettings {
+        critical: false,
+        replaced_by: None,
         uid: pod.metadata.uid.clone().unwrap_or_default(),
         restart_policy: convert::<RestartPolicy>(&spec.restart_policy),
         service_account_name: spec.service_account_name.clone().unwrap_or_default(),
