@@ -77,6 +77,7 @@ pub(crate) const STRATEGIES: &[ResourceStrategy] = &[
     allocation::AGENT,
     allocation::RESERVATION,
     allocation::VOLUME,
+    allocation::POOL,
     task::TASK_GROUP,
     config::SECRET,
     account::SERVICE_ACCOUNT,

@@ -5,10 +5,9 @@ mod roles;
 use manifests::kinds::Task;
 use sha2::{Digest, Sha256};
 
-pub use self::roles::{pool, role};
+pub use manifests::kinds::pool::DEFAULT_POOL;
 
-/// The pool of the role `*`.
-pub const DEFAULT_POOL: &str = "default";
+pub use self::roles::{pool, role};
 
 /// Maximum length of an object name.
 const NAME_MAX: usize = 253;

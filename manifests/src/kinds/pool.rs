@@ -16,6 +16,9 @@ use crate::resources::ResourceList;
 /// descendants.
 pub const POOLS_ANNOTATION: &str = "stoa.dev/pools";
 
+/// The pool of Pods that name none, of `stoa run`, and of the Mesos role `*`.
+pub const DEFAULT_POOL: &str = "default";
+
 /// A node in the fair-share hierarchy. Dots in the name denote nesting: `eng.batch` is a child of
 /// `eng`.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -56,7 +59,8 @@ pub struct ResourcePoolSpec {
     /// Breaks ties between pools with equal entitlement; higher goes first. Default 0.
     #[serde(default)]
     pub priority: i32,
-    /// The queue order for tasks of built-in frameworks. Default Fifo.
+    /// The queue order for tasks of built-in frameworks. Default Fifo, and Priority in the pool
+    /// `default`.
     #[serde(default)]
     pub policy: QueuePolicy,
     /// Moves waiting tasks up the queue so that none starves. With `Priority`, a task gains one
@@ -74,7 +78,8 @@ pub struct ResourcePoolSpec {
     /// How a task's agent is chosen among those with enough free capacity. Default Spread.
     #[serde(default)]
     pub placement: Strategy,
-    /// Which tasks may be preempted for a waiting task. Default Never.
+    /// Which tasks may be preempted for a waiting task. Default Never, and LowerPriority in the
+    /// pool `default`.
     #[serde(default)]
     pub preemption: Preemption,
     /// If true, a waiting task of this pool or a descendant may preempt tasks of other pools, as
@@ -105,6 +110,24 @@ pub struct ResourcePoolSpec {
     /// from the nearest ancestor that has one; if none does, every namespace may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<String>,
+}
+
+impl ResourcePoolSpec {
+    /// Returns the spec of a pool that sets no field. The pool `default` honours priorities, because
+    /// the users of Kubernetes expect a PriorityClass to work without further settings.
+    #[must_use]
+    pub fn defaults_for(name: &str) -> Self {
+        let (policy, preemption) = match name {
+            DEFAULT_POOL => (QueuePolicy::Priority, Preemption::LowerPriority),
+            _ => Default::default(),
+        };
+        Self {
+            weight: one(),
+            policy,
+            preemption,
+            ..Self::default()
+        }
+    }
 }
 
 fn one() -> f64 {

@@ -240,10 +240,7 @@ async fn ensure_pool(
                 name: Some(level.to_owned()),
                 ..ObjectMeta::default()
             },
-            spec: ResourcePoolSpec {
-                weight: 1.0,
-                ..ResourcePoolSpec::default()
-            },
+            spec: ResourcePoolSpec::defaults_for(level),
             status: None,
         };
         match Api::all(creator.clone())

@@ -1,6 +1,6 @@
-//! Agent, Offer, Reservation and Volume. Their schemas have most of their rules.
+//! Agent, Offer, Reservation, Volume and ResourcePool. Their schemas have most of their rules.
 
-use manifests::kinds::{GROUP, VOLUME_FINALIZER};
+use manifests::kinds::{GROUP, ResourcePoolSpec, VOLUME_FINALIZER};
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusCause;
 use objects::{keys, metadata};
@@ -48,6 +48,21 @@ pub(super) const VOLUME: ResourceStrategy = ResourceStrategy {
     },
     validate: check_mesos_unchanged,
     ..ResourceStrategy::new((GROUP, "volumes"))
+};
+
+pub(super) const POOL: ResourceStrategy = ResourceStrategy {
+    default_by_name: |pool| {
+        let defaults = json!(ResourcePoolSpec::defaults_for(metadata::text(pool, "name")));
+        let Some(Value::Object(spec)) = pool.get_mut("spec") else {
+            return;
+        };
+        for (field, default) in defaults.as_object().into_iter().flatten() {
+            if spec.get(field).is_none_or(Value::is_null) {
+                spec.insert(field.clone(), default.clone());
+            }
+        }
+    },
+    ..ResourceStrategy::new((GROUP, "resourcepools"))
 };
 
 /// Rejects a change to `spec.mesos`. A CEL rule cannot do this, because it does not see fields that

@@ -30,6 +30,8 @@ pub struct ResourceStrategy {
     pub resource: ResourceId,
     /// Returns why a name is invalid.
     pub name_rule: fn(&str) -> Option<String>,
+    /// Sets the defaults that depend on the object's name, before the schema sets its own.
+    pub default_by_name: fn(&mut Value),
     /// Defaults an object that is created or replaced, sets what only the server sets, and rejects
     /// changes that are not allowed. Runs again after a webhook or policy has changed the object.
     pub prepare: PrepareFn,
@@ -98,6 +100,7 @@ impl ResourceStrategy {
         Self {
             resource,
             name_rule: names::dns_subdomain,
+            default_by_name: |_| {},
             prepare: |_, _| Ok(()),
             prepare_subresource: |_, _| Ok(()),
             validate: |_, _, _| Vec::new(),

@@ -32,6 +32,7 @@ pub fn decode(
     check_type(resource, &mut object)?;
     let mut unknown = Vec::new();
     metadata::decode(&mut object, &mut unknown)?;
+    (kinds::strategy(resource.id()).default_by_name)(&mut object);
     unknown.extend(prune_and_default(resource, &mut object));
     resource.to_stored(&mut object);
     let problems = problems(&unknown, &input.duplicates);

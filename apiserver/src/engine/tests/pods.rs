@@ -116,6 +116,7 @@ async fn the_task_of_a_pod_changes_only_with_the_pod() {
     assert_eq!(own["spec"]["framework"], "pods.default");
     let pool = fixture.get("resourcepools", "default").await.unwrap();
     assert_eq!(pool["spec"]["preemption"], "LowerPriority");
+    assert_eq!(pool["spec"]["policy"], "Priority");
     fixture.delete("tasks", "p", json!({})).await.unwrap();
     assert_gone(&fixture, "p").await;
 
@@ -372,4 +373,51 @@ async fn a_pod_that_stops_with_its_node_is_not_ready_and_does_not_succeed() {
     let ended = fixture.get("pods", "p").await.unwrap();
     assert_eq!(ended["status"]["phase"], "Failed");
     assert!(has(&ended, "DisruptionTarget"));
+}
+
+#[tokio::test]
+async fn a_system_priority_is_critical_only_in_kube_system() {
+    let fixture = EngineFixture::start().await;
+    for (n, (namespace, class, expected)) in [
+        ("kube-system", "system-node-critical", true),
+        ("kube-system", "system-cluster-critical", true),
+        ("kube-system", "", false),
+        ("default", "system-node-critical", false),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let name = format!("p{n}");
+        let mut object = pod(&name);
+        object["spec"]["priorityClassName"] = class.into();
+        let created = fixture.call("pods", Some(namespace), |call| {
+            call.body = json_body(&object);
+        });
+        created.await.unwrap();
+        let key = registry::kinds::pod::pair::task_key(namespace, &name);
+        let stored = objects::object::decode(&fixture.engine.store.view().get(&key).unwrap());
+        let is_critical = stored["spec"]["pod"]["critical"] == true;
+        assert_eq!(is_critical, expected, "{namespace} {class}");
+    }
+}
+
+#[tokio::test]
+async fn a_task_names_the_workload_that_replaces_its_pod() {
+    let fixture = EngineFixture::start().await;
+    for (version, kind, name, expected) in [
+        ("apps/v1", "StatefulSet", "db", Some("StatefulSet/db")),
+        ("apps/v1", "ReplicaSet", "web-5d8", Some("Deployment/web")),
+        ("apps/v1", "ReplicaSet", "bare", Some("ReplicaSet/bare")),
+        ("example.com/v1", "Job", "own", Some("Job/own")),
+        ("batch/v1", "Job", "once", None),
+    ] {
+        let mut object = pod(name);
+        object["metadata"]["labels"]["pod-template-hash"] = "5d8".into();
+        object["metadata"]["ownerReferences"] = json!([
+            {"apiVersion": version, "kind": kind, "name": name, "uid": "u", "controller": true},
+        ]);
+        fixture.create("pods", object).await.unwrap();
+        let own = fixture.get("tasks", name).await.unwrap();
+        assert_eq!(own["spec"]["pod"]["replacedBy"].as_str(), expected);
+    }
 }

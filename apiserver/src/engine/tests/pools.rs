@@ -98,3 +98,35 @@ async fn negative_amounts_are_rejected_and_change_nothing() {
         assert!(refused.message().contains(field), "{}", refused.message());
     }
 }
+
+#[tokio::test]
+async fn the_default_pool_honours_priorities_unless_it_says_otherwise() {
+    let fixture = EngineFixture::start().await;
+    for (name, spec, expected) in [
+        ("default", json!({}), ["Priority", "LowerPriority"]),
+        (
+            "default",
+            json!({"policy": "Fifo"}),
+            ["Fifo", "LowerPriority"],
+        ),
+        (
+            "default",
+            json!({"preemption": "Never"}),
+            ["Priority", "Never"],
+        ),
+        ("other", json!({}), ["Fifo", "Never"]),
+    ] {
+        let object = json!({"metadata": {"name": name}, "spec": spec});
+        let created = fixture.create("resourcepools", object).await.unwrap();
+        let patch = json!({"spec": {"weight": 2}});
+        let patched = fixture.merge("resourcepools", name, "", patch).await;
+        for pool in [created, patched.unwrap()] {
+            let found = ["policy", "preemption"].map(|field| pool["spec"][field].clone());
+            assert_eq!(found, expected, "{name} {spec}");
+        }
+        fixture
+            .delete("resourcepools", name, json!({}))
+            .await
+            .unwrap();
+    }
+}

@@ -14,7 +14,9 @@ use manifests::{names, sizes, validate};
 use serde_json::json;
 
 use super::volumes::ephemeral_claim_name;
-use super::{DEFAULT_SCHEDULER, as_container, containers, convert, runs_processes};
+use super::{
+    DEFAULT_SCHEDULER, SYSTEM_PRIORITIES, as_container, containers, convert, runs_processes,
+};
 use crate::kinds::causes::FieldCauses;
 use crate::kinds::node::UNSCHEDULABLE_TAINT;
 
@@ -301,8 +303,8 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         containers(spec).filter_map(|one| one.security_context.as_ref()?.se_linux_options.as_ref());
     let mut labels = of_containers.chain(&security.se_linux_options);
     PodSettings {
-        critical: false,
-        replaced_by: None,
+        critical: is_critical(&pod.metadata, spec),
+        replaced_by: replaced_by(&pod.metadata),
         uid: pod.metadata.uid.clone().unwrap_or_default(),
         restart_policy: convert::<RestartPolicy>(&spec.restart_policy),
         service_account_name: spec.service_account_name.clone().unwrap_or_default(),
@@ -323,6 +325,29 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         sysctls: security.sysctls.unwrap_or_default(),
         strict_groups: security.supplemental_groups_policy.as_deref() == Some("Strict"),
         gang: PodAnnotations::of(pod).gang,
+    }
+}
+
+/// Any user may name a system PriorityClass, so it counts across tenants only in `kube-system`.
+fn is_critical(metadata: &ObjectMeta, spec: &PodSpec) -> bool {
+    let mut system = SYSTEM_PRIORITIES.iter();
+    metadata.namespace.as_deref() == Some("kube-system")
+        && system.any(|(_, value)| spec.priority == Some(*value))
+}
+
+/// Returns the Pod's controller, unless that is a Job. A rollout replaces a Pod with one of another
+/// ReplicaSet, so a ReplicaSet named `DEPLOYMENT-HASH` stands for its Deployment.
+fn replaced_by(metadata: &ObjectMeta) -> Option<String> {
+    let mut owners = metadata.owner_references.iter().flatten();
+    let owner = owners.find(|owner| owner.controller == Some(true))?;
+    let deployment = || {
+        let hash = metadata.labels.as_ref()?.get("pod-template-hash")?;
+        owner.name.strip_suffix(hash)?.strip_suffix('-')
+    };
+    match (&*owner.api_version, &*owner.kind, deployment()) {
+        ("batch/v1", "Job", _) => None,
+        ("apps/v1", "ReplicaSet", Some(name)) => Some(format!("Deployment/{name}")),
+        (_, kind, _) => Some(format!("{kind}/{}", owner.name)),
     }
 }
 

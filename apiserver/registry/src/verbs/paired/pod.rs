@@ -5,8 +5,8 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Binding, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::kinds::{
-    Agent, Framework, FrameworkSpec, GROUP, Preemption, ResourcePool, ResourcePoolSpec, Task,
-    TaskSpec, TaskStatus,
+    Agent, Framework, FrameworkSpec, GROUP, ResourcePool, ResourcePoolSpec, Task, TaskSpec,
+    TaskStatus,
 };
 use manifests::lifecycle::{self, TaskState};
 use manifests::{codec, names};
@@ -258,11 +258,7 @@ fn ensure_framework(
     if pool == DEFAULT_POOL && !exists(staged, &key) {
         let (metadata, spec) = (
             new_metadata(context, None, pool),
-            ResourcePoolSpec {
-                weight: 1.0,
-                preemption: Preemption::LowerPriority,
-                ..ResourcePoolSpec::default()
-            },
+            ResourcePoolSpec::defaults_for(pool),
         );
         put(
             staged,
