@@ -226,7 +226,7 @@ fn parse_declared_resources(text: &str) -> Result<DeclaredResources, String> {
     let list: Result<ResourceList, _> = text.parse();
     Ok(DeclaredResources {
         amounts: parse_resources(text)?,
-        has_gpus: list.is_ok_and(|list| list.get(GPUS).is_some()),
+        has_gpus: list.is_ok_and(|list| list.names(GPUS)),
     })
 }
 

@@ -43,8 +43,29 @@ pub const PIDS: &str = "pids";
 #[must_use]
 pub fn canonical(name: &str) -> &str {
     match name {
+        "ephemeral-storage" => DISK,
+        "nvidia.com/gpu" | "amd.com/gpu" => GPUS,
+        other => canonical_in_0_1(other),
+    }
+}
+
+/// The aliases that a [`ResourceList`] had in Stoa 0.1. Stored digests depend on them.
+fn canonical_in_0_1(name: &str) -> &str {
+    match name {
         "cpu" => CPUS,
         "memory" => MEM,
+        other => other,
+    }
+}
+
+/// Maps Stoa's name of a resource to the one that Pods and Nodes use.
+#[must_use]
+pub fn kubernetes_name(name: &str) -> &str {
+    match name {
+        CPUS => "cpu",
+        MEM => "memory",
+        DISK => "ephemeral-storage",
+        GPUS => "nvidia.com/gpu",
         other => other,
     }
 }

@@ -110,18 +110,9 @@ fn parse_quantities(list: Option<&BTreeMap<String, Quantity>>) -> Resources {
     let amounts = entries.filter_map(|(name, amount)| {
         let amount: Milli = amount.0.parse().ok()?;
         // Ports are not a quantity; they are requested in `ports`.
-        Some((stoa_resource_name(name), amount)).filter(|(name, _)| *name != PORTS)
+        Some((canonical(name), amount)).filter(|(name, _)| *name != PORTS)
     });
     Resources::new(amounts)
-}
-
-/// Maps a Kubernetes resource name to Stoa's.
-fn stoa_resource_name(name: &str) -> &str {
-    match name {
-        "ephemeral-storage" => DISK,
-        "nvidia.com/gpu" | "amd.com/gpu" => GPUS,
-        other => canonical(other),
-    }
 }
 
 /// Returns the saturating sum. A saturated amount still exceeds every agent's capacity.

@@ -115,8 +115,9 @@ fn run(kind: &str, object: &Value) -> SemanticValidator {
             check.resources(&spec.field("resources"));
         }
         "Agent" => {
-            check.resources(&root.field("status").field("capacity"));
-            check.resources(&root.field("status").field("allocatable"));
+            // An agent of Stoa 0.1 may report its GPUs under two names.
+            check.amounts(&root.field("status").field("capacity"));
+            check.amounts(&root.field("status").field("allocatable"));
             check.agent(&spec);
         }
         _ => {}
@@ -356,6 +357,17 @@ impl SemanticValidator {
     /// Validates a resource list and returns its amounts, which are empty if the list is absent.
     /// Returns `None` if it is invalid.
     fn resources(&mut self, list: &ValueAtPath<'_>) -> Option<Resources> {
+        let amounts = self.amounts(list)?;
+        let keys = list.value.as_object().into_iter().flatten();
+        let names: ResourceList = keys.map(|(key, _)| (key, 0)).collect();
+        for problem in names.duplicate_names() {
+            self.invalid(&list.field(&problem.key), &problem.message);
+        }
+        Some(amounts)
+    }
+
+    /// Like [`Self::resources`], but allows a resource under several names if the list parses.
+    fn amounts(&mut self, list: &ValueAtPath<'_>) -> Option<Resources> {
         if list.value.is_null() {
             return Some(Resources::default());
         }

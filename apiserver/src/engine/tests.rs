@@ -45,6 +45,8 @@ mod quotas;
 
 mod permissions;
 
+mod resource_names;
+
 mod retries;
 
 mod services;

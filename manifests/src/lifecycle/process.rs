@@ -120,7 +120,7 @@ fn hash_uri(uri: &Uri, hash: &mut Fnv) {
 }
 
 fn hash_resources(list: &ResourceList, hash: &mut Fnv) {
-    let written: BTreeMap<String, String> = match list.exact() {
+    let written: BTreeMap<String, String> = match list.exact_for_digest() {
         Ok(exact) => {
             let scalars = exact.scalars();
             let mut all: BTreeMap<_, _> = scalars
@@ -185,6 +185,17 @@ mod tests {
         let fields = changes.as_object().unwrap().clone();
         spec.as_object_mut().unwrap().extend(fields);
         serde_json::from_value(spec).unwrap()
+    }
+
+    #[test]
+    fn later_aliases_do_not_change_stored_digests() {
+        let list = json!({"cpu": 1, "ephemeral-storage": 2, "gpus": 1, "nvidia.com/gpu": 0.5});
+        let (mut found, mut stored) = (Fnv::default(), Fnv::default());
+        hash_resources(&serde_json::from_value(list).unwrap(), &mut found);
+        let words = "cpus 1000 ephemeral-storage 2000 gpus 1000 nvidia.com/gpu 500";
+        words.split(' ').for_each(|word| stored.write_str(word));
+        stored.end_list();
+        assert_eq!(found.0, stored.0);
     }
 
     #[test]

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    GPUS, Milli, PORTS, QuantityError, Ranges, Resources, bytes, canonical, is_byte_resource,
+    GPUS, Milli, PORTS, QuantityError, Ranges, Resources, bytes, canonical, canonical_in_0_1,
+    is_byte_resource,
 };
 
 /// Resources as written: `{cpus: "0.5", mem: 64Mi, ports: 31000-31005}`.
@@ -48,6 +49,12 @@ impl ResourceList {
         self.0.get(name)
     }
 
+    /// Returns true if the list has an entry for the resource, under any of its names.
+    #[must_use]
+    pub fn names(&self, resource: &str) -> bool {
+        self.0.keys().any(|key| canonical(key) == resource)
+    }
+
     /// Returns the entries, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Amount)> {
         self.0.iter().map(|(name, amount)| (name.as_str(), amount))
@@ -61,12 +68,35 @@ impl ResourceList {
     /// Parses the list into exact resources.
     ///
     /// # Errors
-    /// One [`ResourceEntryError`] for each invalid quantity and each duplicate alias (`cpu`,
-    /// `cpus`).
+    /// One [`ResourceEntryError`] for each invalid quantity, and for `cpu` beside `cpus` or `memory`
+    /// beside `mem`. Stored objects may have another alias beside Stoa's name, which then prevails.
     pub fn exact(&self) -> Result<Resources, Vec<ResourceEntryError>> {
+        self.parse_with(canonical)
+    }
+
+    /// Like [`Self::exact`], with the names that digests contain.
+    pub(crate) fn exact_for_digest(&self) -> Result<Resources, Vec<ResourceEntryError>> {
+        self.parse_with(canonical_in_0_1)
+    }
+
+    /// Returns an error for each entry whose resource the list also has under another name.
+    #[must_use]
+    pub fn duplicate_names(&self) -> Vec<ResourceEntryError> {
+        let aliases = self.0.keys().filter(|key| canonical(key) != *key);
+        let duplicates = aliases.filter_map(|key| {
+            let is_same = |other: &&String| *other != key && canonical(other) == canonical(key);
+            Some(ResourceEntryError {
+                key: key.clone(),
+                message: alias_message(self.0.keys().find(is_same)?),
+            })
+        });
+        duplicates.collect()
+    }
+
+    fn parse_with(&self, name_of: fn(&str) -> &str) -> Result<Resources, Vec<ResourceEntryError>> {
         let (mut resources, mut problems) = (Resources::default(), Vec::new());
         for (key, amount) in &self.0 {
-            if let Err(message) = self.parse_entry(key, amount, &mut resources) {
+            if let Err(message) = self.parse_entry((key, name_of(key)), amount, &mut resources) {
                 problems.push(ResourceEntryError {
                     key: key.clone(),
                     message,
@@ -80,11 +110,18 @@ impl ResourceList {
         }
     }
 
-    fn parse_entry(&self, key: &str, amount: &Amount, into: &mut Resources) -> Result<(), String> {
+    fn parse_entry(
+        &self,
+        (key, name): (&str, &str),
+        amount: &Amount,
+        into: &mut Resources,
+    ) -> Result<(), String> {
         validate_name(key)?;
-        let name = canonical(key);
         if name != key && self.0.contains_key(name) {
-            return Err(format!("is an alias of {name:?}; set only one of them"));
+            return match canonical_in_0_1(key) == name {
+                true => Err(alias_message(name)),
+                false => Ok(()),
+            };
         }
         if name == PORTS {
             into.set_ports(amount.ports()?);
@@ -93,6 +130,10 @@ impl ResourceList {
         }
         Ok(())
     }
+}
+
+fn alias_message(name: &str) -> String {
+    format!("is an alias of {name:?}; set only one of them")
 }
 
 /// Accepts the resource names that Kubernetes allows, including custom ones such as

@@ -13,7 +13,7 @@ mod storage;
 use super::env::variable_name;
 use super::{SemanticValidator, ValueAtPath};
 use crate::duration::Span;
-use crate::resources::GPUS;
+use crate::resources::{GPUS, canonical};
 use crate::schema::FieldError;
 
 impl SemanticValidator {
@@ -95,7 +95,7 @@ impl SemanticValidator {
         let limit_amounts = self.resources(&limits);
         let reason = "ports cannot have a limit; request them in resources";
         self.forbid_ports(&limits, reason);
-        if let Some(gpus) = limits.value.get(GPUS).map(|_| limits.field(GPUS)) {
+        if let Some((_, gpus)) = limits.fields().find(|(name, _)| canonical(name) == GPUS) {
             self.errors.push(FieldError::forbidden(
                 gpus.path,
                 "gpus cannot have a limit; request them in resources",

@@ -97,7 +97,7 @@ fn is_plain(spec: &TaskSpec) -> bool {
     // own devices.
     let mesos = spec.mesos.as_ref();
     let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
-    let has_gpus = spec.resources.get(GPUS).is_some() && !is_executor;
+    let has_gpus = spec.resources.names(GPUS) && !is_executor;
     let has_more = has_processes || has_files || has_probes || has_gpus;
     !(has_more || has_overrides || has_network || has_deadline)
 }

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use manifests::resources::{MEM, Milli, ResourceList, amount_text, canonical};
+use manifests::resources::{GPUS, MEM, Milli, ResourceList, amount_text, canonical};
 use manifests::storage::STORAGE;
 use objects::registry::builtin::admission::LIMIT_RANGES;
 use objects::{keys, object, partial, partial_structs};
@@ -74,7 +74,8 @@ fn apply_field_defaults(defaults: &Map<String, Value>, field: &str, task: &mut V
     };
     for (name, amount) in defaults {
         let name = canonical(name);
-        if !present.keys().any(|own| canonical(own) == name) {
+        let is_allowed = field != "limits" || name != GPUS;
+        if is_allowed && !present.keys().any(|own| canonical(own) == name) {
             present.insert(name.to_owned(), amount.clone());
         }
     }
@@ -102,19 +103,24 @@ pub(crate) fn violations_of(
     requests: &BTreeMap<String, Milli>,
     limits: &BTreeMap<String, Milli>,
 ) -> Vec<String> {
+    // A task gets exactly the GPUs that it requests.
+    let limit_of = |name: &str| {
+        let implied = requests.get(name).filter(|_| name == GPUS);
+        limits.get(name).or(implied)
+    };
     let mut problems = Vec::new();
     for item in items {
         let type_ = &*item.r#type;
         for (name, least) in amounts(&item.min) {
-            let request = (requests.get(&name), limits.get(&name));
+            let request = (requests.get(&name), limit_of(&name));
             problems.extend(min_violation((type_, &name), least, request.0, request.1));
         }
         for (name, most) in amounts(&item.max) {
-            let request = (requests.get(&name), limits.get(&name));
+            let request = (requests.get(&name), limit_of(&name));
             problems.extend(max_violation((type_, &name), most, request.0, request.1));
         }
         for (name, ratio) in amounts(&item.max_limit_request_ratio) {
-            let request = (requests.get(&name), limits.get(&name));
+            let request = (requests.get(&name), limit_of(&name));
             problems.extend(ratio_violation((type_, &name), ratio, request.0, request.1));
         }
     }

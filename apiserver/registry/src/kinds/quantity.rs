@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, ResourceList};
+use manifests::resources::{DISK, MEM, Milli, QuantityError, ResourceList, kubernetes_name};
 use serde_json::Value;
 
 /// Amounts by resource name.
@@ -67,16 +67,14 @@ pub(super) fn canonicalize(quantity: &mut Quantity) {
 /// Returns a list of resources under the names that Kubernetes has for them.
 pub(super) fn from_list(list: &ResourceList) -> Quantities {
     let exact = list.exact().unwrap_or_default();
-    let named = exact.scalars().map(|(name, amount)| match name {
-        CPUS => ("cpu", decimal(amount)),
-        MEM => ("memory", Quantity(amount.bytes_text())),
-        DISK => ("ephemeral-storage", Quantity(amount.bytes_text())),
-        GPUS => ("nvidia.com/gpu", decimal(amount)),
-        other => (other, decimal(amount)),
+    let named = exact.scalars().map(|(name, amount)| {
+        let quantity = match name {
+            MEM | DISK => Quantity(amount.bytes_text()),
+            _ => decimal(amount),
+        };
+        (kubernetes_name(name).to_owned(), quantity)
     });
-    named
-        .map(|(name, amount)| (name.to_owned(), amount))
-        .collect()
+    named.collect()
 }
 
 /// Formats an amount with a decimal suffix.

@@ -1,24 +1,28 @@
-//! Warnings about references that lead nowhere: a topology key that no agent has, and a
-//! reservation's pool that does not exist. They are not errors, because both may appear later.
+//! Warnings about references that lead nowhere: a topology key or a limited resource that no agent
+//! has, and a reservation's pool that does not exist. They are not errors, because these may appear
+//! later.
 //!
 //! Agents and pools are read without guarding the write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::GROUP;
+use manifests::codec;
+use manifests::kinds::{Agent, GROUP, ResourcePoolSpec};
+use manifests::resources::{PIDS, canonical};
 use manifests::validate::attribute_topology_keys;
-use objects::keys;
 use objects::status::StatusError;
+use objects::{keys, partial};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use crate::admission::quota::{QuotaFields, QuotaMeasure};
 use crate::plugins::AdmissionAttributes;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
 /// Maximum number of agents that one request reads, which takes a few milliseconds. A larger
-/// cluster gives no warning about topology keys; `stoa why` still reports them.
+/// cluster gives no warning about topology keys or resources; `stoa why` still reports them.
 const AGENTS_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
@@ -48,6 +52,57 @@ pub(crate) fn warn(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusEr
     Ok(())
 }
 
+/// Warns about the entries of a ResourceQuota whose resource no agent has.
+pub(crate) fn warn_of_quota(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    if !request.changes_spec() {
+        return Ok(());
+    }
+    let QuotaFields { spec, .. } = partial::read(&request.object);
+    let entries = spec.hard.keys().filter_map(|entry| {
+        let resource = QuotaMeasure::parse(entry)?.resource()?.to_owned();
+        Some((format!("spec.hard[{entry}]"), resource))
+    });
+    let unknown = unknown_resources(request.staged, entries.collect());
+    request.warnings.extend(unknown);
+    Ok(())
+}
+
+/// Returns the path and the resource of each guarantee and limit of a pool.
+fn pool_resources(pool: &Value) -> Vec<(String, String)> {
+    let spec = codec::from_value::<ResourcePoolSpec>(&pool["spec"]).ok();
+    let quota = spec.and_then(|spec| spec.quota).unwrap_or_default();
+    let lists = [("guarantees", &quota.guarantees), ("limits", &quota.limits)];
+    let entries = lists.into_iter().flat_map(|(field, list)| {
+        let path = move |name: &str| format!("spec.quota.{field}.{name}");
+        list.iter()
+            .map(move |(name, _)| (path(name), canonical(name).to_owned()))
+    });
+    entries.collect()
+}
+
+/// Takes paths with their resources, and returns a warning for each resource that no agent has.
+/// There is none until the first agent has reported its resources.
+fn unknown_resources(staged: &StagedTxn, mut entries: Vec<(String, String)>) -> Vec<String> {
+    entries.retain(|(_, resource)| resource != PIDS);
+    let prefix = keys::resource_prefix(GROUP, "agents");
+    let mut has_reports = false;
+    for (n, (key, _)) in staged.view().keys(&prefix).enumerate() {
+        if entries.is_empty() || n == AGENTS_MAX {
+            return Vec::new();
+        }
+        let status = staged.peek::<Agent>(&key).and_then(|agent| agent.status);
+        let status = status.unwrap_or_default();
+        for list in [&status.capacity, &status.allocatable] {
+            has_reports |= !list.is_empty();
+            entries.retain(|(_, resource)| !list.names(resource));
+        }
+    }
+    let unknown = entries.into_iter().filter(|_| has_reports);
+    unknown
+        .map(|(path, name)| format!("{path}: no agent has the resource {name:?}; check its name"))
+        .collect()
+}
+
 /// Returns the warnings for a `stoa.dev` object, each prefixed with its field path.
 fn warnings(
     staged: &StagedTxn,
@@ -57,6 +112,9 @@ fn warnings(
 ) -> Vec<String> {
     if kind == "Reservation" {
         return missing_pool(staged, object).into_iter().collect();
+    }
+    if kind == "ResourcePool" {
+        return unknown_resources(staged, pool_resources(object));
     }
     let mut seen = BTreeSet::new();
     let topology_keys = attribute_topology_keys(kind, object).into_iter();

@@ -7,7 +7,9 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, ServiceAccount, Volume, VolumeMount};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::kinds::TaskSpec;
+use manifests::resources::{canonical, kubernetes_name};
 use manifests::{codec, sizes};
 use objects::keys;
 use objects::status::StatusError;
@@ -126,15 +128,26 @@ fn find<T: Resource + DeserializeOwned>(
 fn limit_defaults(staged: &StagedTxn, namespace: &str, spec: &mut PodSpec) {
     let items = limits::items_of(staged.view(), namespace, limits::CONTAINER);
     for item in items {
-        let [limits, requests] = [item.default, item.default_request].map(|list| {
-            let given = Some(list).filter(|list| !list.is_empty())?;
-            codec::from_value(&given.into()).ok()
-        });
         for own in pod::containers_mut(spec).filter_map(|container| container.resources.as_mut()) {
-            resources::add_missing(&mut own.limits, limits.as_ref());
-            resources::add_missing(&mut own.requests, requests.as_ref());
+            add_defaults(&mut own.limits, &item.default);
+            add_defaults(&mut own.requests, &item.default_request);
         }
     }
+}
+
+/// Adds the defaults for the resources that a list has under none of their names.
+fn add_defaults(own: &mut Option<BTreeMap<String, Quantity>>, defaults: &limits::Amounts) {
+    let is_set = |name: &str| {
+        let mut keys = own.iter().flat_map(BTreeMap::keys);
+        keys.any(|key| canonical(key) == canonical(name))
+    };
+    let missing = defaults.iter().filter(|(name, _)| !is_set(name));
+    let missing = missing.filter_map(|(name, amount)| {
+        let amount = codec::from_value(amount).ok()?;
+        Some((kubernetes_name(name).to_owned(), amount))
+    });
+    let missing = missing.collect();
+    resources::add_missing(own, Some(&missing));
 }
 
 fn limit_violations(staged: &StagedTxn, namespace: &str, spec: &TaskSpec) -> Vec<String> {

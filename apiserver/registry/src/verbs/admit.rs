@@ -102,6 +102,7 @@ const CHAIN: &[AdmissionStep] = &[
     (&[AGENTS], Object, agent::check_agent),
     (&[VOLUMES], All, agent::check_volume),
     (ANY, Object, dangling::warn),
+    (&[QUOTAS], Object, dangling::warn_of_quota),
     (&[TASKS, GROUPS], Object, security::check),
     (ANY, All, workload::admit),
     (&[PODS], All, pod::validate),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, json_body, task};
 
-fn pod(name: &str) -> Value {
+pub(super) fn pod(name: &str) -> Value {
     let resources = json!({"requests": {"cpu": "1"}});
     let container = json!({"name": "c", "image": "app", "resources": resources});
     json!({"metadata": {"name": name, "labels": {"app": "a"}}, "spec": {"containers": [container]}})

@@ -47,9 +47,6 @@ const CORE_RESOURCES: [&str; 6] = [
     "services",
 ];
 
-/// Kubernetes' name for `disk`.
-const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
-
 /// What follows the name of the class in an entry for one StorageClass.
 const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
 
@@ -83,22 +80,27 @@ impl QuotaMeasure {
             "services.nodeports" => return Some(Self::NodePorts),
             _ => {}
         }
-        let canonical = |name| {
-            if name == EPHEMERAL_STORAGE {
-                DISK
-            } else {
-                canonical(name)
-            }
-        };
         let wanted = |name| Some(canonical(name).to_owned()).filter(|name| !name.is_empty());
         if let Some(resource) = name.strip_prefix("limits.") {
-            return wanted(resource).map(Self::Limits);
+            // A task gets exactly the GPUs that it requests.
+            return match canonical(resource) {
+                GPUS => wanted(resource).map(Self::Requests),
+                _ => wanted(resource).map(Self::Limits),
+            };
         }
         if let Some(resource) = name.strip_prefix("requests.") {
             return wanted(resource).map(Self::Requests);
         }
         let own = [CPUS, MEM, DISK, GPUS, "network"].contains(&canonical(name));
         own.then(|| Self::Requests(canonical(name).to_owned()))
+    }
+
+    /// Returns the resource of agents that the entry counts, if it counts one.
+    pub(crate) fn resource(&self) -> Option<&str> {
+        let (Self::Requests(name) | Self::Limits(name)) = self else {
+            return None;
+        };
+        Some(name)
     }
 
     /// Parses the quantity of an entry.

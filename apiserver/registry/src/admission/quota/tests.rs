@@ -40,6 +40,14 @@ fn names_of_entries() {
             "ephemeral-storage",
             Some(QuotaMeasure::Requests(text("disk"))),
         ),
+        (
+            "requests.nvidia.com/gpu",
+            Some(QuotaMeasure::Requests(text("gpus"))),
+        ),
+        (
+            "limits.amd.com/gpu",
+            Some(QuotaMeasure::Requests(text("gpus"))),
+        ),
         ("count/", None),
         ("limits.", None),
         ("fridges", None),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::resources::Milli;
+use manifests::resources::{Milli, canonical};
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
@@ -41,7 +41,9 @@ fn default_from(item: &mut Map<String, Value>, from: &str, to: &str) {
     set_default(item, to, json!({}));
     if let Some(Value::Object(derived)) = item.get_mut(to) {
         for (name, amount) in known {
-            derived.entry(name).or_insert(amount);
+            if !derived.keys().any(|own| canonical(own) == canonical(&name)) {
+                derived.insert(name, amount);
+            }
         }
     }
 }
@@ -64,7 +66,37 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     causes
 }
 
-type LimitRangeAmounts<'a> = BTreeMap<&'a str, (&'a str, Milli)>;
+/// The name and the amount as written, and the amount, by canonical name.
+type LimitRangeAmounts<'a> = BTreeMap<&'a str, (&'a str, &'a str, Milli)>;
+
+/// Pairs of amounts of which the first must not exceed the second, with the field and text of
+/// the error.
+const ORDER: [(&str, &str, &str, &str, &str); 6] = [
+    ("min", "max", "min", "min value", "max value"),
+    (
+        "min",
+        "defaultRequest",
+        "defaultRequest",
+        "min value",
+        "default request value",
+    ),
+    (
+        "defaultRequest",
+        "max",
+        "defaultRequest",
+        "default request value",
+        "max value",
+    ),
+    (
+        "defaultRequest",
+        "default",
+        "defaultRequest",
+        "default request value",
+        "default limit value",
+    ),
+    ("min", "default", "default", "min value", "default value"),
+    ("default", "max", "default", "default value", "max value"),
+];
 
 fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     let mut lists: BTreeMap<&str, LimitRangeAmounts<'_>> = BTreeMap::new();
@@ -73,7 +105,10 @@ fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
         for (name, amount) in entries.into_iter().flatten() {
             let text = amount.as_str().unwrap_or_default();
             match text.parse::<Milli>() {
-                Ok(milli) => _ = lists.entry(list).or_default().insert(name, (text, milli)),
+                Ok(milli) => {
+                    let amounts = lists.entry(list).or_default();
+                    amounts.insert(canonical(name), (name, text, milli));
+                }
                 Err(error) => {
                     let at = format!("{path}.{list}[{name}]");
                     causes.push(StatusCause::invalid(at, amount, &error.to_string()));
@@ -81,34 +116,6 @@ fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
             }
         }
     }
-    /// Pairs of amounts of which the first must not exceed the second, with the field and text of
-    /// the error.
-    const ORDER: [(&str, &str, &str, &str, &str); 6] = [
-        ("min", "max", "min", "min value", "max value"),
-        (
-            "min",
-            "defaultRequest",
-            "defaultRequest",
-            "min value",
-            "default request value",
-        ),
-        (
-            "defaultRequest",
-            "max",
-            "defaultRequest",
-            "default request value",
-            "max value",
-        ),
-        (
-            "defaultRequest",
-            "default",
-            "defaultRequest",
-            "default request value",
-            "default limit value",
-        ),
-        ("min", "default", "default", "min value", "default value"),
-        ("default", "max", "default", "default value", "max value"),
-    ];
     let names: BTreeSet<&str> = lists
         .values()
         .flat_map(|list| list.keys().copied())
@@ -116,17 +123,17 @@ fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     for name in names {
         let get = |list: &str| lists.get(list).and_then(|list| list.get(name)).copied();
         for (less, more, field, less_words, more_words) in ORDER {
-            let (Some((small, low)), Some((large, high))) = (get(less), get(more)) else {
+            let (Some((_, small, low)), Some((_, large, high))) = (get(less), get(more)) else {
                 continue;
             };
             if low > high {
-                let value = get(field).map_or("", |(text, _)| text);
+                let (name, value, _) = get(field).unwrap_or_default();
                 let text = format!("{less_words} {small} is greater than {more_words} {large}");
                 let at = format!("{path}.{field}[{name}]");
                 causes.push(StatusCause::invalid(at, &value.into(), &text));
             }
         }
-        if let Some((text, ratio)) = get("maxLimitRequestRatio")
+        if let Some((name, text, ratio)) = get("maxLimitRequestRatio")
             && Milli::from_units(1).is_some_and(|one| ratio < one)
         {
             let at = format!("{path}.maxLimitRequestRatio[{name}]");
