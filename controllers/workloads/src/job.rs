@@ -6,6 +6,7 @@
 mod backoff;
 mod completion;
 mod failure_policy;
+mod gang;
 mod indexes;
 mod new_pods;
 mod progress;

@@ -17,6 +17,7 @@ mod doctor;
 mod exec;
 mod external;
 mod formats;
+mod gangs;
 mod isolation;
 mod jobs;
 mod logs;

@@ -1,11 +1,14 @@
 //! The delay before a failed Pod is replaced. It is computed from the Pods that exist, so it
 //! survives a change of leader.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::after_seconds;
 use super::indexes::annotated_number;
+use super::progress::JobProgress;
 use crate::object::ApiObject;
 use crate::pods;
 
@@ -18,15 +21,20 @@ const FIRST_S: i64 = 10;
 const MAX_S: i64 = 600;
 
 /// Returns when the Job may create Pods again. A Pod that was deleted causes no delay.
-pub(super) fn job_backoff_end(all: &[&Pod]) -> Option<Timestamp> {
-    let ends = |phase: &'static str| {
-        let kept = all.iter().filter(|pod| !pod.is_terminating());
+pub(super) fn job_backoff_end(progress: &JobProgress<'_>) -> Option<Timestamp> {
+    let ended = |phase: &'static str| {
+        let kept = progress.all.iter().filter(|pod| !pod.is_terminating());
         kept.filter(move |pod| pods::phase(pod) == phase)
-            .map(|pod| finished_at(pod))
     };
-    let last_success = ends("Succeeded").max();
-    let failures = || ends("Failed").filter(|at| Some(*at) > last_success);
-    Some(backoff_end(failures().max()?, failures().count() as i64))
+    let last_success = ended("Succeeded").map(|pod| finished_at(pod)).max();
+    let failed = || ended("Failed").filter(|pod| Some(finished_at(pod)) > last_success);
+    let last_failure = failed().map(|pod| finished_at(pod)).max()?;
+    let failures = match progress.fails_as_gang() {
+        // One transaction creates a gang, so its Pods have one creation time.
+        true => BTreeSet::from_iter(failed().map(|pod| pod.created())).len(),
+        false => failed().count(),
+    };
+    Some(backoff_end(last_failure, failures as i64))
 }
 
 /// Returns when the index of a failed Pod may run again.

@@ -102,7 +102,8 @@ fn failure(progress: &JobProgress<'_>, is_late: bool) -> Option<JobOutcome> {
     Some(JobOutcome::new(false, reason, message))
 }
 
-/// Returns the restarts in Pods that have not finished. They count only under `OnFailure`.
+/// Returns the restarts in Pods that have not finished. They count only under `OnFailure`. A
+/// gang has as many as the Pod with the most.
 fn restarts(progress: &JobProgress<'_>) -> i64 {
     let template = progress.spec.template.spec.as_ref();
     if template.and_then(|spec| spec.restart_policy.as_deref()) != Some("OnFailure") {
@@ -110,9 +111,17 @@ fn restarts(progress: &JobProgress<'_>) -> i64 {
     }
     let live = progress.all.iter().filter(|pod| !pods::is_finished(pod));
     let statuses = live.filter_map(|pod| pod.status.as_ref());
-    let lists = statuses.flat_map(|it| [&it.container_statuses, &it.init_container_statuses]);
-    let containers = lists.flatten().flatten();
-    containers.map(|one| i64::from(one.restart_count)).sum()
+    let counts = statuses.map(|status| {
+        let lists = [&status.container_statuses, &status.init_container_statuses];
+        let containers = lists.into_iter().flatten().flatten();
+        containers
+            .map(|one| i64::from(one.restart_count))
+            .sum::<i64>()
+    });
+    match progress.fails_as_gang() {
+        true => counts.max().unwrap_or(0),
+        false => counts.sum(),
+    }
 }
 
 fn match_success_policy(progress: &JobProgress<'_>) -> Option<JobOutcome> {

@@ -7,7 +7,7 @@ use manifests::kinds::PodGang;
 use super::backoff::{FAILURES_KEY, IGNORED_KEY};
 use super::failure_policy::{FailureAction, failure_action};
 use super::indexes::{INDEX_KEY, annotated_number};
-use super::progress::{JobProgress, is_placed};
+use super::progress::JobProgress;
 use super::tracking::{FINALIZER, is_tracked};
 use crate::controller::SyncContext;
 use crate::object::ApiObject;
@@ -17,16 +17,6 @@ const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// The longest prefix of a generated name.
 const PREFIX_MAX: usize = 58;
-
-/// Returns how many Pods must start together, if the Job is a gang: all of them, unless one is
-/// already running.
-pub(super) fn gang_size(job: &Job, progress: &JobProgress<'_>) -> Option<usize> {
-    let is_gang = progress.is_indexed() && job.annotation(PodGang::JOB_ANNOTATION) == Some("true");
-    is_gang.then(|| match progress.active.iter().any(|pod| is_placed(pod)) {
-        true => 1,
-        false => progress.wanted(),
-    })
-}
 
 /// Returns a new Pod of the Job.
 pub(super) fn new_pod(

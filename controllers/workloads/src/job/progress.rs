@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
+use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
+use manifests::kinds::PodGang;
 
 use super::backoff::{FAILURES_KEY, earlier_failures};
 use super::failure_policy::{FailureAction, failure_action};
@@ -15,6 +16,7 @@ use crate::pods;
 #[derive(Debug)]
 pub(super) struct JobProgress<'a> {
     pub spec: &'a JobSpec,
+    pub is_gang: bool,
     pub all: &'a [&'a Pod],
     pub active: Vec<&'a Pod>,
     /// The Pods that are being deleted and may still run.
@@ -42,13 +44,19 @@ fn has_stopped(pod: &Pod) -> bool {
 }
 
 impl<'a> JobProgress<'a> {
-    pub(super) fn new(spec: &'a JobSpec, status: &JobStatus, all: &'a [&'a Pod]) -> Self {
+    pub(super) fn new(
+        job: &Job,
+        spec: &'a JobSpec,
+        status: &JobStatus,
+        all: &'a [&'a Pod],
+    ) -> Self {
         let select = |wanted: fn(&Pod) -> bool| -> Vec<&'a Pod> {
             all.iter().copied().filter(|pod| wanted(pod)).collect()
         };
         let completions = spec.completions.unwrap_or(0);
         let mut progress = Self {
             spec,
+            is_gang: job.annotation(PodGang::JOB_ANNOTATION) == Some("true"),
             all,
             active: select(pods::is_active),
             terminating: select(|pod| pod.is_terminating() && !has_stopped(pod)),
@@ -60,6 +68,7 @@ impl<'a> JobProgress<'a> {
             retried: BTreeMap::new(),
         };
         progress.add_uncounted(&select(is_tracked));
+        progress.failed = progress.limit_failed(status, progress.failed);
         if let Some(limit) = spec.backoff_limit_per_index {
             progress.add_failed_indexes(limit);
         }
@@ -84,6 +93,14 @@ impl<'a> JobProgress<'a> {
             let new = new.filter(|index| !self.failed_indexes.contains(*index));
             self.succeeded_indexes = self.succeeded_indexes.with(new);
             self.succeeded = self.succeeded_indexes.count();
+        }
+    }
+
+    /// Limits a new count of failures. The Pods of a gang that fail together count once.
+    pub(super) fn limit_failed(&self, before: &JobStatus, failed: i32) -> i32 {
+        match self.fails_as_gang() {
+            true => failed.min(before.failed.unwrap_or(0).saturating_add(1)),
+            false => failed,
         }
     }
 

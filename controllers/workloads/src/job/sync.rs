@@ -9,12 +9,12 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::TransactionVerb;
-use manifests::kinds::PodGang;
 
 use super::backoff::{index_backoff_end, job_backoff_end};
 use super::completion::{JobOutcome, outcome};
 use super::failure_policy::{FailureAction, failure_action};
-use super::new_pods::{gang_size, new_pod};
+use super::gang::rejection_message;
+use super::new_pods::new_pod;
 use super::progress::{JobProgress, is_placed};
 use super::tracking::{is_tracked, set_tracked};
 use super::{after_seconds, true_condition};
@@ -22,6 +22,9 @@ use crate::controller::{BATCH_MAX, SyncContext};
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 use crate::pods;
+
+/// The condition of a gang whose Pods the server rejects, as on a ReplicaSet.
+const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 struct JobSync<'a> {
     job: &'a Job,
@@ -40,7 +43,9 @@ pub(super) fn reconcile(
     pods: &[&Pod],
     context: &SyncContext<'_>,
 ) -> WritePlan {
-    let mut plan = WritePlan::default();
+    let status = job.status.clone().unwrap_or_default();
+    let progress = JobProgress::new(job, spec, &status, pods);
+    let (mut plan, mut gang_rejection) = (WritePlan::default(), None);
     if let Some(failure) = context.failure {
         let (reason, verb) = match failure.verb {
             TransactionVerb::Create => ("FailedCreate", "creating"),
@@ -49,14 +54,16 @@ pub(super) fn reconcile(
                 ("FailedUpdate", "updating")
             }
         };
-        plan.warn(job, reason, format!("Error {verb}: {}", failure.message));
+        let is_gang = failure.verb == TransactionVerb::Create && progress.is_waiting_gang();
+        gang_rejection = (is_gang && progress.wanted() > 0)
+            .then(|| rejection_message(progress.wanted(), &failure.message));
+        let message = gang_rejection.as_ref().unwrap_or(&failure.message);
+        plan.warn(job, reason, format!("Error {verb}: {message}"));
         if failure.verb != TransactionVerb::Create {
             return plan;
         }
     }
-    let status = job.status.clone().unwrap_or_default();
-    let progress = JobProgress::new(spec, &status, pods);
-    let sync = JobSync {
+    let mut sync = JobSync {
         job,
         progress: &progress,
         context,
@@ -65,6 +72,7 @@ pub(super) fn reconcile(
         deleted: Vec::new(),
         created: 0,
     };
+    sync.record_rejection(gang_rejection.as_deref());
     sync.run()
 }
 
@@ -98,7 +106,7 @@ impl<'a> JobSync<'a> {
         let outcome = outcome(self.job, self.progress, deadline, self.context.now);
         if outcome.is_some() {
             let active = self.progress.active.iter().copied();
-            self.deleted = active.take(BATCH_MAX).collect();
+            self.deleted = active.take(self.batch_max()).collect();
             if let Some(text) = self.deleted.iter().find_map(|pod| last_failure(pod)) {
                 self.plan.warn(self.job, "ContainerFailed", text);
             }
@@ -120,6 +128,14 @@ impl<'a> JobSync<'a> {
         self.plan
     }
 
+    /// Returns how many Pods one plan may count or delete. A gang is never divided.
+    fn batch_max(&self) -> usize {
+        match self.progress.is_gang {
+            true => usize::MAX,
+            false => BATCH_MAX,
+        }
+    }
+
     fn is_suspended(&self) -> bool {
         self.progress.spec.suspend == Some(true)
     }
@@ -139,20 +155,33 @@ impl<'a> JobSync<'a> {
 
     fn scale(&mut self) {
         let progress = self.progress;
-        let gang_size = gang_size(self.job, progress);
-        self.deleted = self.surplus(gang_size);
+        self.deleted = self.surplus();
+        if let Some(pod) = progress.gang_failure() {
+            let message = format!(
+                "Pod {} has failed or was deleted; the whole gang starts again",
+                pod.name()
+            );
+            self.plan.warn(self.job, "GangRestart", message);
+        }
         let mut present = progress.active.clone();
         if progress.awaits_termination() {
             present.extend(&progress.terminating);
         }
-        // A gang is evicted as a whole, so its new Pods wait until they can start together.
-        let awaits_gang = gang_size.is_some() && !progress.terminating.is_empty();
+        let awaits_gang = !self.is_due(progress.gang_stop_deadline());
         let missing = progress.wanted().saturating_sub(present.len());
         if missing == 0 || !self.deleted.is_empty() || awaits_gang || self.context.failure.is_some()
         {
             return;
         }
-        for index in self.due_indexes(&present, missing.min(self.context.creates_max)) {
+        let indexes = match progress.is_waiting_gang() {
+            // One transaction creates all Pods, so a quota admits all or none.
+            true => Some(self.due_indexes(&present, missing))
+                .filter(|due| due.len() == progress.wanted())
+                .unwrap_or_default(),
+            false => self.due_indexes(&present, missing.min(self.context.creates_max)),
+        };
+        let gang_size = progress.gang_size();
+        for index in indexes {
             let pod = new_pod(self.job, progress, (index, gang_size), self.context);
             self.plan.create(&pod);
             let message = format!("Created pod: {}", pod.name());
@@ -162,42 +191,38 @@ impl<'a> JobSync<'a> {
     }
 
     /// Returns the active Pods that are not wanted. Those that have come furthest are kept.
-    fn surplus(&self, gang_size: Option<usize>) -> Vec<&'a Pod> {
+    fn surplus(&self) -> Vec<&'a Pod> {
         let progress = self.progress;
         let mut pods = progress.active.clone();
+        if progress.gang_failure().is_some() || progress.is_incomplete_gang() {
+            return pods;
+        }
         pods.sort_by_key(|pod| {
             let (is_running, ready) = (pods::phase(pod) == "Running", pods::ready_since(pod));
             let stage = (is_placed(pod), is_running, ready.is_some());
             (Reverse(stage), pod.created())
         });
-        // A gang would wait forever for a size that it no longer has.
-        let is_waiting = !pods.iter().any(|pod| is_placed(pod));
-        let size = gang_size.map(|size| size.to_string());
-        let is_outdated = |pod: &Pod| {
-            let is_member = pod.annotation(PodGang::NAME_ANNOTATION) == Some(self.job.uid());
-            let own = pod.annotation(PodGang::SIZE_ANNOTATION);
-            is_waiting && own.filter(|_| is_member) != size.as_deref()
-        };
         let (ended, mut indexes) = (progress.ended_or_used_by(&[]), BTreeSet::new());
         let (kept, mut surplus): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| {
             let is_first = |index| !ended.contains(index) && indexes.insert(index);
-            !is_outdated(pod)
-                && (!progress.is_indexed() || progress.index(pod).is_some_and(is_first))
+            !progress.is_indexed() || progress.index(pod).is_some_and(is_first)
         });
         surplus.extend(kept.into_iter().skip(progress.wanted()));
-        surplus.truncate(BATCH_MAX);
+        surplus.truncate(self.batch_max());
         surplus
+    }
+
+    /// Whether a delay is over. If not, the Job is reconciled again when it is.
+    fn is_due(&mut self, end: Option<Timestamp>) -> bool {
+        let end = end.filter(|end| self.context.now < *end);
+        end.inspect(|end| self.plan.requeue(*end)).is_none()
     }
 
     /// Returns one entry for each Pod whose backoff is over, with its index if the Job has indexes.
     fn due_indexes(&mut self, present: &[&Pod], count: usize) -> Vec<Option<i32>> {
-        let (progress, now) = (self.progress, self.context.now);
-        let mut is_due = |end: Option<Timestamp>| {
-            let end = end.filter(|end| now < *end);
-            end.inspect(|end| self.plan.requeue(*end)).is_none()
-        };
+        let progress = self.progress;
         let is_per_index = progress.spec.backoff_limit_per_index.is_some();
-        if !is_per_index && !is_due(job_backoff_end(progress.all)) {
+        if !is_per_index && !self.is_due(job_backoff_end(progress)) {
             return Vec::new();
         }
         if !progress.is_indexed() {
@@ -207,7 +232,7 @@ impl<'a> JobSync<'a> {
         let free = taken.missing(progress.spec.completions.unwrap_or(0));
         let due = free.take(count).filter(|index| {
             let failed = progress.retried.get(index);
-            is_due(failed.map(|pod| index_backoff_end(pod)))
+            self.is_due(failed.map(|pod| index_backoff_end(pod)))
         });
         due.map(Some).collect()
     }
@@ -216,11 +241,12 @@ impl<'a> JobSync<'a> {
     /// have the finalizer afterwards.
     fn count_and_delete(&mut self, outcome: Option<&JobOutcome>) -> usize {
         let progress = self.progress;
-        let is_over = outcome.is_some() || self.job.is_terminating();
+        let is_over =
+            outcome.is_some() || self.job.is_terminating() || progress.gang_failure().is_some();
         // A Job that fails counts the Pods that it stops as failed.
         let fails = outcome.is_some_and(|outcome| !outcome.is_success);
         let deleted: BTreeSet<&str> = self.deleted.iter().map(|pod| pod.uid()).collect();
-        let (mut uncounted, mut patches_left) = (0, BATCH_MAX);
+        let (mut uncounted, mut patches_left) = (0, self.batch_max());
         for &pod in progress.all {
             let is_deleted = deleted.contains(pod.uid());
             let last = progress.index(pod).and_then(|it| progress.retried.get(&it));
@@ -240,6 +266,9 @@ impl<'a> JobSync<'a> {
                 self.count(pod, fails);
             }
         }
+        let before = self.job.status.clone().unwrap_or_default();
+        let limit = |failed| progress.limit_failed(&before, failed);
+        self.status.failed = self.status.failed.map(limit);
         for pod in &self.deleted {
             self.plan.delete(*pod);
             let message = format!("Deleted pod: {}", pod.name());
@@ -281,6 +310,20 @@ impl<'a> JobSync<'a> {
             status.completed_indexes = Some(indexes).filter(|text| !text.is_empty());
             let limit = progress.spec.backoff_limit_per_index;
             status.failed_indexes = limit.map(|_| progress.failed_indexes.to_string());
+        }
+    }
+
+    /// Sets or removes the condition that says why a gang has no Pods. A plan that creates them removes
+    /// it, unless that plan is rejected too.
+    fn record_rejection(&mut self, message: Option<&str>) {
+        let recorded = true_condition(self.job, REPLICA_FAILURE);
+        if recorded.and_then(|condition| condition.message.as_deref()) == message {
+            return;
+        }
+        if let Some(message) = message {
+            self.set_condition((REPLICA_FAILURE, "True"), "FailedCreate", message);
+        } else if let Some(conditions) = &mut self.status.conditions {
+            conditions.retain(|condition| condition.type_ != REPLICA_FAILURE);
         }
     }
 

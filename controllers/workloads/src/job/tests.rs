@@ -1,5 +1,7 @@
 //! Runs the Job controller against a cache to which its plans are applied.
 
+mod gangs;
+
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
@@ -56,7 +58,10 @@ impl JobFixture {
 
     fn apply(&mut self, verb: TransactionVerb, name: &str, body: &Value) {
         match verb {
-            TransactionVerb::Create => _ = self.pods.insert(name.to_owned(), body.clone()),
+            TransactionVerb::Create => {
+                let pod = self.pods.entry(name.to_owned()).or_insert(body.clone());
+                pod["metadata"]["creationTimestamp"] = json!(self.inner.now.to_string());
+            }
             TransactionVerb::Update => self.job["status"] = body["status"].clone(),
             TransactionVerb::Patch | TransactionVerb::Apply => {
                 for (field, value) in body["metadata"].as_object().unwrap() {
@@ -92,19 +97,27 @@ impl JobFixture {
     }
 
     fn exit(&mut self, prefix: &str, code: i32) -> WritePlan {
+        self.set_exited(prefix, code);
+        self.settle()
+    }
+
+    fn set_exited(&mut self, prefix: &str, code: i32) {
         let ended = json!({ "exitCode": code, "finishedAt": self.inner.now.to_string() });
         let status = &mut self.pod(prefix)["status"];
         status["phase"] = json!(if code == 0 { "Succeeded" } else { "Failed" });
         status["containerStatuses"] = json!([{ "name": "c", "state": { "terminated": ended } }]);
-        self.settle()
     }
 
     fn evict(&mut self, prefix: &str) {
+        self.set_evicted(prefix);
+        self.settle();
+    }
+
+    fn set_evicted(&mut self, prefix: &str) {
         let name = self.live(prefix).remove(0);
         self.apply(TransactionVerb::Delete, &name, &Value::Null);
         let condition = json!({ "type": "DisruptionTarget", "status": "True" });
         self.pod(&name)["status"]["conditions"] = json!([condition]);
-        self.settle();
     }
 
     fn wait(&mut self, seconds: i64) -> WritePlan {
@@ -317,31 +330,6 @@ fn a_success_policy_stops_the_other_pods() {
     job.exit("j-3-", 0);
     assert_eq!(job.conditions()[1], "Complete=SuccessPolicy");
     assert_eq!(job.counts(), [0, 0, 3, 0]);
-}
-
-#[test]
-fn a_gang_waits_for_the_size_that_the_job_has() {
-    let mut job = indexed(3, 3, &json!({}));
-    job.job["metadata"]["annotations"] = json!({ "stoa.dev/gang": "true" });
-    let sizes = |job: &JobFixture| -> String {
-        let size = |name: String| &job.pods[&name]["metadata"]["annotations"]["stoa.dev/gang-size"];
-        job.live("")
-            .into_iter()
-            .filter_map(|it| size(it).as_str())
-            .collect()
-    };
-    job.settle();
-    assert_eq!(sizes(&job), "333");
-    job.job["spec"]["parallelism"] = json!(2);
-    job.settle();
-    assert_eq!(sizes(&job), "22");
-    job.start_all();
-    job.exit("j-0-", 1);
-    job.wait(10);
-    assert_eq!(sizes(&job), "12", "a replacement joins the running Pods");
-    job.exit("j-1-", 1);
-    job.wait(20);
-    assert_eq!(sizes(&job), "22");
 }
 
 #[test]
