@@ -7,14 +7,16 @@ pub(crate) mod agent;
 pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
 pub mod deletion;
+pub(crate) mod framework;
 pub(crate) mod pod;
 pub mod pool;
 pub(crate) mod queue;
+pub(crate) mod reservation;
 pub mod service;
 pub(crate) mod storage;
 pub mod workload;
 
-use manifests::explain::{Explanation, Refused};
+use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, should_retry};
 use serde_json::Value;
@@ -26,17 +28,45 @@ pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+/// Formats a list as `a, b, c and 2 more`.
+pub(crate) fn first_names(names: &[String]) -> String {
+    match names.split_at_checked(3) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        Some(_) | None => names.join(", "),
+    }
+}
+
+/// Returns `task/NAME`, or `pod/NAME` for the task of a Pod.
+pub(crate) fn label(task: &Task) -> String {
+    let name = task.metadata.name.as_deref().unwrap_or_default();
+    match task.spec.pod {
+        Some(_) => format!("pod/{name}"),
+        None => format!("task/{name}"),
+    }
+}
+
+pub(crate) fn state(task: &Task) -> TaskState {
+    let status = task.status.as_ref();
+    status.map_or(TaskState::Pending, |status| status.state)
+}
+
+/// Returns a key that is equal for tasks that are in the same state for the same reason.
+pub(crate) fn cause_key(task: &Task) -> (String, Option<String>, Option<i32>, Option<Cause>) {
+    let status = task.status.clone().unwrap_or_default();
+    let refusal = status.waiting.and_then(|it| it.refusals.into_iter().next());
+    (
+        format!("{} {}", status.state, task.spec.framework),
+        status.reason,
+        status.exit_code,
+        refusal.map(|refused| refused.cause),
+    )
+}
+
 /// Explains a task, starting with a one-line summary.
 pub fn task(task: &Task) -> Vec<String> {
     let none = TaskStatus::default();
     let status = task.status.as_ref().unwrap_or(&none);
-    let name = task.metadata.name.as_deref().unwrap_or_default();
-    let kind = if task.spec.pod.is_some() {
-        "pod"
-    } else {
-        "task"
-    };
-    let mut lines = vec![format!("{kind}/{name} {}", headline(task, status))];
+    let mut lines = vec![format!("{} {}", label(task), headline(task, status))];
     if task.spec.pod.is_some() {
         lines.extend(status.containers.iter().filter_map(pod::container_problem));
     }
@@ -237,7 +267,6 @@ fn format_refusal(refused: &Refused) -> String {
 
 #[cfg(test)]
 mod tests {
-    use manifests::explain::Cause;
     use manifests::kinds::TaskSpec;
 
     use super::*;

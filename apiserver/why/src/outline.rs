@@ -49,6 +49,15 @@ impl ObjectOutline {
         manifests::codec::from_value(object).unwrap_or_default()
     }
 
+    /// Whether its API group is neither one of Kubernetes nor that of Stoa.
+    pub(crate) fn is_custom(&self) -> bool {
+        let group = self
+            .api_version
+            .split_once('/')
+            .map_or("", |(group, _)| group);
+        group.contains('.') && !group.ends_with(".k8s.io") && group != manifests::kinds::GROUP
+    }
+
     /// Returns the API version and the kind.
     pub(crate) fn type_(&self) -> (&str, &str) {
         (&self.api_version, &self.kind)

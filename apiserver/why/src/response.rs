@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::url::path_segment;
 
 /// The kinds that explanations name as `KIND/NAME`: group, singular and plural. All are `v1`.
-const NAMED_KINDS: [(&str, &str, &str); 15] = [
+const NAMED_KINDS: [(&str, &str, &str); 16] = [
     ("", "pod", "pods"),
     ("", "pv", "persistentvolumes"),
     ("", "pvc", "persistentvolumeclaims"),
@@ -23,6 +23,7 @@ const NAMED_KINDS: [(&str, &str, &str); 15] = [
     ("batch", "job", "jobs"),
     ("storage.k8s.io", "storageclass", "storageclasses"),
     (GROUP, "agent", "agents"),
+    (GROUP, "framework", "frameworks"),
     (GROUP, "task", "tasks"),
     (GROUP, "taskgroup", "taskgroups"),
 ];

@@ -291,5 +291,11 @@ pub fn is_controlled_by(object: &ObjectMeta, uids: &[String]) -> bool {
     owners.any(|owner| owner.controller == Some(true) && uids.contains(&owner.uid))
 }
 
+/// Returns true if an object has this owner, whether that is its controller or not.
+pub(crate) fn is_owned_by(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
+    let mut references = object.owner_references.iter().flatten();
+    references.any(|reference| Some(&reference.uid) == owner.uid.as_ref())
+}
+
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,9 @@
 //! The number of requests grows with the number of causes, not with the number of Pods.
 
 mod network;
+mod owned;
 mod storage;
+mod tasks;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -33,6 +35,9 @@ use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView, is_controlled_b
 
 /// Causes that are shown with details. The rest is counted.
 const CAUSES_MAX: usize = 5;
+
+/// Objects that are searched for the users of a claim, or for those of one owner. No selector finds them.
+const SEARCH_MAX: usize = 5_000;
 
 /// Lines of a failed container's log to show.
 const LOG_LINES: &str = "3";
@@ -180,6 +185,11 @@ impl<'a> Diagnosis<'a> {
                         .filter(|it| it.state == TaskState::Pending);
                     let waiting = status.flat_map(|status| &status.waiting);
                     lines.extend(waiting.flat_map(explain::details));
+                    lines.extend(
+                        Box::pin(self.external_wait(&task))
+                            .await
+                            .unwrap_or_default(),
+                    );
                     lines.extend(Box::pin(self.blocking_claims(&task)).await);
                 }
             }

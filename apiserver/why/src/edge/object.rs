@@ -7,9 +7,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
 use manifests::codec;
+use manifests::explain::Explanation;
 use manifests::kinds::agent::TASKS_REPLACED;
 use manifests::kinds::{
-    API_VERSION, Agent, AgentPhase, Reservation, Task, TaskGroup, VolumeObject,
+    API_VERSION, Agent, AgentPhase, Framework, Reservation, Scheduler, Task, VolumeObject,
 };
 use manifests::lifecycle::TaskState;
 use manifests::storage;
@@ -19,7 +20,7 @@ use serde_json::Value;
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use super::related::RelatedObjects;
-use crate::explain::{self, deletion, pod};
+use crate::explain::{self, deletion, pod, reservation};
 use crate::outline::ObjectOutline;
 use crate::response::{Why, WhyReference};
 
@@ -51,13 +52,25 @@ pub async fn explain_object(
     let (outline, missing) = (&ObjectOutline::read(object), Mutex::default());
     let diagnosis = Diagnosis::new(client, namespace).recording_missing(&missing);
     let mut lines = match outline.type_() {
-        (API_VERSION, "Task") => explain_task(client, object).await?,
-        (API_VERSION, "TaskGroup") => explain_group(diagnosis, object).await?,
-        (API_VERSION, "Reservation") => explain_reservation(&decode(object)?),
-        (_, kind) => diagnosis.object(object, now).await.unwrap_or_else(|| {
-            let singular = singular.map_or_else(|| kind.to_lowercase(), str::to_owned);
-            explain_conditions(&singular, name, outline)
-        }),
+        (API_VERSION, "Task") => explain_task(client, diagnosis, object).await?,
+        (API_VERSION, "TaskGroup") => Box::pin(diagnosis.group(&decode(object)?)).await?,
+        (API_VERSION, "Reservation") => reservation::describe(&decode(object)?),
+        (API_VERSION, "Framework") if is_external(&decode(object)?) => {
+            Box::pin(diagnosis.offers_of(decode(object)?))
+                .await
+                .describe()
+        }
+        (_, kind) => match diagnosis.object(object, now).await {
+            Some(lines) => lines,
+            None => {
+                let mut owned = Vec::new();
+                if outline.is_custom() && !namespace.is_empty() {
+                    owned = Box::pin(diagnosis.owned(&decode(&object["metadata"])?)).await;
+                }
+                let singular = singular.map_or_else(|| kind.to_lowercase(), str::to_owned);
+                explain_conditions(&format!("{singular}/{name}"), outline, owned)
+            }
+        },
     };
     let mut related = RelatedObjects::new(client, namespace, diagnosis);
     lines.extend(match outline.type_() {
@@ -95,17 +108,25 @@ fn decode<K: DeserializeOwned>(object: &Value) -> ReadResult<K> {
     codec::from_value::<K>(object).map_err(|error| read::undecodable(&error))
 }
 
+fn is_external(framework: &Framework) -> bool {
+    framework.spec.scheduler == Scheduler::External
+}
+
+/// Returns the agents that an explanation names.
+fn refused_agents(waiting: Option<Explanation>) -> impl Iterator<Item = String> {
+    let refusals = waiting.into_iter().flat_map(|one| one.refusals);
+    refusals.flat_map(|refused| refused.examples)
+}
+
 /// Returns the agents, pools, frameworks and Volumes that the object's own fields name.
 fn named_in_fields(object: &Value, outline: &ObjectOutline) -> ReadResult<Vec<WhyReference>> {
     let (agents, other): (Vec<String>, _) = match outline.type_() {
         (API_VERSION, "Task") => {
             let task: Task = decode(object)?;
             let (status, namespace) = (task.status.unwrap_or_default(), task.metadata.namespace);
-            let refusals = status.waiting.into_iter().flat_map(|one| one.refusals);
-            let examples = refusals.flat_map(|refused| refused.examples);
             let (name, namespace) = (&task.spec.framework, namespace.as_deref());
             (
-                examples
+                refused_agents(status.waiting)
                     .chain(status.agent)
                     .chain(task.spec.agent)
                     .collect(),
@@ -114,8 +135,20 @@ fn named_in_fields(object: &Value, outline: &ObjectOutline) -> ReadResult<Vec<Wh
         }
         (API_VERSION, "Reservation") => {
             let Reservation { spec, status, .. } = decode(object)?;
+            let status = status.unwrap_or_default();
             (
-                status.unwrap_or_default().agents,
+                refused_agents(status.waiting)
+                    .chain(status.agents)
+                    .collect(),
+                WhyReference::pool(&spec.pool),
+            )
+        }
+        (API_VERSION, "Framework") => {
+            let Framework { spec, status, .. } = decode(object)?;
+            let demand = status.and_then(|status| status.demand).unwrap_or_default();
+            let offered = demand.last_offers.into_iter().map(|offer| offer.agent);
+            (
+                refused_agents(demand.waiting).chain(offered).collect(),
                 WhyReference::pool(&spec.pool),
             )
         }
@@ -139,9 +172,13 @@ fn named_in_fields(object: &Value, outline: &ObjectOutline) -> ReadResult<Vec<Wh
 
 /// Explains a task. If it is stuck on an unreachable agent, adds the agent's condition that says
 /// why it has not been replaced.
-async fn explain_task(client: &Client, object: &Value) -> ReadResult<Vec<String>> {
+async fn explain_task(
+    client: &Client,
+    diagnosis: Diagnosis<'_>,
+    object: &Value,
+) -> ReadResult<Vec<String>> {
     let task = decode::<Task>(object)?;
-    let mut lines = explain::task(&task);
+    let mut lines = Box::pin(diagnosis.task(&task)).await;
     let is_unreachable = task
         .status
         .is_some_and(|status| status.state == TaskState::Unreachable);
@@ -183,73 +220,14 @@ async fn explain_deletion(client: &Client, object: &Value) -> ReadResult<Vec<Str
     Ok(lines)
 }
 
-/// Explains a group: why its tasks are pending, or why they cannot be created.
-async fn explain_group(diagnosis: Diagnosis<'_>, object: &Value) -> ReadResult<Vec<String>> {
-    let group = decode::<TaskGroup>(object)?;
-    let name = group.metadata.name.as_deref().unwrap_or_default();
-    let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
-    let mut lines = vec![format!(
-        "taskgroup/{name} is {}",
-        phase.unwrap_or("Pending")
-    )];
-    lines.extend(explain::false_conditions(object));
-    let mut explained = None;
-    for member in &group.spec.tasks {
-        let member = format!("{name}-{}", member.name);
-        let path = read::stoa_object(group.metadata.namespace.as_deref(), "tasks", &member);
-        lines.extend(match diagnosis.find_at::<Task>(&path).await? {
-            None => vec![format!("task/{member} does not exist")],
-            Some(task) if is_owned_by(&task, &group) => {
-                let status = task
-                    .status
-                    .as_ref()
-                    .filter(|status| status.state == TaskState::Pending);
-                let waiting = status.and_then(|status| status.waiting.clone());
-                if std::mem::replace(&mut explained, waiting.clone()) == waiting
-                    && waiting.is_some()
-                {
-                    vec![format!("task/{member} is pending for the same reason")]
-                } else {
-                    explain::task(&task)
-                }
-            }
-            Some(_) => vec![format!(
-                "task/{member} exists, but is not owned by this group"
-            )],
-        });
-    }
-    Ok(lines)
-}
-
-fn is_owned_by(task: &Task, group: &TaskGroup) -> bool {
-    let mut owners = task.metadata.owner_references.iter().flatten();
-    owners.any(|owner| Some(&owner.uid) == group.metadata.uid.as_ref())
-}
-
-fn explain_reservation(reservation: &Reservation) -> Vec<String> {
-    let name = reservation.metadata.name.as_deref().unwrap_or_default();
-    let spec = &reservation.spec;
-    let none = manifests::kinds::ReservationStatus::default();
-    let status = reservation.status.as_ref().unwrap_or(&none);
-    let phase = status.phase.as_deref().unwrap_or("Pending");
-    let mut lines = vec![format!(
-        "reservation/{name} is {phase}: {} of {} agents chosen for pool {}",
-        status.bound, spec.count, spec.pool
-    )];
-    if !status.agents.is_empty() {
-        lines.push(format!("reserved on: {}", status.agents.join(", ")));
-    }
-    lines.extend(status.message.clone());
-    lines
-}
-
-/// Explains any other kind by its conditions.
-fn explain_conditions(singular: &str, name: &str, outline: &ObjectOutline) -> Vec<String> {
+/// Explains any other kind by its conditions, and the lines about what it owns.
+fn explain_conditions(label: &str, outline: &ObjectOutline, owned: Vec<String>) -> Vec<String> {
     let phase = outline.status.phase.as_ref();
     let phase = phase.map(|it| format!(" is {it}")).unwrap_or_default();
-    let mut lines = vec![format!("{singular}/{name}{phase}")];
+    let mut lines = vec![format!("{label}{phase}")];
     let conditions = outline.status.conditions.iter();
     lines.extend(conditions.map(explain::format_condition));
+    lines.extend(owned);
     let has_context = matches!(
         outline.type_(),
         (API_VERSION, "ResourcePool" | "Framework" | "Agent")

@@ -1,7 +1,7 @@
 //! Context from related objects: pools, the queue and the agent. Omits what the user may not read.
 
 use kube::Client;
-use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Task};
+use manifests::kinds::{Agent, Framework, QueuePolicy, Reservation, ResourcePool, Scheduler, Task};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 use serde::de::DeserializeOwned;
@@ -9,13 +9,16 @@ use serde::de::DeserializeOwned;
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use crate::explain::queue::{self, ExplainedQueueOrder, Price};
-use crate::explain::{agent, pool};
+use crate::explain::{agent, framework, pool};
 use crate::response::WhyReference;
 use crate::url::with_query;
 
 /// If a framework has more pending tasks than this, they are not listed to compute a queue
 /// position.
 const TASKS_MAX: i64 = 5_000;
+
+/// Additional pools of a framework that are shown.
+const POOLS_MAX: usize = 8;
 
 /// Reads the objects related to the one being explained.
 pub(super) struct RelatedObjects<'a> {
@@ -50,6 +53,10 @@ impl<'a> RelatedObjects<'a> {
         let Some(primary_pool) = levels.first() else {
             return Vec::new();
         };
+        // An external framework launches its tasks in an order of its own.
+        if framework.spec.scheduler == Scheduler::External {
+            return levels.iter().map(pool::usage_line).collect();
+        }
         let bids = queue::policy(&framework, primary_pool) == QueuePolicy::LimitedPrice;
         let total = if bids {
             self.total_resources().await
@@ -127,7 +134,7 @@ impl<'a> RelatedObjects<'a> {
         lines
     }
 
-    /// Explains a framework's tasks, and the usage and quota of its pools.
+    /// Explains a framework's tasks, its share, and the usage and quota of its pools.
     pub(super) async fn explain_framework(&mut self, framework: &Framework) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(status) = framework.status.as_ref() {
@@ -141,12 +148,21 @@ impl<'a> RelatedObjects<'a> {
                 since.unwrap_or_default()
             ));
         }
-        lines.extend(
-            self.pool_chain(framework)
-                .await
-                .iter()
-                .map(pool::usage_line),
-        );
+        let mut pools = self.pool_chain(framework).await;
+        let primary = pools
+            .iter()
+            .find(|one| pool::name(one) == framework.spec.pool);
+        lines.extend(primary.and_then(|primary| framework::share_line(framework, primary)));
+        for name in framework
+            .spec
+            .pools
+            .iter()
+            .filter(|name| **name != framework.spec.pool)
+            .take(POOLS_MAX)
+        {
+            pools.extend(self.pool(name).await);
+        }
+        lines.extend(pools.iter().map(pool::usage_line));
         lines
     }
 

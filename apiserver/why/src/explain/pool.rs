@@ -3,8 +3,7 @@
 use manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
 use manifests::resources::{Ratio, ResourceList, Resources};
 
-/// Maximum number of pools that are listed by name.
-const EXAMPLES_MAX: usize = 3;
+use super::first_names;
 
 /// Returns the pool and its ancestors, e.g. `eng.batch`, `eng`.
 pub fn with_ancestors(pool: &str) -> impl Iterator<Item = &str> {
@@ -101,21 +100,17 @@ pub(crate) fn siblings_ahead(
         .filter(|(share, _)| *share < own_share)
         .collect();
     ahead.sort();
-    let names = ahead.iter().take(EXAMPLES_MAX);
+    let names = ahead.iter();
     let names: Vec<String> = names
         .map(|(share, name)| format!("{name} ({share})"))
         .collect();
-    let more = match ahead.len().saturating_sub(EXAMPLES_MAX) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
     Some(if names.is_empty() {
         format!(
             "its weighted share is {own_share}, the lowest among sibling pools with pending tasks"
         )
     } else {
-        let names = names.join(", ");
-        format!("its weighted share is {own_share}; smaller: {names}{more}")
+        let names = first_names(&names);
+        format!("its weighted share is {own_share}; smaller: {names}")
     })
 }
 

@@ -7,7 +7,7 @@ use manifests::lifecycle::TaskState;
 use manifests::storage::{self, VOLUME_NAMESPACE};
 use serde::de::DeserializeOwned;
 
-use super::{CAUSES_MAX, Diagnosis, nested};
+use super::{CAUSES_MAX, Diagnosis, SEARCH_MAX, nested};
 use crate::edge::read::{self, ReadResult, error_text};
 use crate::explain::storage as text;
 use crate::explain::{self, pod};
@@ -18,18 +18,15 @@ const VOLUMES: &str = "/api/v1/persistentvolumes";
 
 const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
-/// Tasks that are searched for the users of a claim. No selector finds those.
-const TASKS_MAX: usize = 5_000;
-
 impl Diagnosis<'_> {
     pub(super) async fn claim(self, claim: &PersistentVolumeClaim) -> Vec<String> {
         let problems = self.claim_problems(claim).await;
         let is_fine = problems.is_empty();
         let mut lines = [vec![text::claim_state(claim)], problems].concat();
         let path = self.path("apis/stoa.dev/v1", "tasks");
-        let path = with_query(&path, &[("limit", &TASKS_MAX.to_string())]);
+        let path = with_query(&path, &[("limit", &SEARCH_MAX.to_string())]);
         let tasks = read::list::<Task>(self.client, &path).await;
-        let is_complete = tasks.as_ref().is_ok_and(|all| all.len() < TASKS_MAX);
+        let is_complete = tasks.as_ref().is_ok_and(|all| all.len() < SEARCH_MAX);
         let tasks = tasks.unwrap_or_default();
         let users = text::users(claim, &tasks);
         if is_fine && storage::volume_name(claim).is_none() && !text::is_terminating(claim) {

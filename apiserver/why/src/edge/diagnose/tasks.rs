@@ -1,0 +1,92 @@
+//! Follows a group to its tasks, and a pending task to its external framework.
+
+use manifests::kinds::{Framework, Offer, OfferPhase, Scheduler, Task, TaskGroup};
+use manifests::lifecycle::TaskState;
+
+use super::{Diagnosis, nested};
+use crate::edge::read::{self, ReadResult};
+use crate::explain;
+use crate::explain::framework::{FrameworkOffers, lacks_gpu_capability};
+use crate::url::with_query;
+use crate::workload::is_owned_by;
+
+impl Diagnosis<'_> {
+    /// Explains a task, starting with a one-line summary.
+    pub(in crate::edge) async fn task(self, task: &Task) -> Vec<String> {
+        let mut lines = explain::task(task);
+        if let Some(mut wait) = self.external_wait(task).await {
+            lines[0] = format!("{} is pending: {}", explain::label(task), wait.remove(0));
+            lines.extend(wait);
+        }
+        lines
+    }
+
+    /// If an external framework has yet to launch the task, returns a line that says so, followed by
+    /// what blocks the framework's offers.
+    pub(super) async fn external_wait(self, task: &Task) -> Option<Vec<String>> {
+        let is_gated = task.spec.pod.as_ref().is_some_and(|pod| pod.gated);
+        if explain::state(task) != TaskState::Pending || is_gated {
+            return None;
+        }
+        let name = &task.spec.framework;
+        let framework = self.get::<Framework>("apis/stoa.dev/v1", "frameworks", name);
+        let framework = framework.await.ok().flatten();
+        let framework = framework.filter(|it| it.spec.scheduler == Scheduler::External)?;
+        let obstacles = Box::pin(self.offers_of(framework)).await.obstacles();
+        let wait = format!("it waits for the external framework {name} to launch it");
+        Some([vec![wait], nested(obstacles)].concat())
+    }
+
+    /// Reads the objects that explain an external framework's offers.
+    pub(in crate::edge) async fn offers_of(self, framework: Framework) -> FrameworkOffers {
+        let name = framework.metadata.name.as_deref().unwrap_or_default();
+        let path = with_query(
+            &self.path("apis/stoa.dev/v1", "offers"),
+            &[("fieldSelector", &format!("spec.framework={name}"))],
+        );
+        let mut offers: Vec<Offer> = read::list(self.client, &path).await.unwrap_or_default();
+        offers.retain(|offer| offer.status.iter().all(|it| it.phase == OfferPhase::Open));
+        let mut agents = None;
+        if lacks_gpu_capability(&framework) {
+            let path = read::stoa_collection(None, "agents");
+            agents = read::list(self.client, &path).await.ok();
+        }
+        FrameworkOffers {
+            framework,
+            offers,
+            agents,
+        }
+    }
+
+    /// Explains a group: why its tasks are pending, or why they cannot be created.
+    pub(in crate::edge) async fn group(self, group: &TaskGroup) -> ReadResult<Vec<String>> {
+        let name = group.metadata.name.as_deref().unwrap_or_default();
+        let phase = group.status.as_ref().and_then(|s| s.phase.as_deref());
+        let phase = phase.unwrap_or("Pending");
+        let mut lines = vec![format!("taskgroup/{name} is {phase}")];
+        lines.extend(explain::false_conditions(&serde_json::json!(group)));
+        // The explanation of the previous member, if that is pending.
+        let mut explained = None;
+        for member in &group.spec.tasks {
+            let member = format!("{name}-{}", member.name);
+            let task = self.get::<Task>("apis/stoa.dev/v1", "tasks", &member);
+            lines.extend(match task.await? {
+                None => vec![format!("task/{member} does not exist")],
+                Some(task) if is_owned_by(&task.metadata, &group.metadata) => {
+                    let is_pending = explain::state(&task) == TaskState::Pending;
+                    let waiting = task.status.as_ref().and_then(|it| it.waiting.clone());
+                    let cause = is_pending.then_some(waiting);
+                    if std::mem::replace(&mut explained, cause.clone()) == cause && is_pending {
+                        vec![format!("task/{member} is pending for the same reason")]
+                    } else {
+                        self.task(&task).await
+                    }
+                }
+                Some(_) => vec![format!(
+                    "task/{member} exists, but is not owned by this group"
+                )],
+            });
+        }
+        Ok(lines)
+    }
+}
