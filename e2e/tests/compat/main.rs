@@ -89,10 +89,6 @@ fn trials() -> Vec<Trial> {
             "python::kopf_operator_works_unmodified",
             python::kopf_operator_works_unmodified,
         ),
-        pypi.trial(
-            "python::a_framework_runs_two_tasks",
-            python::a_framework_runs_two_tasks,
-        ),
         own.trial(
             "stoa::output_and_exit_codes_match",
             stoa::output_and_exit_codes_match,

@@ -1,10 +1,8 @@
-//! Tests the Python Kubernetes client (typed and dynamic), a kopf operator, and a framework with
-//! its own scheduler.
+//! Tests the Python Kubernetes client (typed and dynamic), and a kopf operator.
 
 use std::path::Path;
 
-use harness::{ClusterConfig, TestCluster, TestResult, host, objects};
-use manifests::lifecycle::TaskState::Finished;
+use harness::{ClusterConfig, TestCluster, TestResult, host};
 
 pub(crate) fn the_client_works_unmodified(dir: &Path) {
     host::run_test(async || {
@@ -19,17 +17,6 @@ pub(crate) fn kopf_operator_works_unmodified(dir: &Path) {
     host::run_test(async || {
         let plan = ClusterConfig::new(3, 0);
         run_script(dir, "kopf_drive.py", plan).await?.finish();
-        Ok(())
-    });
-}
-
-pub(crate) fn a_framework_runs_two_tasks(dir: &Path) {
-    host::run_test(async || {
-        let plan = ClusterConfig::new(3, 1).resources("cpus=2;mem=4Gi");
-        let cluster = run_script(dir, "framework.py", plan).await?;
-        let tasks = objects::list_tasks(&cluster.client("s1").await?).await?;
-        assert_eq!(objects::count(&tasks, "python", Finished), 2);
-        cluster.finish();
         Ok(())
     });
 }

@@ -4,6 +4,8 @@
 pub(crate) enum TutorialStep {
     /// A `yaml` block whose first line is `# NAME`.
     Save { name: String, content: String },
+    /// A `python` or `rust` block: a part of the file that its first line names in a comment.
+    Read { path: String, part: String },
     /// An `sh` block. A following block without a language shows a part of its output.
     Run {
         commands: Vec<TutorialCommand>,
@@ -32,6 +34,13 @@ pub(crate) fn steps(page: &str) -> Vec<TutorialStep> {
                 content: content.to_owned(),
             }),
             ("yaml", None, _) => {}
+            ("python" | "rust", ..) => {
+                let (comment, part) = body.split_once('\n').expect("a listing has two lines");
+                steps.push(TutorialStep::Read {
+                    path: comment.trim_start_matches(['#', '/', ' ']).to_owned(),
+                    part: part.to_owned(),
+                });
+            }
             ("", _, Some(TutorialStep::Run { shown, .. })) => *shown += &format!("{body}\n"),
             _ => panic!("this block is not a file, commands or their output:\n{block}"),
         }

@@ -26,7 +26,7 @@ const QUERIES: [&str; 5] = [
 /// The variables that a new shell starts with. Each command replaces them with its own.
 const FIRST_VARIABLES: &str = "export HOME=$PWD TMPDIR=$PWD PATH=$PWD/bin:$PATH BROWSER=true";
 
-/// A temporary directory that stands for a clone, with `stoa` installed.
+/// A temporary directory that stands for a clone, with `stoa` installed and the examples built.
 pub(crate) struct ReaderShell {
     up: Option<TestProcess>,
     dir: TempDir,
@@ -41,6 +41,10 @@ impl ReaderShell {
         symlink(
             host::repository_root().join("manifests"),
             root.join("manifests"),
+        )?;
+        symlink(
+            host::stoa_binary()?.with_file_name("examples"),
+            root.join("examples"),
         )?;
         fs::write(root.join("variables"), FIRST_VARIABLES)?;
         Ok(Self { up: None, dir })

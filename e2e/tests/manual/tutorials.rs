@@ -1,4 +1,4 @@
-//! Runs the commands of the README, the guide and "Five hosts" in the order of their pages.
+//! Runs the commands of the README, the guide, "Five hosts" and "Frameworks" in the order of their pages.
 //!
 //! As root, each test runs in namespaces of its own, so that its bridge and nftables rules stay off
 //! the host. Otherwise `stoa up` picks free ports, and a random loopback range for Services.
@@ -21,7 +21,10 @@ struct Tutorial {
     pages: &'static [&'static str],
 }
 
-const TUTORIALS: [Tutorial; 3] = [
+/// The page that needs the Python client.
+const PYTHON_PAGE: &str = "docs/use/frameworks.md";
+
+const TUTORIALS: [Tutorial; 4] = [
     Tutorial {
         name: "tutorials::the_readme_and_then_the_guide_work",
         cluster: None,
@@ -37,18 +40,25 @@ const TUTORIALS: [Tutorial; 3] = [
         cluster: Some("stoa up --replicas 3 --agents 2 --data-dir hosts"),
         pages: &["docs/start/five-hosts.md"],
     },
+    Tutorial {
+        name: "tutorials::the_schedulers_and_controllers_work",
+        cluster: None,
+        pages: &[PYTHON_PAGE],
+    },
 ];
 
 /// Commands that build, test or install Stoa.
-const NOT_RUN: [&str; 4] = [
+const NOT_RUN: [&str; 5] = [
     "cargo install ",
     "cargo test ",
     "apt install ",
+    "pip install ",
     "systemctl ",
 ];
 
 /// What the test has in place of a build, a package and a registry.
-const REPLACEMENTS: [(&str, &str); 4] = [
+const REPLACEMENTS: [(&str, &str); 5] = [
+    ("cargo run -p stoa-client --example ", "examples/"),
     ("cargo run -- ", "stoa "),
     ("/usr/share/doc/stoa/", "manifests/"),
     ("/var/lib/stoa/", "$PWD/hosts/s1/"),
@@ -65,7 +75,7 @@ pub(crate) fn follow_inside(name: &str) {
         .find(|it| it.name == name)
         .expect("a tutorial's name");
     let has_images = containers::missing_busybox().is_none();
-    host::run_test(async || tutorial.follow(has_images).await);
+    tutorial.run(has_images);
 }
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -76,15 +86,23 @@ pub(crate) fn trials() -> Vec<Trial> {
     let trial = |tutorial: Tutorial| {
         let name = images.test_name(tutorial.name, "images");
         let name = Prerequisite::program("kubectl").test_name(&name, "kubectl");
-        Prerequisite::program("curl").trial(&name, move |_| match has_namespaces {
+        let client = match tutorial.needs_python() {
+            true => Prerequisite::pypi(),
+            false => Prerequisite::program("curl"),
+        };
+        client.trial(&name, move |_| match has_namespaces {
             true => tutorial.follow_in_namespaces(),
-            false => host::run_test(async || tutorial.follow(false).await),
+            false => tutorial.run(false),
         })
     };
     TUTORIALS.map(trial).into()
 }
 
 impl Tutorial {
+    fn needs_python(&self) -> bool {
+        self.pages.contains(&PYTHON_PAGE)
+    }
+
     fn follow_in_namespaces(&self) {
         let program = std::env::current_exe().expect("the path of this program");
         let args = [FOLLOW_FLAG, self.name].map(OsString::from);
@@ -92,8 +110,18 @@ impl Tutorial {
         assert_eq!(code, Some(0), "the tutorial failed: see above");
     }
 
-    async fn follow(&self, has_images: bool) -> TestResult<()> {
+    fn run(&self, has_images: bool) {
+        let python = self.needs_python().then(Prerequisite::pypi);
+        host::run_test(async || self.follow(has_images, python).await);
+    }
+
+    async fn follow(&self, has_images: bool, python: Option<Prerequisite>) -> TestResult<()> {
         let (root, mut shell) = (host::repository_root(), ReaderShell::new()?);
+        if let Some(Prerequisite::Met(dir)) = python {
+            let text = format!("PATH={}:$PATH", dir.display());
+            let activate = TutorialCommand { text, exit_code: 0 };
+            shell.run_block(&[activate], "").await?;
+        }
         if has_images {
             let script = root.join("e2e/image.sh");
             command::run(&script, &["busybox"], &[], shell.dir(), "")
@@ -125,6 +153,10 @@ async fn follow_page(shell: &mut ReaderShell, text: String, has_images: bool) ->
     for step in page::steps(&text) {
         match step {
             TutorialStep::Save { name, content } => fs::write(shell.dir().join(name), content)?,
+            TutorialStep::Read { path, part } => {
+                let file = fs::read_to_string(host::repository_root().join(&path))?;
+                error::ensure(file.contains(&part), || format!("{path} lacks:\n{part}"))?;
+            }
             TutorialStep::Run {
                 mut commands,
                 shown,
