@@ -47,6 +47,8 @@ pub mod selector;
 
 pub mod feasibility;
 
+pub mod entitlement;
+
 pub mod storage;
 
 pub mod csi;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use manifests::entitlement::{WeightedPool, entitlements};
 use manifests::kinds::ResourcePool;
 use manifests::resources::{Milli, Ratio, ResourceList, Resources};
 use objects::object;
@@ -48,7 +49,7 @@ impl PoolIndex {
     pub(crate) fn shares(&self, total: &Resources) -> Vec<PoolShare> {
         let mut pools: Vec<PoolShare> = self.0.values().cloned().collect();
         pools.sort_by(|a, b| a.name.split('.').cmp(b.name.split('.')));
-        let entitlements = entitlements(&pools);
+        let entitlements = entitlements(&Vec::from_iter(pools.iter().map(PoolShare::weighted)));
         for (pool, entitlement) in pools.iter_mut().zip(entitlements) {
             pool.entitlement = entitlement;
             pool.guarantee = fractions(&pool.guarantees, total).fold(0.0, f64::max);
@@ -78,37 +79,13 @@ impl PoolShare {
         }
     }
 
-    /// Includes those of its descendants.
-    fn tasks(&self) -> i64 {
-        self.running.saturating_add(self.waiting)
+    fn weighted(&self) -> WeightedPool<'_> {
+        WeightedPool {
+            name: &self.name,
+            weight: self.weight,
+            tasks: self.running.saturating_add(self.waiting),
+        }
     }
-
-    /// Empty for a pool at the top.
-    fn parent(&self) -> &str {
-        self.name.rsplit_once('.').map_or("", |(parent, _)| parent)
-    }
-}
-
-/// Divides each parent's entitlement by weight among its children that have tasks. As in the
-/// allocator, a parent's own tasks count as one more child of weight 1.
-fn entitlements(pools: &[PoolShare]) -> Vec<f64> {
-    let mut busy_children: BTreeMap<&str, (f64, i64)> = BTreeMap::new();
-    for pool in pools.iter().filter(|pool| pool.tasks() > 0) {
-        let (weight, tasks) = busy_children.entry(pool.parent()).or_default();
-        (*weight, *tasks) = (*weight + pool.weight, tasks.saturating_add(pool.tasks()));
-    }
-    let mut parents: BTreeMap<&str, (f64, i64)> = BTreeMap::new();
-    let entitlements = pools.iter().map(|pool| {
-        let (whole, tasks) = parents.get(pool.parent()).copied().unwrap_or((1.0, 0));
-        let children = busy_children.get(pool.parent());
-        let (busy_weight, child_tasks) = children.copied().unwrap_or_default();
-        let idle_weight = if pool.tasks() > 0 { 0.0 } else { pool.weight };
-        let weights = busy_weight + idle_weight + f64::from(tasks > child_tasks);
-        let entitlement = whole * pool.weight / weights;
-        parents.insert(&pool.name, (entitlement, pool.tasks()));
-        entitlement
-    });
-    entitlements.collect()
 }
 
 /// The fraction of the cluster that each amount is, up to 1. A limit of 0 is a limit too.

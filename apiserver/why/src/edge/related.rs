@@ -163,6 +163,9 @@ impl<'a> RelatedObjects<'a> {
             pools.extend(self.pool(name).await);
         }
         lines.extend(pools.iter().map(pool::usage_line));
+        if let Ok(all) = self.list::<ResourcePool>("resourcepools", None, "").await {
+            lines.extend(pool::entitlement_line(&framework.spec.pool, &all));
+        }
         lines
     }
 

@@ -1,5 +1,6 @@
 //! Explains a pool's usage, limits and guarantees, for the pool itself and for its pending tasks.
 
+use manifests::entitlement::{WeightedPool, entitlements};
 use manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
 use manifests::resources::{Ratio, ResourceList, Resources};
 
@@ -39,6 +40,24 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> String {
         }
     }
     line
+}
+
+/// Says which fraction of the cluster a pool's weight entitles it to.
+pub(crate) fn entitlement_line(own: &str, all: &[ResourcePool]) -> Option<String> {
+    let pools = all.iter().map(|pool| {
+        let status = pool.status.as_ref();
+        WeightedPool {
+            name: name(pool),
+            weight: pool.spec.weight,
+            tasks: status.map_or(0, |status| status.running.saturating_add(status.waiting)),
+        }
+    });
+    let mut pools: Vec<_> = pools.collect();
+    pools.sort_by_key(|pool| pool.name);
+    let share = entitlements(&pools)[pools.iter().position(|pool| pool.name == own)?];
+    Some(format!(
+        "pool {own} is entitled to {share:.3} of the cluster, by its weight among the pools that have tasks"
+    ))
 }
 
 /// Describes the pool's decayed past usage as of its last status update, if it has any.
@@ -209,5 +228,7 @@ mod tests {
                 .contains("the lowest among sibling pools")
         );
         assert_eq!(reported(2), None, "it wants nothing");
+        let entitled = entitlement_line("heavy", &all).unwrap();
+        assert!(entitled.contains("is entitled to 0.833 of"), "{entitled}");
     }
 }
