@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use harness::{TestError, TestResult};
+use simulation::allocator::promises::{PromiseCase, PromiseOutcome, PromiseReport};
 use simulation::allocator::random::{run_script, script, shrink};
 
 /// Flags of `stoa-e2e allocation`.
@@ -21,9 +22,13 @@ pub(crate) struct Args {
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Check the promises of fair sharing instead of the accounting.
+    /// Check the promises of fair sharing instead of the accounting. A single seed prints its steps.
     #[arg(long, conflicts_with = "mutants")]
     promises: bool,
+    /// Run only the seeds whose promise or pair contains this text, such as `guarantee` or
+    /// `Mesos waits`.
+    #[arg(long, value_name = "TEXT", requires = "promises")]
+    only: Option<String>,
     /// Mutation testing: inject bugs into a copy of the sources, one at a time, and check that the
     /// tests catch each. Needs cargo.
     #[arg(long)]
@@ -39,12 +44,10 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         return mutants::run();
     }
     let (from, to) = parse_range(&args.seeds)?;
-    let (run_seed, flag): (SeedRun, _) = if args.promises {
-        (check_promise, " --promises")
-    } else {
-        (audit_seed, "")
-    };
-    match first_failure(from, to, args.threads.max(1), run_seed) {
+    if args.promises {
+        return Ok(check_promises(args, from, to));
+    }
+    match first_failure(from, to, args.threads.max(1), audit_seed) {
         None => {
             println!("{} scenarios passed every audit", to - from);
             Ok(ExitCode::SUCCESS)
@@ -52,7 +55,7 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
         Some((seed, message)) => {
             println!("seed {seed} FAILED: {message}");
             println!(
-                "to reproduce: stoa-e2e allocation{flag} --seeds {seed}..{}",
+                "to reproduce: stoa-e2e allocation --seeds {seed}..{}",
                 seed + 1
             );
             Ok(ExitCode::FAILURE)
@@ -101,9 +104,49 @@ pub(super) fn first_failure(
     found.into_iter().min()
 }
 
-fn check_promise(seed: u64) -> Option<String> {
-    let checked = catch_unwind(|| simulation::allocator::promises::check(seed).err());
-    checked.unwrap_or_else(|_| Some("it panicked".to_owned()))
+/// Runs all seeds and prints the tables, or prints the steps of a single seed.
+fn check_promises(args: &Args, from: u64, to: u64) -> ExitCode {
+    if to - from == 1 {
+        let case = PromiseCase::new(from);
+        let PromiseOutcome { violation, steps } = case.run();
+        let result = violation
+            .as_ref()
+            .map_or("passed".to_owned(), |it| format!("FAILED: {it}"));
+        println!("{case}\n{}\nseed {from} {result}", steps.join("\n"));
+        return ExitCode::from(u8::from(violation.is_some()));
+    }
+    let (next, report) = (AtomicU64::new(from), Mutex::new(PromiseReport::default()));
+    let is_selected = |case: &PromiseCase| {
+        args.only
+            .as_ref()
+            .is_none_or(|it| case.to_string().contains(it))
+    };
+    let work = || {
+        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for case in seeds
+            .take_while(|seed| *seed < to)
+            .map(PromiseCase::new)
+            .filter(is_selected)
+        {
+            let violation = catch_unwind(|| case.run().violation);
+            if let Ok(mut report) = report.lock() {
+                report.record(
+                    case,
+                    violation.unwrap_or_else(|_| Some("it panicked".to_owned())),
+                );
+            }
+        }
+    };
+    thread::scope(|scope| (0..args.threads.max(1)).for_each(|_| drop(scope.spawn(work))));
+    let report = report.into_inner().unwrap_or_default();
+    println!("{report}");
+    report.first_failure().map_or(ExitCode::SUCCESS, |seed| {
+        println!(
+            "to reproduce: stoa-e2e allocation --promises --seeds {seed}..{}",
+            seed + 1
+        );
+        ExitCode::FAILURE
+    })
 }
 
 /// Runs one seed. On failure, returns the error and the minimised script.

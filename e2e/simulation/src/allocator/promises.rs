@@ -2,17 +2,28 @@
 //!
 //! A property acts as a user does. It writes objects and reads objects, and uses none of the
 //! allocator's code. Each seed checks one property, and a failure lists the steps that led to it.
+//!
+//! `pairs.rs` checks each promise for every pair of kinds of workload, on small clusters. The
+//! properties listed here check Tasks and TaskGroups alone, in deep pool trees and against
+//! exhaustive searches.
 
 mod cluster;
 mod fairness;
 mod gangs;
 mod generate;
 mod guarantees;
+mod pairs;
 mod placement;
+mod report;
+mod requests;
 mod why;
+
+use std::fmt;
 
 use crate::allocator::rng::ScenarioRng;
 use cluster::{PromiseCluster, PromiseResult};
+use pairs::{PairPromise, WorkloadPair};
+pub use report::PromiseReport;
 
 type PromiseCheck = fn(&mut PromiseCluster, &mut ScenarioRng) -> PromiseResult;
 
@@ -36,9 +47,9 @@ const PROMISES: [(&str, PromiseCheck); 14] = [
         fairness::preempts_to_fair_share,
     ),
     ("no task starves", fairness::no_task_starves),
-    ("a gang that fits is placed", gangs::fitting_gang_is_placed),
+    ("what fits is placed", gangs::fitting_gang_is_placed),
     (
-        "a gang is evicted and returns as a whole",
+        "a victim is evicted and returns as a whole",
         gangs::gang_stays_whole,
     ),
     (
@@ -51,17 +62,84 @@ const PROMISES: [(&str, PromiseCheck); 14] = [
         "placement rules are honoured",
         placement::rules_are_honoured,
     ),
-    ("`why` is true", why::remedy_works),
+    ("the advice of `why` ends the wait", why::remedy_works),
 ];
 
-/// Checks the property of a seed.
+/// One seed of a campaign in this many checks Tasks in a pool tree. Those take longer than a pair.
+const TREE_INTERVAL: u64 = 20;
+
+/// What one seed of a campaign checks.
+#[derive(Clone, Copy, Debug)]
+pub struct PromiseCase {
+    seed: u64,
+    /// `None` for Tasks in a pool tree.
+    pair: Option<(&'static PairPromise, WorkloadPair)>,
+}
+
+/// The result of a [`PromiseCase`].
+#[derive(Clone, Debug)]
+pub struct PromiseOutcome {
+    /// How the promise was violated, if it was.
+    pub violation: Option<String>,
+    /// What happened, one step a line.
+    pub steps: Vec<String>,
+}
+
+impl PromiseCase {
+    /// Returns the case of a seed. Any 800 consecutive seeds cover every promise and pair.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        let is_pair = !(seed + 1).is_multiple_of(TREE_INTERVAL);
+        let pair = is_pair.then(|| pairs::nth(seed - seed / TREE_INTERVAL));
+        Self { seed, pair }
+    }
+
+    /// Runs the scenario.
+    #[must_use]
+    pub fn run(self) -> PromiseOutcome {
+        match self.pair {
+            Some((promise, pair)) => promise.run(pair, self.seed),
+            None => run_in_tree(self.seed / TREE_INTERVAL),
+        }
+    }
+
+    fn promise(self) -> &'static str {
+        match self.pair {
+            Some((promise, _)) => promise.name,
+            None => tree_promise(self.seed / TREE_INTERVAL).0,
+        }
+    }
+}
+
+impl fmt::Display for PromiseCase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.pair {
+            Some((promise, pair)) => write!(f, "{} ({pair})", promise.name),
+            None => write!(f, "{} (pool tree)", self.promise()),
+        }
+    }
+}
+
+/// Checks one property of Tasks in a pool tree. These seeds are not those of a campaign.
 ///
 /// # Errors
 /// Returns the property, how it was violated, and the steps of the scenario.
 pub fn check(seed: u64) -> Result<(), String> {
-    let at = usize::try_from(seed % PROMISES.len() as u64).unwrap_or_default();
-    let (promise, property) = PROMISES[at];
-    let mut cluster = PromiseCluster::default();
-    property(&mut cluster, &mut ScenarioRng(seed))
-        .map_err(|violation| format!("{promise}: {violation}\n{}", cluster.steps.join("\n")))
+    let PromiseOutcome { violation, steps } = run_in_tree(seed);
+    violation.map_or(Ok(()), |violation| {
+        let (promise, _) = tree_promise(seed);
+        Err(format!("{promise}: {violation}\n{}", steps.join("\n")))
+    })
+}
+
+fn tree_promise(seed: u64) -> (&'static str, PromiseCheck) {
+    PROMISES[usize::try_from(seed % PROMISES.len() as u64).unwrap_or_default()]
+}
+
+fn run_in_tree(seed: u64) -> PromiseOutcome {
+    let (mut cluster, (_, property)) = (PromiseCluster::default(), tree_promise(seed));
+    PromiseOutcome {
+        violation: property(&mut cluster, &mut ScenarioRng(seed)).err(),
+        steps: cluster.steps,
+    }
 }

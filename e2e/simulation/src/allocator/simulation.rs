@@ -37,6 +37,8 @@ pub struct ControllerSimulation {
     pub core: ControllerCore,
     /// The server.
     pub server: ScenarioServer,
+    /// Whether each step is audited. That takes about a quarter of the time.
+    pub(super) is_audited: bool,
     settings: CoreSettings,
     now_ms: u64,
     /// When the current leader's term started.
@@ -68,6 +70,7 @@ impl ControllerSimulation {
         Self {
             core: ControllerCore::new(settings),
             server,
+            is_audited: true,
             settings,
             now_ms: START_MS,
             term_start_ms: START_MS - INITIAL_TERM_AGE_MS,
@@ -269,7 +272,7 @@ impl ControllerSimulation {
         if !violations.is_empty() {
             return Err(ScenarioProblem::Audit(violations.to_vec()));
         }
-        if !self.core.cache.is_complete() {
+        if !self.is_audited || !self.core.cache.is_complete() {
             return Ok(());
         }
         let sent = self

@@ -94,7 +94,7 @@ pub(super) fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Promise
     if holds { Ok(()) } else { Err(violation()) }
 }
 
-fn resource_list(amounts: WholeAmounts) -> Value {
+pub(super) fn resource_list(amounts: WholeAmounts) -> Value {
     let named = [("cpus", ""), ("mem", "Gi"), ("gpus", "")]
         .into_iter()
         .zip(amounts);
@@ -107,7 +107,7 @@ fn resource_list(amounts: WholeAmounts) -> Value {
 /// The cluster, what was written to it, and what its agents have done.
 #[derive(Debug, Default)]
 pub(super) struct PromiseCluster {
-    sim: ControllerSimulation,
+    pub(super) sim: ControllerSimulation,
     pub(super) agents: BTreeMap<String, WholeAmounts>,
     pub(super) pools: Vec<PromisePool>,
     /// The jobs that have not finished.
@@ -125,21 +125,8 @@ pub(super) struct PromiseCluster {
 }
 
 impl PromiseCluster {
-    fn log(&mut self, step: &str) {
+    pub(super) fn log(&mut self, step: &str) {
         self.steps.push(format!("{:>5}s {step}", self.now_s));
-    }
-
-    /// Creates or replaces an object.
-    pub(super) fn put(&mut self, kind: &str, mut object: Value) -> PromiseResult {
-        (object["apiVersion"], object["kind"]) = ("stoa.dev/v1".into(), kind.into());
-        if !matches!(kind, "Agent" | "ResourcePool") {
-            object["metadata"]["namespace"] = "default".into();
-        }
-        let written = self
-            .sim
-            .server
-            .put(&format!("{}s", kind.to_lowercase()), object);
-        written.map_err(|rejection| rejection.message)
     }
 
     /// Adds an agent, or changes its spec.
@@ -151,7 +138,8 @@ impl PromiseCluster {
     ) -> PromiseResult {
         self.log(&format!("agent {name} {size:?} {spec}"));
         self.agents.insert(name.to_owned(), size);
-        let status = json!({ "phase": "Ready", "allocatable": resource_list(size) });
+        let status =
+            json!({ "phase": "Ready", "allocatable": resource_list(size), "abilities": ["Pods"] });
         self.put(
             "Agent",
             json!({ "metadata": { "name": name }, "spec": spec, "status": status }),
@@ -235,10 +223,7 @@ impl PromiseCluster {
         {
             self.log(&format!("{} ends", job.name));
             // A job is a task or a group, so one of the deletions finds nothing.
-            self.sim
-                .server
-                .delete("taskgroups", &ObjectKey::new("default", &job.name))
-                .ok();
+            self.delete("taskgroups", &job.name);
             for key in job.task_keys() {
                 self.ends.remove(&key);
                 let ended =
@@ -289,10 +274,18 @@ impl PromiseCluster {
             } else {
                 due.fold(end_s, u64::min)
             };
-            self.sim
-                .set_clock(self.sim.now_ms() + (next_s - self.now_s) * 1_000);
-            self.now_s = next_s;
+            self.set_clock(next_s);
         }
+    }
+
+    pub(super) fn set_clock(&mut self, now_s: u64) {
+        self.sim.set_clock(self.time_ms(now_s));
+        self.now_s = now_s;
+    }
+
+    /// Converts a time of the scenario, now or later, to Unix milliseconds.
+    pub(super) fn time_ms(&self, at_s: u64) -> u64 {
+        self.sim.now_ms() + (at_s - self.now_s) * 1_000
     }
 
     /// Lets time pass until no more tasks are evicted.
@@ -313,11 +306,7 @@ impl PromiseCluster {
         for job in self.jobs.clone() {
             for (at, key) in job.task_keys().enumerate() {
                 if let Some(status) = self.next_status(&job, at, &key) {
-                    let written =
-                        self.sim
-                            .server
-                            .patch("tasks", &key, &json!({ "status": status }));
-                    written.map_err(|rejection| rejection.message)?;
+                    self.patch("tasks", &key.name, &json!({ "status": status }))?;
                 }
             }
             if job
