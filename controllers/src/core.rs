@@ -6,6 +6,7 @@
 //! path. Offers and their acceptance are the hot path and are handled here. The reconcilers do
 //! everything else, in sequence.
 
+mod allocate;
 mod observe;
 mod write_results;
 
@@ -15,7 +16,7 @@ use crate::explain::Explainer;
 use crate::object_cache::{ListWatchEvent, ObjectCache, WatchedEvent};
 use crate::offers::Allocator;
 use crate::outbox::WriteOutbox;
-use crate::preempt::{PreemptionContext, Preemptor};
+use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
 use crate::reconcile::restored::RestoreGate;
 use crate::reconcile::{self, ReconcileContext, Reconciler};
@@ -91,7 +92,7 @@ impl ControllerCore {
 
     /// Applies an event. [`ControllerCore::step`] then decides what to do about it.
     pub fn handle(&mut self, event: Event, now_ms: u64) {
-        self.allocator.shares.set_time(now_ms);
+        self.allocator.set_time(now_ms);
         match event {
             Event::Watched(watched) => {
                 let offers_listed =
@@ -147,7 +148,7 @@ impl ControllerCore {
 
     /// Plans from the current state. Cheap if nothing has changed.
     pub fn step(&mut self, now_ms: u64) -> StepOutput {
-        self.allocator.shares.set_time(now_ms);
+        self.allocator.set_time(now_ms);
         let writes = self.allocator.recharge_changed(&self.cache);
         self.push(writes);
         if !self.cache.is_complete() {
@@ -169,10 +170,18 @@ impl ControllerCore {
         );
         self.push(writes);
         self.record_events(records, now_ms);
+        for (owner, explanation) in self.explainer.take_placeholder_explanations() {
+            self.allocator.demands.set_explanation(&owner, &explanation);
+        }
         let writes = self.recorder.flush(&self.cache, now_ms);
         self.push(writes);
         step.effects.extend(self.outbox.flush());
-        let wake_ms = [step.wake_ms, self.wake_ms(), self.next_round_ms(now_ms)];
+        let wake_ms = [
+            step.wake_ms,
+            self.wake_ms(),
+            self.allocator.demands.next_ms(now_ms),
+            self.next_round_ms(now_ms),
+        ];
         step.wake_ms = wake_ms.into_iter().flatten().min();
         step
     }
@@ -186,62 +195,20 @@ impl ControllerCore {
             && is_free(WriteLane::Bind)
     }
 
-    /// The hot path: expires offers, then runs a round that binds tasks and makes offers.
-    fn allocate(&mut self, now_ms: u64) {
-        self.requeue_unbound(now_ms);
-        self.queue.unpark_due(&self.cache, now_ms);
-        let writes = self.allocator.expire(now_ms);
-        self.push(writes);
-        let has_changes = self.allocator.dirty
-            || self.allocator.has_freed_capacity()
-            || self.preemptor.is_due(now_ms);
-        let due = has_changes || self.queue.active_frameworks().next().is_some();
-        if due && self.may_place() {
-            let Allocator { ledger, shares, .. } = &mut self.allocator;
-            let ready = self
-                .preemptor
-                .take_ready(&self.cache, ledger, shares, now_ms);
-            let writes = self
-                .allocator
-                .run_round(&self.cache, &mut self.queue, &ready, now_ms);
-            for nomination in &ready {
-                let pending_bindings = &self.allocator.pending_bindings;
-                let mut tasks = nomination.unit.tasks.iter();
-                if !tasks.any(|task| pending_bindings.get(&task.key).is_some()) {
-                    self.preemptor.record_failed_nomination(nomination, now_ms);
-                }
-            }
-            self.push(writes);
-            let writes = self
-                .allocator
-                .rescind_for_starved(&self.cache, &self.queue, now_ms);
-            self.push(writes);
-            let (writes, records) = self.preemptor.run_pass(&mut PreemptionContext {
-                cache: &self.cache,
-                ledger: &mut self.allocator.ledger,
-                shares: &mut self.allocator.shares,
-                starvation: &self.allocator.starvation,
-                queue: &self.queue,
-                now_ms,
-            });
-            self.push(writes);
-            self.record_events(records, now_ms);
-            // Holds and failed searches are not in the cache.
-            if self.preemptor.take_new_failure() || self.allocator.starvation.take_changed() {
-                self.explainer.invalidate();
-            }
-        }
-    }
-
     /// Runs every reconciler and queues its writes.
     fn run_reconcilers(&mut self, now_ms: u64) -> StepOutput {
         let mut step = StepOutput::default();
+        let changed = self.allocator.demands.take_changed();
         for (index, reconciler) in self.reconcilers.iter_mut().enumerate() {
+            for owner in &changed {
+                reconciler.observe_demand(owner, &self.cache);
+            }
             let cluster = ReconcileContext {
                 cache: &self.cache,
                 ledger: &mut self.allocator.ledger,
                 shares: &self.allocator.shares,
                 filters: &self.allocator.filters,
+                demands: &self.allocator.demands,
                 pending_bindings: &self.allocator.pending_bindings,
                 queue: &self.queue,
             };

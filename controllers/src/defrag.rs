@@ -229,14 +229,16 @@ impl<'a> DefragSearch<'a> {
         'a: 't,
     {
         let pool = self.pool(task)?;
-        let strategy = self.cache.pools.get(pool).map(|pool| pool.placement);
+        let cached = self.cache.pools.get(pool);
         Some(PlacementRequest {
             shapes: vec![&*task.shape],
             resources: &task.shape.resources,
             ports: &task.shape.ports,
             pool,
             pinned_agent: None,
-            strategy: strategy.unwrap_or(Strategy::Spread),
+            pool_tolerations: cached.map_or(&[], |pool| &pool.tolerations),
+            framework: self.cache.frameworks.get(&task.framework).map(|own| &**own),
+            strategy: cached.map_or(Strategy::Spread, |pool| pool.placement),
             expected_ms: task.expected_ms,
             bypass: HoldBypass::NONE,
         })

@@ -18,6 +18,7 @@
 //! explains why a change of the cluster total needs no re-sort.
 
 mod claim;
+mod fair_share;
 mod guarantee;
 mod node;
 mod order;
@@ -35,6 +36,7 @@ use foldhash::HashMap;
 use manifests::resources::{Ratio, Resources};
 
 pub(crate) use claim::{NextRequest, Precedence};
+pub(crate) use fair_share::FairShares;
 pub(crate) use precedence::Contender;
 pub(crate) use quota::LimitExceeded;
 

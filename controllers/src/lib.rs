@@ -43,6 +43,8 @@ mod placement;
 
 mod soft_holds;
 
+mod demand;
+
 pub mod defrag;
 
 mod offers;

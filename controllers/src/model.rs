@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 
 pub(crate) use amount::sum_scalars;
 pub use framework::CachedFramework;
-pub(crate) use framework::OfferRequirements;
+pub(crate) use framework::{DeclaredTasks, OfferRequirements};
 pub(crate) use interned_map::InternedMap;
 pub(crate) use key::CacheKey;
 pub use key::{ObjectKey, ObjectName};

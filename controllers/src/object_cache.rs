@@ -19,6 +19,8 @@ mod pool_access;
 
 mod claims;
 
+mod placeholders;
+
 pub(crate) use assumed_evictions::AssumedEvictions;
 pub use kind_cache::ListWatchEvent;
 pub(crate) use kind_cache::{KindCache, ObjectDelta};

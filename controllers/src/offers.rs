@@ -19,7 +19,7 @@ mod lifecycle;
 mod observe;
 mod offer_index;
 mod pending_bindings;
-mod rescind;
+mod placeholders;
 mod round;
 mod shared;
 mod volumes;
@@ -31,14 +31,15 @@ use manifests::resources::Resources;
 
 pub(crate) use entry::{OfferState, TrackedOffer};
 pub(crate) use filters::DeclineFilters;
+pub(crate) use grant::{is_within_demand, offerable_size};
 pub(crate) use offer_index::OfferIndex;
 pub(crate) use pending_bindings::PendingBindings;
 
 use self::externals::ExternalOfferState;
+use crate::demand::Demands;
 use crate::fairness::Shares;
 use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};
 use crate::model::{ObjectKey, ReservedParts};
-use crate::queue::TaskClass;
 use crate::soft_holds::{GuaranteeHolds, StarvationHolds};
 
 /// The allocator's in-memory state. A new leader rebuilds it from list requests.
@@ -65,11 +66,8 @@ pub struct Allocator {
     external_state: ExternalOfferState,
     /// Frameworks whose offers the server rejected, and when their backoff ends.
     backoff_until: BTreeMap<ObjectKey, u64>,
-    /// Maps each offer that is being rescinded to the starved built-in framework that needs its
-    /// resources.
-    rescinding_for: BTreeMap<ObjectKey, ObjectKey>,
-    /// The last class examined by `rescind_for_starved`, if the scan must resume after it.
-    rescind_cursor: Option<(ObjectKey, TaskClass)>,
+    /// What external frameworks and reservations wait for.
+    pub(crate) demands: Demands,
     /// Finished offers whose deletion was rejected, and when to retry it.
     removal_retries: BTreeMap<ObjectKey, u64>,
     /// Accepted offers whose tasks have changed since the last step.
@@ -87,6 +85,8 @@ pub struct Allocator {
     offer_name_prefix: String,
     sequence: u64,
     offer_timeout_ms: u64,
+    /// The time of the current event or step.
+    now_ms: u64,
 }
 
 impl Allocator {
@@ -100,6 +100,12 @@ impl Allocator {
             offer_timeout_ms,
             ..Self::default()
         }
+    }
+
+    /// Sets the time of the changes that follow.
+    pub(crate) fn set_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.shares.set_time(now_ms);
     }
 
     /// Returns the earliest time at which an offer, a decline filter or a backoff expires.

@@ -3,6 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::bundle::{TransactionOperation, TransactionTarget, TransactionVerb};
 use manifests::kinds::API_VERSION;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::model::{CachedMeta, CachedTask, ObjectKey, ObjectRef};
@@ -159,4 +160,19 @@ pub(crate) fn timestamp(ms: u64) -> jiff::Timestamp {
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
         .unwrap_or(jiff::Timestamp::MAX)
+}
+
+/// Returns the merge patch from `before` to `after`. Removed fields are set to null, since omitted
+/// ones would be kept.
+pub(crate) fn merge_patch(before: &impl Serialize, after: &impl Serialize) -> Value {
+    fn add_nulls(before: &Value, after: &mut Value) {
+        if let (Some(before), Some(after)) = (before.as_object(), after.as_object_mut()) {
+            for (name, old) in before {
+                add_nulls(old, after.entry(name).or_insert(Value::Null));
+            }
+        }
+    }
+    let mut patch = json!(after);
+    add_nulls(&json!(before), &mut patch);
+    patch
 }

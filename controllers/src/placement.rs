@@ -10,12 +10,11 @@ mod scoring;
 
 use std::borrow::Cow;
 
-use k8s_openapi::api::core::v1::{Taint, Toleration};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use manifests::kinds::{Constraint, Strategy};
+use k8s_openapi::api::core::v1::Toleration;
+use manifests::feasibility::{TaskRequirements, maintenance_conflict, tolerates_cordon};
+use manifests::kinds::{Constraint, Scheduler, Strategy};
 use manifests::ports::HostPortRequest;
 use manifests::resources::{CPUS, MEM, PORTS, Ranges, ResourceShortfall, Resources};
-use manifests::selector::tolerates;
 
 pub(crate) use choose::choose;
 pub(crate) use colocated::ColocatedRequest;
@@ -23,9 +22,9 @@ pub(crate) use obstacle::PlacementObstacle;
 pub(crate) use packing::{PackingResult, PackingSlot, pack};
 
 use crate::ledger::{AgentAccount, ResourceSource, SoftHold, SoftHoldOwner, is_within};
-use crate::model::{CachedAgent, ObjectKey, ObjectName, TaskShape};
+use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, TaskShape};
 use crate::object_cache::ObjectCache;
-use crate::select::{matches_agent, required_node_terms, stays_during_drain, tolerates_cordon};
+use crate::select::{is_critical_daemon, stays_during_drain};
 
 /// A request for resources on one agent.
 #[derive(Clone, Debug)]
@@ -39,6 +38,10 @@ pub(crate) struct PlacementRequest<'a> {
     pub ports: &'a HostPortRequest,
     /// The pool to charge.
     pub pool: &'a str,
+    /// The taints that the pool tolerates.
+    pub pool_tolerations: &'a [Toleration],
+    /// The framework of the tasks, if it exists.
+    pub framework: Option<&'a CachedFramework>,
     /// If set, the only agent allowed.
     pub pinned_agent: Option<&'a ObjectName>,
     /// How to choose among the agents that fit.
@@ -107,6 +110,39 @@ impl<'a> PlacementRequest<'a> {
         shapes.flat_map(|shape| &shape.constraints)
     }
 
+    /// Returns the tolerations of the task, its framework and its pool.
+    fn tolerations<'s>(&'s self, shape: &'s TaskShape) -> [&'s [Toleration]; 3] {
+        let framework = self.framework.map_or(&[][..], |own| &own.tolerations);
+        [shape.tolerations(), framework, self.pool_tolerations]
+    }
+
+    /// Whether the request may use a cordoned agent. A drain would evict any task but a DaemonSet's
+    /// again, and a cordoned agent is never offered.
+    fn ignores_cordon(&self, agent: &CachedAgent) -> bool {
+        let ignores = |shape: &&TaskShape| match agent.drain {
+            Some(_) => stays_during_drain(shape),
+            None => self.tolerations(shape).into_iter().any(tolerates_cordon),
+        };
+        self.external_framework().is_none() && self.shapes.iter().all(ignores)
+    }
+
+    fn external_framework(&self) -> Option<&'a CachedFramework> {
+        self.framework
+            .filter(|own| own.scheduler == Scheduler::External)
+    }
+
+    fn is_critical_daemon(&self) -> bool {
+        self.shapes.iter().all(|shape| is_critical_daemon(shape))
+    }
+
+    /// Whether the request may take resources that are held for `pool`. The holds of nominations
+    /// have an empty pool name.
+    #[must_use]
+    pub(crate) fn may_use_hold(&self, pool: &str) -> bool {
+        !self.framework.is_some_and(CachedFramework::is_reservation)
+            && (is_within(self.pool, pool) || !pool.is_empty() && self.is_critical_daemon())
+    }
+
     /// Whether a task must run near other tasks.
     #[must_use]
     pub(crate) fn has_task_affinity(&self) -> bool {
@@ -163,12 +199,7 @@ pub(crate) fn check_fit(
     if !agent.is_ready() {
         return Err(PlacementObstacle::NotReady);
     }
-    // A drain would evict any task but a DaemonSet's again.
-    let ignores_cordon = |shape: &&TaskShape| match agent.drain {
-        Some(_) => stays_during_drain(shape),
-        None => tolerates_cordon(shape),
-    };
-    let is_exempt = account.is_only_cordoned && request.shapes.iter().all(ignores_cordon);
+    let is_exempt = account.is_only_cordoned && request.ignores_cordon(agent);
     if !account.is_open() && !is_exempt {
         let pressed = agent.has_disk_pressure();
         return Err(if pressed {
@@ -178,14 +209,16 @@ pub(crate) fn check_fit(
         });
     }
     check_suitability(agent, account, request)?;
-    if let Some(when) = maintenance_conflict(agent, request.expected_ms, now_ms) {
+    if let Some(when) = maintenance_conflict(&agent.maintenance, request.expected_ms, now_ms) {
         return Err(PlacementObstacle::Maintenance(when));
     }
     let taken = account.ports_in_use(&request.ports.fixed);
     if !taken.is_empty() {
         return Err(PlacementObstacle::PortTaken(taken));
     }
-    if let Some((reservation, pool)) = account.excluding_reservation(request.pool) {
+    if let Some((reservation, pool)) = account.excluding_reservation(request.pool)
+        && !request.is_critical_daemon()
+    {
         return Err(PlacementObstacle::Reserved(
             reservation.clone(),
             pool.clone(),
@@ -237,103 +270,46 @@ fn check_agent_properties(
     agent: &CachedAgent,
     request: &PlacementRequest<'_>,
 ) -> Result<(), PlacementObstacle> {
-    let mut constraints = request.constraints();
-    if let Some(broken) =
-        constraints.find(|one| !one.is_satisfied_by(&agent.name, &agent.attributes))
-    {
-        return Err(PlacementObstacle::Constraint(broken.clone()));
-    }
     for shape in &request.shapes {
-        if let Some(ability) = shape.required_abilities.first_missing_from(agent.abilities) {
-            return Err(PlacementObstacle::MissingAbility(ability));
-        }
-        if shape.is_bridged
-            && let Some(reason) = agent.network_problem()
-        {
-            return Err(PlacementObstacle::NetworkUnavailable(reason.to_owned()));
-        }
-        let terms = shape.rules.as_deref().and_then(required_node_terms);
-        if terms.is_some_and(|terms| !terms.iter().any(|term| matches_agent(term, agent))) {
-            return Err(PlacementObstacle::Affinity);
-        }
-        let mut taints = agent.taints.iter();
-        let keeps = |taint: &&Taint| {
-            taint.effect != scoring::PREFER_NO_SCHEDULE && !tolerates(tolerations(shape), taint)
+        let requirements = TaskRequirements {
+            constraints: &shape.constraints,
+            abilities: shape.required_abilities,
+            is_bridged: shape.is_bridged,
+            affinity: shape.rules.as_ref().and_then(|own| own.affinity.as_ref()),
+            tolerations: request.tolerations(shape),
+            has_requests: [CPUS, MEM]
+                .iter()
+                .any(|name| !shape.resources.get(name).is_zero()),
         };
-        if let Some(taint) = taints.find(keeps) {
-            return Err(PlacementObstacle::Tainted(format_taint(taint)));
-        }
-        if let Some(taint) = pressure_taint(agent, shape) {
-            return Err(PlacementObstacle::Tainted(format_taint(&taint)));
-        }
+        agent.properties().check(&requirements)?;
     }
-    Ok(())
-}
-
-/// Returns the taint of a pressure condition that the task does not tolerate. As in Kubernetes,
-/// memory pressure repels only tasks without requests.
-fn pressure_taint(agent: &CachedAgent, shape: &TaskShape) -> Option<Taint> {
-    let lacks = |name: &str| shape.resources.get(name).is_zero();
-    let mut present = agent.conditions.iter().filter(|one| one.status == "True");
-    present.find_map(|condition| {
-        let key = match condition.kind.as_str() {
-            "MemoryPressure" if lacks(CPUS) && lacks(MEM) => "node.kubernetes.io/memory-pressure",
-            "PIDPressure" => "node.kubernetes.io/pid-pressure",
-            _ => return None,
-        };
-        let taint = Taint {
-            key: key.to_owned(),
-            effect: "NoSchedule".to_owned(),
-            ..Taint::default()
-        };
-        (!tolerates(tolerations(shape), &taint)).then_some(taint)
+    request.external_framework().map_or(Ok(()), |framework| {
+        check_offer_properties(framework, request.pool, request.pool_tolerations, agent)
     })
 }
 
-fn tolerations(shape: &TaskShape) -> &[Toleration] {
-    let rules = shape.rules.as_deref();
-    let tolerations = rules.map(|rules| rules.tolerations.as_slice());
-    tolerations.unwrap_or_default()
-}
-
-/// Formats a taint as kubectl does.
-fn format_taint(taint: &Taint) -> String {
-    let Taint {
-        key, value, effect, ..
-    } = taint;
-    match value.as_deref() {
-        None | Some("") => format!("{key}:{effect}"),
-        Some(value) => format!("{key}={value}:{effect}"),
-    }
-}
-
-/// Returns a message if a maintenance window excludes the task. A task without an expected duration
-/// may be placed until the window starts.
-fn maintenance_conflict(
+/// Whether the agent's resources may be offered to the framework for this pool.
+#[must_use]
+pub(crate) fn may_offer(
+    framework: &CachedFramework,
+    pool: &CachedPool,
     agent: &CachedAgent,
-    expected_ms: Option<u64>,
     now_ms: u64,
-) -> Option<String> {
-    let ms = |time: &Time| u64::try_from(time.0.as_millisecond()).unwrap_or(0);
-    agent.maintenance.iter().find_map(|window| {
-        let from = window.from.as_ref().map_or(0, ms);
-        let until = window.until.as_ref().map_or(u64::MAX, ms);
-        if until <= now_ms {
-            return None;
-        }
-        if from <= now_ms {
-            return Some(match &window.until {
-                Some(until) => format!("is down for maintenance until {}", until.0),
-                None => "is down for maintenance".to_owned(),
-            });
-        }
-        let stays = expected_ms.is_some_and(|stay| now_ms.saturating_add(stay) > from);
-        let from = window.from.as_ref().filter(|_| stays)?;
-        let from = from.0;
-        Some(format!(
-            "goes down for maintenance at {from}, before the task is expected to finish"
-        ))
-    })
+) -> bool {
+    check_offer_properties(framework, &pool.name, &pool.tolerations, agent).is_ok()
+        && maintenance_conflict(&agent.maintenance, None, now_ms).is_none()
+}
+
+fn check_offer_properties(
+    framework: &CachedFramework,
+    pool: &str,
+    pool_tolerations: &[Toleration],
+    agent: &CachedAgent,
+) -> Result<(), PlacementObstacle> {
+    let tolerations = [&framework.tolerations[..], pool_tolerations];
+    agent.properties().check_taints(&tolerations, true)?;
+    let wanted = framework.check_agent(agent, pool);
+    wanted.map_err(PlacementObstacle::NotOffered)
 }
 
 fn find_source(
@@ -341,14 +317,15 @@ fn find_source(
     request: &PlacementRequest<'_>,
 ) -> Result<ResourceSource, PlacementObstacle> {
     let within = |pool: &str| is_within(request.pool, pool);
-    let own: Vec<ObjectKey> = account
-        .holds()
-        .iter()
-        .filter(|(_, held)| within(&held.pool))
-        .map(|(key, _)| key.clone())
-        .collect();
+    let usable = |is_own: bool| {
+        let holds = account.holds().iter();
+        let holds = holds.filter(move |(_, held)| {
+            within(&held.pool) == is_own && request.may_use_hold(&held.pool)
+        });
+        holds.map(|(key, _)| Some(key.clone()))
+    };
     let mut held = None;
-    for source in own.into_iter().map(Some).chain([None]) {
+    for source in usable(true).chain([None]).chain(usable(false)) {
         let free = account.available_for(&source, request.ports);
         if request.fits(&free) {
             match blocking_hold(account, request, &source, &free) {
@@ -362,7 +339,10 @@ fn find_source(
     }
     // If the request would fit without other pools' reservations, report one of those reservations
     // as the obstacle.
-    let others = account.holds().iter().find(|(_, held)| !within(&held.pool));
+    let others = account
+        .holds()
+        .iter()
+        .find(|(_, held)| !request.may_use_hold(&held.pool));
     if let Some((reservation, held)) = others
         && request.fits(&account.uncharged())
     {

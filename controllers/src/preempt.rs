@@ -1,5 +1,5 @@
-//! `Preemptor`: evicts tasks so that pending tasks can run. `victim_policy.rs` says which tasks may
-//! be evicted for which.
+//! `Preemptor`: rescinds offers and evicts tasks so that pending tasks can run. `offer_victims.rs`
+//! and `victim_policy.rs` say which may be taken for which.
 //!
 //! Victims are chosen only if evicting them lets a scheduling unit (a task or a gang) fit, on the
 //! agents and under its pool's limits. Their capacity is then nominated: it is held for the unit
@@ -10,12 +10,13 @@ mod backoff;
 mod candidate;
 mod messages;
 mod nomination;
+mod offer_victims;
+mod rescind;
+mod successors;
 mod victim_policy;
 mod victim_search;
 
 use std::collections::BTreeMap;
-
-use manifests::kinds::Scheduler;
 
 pub(crate) use victim_policy::{borrowed_by, may_preempt};
 pub(crate) use victim_search::NoVictims;
@@ -27,12 +28,15 @@ use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectKey, ObjectName};
 use crate::object_cache::{CacheChange, ObjectCache};
+use crate::offers::OfferIndex;
 use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
 use crate::soft_holds::StarvationHolds;
 use backoff::{BACKOFF_MS, FailedSearch};
 use nomination::{Nomination, NominationState};
-use victim_policy::{VictimPolicy, enables_preemption};
-use victim_search::{PreemptionPlan, VictimSearch, VictimSearchResult};
+use offer_victims::{SearchResult, UnitSearch};
+use successors::SuccessorHold;
+use victim_policy::enables_preemption;
+use victim_search::{Leaving, PreemptionPlan};
 
 /// Minimum interval between passes, long enough for recent bindings and terminations to reach the
 /// cache.
@@ -56,8 +60,10 @@ pub struct ReadyNomination {
     pub pool: ObjectName,
     /// The pending scheduling unit, as it was when the nomination was made.
     pub unit: SchedulingUnit,
-    /// The nominated agent of each task.
+    /// The nominated agent of each task. Empty if any agent will do.
     pub agents: BTreeMap<ObjectKey, ObjectName>,
+    /// Whether tasks were evicted for the unit.
+    pub has_victims: bool,
 }
 
 /// Evicts tasks on behalf of pending scheduling units, and holds the freed capacity for those
@@ -66,6 +72,10 @@ pub struct ReadyNomination {
 pub(crate) struct Preemptor {
     sequence: u64,
     nominations: BTreeMap<ObjectKey, Nomination>,
+    /// The capacity that is kept for the successors of deleted Pods, by ledger hold.
+    successors: BTreeMap<ObjectKey, SuccessorHold>,
+    /// The class after which `rescind_for_blocked` resumes.
+    rescind_cursor: Option<(ObjectKey, TaskClass)>,
     /// Classes whose last search found no victims.
     failed: BTreeMap<(ObjectKey, TaskClass), FailedSearch>,
     /// The framework at which the next pass starts.
@@ -86,18 +96,22 @@ pub(crate) struct PreemptionContext<'a> {
     pub ledger: &'a mut Ledger,
     pub shares: &'a mut Shares,
     pub starvation: &'a StarvationHolds,
+    pub offers: &'a OfferIndex,
     pub queue: &'a SchedulingQueue,
     pub now_ms: u64,
 }
 
 /// The remaining budget and the outputs of one pass.
 #[derive(Debug, Default)]
-struct PreemptionPass {
+pub(crate) struct PreemptionPass {
     /// Computed lazily, on the first search.
     budgets: Option<DisruptionBudgets>,
     searches: usize,
-    writes: Vec<QueuedWrite>,
-    records: Vec<EventRecord>,
+    /// The evictions.
+    pub writes: Vec<QueuedWrite>,
+    /// The offers to rescind.
+    pub offers: Vec<ObjectKey>,
+    pub records: Vec<EventRecord>,
 }
 
 /// Whether a ledger hold belongs to a preemption nomination instead of a reservation.
@@ -117,16 +131,12 @@ impl Preemptor {
         }
     }
 
-    /// Runs one pass: searches for victims on behalf of the blocked scheduling units. Returns the
-    /// eviction writes and the Events.
-    pub(crate) fn run_pass(
-        &mut self,
-        context: &mut PreemptionContext<'_>,
-    ) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
-        let (cache, queue) = (context.cache, context.queue);
+    /// Runs one pass: searches for victims on behalf of the blocked scheduling units.
+    pub(crate) fn run_pass(&mut self, context: &mut PreemptionContext<'_>) -> PreemptionPass {
+        let (cache, queue, mut pass) = (context.cache, context.queue, PreemptionPass::default());
         if context.now_ms < self.next_pass_ms {
             self.due_ms = Some(self.next_pass_ms);
-            return (Vec::new(), Vec::new());
+            return pass;
         }
         self.next_pass_ms = context.now_ms + PASS_INTERVAL_MS;
         self.due_ms = None;
@@ -136,28 +146,27 @@ impl Preemptor {
         withdrawn.for_each(|(hold, nomination)| {
             nomination.release(&hold, context.ledger, context.shares)
         });
-        let revocable = cache
-            .by_rank()
-            .next()
-            .is_some_and(|(rank, _)| !rank.non_revocable);
-        if !revocable && !cache.pools.iter().any(|pool| enables_preemption(pool)) {
+        let is_open_to_all = cache.has_revocable() || !context.offers.is_empty();
+        if !is_open_to_all
+            && !cache.has_any_pending_critical()
+            && !cache.pools.iter().any(|pool| enables_preemption(pool))
+        {
             self.failed.clear();
-            return (Vec::new(), Vec::new());
+            return pass;
         }
         let is_served = |framework: &CachedFramework| {
-            framework.scheduler == Scheduler::Builtin
-                && !framework.meta.deleting
+            !framework.meta.deleting
                 && cache.scheduling_pool(framework).is_some()
-                && (revocable || framework.all_pools().any(|pool| may_preempt(cache, pool)))
+                && (is_open_to_all
+                    || cache.has_pending_critical(&framework.key)
+                    || framework.all_pools().any(|pool| may_preempt(cache, pool)))
         };
         self.failed.retain(|(framework, class), _| {
             queue.has_class(framework, class)
                 && cache
-                    .frameworks
-                    .get(framework)
+                    .queued_framework(framework)
                     .is_some_and(|of| is_served(of))
         });
-        let mut pass = PreemptionPass::default();
         let first = self.resume_at.take();
         let (earlier, later): (Vec<&ObjectKey>, Vec<&ObjectKey>) = queue
             .frameworks()
@@ -165,7 +174,7 @@ impl Preemptor {
         for framework in later
             .into_iter()
             .chain(earlier)
-            .filter_map(|key| cache.frameworks.get(key))
+            .filter_map(|key| cache.queued_framework(key))
         {
             if is_served(framework) && !self.preempt_for_framework(context, &mut pass, framework) {
                 self.resume_at = Some(framework.key.clone());
@@ -173,55 +182,56 @@ impl Preemptor {
                 break;
             }
         }
-        (pass.writes, pass.records)
+        pass
     }
 
     /// Searches for victims for the units of each of the framework's blocked classes, in order.
     /// Returns false if the pass has reached its limit on searches or victims.
-    fn preempt_for_framework(
+    fn preempt_for_framework<'a>(
         &mut self,
-        context: &mut PreemptionContext<'_>,
+        context: &mut PreemptionContext<'a>,
         pass: &mut PreemptionPass,
-        framework: &CachedFramework,
+        framework: &'a CachedFramework,
     ) -> bool {
         let (cache, queue, now_ms) = (context.cache, context.queue, context.now_ms);
         for class in queue.blocked_classes(&framework.key) {
             let id = (framework.key.clone(), class.clone());
+            // Whether an offer may be rescinded changes with time.
+            let offers_ms = if context.offers.is_empty() { 0 } else { now_ms };
             let fingerprint = [
                 context.ledger.stamp(),
                 cache.task_churn(),
                 self.policy_changes,
+                offers_ms,
             ];
             if !self.should_search(&id, fingerprint, now_ms) {
                 continue;
             }
             for unit in queue.peek_units(cache, &framework.key, class) {
-                let mut pods = unit.tasks.iter().filter_map(|task| task.pod.as_ref());
-                let is_nominated = self
-                    .nominations
-                    .values()
-                    .any(|nomination| nomination.is_for(&unit));
-                if is_nominated || pods.any(|pod| pod.never_preempts) {
+                if unit.tasks.iter().any(|task| self.is_nominated(&task.key)) {
                     continue;
                 }
                 if pass.searches >= SEARCHES_MAX || self.victims().count() >= VICTIMS_MAX {
                     return false;
                 }
-                match self.search(context, pass, framework, &unit) {
-                    VictimSearchResult::Plan(plan) => {
+                match self.search(context, pass, framework, &unit, |search| search.run()) {
+                    SearchResult::Plan(plan) => {
                         if self.failure_of(&id) != Some(&NoVictims::DidNotFit) {
                             self.failed.remove(&id);
                         }
                         self.nominate(context, pass, &framework.key, unit, plan);
                     }
                     // The unit will fit shortly without any eviction.
-                    VictimSearchResult::FitsSoon => {
+                    SearchResult::FitsSoon => {
                         self.failed.remove(&id);
                         self.wake_at(now_ms + BACKOFF_MS);
                         break;
                     }
-                    VictimSearchResult::Failed(reason) => {
-                        self.back_off(id, fingerprint, reason, now_ms);
+                    SearchResult::Failed(reason) => {
+                        let until_ms = self.back_off(id, fingerprint, reason, now_ms);
+                        if offers_ms > 0 {
+                            self.wake_at(until_ms);
+                        }
                         break;
                     }
                 }
@@ -231,43 +241,46 @@ impl Preemptor {
     }
 
     /// Searches for victims in each pool that may be charged for the unit, until it finds some.
-    fn search(
+    fn search<'a>(
         &self,
-        context: &PreemptionContext<'_>,
+        context: &mut PreemptionContext<'a>,
         pass: &mut PreemptionPass,
-        framework: &CachedFramework,
+        framework: &'a CachedFramework,
         unit: &SchedulingUnit,
-    ) -> VictimSearchResult {
-        let (cache, shares) = (context.cache, &*context.shares);
-        let pools = SchedulingQueue::candidate_pools(
-            cache,
-            shares,
-            context.ledger.total(),
-            framework,
-            unit,
-        );
+        run: impl Fn(&mut UnitSearch<'_, 'a>) -> SearchResult,
+    ) -> SearchResult {
+        let (cache, total) = (context.cache, context.ledger.total());
+        let pools = SchedulingQueue::candidate_pools(cache, context.shares, total, framework, unit);
+        let mut leaving = Leaving {
+            victims: self.victims().collect(),
+            holds: BTreeMap::new(),
+        };
+        for (key, hold) in &self.successors {
+            leaving.holds.entry(&hold.agent).or_default().push(key);
+        }
         let mut failure = NoVictims::NotEnabled;
         for pool in pools.iter().filter_map(|pool| cache.pools.get(pool)) {
-            let Some(policy) = VictimPolicy::new(cache, shares, pool, unit, context.now_ms) else {
-                continue;
+            let mut search = UnitSearch {
+                context,
+                budgets: &mut pass.budgets,
+                leaving: &leaving,
+                framework,
+                pool,
+                unit,
+                has_searched: false,
             };
-            pass.searches += 1;
-            let budgets = pass
-                .budgets
-                .get_or_insert_with(|| DisruptionBudgets::from_cache(cache));
-            let search =
-                VictimSearch::new(context, budgets, &policy, unit, self.victims().collect());
-            match search.run() {
-                VictimSearchResult::Failed(reason) => failure = reason,
-                found @ (VictimSearchResult::Plan(_) | VictimSearchResult::FitsSoon) => {
-                    return found;
-                }
+            let found = run(&mut search);
+            pass.searches += usize::from(search.has_searched);
+            match found {
+                SearchResult::Failed(NoVictims::NotEnabled) => {}
+                SearchResult::Failed(reason) => failure = reason,
+                SearchResult::Plan(_) | SearchResult::FitsSoon => return found,
             }
         }
-        VictimSearchResult::Failed(failure)
+        SearchResult::Failed(failure)
     }
 
-    /// Evicts the victims, each group in one write, and holds their capacity.
+    /// Rescinds the offers, evicts the victims, each group in one write, and holds their capacity.
     fn nominate(
         &mut self,
         context: &mut PreemptionContext<'_>,
@@ -295,7 +308,9 @@ impl Preemptor {
             pass.writes
                 .extend(tag.map(|tag| QueuedWrite::background(tag, operations)));
         }
-        pass.records.extend(messages::preemptor_event(&unit, &plan));
+        pass.offers.extend(plan.offers.iter().cloned());
+        pass.records
+            .extend(messages::preemptor_event(context.cache, &unit, &plan));
         let nomination = Nomination::new(framework, unit, plan, context.now_ms);
         nomination.add_holds(&hold, context.ledger, context.shares);
         self.nominations.insert(hold, nomination);
@@ -305,22 +320,19 @@ impl Preemptor {
     /// must place these units before allocating anything else.
     pub(crate) fn take_ready(
         &mut self,
-        cache: &ObjectCache,
-        ledger: &mut Ledger,
-        shares: &mut Shares,
-        now_ms: u64,
+        context: &mut PreemptionContext<'_>,
     ) -> Vec<ReadyNomination> {
         let over = self
             .nominations
             .iter_mut()
             .filter_map(|(hold, nomination)| {
-                let state = nomination.update_state(hold, cache, ledger, shares, now_ms);
+                let state = nomination.update_state(hold, context);
                 (state != NominationState::Waiting).then(|| (hold.clone(), state))
             });
         let mut ready = Vec::new();
         for (hold, state) in over.collect::<Vec<_>>() {
             if let Some(nomination) = self.nominations.remove(&hold) {
-                nomination.release(&hold, ledger, shares);
+                nomination.release(&hold, context.ledger, context.shares);
                 ready.extend((state == NominationState::Ready).then_some(nomination.target));
             }
         }
@@ -338,7 +350,8 @@ impl Preemptor {
     #[must_use]
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let ends = self.nominations.values().map(Nomination::next_ms);
-        ends.chain(self.due_ms).min()
+        let successors = self.successors.values().map(|hold| hold.until_ms);
+        ends.chain(successors).chain(self.due_ms).min()
     }
 
     /// Whether a timer has expired.
@@ -357,6 +370,14 @@ impl Preemptor {
             nomination.target.framework == *framework && nomination.target.unit.class == *class
         });
         own.map(|nomination| (&nomination.target.unit, nomination.victims()))
+    }
+
+    /// Whether capacity is nominated for the task.
+    #[must_use]
+    pub(crate) fn is_nominated(&self, task: &ObjectKey) -> bool {
+        self.nominations
+            .values()
+            .any(|nomination| nomination.target.agents.contains_key(task))
     }
 
     fn victims(&self) -> impl Iterator<Item = &ObjectKey> {

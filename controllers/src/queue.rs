@@ -1,4 +1,5 @@
-//! `SchedulingQueue`: the pending tasks of built-in frameworks, by framework and class.
+//! `SchedulingQueue`: the pending tasks of built-in frameworks, by framework and class. External
+//! frameworks and reservations wait in it too, as placeholder tasks (`demand.rs`).
 //!
 //! All tasks of a class have the same request, so if one cannot be placed, the whole class is
 //! marked blocked. A class that lacks capacity is retried when agents free capacity, and only on
@@ -20,6 +21,7 @@ mod rank;
 mod tests;
 mod unit;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -65,6 +67,8 @@ pub struct SchedulingQueue {
     /// Frameworks with at least one class that is not blocked.
     active: BTreeSet<ObjectKey>,
     parked: BTreeSet<(u64, ObjectKey)>,
+    /// The pending tasks of each external framework, by arrival.
+    delegated: BTreeMap<ObjectKey, BTreeMap<u64, ObjectKey>>,
     forming: FormingGroups,
     claimed: usize,
     /// Total resources of all agents, used to compare the requests of bidding tasks.
@@ -95,6 +99,8 @@ enum QueueEntryState {
     Queued(Arc<FrameworkClass>, TaskRank),
     /// Delayed until this time.
     Parked(u64),
+    /// Left to this external framework.
+    Delegated(ObjectKey),
     /// Dequeued, with a pending binding.
     Claimed,
 }
@@ -158,12 +164,21 @@ impl SchedulingQueue {
         }
         entry.backoff_until_ms = 0;
         let arrival = entry.arrival;
+        let known = self
+            .frameworks
+            .get(&task.framework)
+            .map(FrameworkQueue::order);
+        let order = known.unwrap_or_else(|| QueueOrder::for_framework(cache, &task.framework));
+        if order.is_external() && task.key.placeholder_owner().is_none() {
+            let tasks = self.delegated.entry(task.framework.clone()).or_default();
+            tasks.insert(arrival, task.key.clone());
+            self.entry(&task.key).state = QueueEntryState::Delegated(task.framework.clone());
+            return;
+        }
         let queue = self
             .frameworks
             .entry(task.framework.clone())
-            .or_insert_with(|| {
-                FrameworkQueue::new(QueueOrder::for_framework(cache, &task.framework))
-            });
+            .or_insert_with(|| FrameworkQueue::new(order));
         let class = classify(cache, task, queue.order());
         let (class_key, rank) = queue.insert(&class, task, arrival, &self.total, now_ms);
         self.entry(&task.key).state = QueueEntryState::Queued(class_key, rank);
@@ -178,6 +193,14 @@ impl SchedulingQueue {
         let state = std::mem::replace(&mut entry.state, QueueEntryState::Detached);
         match state {
             QueueEntryState::Detached => {}
+            QueueEntryState::Delegated(framework) => {
+                if let Entry::Occupied(mut tasks) = self.delegated.entry(framework) {
+                    tasks.get_mut().remove(&entry.arrival);
+                    if tasks.get().is_empty() {
+                        tasks.remove();
+                    }
+                }
+            }
             QueueEntryState::Claimed => self.claimed = self.claimed.saturating_sub(1),
             QueueEntryState::Parked(at_ms) => {
                 self.parked.remove(&(at_ms, key.clone()));
@@ -245,7 +268,7 @@ impl SchedulingQueue {
             return;
         }
         self.detach(key);
-        let Some(task) = cache.tasks.get(key).filter(|task| task.is_pending()) else {
+        let Some(task) = cache.queued_task(key).filter(|task| task.is_pending()) else {
             self.entries.remove(key);
             return;
         };
@@ -287,16 +310,22 @@ impl SchedulingQueue {
     /// Re-sorts the framework's tasks if a pool or framework change altered their ordering.
     pub(crate) fn reorder(&mut self, cache: &ObjectCache, framework: &ObjectKey, now_ms: u64) {
         let order = QueueOrder::for_framework(cache, framework);
+        let mut tasks = Vec::new();
         if self
             .frameworks
             .get(framework)
-            .is_none_or(|queue| queue.order() == order)
+            .is_some_and(|queue| queue.order() != order)
         {
-            return;
+            self.active.remove(framework);
+            let queue = self.frameworks.remove(framework);
+            tasks.extend(queue.into_iter().flat_map(FrameworkQueue::into_tasks));
         }
-        self.active.remove(framework);
-        let queue = self.frameworks.remove(framework);
-        for key in queue.into_iter().flat_map(FrameworkQueue::into_tasks) {
+        if !order.is_external()
+            && let Some(delegated) = self.delegated.remove(framework)
+        {
+            tasks.extend(delegated.into_values());
+        }
+        for key in tasks {
             self.entry(&key).state = QueueEntryState::Detached;
             self.enqueue_if_pending(cache, &key, now_ms);
         }
@@ -317,7 +346,7 @@ impl SchedulingQueue {
         for key in keys {
             let state = self.entries.get(&key).map(|entry| &entry.state);
             let Some((QueueEntryState::Queued(class_key, _), task)) =
-                state.zip(cache.tasks.get(&key))
+                state.zip(cache.queued_task(&key))
             else {
                 continue;
             };
@@ -335,7 +364,7 @@ impl SchedulingQueue {
 
     /// Enqueues a detached task if it is still pending.
     fn enqueue_if_pending(&mut self, cache: &ObjectCache, key: &ObjectKey, now_ms: u64) {
-        match cache.tasks.get(key).filter(|task| task.is_pending()) {
+        match cache.queued_task(key).filter(|task| task.is_pending()) {
             Some(task) => self.enqueue(cache, task, now_ms),
             None => _ = self.entries.remove(key),
         }

@@ -54,11 +54,12 @@ use serde_json::json;
 
 pub(crate) use work_queue::WorkQueue;
 
+use crate::demand::Demands;
 use crate::effect::{Effect, EventRecord, WriteOutcome};
 use crate::event::Event;
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
-use crate::model::{Cacheable, ObjectRef};
+use crate::model::{Cacheable, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, object_ref};
 use crate::offers::{DeclineFilters, PendingBindings};
 use crate::ops;
@@ -95,6 +96,10 @@ pub(crate) trait Reconciler: Debug + Send {
     /// reconcile, because the cache is incomplete until every kind has been listed.
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64);
 
+    /// Called when what a framework or reservation waits for, or why, has changed. `owner` is its key
+    /// in the scheduling queue.
+    fn observe_demand(&mut self, _owner: &ObjectKey, _cache: &ObjectCache) {}
+
     /// Called for events other than cache changes, such as heartbeat reports.
     fn handle_event(&mut self, _event: &Event, _cache: &ObjectCache, _now_ms: u64) {}
 
@@ -117,6 +122,8 @@ pub(crate) struct ReconcileContext<'a> {
     pub shares: &'a Shares,
     /// Active decline filters.
     pub filters: &'a DeclineFilters,
+    /// What external frameworks and reservations wait for.
+    pub demands: &'a Demands,
     /// Bindings that the cache does not show yet.
     pub pending_bindings: &'a PendingBindings,
     /// Pending tasks.

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorTerm, PodAffinityTerm, Taint, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use manifests::feasibility::tolerates_cordon;
 use manifests::selector::{self, tolerates};
 
 use crate::model::{CachedAgent, CachedTask, ObjectName, PlacementRules, TaskShape};
@@ -44,7 +45,7 @@ pub(crate) fn required_node_terms(rules: &PlacementRules) -> Option<&[NodeSelect
 
 /// Whether the shape's constraints and node affinity allow the agent.
 #[must_use]
-fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
+pub(crate) fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
     let constraints = shape.constraints.iter();
     let mut broken = constraints.filter(|one| !one.is_satisfied_by(&agent.name, &agent.attributes));
     let terms = shape.rules.as_deref().and_then(required_node_terms);
@@ -52,20 +53,22 @@ fn shape_allows(shape: &TaskShape, agent: &CachedAgent) -> bool {
         && terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
 }
 
-/// Whether a toleration of the task names the taint that stands for a cordon. One for all taints
-/// does not count, because a Task's never has.
-#[must_use]
-pub(crate) fn tolerates_cordon(shape: &TaskShape) -> bool {
-    let mut all = shape.rules.iter().flat_map(|rules| &rules.tolerations);
-    all.any(|one| one.key.as_deref() == Some("node.kubernetes.io/unschedulable"))
+/// Whether the task selects its agent by name, as a DaemonSet's Pod does.
+fn is_daemon(shape: &TaskShape) -> bool {
+    let terms = shape.rules.as_deref().and_then(required_node_terms);
+    terms.is_some_and(|all| all.iter().all(|it| it.match_fields.is_some()))
 }
 
-/// Whether the task tolerates a cordon and selects its agent by name, as a DaemonSet's Pod does.
+/// Whether the task is a daemon that tolerates a cordon.
 #[must_use]
 pub(crate) fn stays_during_drain(shape: &TaskShape) -> bool {
-    let terms = shape.rules.as_deref().and_then(required_node_terms);
-    tolerates_cordon(shape)
-        && terms.is_some_and(|all| all.iter().all(|it| it.match_fields.is_some()))
+    tolerates_cordon(shape.tolerations()) && is_daemon(shape)
+}
+
+/// Whether the task is a critical daemon, which may use the reservations of every pool.
+#[must_use]
+pub(crate) fn is_critical_daemon(shape: &TaskShape) -> bool {
+    shape.is_critical() && is_daemon(shape)
 }
 
 /// Selects the agents that a spread constraint counts: its `nodeAffinityPolicy` and
@@ -97,7 +100,7 @@ impl SpreadPolicies {
     /// Whether the agent and its tasks count for this shape.
     #[must_use]
     pub(crate) fn includes(self, shape: &TaskShape, agent: &CachedAgent) -> bool {
-        let tolerations = shape.rules.as_ref().map_or(&[][..], |r| &r.tolerations[..]);
+        let tolerations = shape.tolerations();
         let admits =
             |taint: &Taint| taint.effect == "PreferNoSchedule" || tolerates(tolerations, taint);
         (!self.honors_affinity || shape_allows(shape, agent))

@@ -18,6 +18,7 @@ impl ControllerCore {
             let writes = self.allocator.observe_pool_access(&self.cache);
             self.push(writes);
         }
+        self.allocator.demands.observe(change, &self.cache, now_ms);
         self.preemptor.observe(change);
         self.explainer.observe(change, now_ms);
         for reconciler in &mut self.reconcilers {
@@ -52,7 +53,9 @@ impl ControllerCore {
             CacheChange::Task(delta) => {
                 self.queue.observe(&self.cache, delta, now_ms);
                 self.allocator.dirty = true;
-                self.allocator.observe_task(&self.cache, delta)
+                let writes = self.allocator.observe_task(&self.cache, delta);
+                self.hold_for_successor(delta, now_ms);
+                writes
             }
             CacheChange::Group(delta) => {
                 self.queue.regroup(&self.cache, delta.latest(), now_ms);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use manifests::explain::{Cause, Refused};
+use manifests::feasibility::{Infeasibility, maintenance_conflict};
 use manifests::resources::{Milli, Ratio, ResourceShortfall, Resources};
 
 use super::obstacle_text::describe_obstacle;
@@ -82,6 +83,9 @@ pub(super) struct ClosestAgent {
     /// The largest fraction of a requested resource that is in use, or that the agent does not have.
     pub(super) lacks: Ratio,
     pub(super) name: ObjectName,
+    pub(super) is_cordoned: bool,
+    /// Whether a maintenance window that has not closed the agent yet excludes the request.
+    pub(super) awaits_maintenance: bool,
 }
 
 impl ClosestAgent {
@@ -90,6 +94,7 @@ impl ClosestAgent {
         account: &AgentAccount,
         request: &PlacementRequest<'_>,
         obstacle: &PlacementObstacle,
+        now_ms: u64,
     ) -> Self {
         use PlacementObstacle as Obstacle;
         let remedy = match obstacle {
@@ -103,18 +108,16 @@ impl ClosestAgent {
             Obstacle::InterTaskAffinity(_) => AgentRemedy::OtherTasks,
             Obstacle::NotReady
             | Obstacle::DiskPressure
-            | Obstacle::NetworkUnavailable(_)
+            | Obstacle::Infeasible(Infeasibility::NetworkUnavailable(_))
             | Obstacle::Closed
             | Obstacle::Maintenance(_) => AgentRemedy::Opening,
             Obstacle::TooLarge => AgentRemedy::Size,
             Obstacle::GroupElsewhere
-            | Obstacle::Constraint(_)
-            | Obstacle::MissingAbility(_)
+            | Obstacle::Infeasible(_)
             | Obstacle::MissingVolume(_)
             | Obstacle::UnreachableClaim(_)
             | Obstacle::MissingCsiDriver(_)
-            | Obstacle::Affinity
-            | Obstacle::Tainted(_) => AgentRemedy::Properties,
+            | Obstacle::NotOffered(_) => AgentRemedy::Properties,
         };
         let has = if remedy >= AgentRemedy::Size {
             account.total().clone()
@@ -129,6 +132,9 @@ impl ClosestAgent {
             remedy,
             lacks,
             name: agent.name.clone(),
+            is_cordoned: *obstacle == Obstacle::Closed,
+            awaits_maintenance: agent.drain.is_none()
+                && maintenance_conflict(&agent.maintenance, request.expected_ms, now_ms).is_some(),
         }
     }
 }
@@ -198,7 +204,7 @@ impl AgentScan {
         let Some(member) = self.request.member() else {
             return true;
         };
-        let request = member.placement(&self.request.pool, &self.request.bypass);
+        let request = member.placement(cache, &self.request.pool, &self.request.bypass);
         let first = self.next.clone();
         for agent in cache.agents.iter_from(&first) {
             if *budget == 0 {
@@ -217,7 +223,7 @@ impl AgentScan {
             let obstacle = unsuitable
                 .filter(|_| !account.total().is_zero())
                 .unwrap_or(obstacle);
-            let at = ClosestAgent::new(agent, account, &request, &obstacle);
+            let at = ClosestAgent::new(agent, account, &request, &obstacle, now_ms);
             if obstacle == PlacementObstacle::TooLarge {
                 self.counts
                     .record_shortage(at, &request, account.total(), TOTAL_SHORTAGE);

@@ -41,6 +41,9 @@ const EVENT_DELAY_MS: u64 = 3_000;
 /// Minimum interval between recomputations for one class. It grows with the number of agents.
 const RECOMPUTE_INTERVAL_MS: u64 = 1_000;
 
+/// Interval between checks whether a task is still left to an external framework.
+const DELEGATED_INTERVAL_MS: u64 = 10_000;
+
 /// The recomputation interval grows by 1 ms per this many agents, so 50,000 agents add 10 s.
 const AGENTS_PER_MS: u64 = 5;
 
@@ -69,6 +72,8 @@ pub(crate) struct Explainer {
     scan: Option<(ClassKey, AgentScan)>,
     /// Tasks with an explanation write in flight.
     in_flight: BTreeSet<ObjectKey>,
+    /// New explanations of the first placeholder of a framework or reservation, by owner.
+    for_placeholders: Vec<(ObjectKey, Arc<Explanation>)>,
     /// Why all placement is currently suspended, if it is.
     suspended: Option<Explanation>,
     /// Number of changes so far that may have affected an explanation.
@@ -126,6 +131,11 @@ impl Explainer {
         }
     }
 
+    /// Returns the new explanations of placeholders, by owner. The owners' reconcilers write them.
+    pub(crate) fn take_placeholder_explanations(&mut self) -> Vec<(ObjectKey, Arc<Explanation>)> {
+        std::mem::take(&mut self.for_placeholders)
+    }
+
     /// Invalidates all explanations, after a change that the cache does not show.
     pub(crate) fn invalidate(&mut self) {
         self.changes += 1;
@@ -157,7 +167,8 @@ impl Explainer {
                 class_key: None,
                 at_ms: None,
                 // If the task already has an explanation, a previous leader has recorded the Event.
-                event_recorded: task.explanation_hash.is_some(),
+                event_recorded: task.explanation_hash.is_some()
+                    || task.key.placeholder_owner().is_some(),
             };
             self.tasks.insert(task.key.clone(), wait);
             self.schedule_visit(&task.key, now_ms + INITIAL_DELAY_MS);
@@ -249,7 +260,7 @@ impl Explainer {
     /// Assigns the task to its class. Returns an Event once the task has been pending for
     /// `EVENT_DELAY_MS`.
     fn visit_one(&mut self, view: ExplainContext<'_>, key: &ObjectKey) -> Option<EventRecord> {
-        let (task, now_ms) = (view.cache.tasks.get(key)?, view.now_ms);
+        let (task, now_ms) = (view.cache.queued_task(key)?, view.now_ms);
         let wait = self.tasks.get_mut(key)?;
         wait.at_ms = None;
         let (framework, class) = match view.queue.position(key) {
@@ -258,6 +269,12 @@ impl Explainer {
                 self.leave_class(key);
                 self.in_backoff.insert(key.clone());
                 self.schedule_visit(key, until_ms.max(now_ms) + INITIAL_DELAY_MS);
+                return None;
+            }
+            // Its framework is explained instead, unless that becomes a built-in one.
+            Some(QueuePosition::Delegated) => {
+                self.leave_class(key);
+                self.schedule_visit(key, now_ms + DELEGATED_INTERVAL_MS);
                 return None;
             }
             // The task is being bound.
@@ -364,6 +381,15 @@ impl Explainer {
         self.classes.task_count = self.tasks.len() as u64;
         self.classes
             .update(class_key, explanation, self.changes, view.now_ms, next_ms);
+        let (framework, class) = &**class_key;
+        let first = view.queue.first_unit(view.cache, framework);
+        if first.is_some_and(|unit| {
+            unit.class == *class && unit.tasks[0].key.placeholder_owner().is_some()
+        }) && let Some(shared) = self.classes.explanation(class_key)
+        {
+            self.for_placeholders
+                .push((framework.clone(), Arc::clone(&shared.text)));
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use manifests::explain::{Cause, Explanation};
-use manifests::kinds::Preemption;
+use manifests::kinds::{DemandSource, Preemption};
 use manifests::resources::{Resources, amount_text};
 
 use super::agent_scan::ScanRequest;
@@ -116,8 +116,8 @@ fn served_first(
         .filter(|other| *other != framework)
         .take(FRAMEWORKS_MAX);
     let ahead = others.inspect(|_| *work += 4).filter_map(|other| {
-        let pool = cache.scheduling_pool(cache.frameworks.get(other)?)?;
-        let unit = queue.peek_unit(cache, other, queue.first_classes(other, 1).first()?.0)?;
+        let pool = cache.scheduling_pool(cache.queued_framework(other)?)?;
+        let unit = queue.first_unit(cache, other)?;
         let why = shares.precedence(&queue.contender(shares, other, &pool.name, &unit), &own)?;
         let who = if pool.name == own.pool {
             other.describe("framework", namespace)
@@ -155,6 +155,9 @@ fn preemption(
         .any(|task| !VictimRank::from_task(task).non_revocable);
     let reason = match view.preemptor.failure_of(class) {
         _ if is_revocable => "it is revocable".to_owned(),
+        _ if request.unit.tasks.iter().any(|task| task.never_preempts) => {
+            never_preempts(view, &class.0, request).to_owned()
+        }
         Some(NoVictims::Budget(budget)) => {
             format!(
                 "{} does not allow as many evictions as are needed",
@@ -180,6 +183,55 @@ fn preemption(
     Some(format!("no task is preempted for it: {reason}"))
 }
 
+/// Says why the unit never preempts.
+fn never_preempts(
+    view: ExplainContext<'_>,
+    framework: &ObjectKey,
+    request: &ScanRequest,
+) -> &'static str {
+    match view.allocator.demands.source(framework) {
+        _ if request.unit.tasks.iter().any(|task| task.pod.is_some()) => {
+            "it has `preemptionPolicy: Never`"
+        }
+        Some(DemandSource::Agent) => {
+            "the size of its tasks is unknown; declare it in `spec.demand.tasks`"
+        }
+        Some(_) => "it has left capacity unused that was freed for it, and backs off",
+        None => "the pool's unused reservations take up its guarantee",
+    }
+}
+
+/// Names the frameworks that have offers of the closest agents, which are too full for the unit.
+pub(super) fn add_offers(
+    view: ExplainContext<'_>,
+    request: &ScanRequest,
+    explanation: &mut Explanation,
+) {
+    let agents = explanation
+        .refusals
+        .first()
+        .into_iter()
+        .flat_map(|refused| &refused.examples);
+    let offers = agents.flat_map(|agent| view.allocator.offers.on_agent(agent));
+    let described = offers.filter(|offer| offer.may_be_accepted()).map(|offer| {
+        let framework = offer
+            .target
+            .framework
+            .describe("framework", request.namespace());
+        format!(
+            "{} on {} to {framework}",
+            offer.charged.without_ports(),
+            offer.target.agent
+        )
+    });
+    let described: Vec<String> = described.collect();
+    if !described.is_empty() {
+        explanation
+            .summary
+            .push_str(&format!("; offered and not yet used: {}", list(described)));
+    }
+}
+
 /// Says where capacity is held for the first unit of the class.
 fn own_hold(
     view: ExplainContext<'_>,
@@ -196,8 +248,8 @@ fn own_hold(
         format!("on {}", list(agents))
     };
     Some(format!(
-        "capacity {place} is held for task {} as it frees up",
-        starved.task()?
+        "capacity {place} is held for {} as it frees up",
+        starved.task()?.describe("task", &framework.namespace)
     ))
 }
 

@@ -1,6 +1,7 @@
 //! Maps a placement obstacle to its cause and its user-facing text.
 
 use manifests::explain::Cause;
+use manifests::feasibility::Infeasibility;
 
 use crate::ledger::SoftHoldOwner;
 use crate::model::{CachedAgent, ObjectKey, ObjectName};
@@ -31,28 +32,19 @@ pub(super) fn describe_obstacle(
             (Cause::Cordoned, "is being drained".to_owned())
         }
         PlacementObstacle::Closed => (Cause::Cordoned, "is cordoned".to_owned()),
-        PlacementObstacle::NetworkUnavailable(_) => (Cause::AgentNotReady, text_of()),
+        PlacementObstacle::Infeasible(Infeasibility::NetworkUnavailable(_)) => {
+            (Cause::AgentNotReady, text_of())
+        }
         PlacementObstacle::Maintenance(_) => (Cause::Cordoned, text_of()),
         PlacementObstacle::GroupElsewhere => (
             Cause::Group,
             "the rest of the group is on another agent".to_owned(),
         ),
-        PlacementObstacle::Constraint(constraint) => {
-            let (attribute, operator) = (&constraint.attribute, constraint.operator);
-            let values = if constraint.values.is_empty() {
-                String::new()
-            } else {
-                format!(" [{}]", constraint.values.join(", "))
-            };
-            let text = format!("requires {attribute} {operator:?}{values}");
-            (Cause::Constraint, text)
-        }
         PlacementObstacle::MissingVolume(_)
         | PlacementObstacle::UnreachableClaim(_)
         | PlacementObstacle::MissingCsiDriver(_) => (Cause::Volume, text_of()),
-        PlacementObstacle::MissingAbility(_)
-        | PlacementObstacle::Affinity
-        | PlacementObstacle::Tainted(_)
+        PlacementObstacle::Infeasible(_)
+        | PlacementObstacle::NotOffered(_)
         | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),
         PlacementObstacle::PortTaken(ports) => (
             Cause::Insufficient,
@@ -117,7 +109,9 @@ fn describe_hold(
     pool: &ObjectName,
 ) -> String {
     let pool = describe_pool(cache, namespace, pool);
-    if is_nomination(hold) {
+    if hold.name.starts_with("promise-successor-") {
+        "keeps the capacity of a deleted Pod for its replacement, for a few seconds".to_owned()
+    } else if is_nomination(hold) {
         "holds capacity for a task that is preempting others".to_owned()
     } else if hold.namespace.is_empty() {
         format!("has a static reservation for {pool}")

@@ -11,6 +11,8 @@ use crate::model::{CachedFramework, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::offers::DeclineFilters;
 use crate::ops;
+use crate::placement::may_offer;
+use crate::reconcile::ReconcileContext;
 
 /// Type of the condition.
 const OFFERED: &str = "Offered";
@@ -22,17 +24,22 @@ const LONG_FILTER_MS: u64 = 10_000;
 /// `None` for a built-in framework, whose tasks carry their own explanations.
 #[must_use]
 pub(crate) fn offered_condition(
-    cache: &ObjectCache,
-    ledger: &Ledger,
-    filters: &DeclineFilters,
+    cluster: &ReconcileContext<'_>,
     framework: &CachedFramework,
     now_ms: u64,
 ) -> Option<Condition> {
+    let (cache, ledger, filters) = (cluster.cache, &*cluster.ledger, cluster.filters);
     if framework.scheduler != Scheduler::External {
         return None;
     }
     let obstacle = obstacle(framework)
         .or_else(|| all_pools_closed(cache, framework))
+        .or_else(|| {
+            Some((
+                "Waiting",
+                cluster.demands.explanation(&framework.key)?.summary.clone(),
+            ))
+        })
         .or_else(|| all_declined(cache, ledger, filters, framework, now_ms));
     let (status, reason, message) = match obstacle {
         Some((reason, message)) => ("False", reason, Some(message)),
@@ -127,9 +134,12 @@ fn all_declined(
         if free.scalars().next().is_none() {
             continue;
         }
-        let mut pools = framework
-            .unsuppressed_pools()
-            .filter(|pool| framework.accepts_agent(agent, pool));
+        let mut pools = framework.unsuppressed_pools().filter(|pool| {
+            cache
+                .pools
+                .get(*pool)
+                .is_some_and(|pool| may_offer(framework, pool, agent, now_ms))
+        });
         let blocked = |pool: &ObjectName| {
             let to = (framework.key.clone(), pool.clone(), agent.name.clone());
             filters.blocks(&to, &free, then_ms)

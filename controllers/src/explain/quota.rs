@@ -179,7 +179,7 @@ pub(super) fn guarantees_may_block(
                         check_suitability(
                             agent,
                             account,
-                            &member.placement(&request.pool, HoldBypass::NONE),
+                            &member.placement(cache, &request.pool, HoldBypass::NONE),
                         )
                         .is_ok()
                     },

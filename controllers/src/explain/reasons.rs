@@ -39,7 +39,7 @@ pub(super) fn is_about_to_be_tried(
     queue: &SchedulingQueue,
     (framework, class): &(ObjectKey, TaskClass),
 ) -> bool {
-    let cached = cache.frameworks.get(framework);
+    let cached = cache.queued_framework(framework);
     !queue.is_blocked(framework, class) && cached.is_some_and(|cached| has_pool(cache, cached))
 }
 
@@ -68,7 +68,7 @@ pub(super) fn explain_preemption(
         .queue
         .peek_units(view.cache, framework, class)
         .nth(units.len())
-        .is_some()
+        .is_some_and(|unit| unit.tasks[0].key.placeholder_owner().is_none())
     {
         let units = notes::list(units);
         (
@@ -90,7 +90,7 @@ pub(super) fn precheck(
     (framework, class): &(ObjectKey, TaskClass),
 ) -> Precheck {
     let ExplainContext { cache, queue, .. } = view;
-    let Some(cached) = cache.frameworks.get(framework) else {
+    let Some(cached) = cache.queued_framework(framework) else {
         let text = format!("framework {} does not exist", framework.name);
         return not_found(text);
     };
@@ -170,7 +170,7 @@ fn prepare_scan(
     };
     // Of a gang, scan for a task that suits no agent, or else for the largest.
     let suits_none = |member: &&ColocatedRequest<'_>| {
-        let request = member.placement(pool, HoldBypass::NONE);
+        let request = member.placement(cache, pool, HoldBypass::NONE);
         !cache
             .agents
             .iter()
@@ -270,6 +270,9 @@ fn explain_result(
         return hopeless;
     }
     let lead = explanation.refusals.first().map(|refused| refused.cause);
+    if lead == Some(Cause::Insufficient) {
+        notes::add_offers(view, &request, &mut explanation);
+    }
     let limited = explain_limit(view, &request, &total, fits);
     let is_limit_alone = fits && limited.is_some();
     if let Some(mut limited) = limited {

@@ -85,7 +85,13 @@ fn waits_for(lead: Cause, closest: Option<&ClosestAgent>, wanted: &str, is_gang:
         Cause::Guaranteed => "that guarantee to be lowered or lent",
         Cause::FairShare if closest.is_some() => "that task to start",
         Cause::AgentNotReady => "that agent to become ready",
-        Cause::Cordoned => "that agent to be uncordoned",
+        Cause::Cordoned => match closest.map(|own| (own.is_cordoned, own.awaits_maintenance)) {
+            Some((true, true)) => {
+                "that agent to be uncordoned, and its maintenance window to end or be removed"
+            }
+            Some((false, _)) => "the maintenance window of that agent to end or be removed",
+            Some((true, false)) | None => "that agent to be uncordoned",
+        },
         Cause::DiskPressure => "free space on that disk, or another agent",
         Cause::NoFramework
         | Cause::NoAgents

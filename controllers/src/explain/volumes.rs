@@ -1,13 +1,13 @@
 //! Explains why a task waits for a claim, or for the agent that has its volume.
 
 use manifests::explain::{Cause, Explanation};
+use manifests::feasibility::tolerates_cordon;
 use manifests::kinds::AgentPhase;
 
 use super::summary::single_cause;
 use crate::model::{ClaimLocation, ObjectKey, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::queue::SchedulingUnit;
-use crate::select::tolerates_cordon;
 
 /// Returns an explanation if a volume of the task rules out every agent.
 pub(super) fn explain_volumes(cache: &ObjectCache, shape: &TaskShape) -> Option<Explanation> {
@@ -81,7 +81,7 @@ fn volume_problem(
             (format!("{:?}", agent.phase), "become ready")
         }
         Some(agent) if agent.drain.is_some() => ("drained".to_owned(), "be uncordoned"),
-        Some(agent) if !agent.is_schedulable() && !tolerates_cordon(shape) => {
+        Some(agent) if !agent.is_schedulable() && !tolerates_cordon(shape.tolerations()) => {
             ("cordoned".to_owned(), "be uncordoned")
         }
         Some(_) => return None,

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Scheduler};
+use k8s_openapi::api::core::v1::Toleration;
+use manifests::kinds::{self, Connection, Constraint, Demand, QueuePolicy, Scheduler, TaskDemand};
 use manifests::resources::Resources;
 use serde_json::Value;
 
@@ -39,6 +40,8 @@ pub struct CachedFramework {
     /// Mesos failover timeout: how long the framework's tasks survive after its scheduler
     /// disconnects.
     pub failover_ms: u64,
+    /// The taints that its tasks and offers tolerate.
+    pub tolerations: Vec<Toleration>,
     /// The offers that an external framework wants.
     pub demand: OfferDemand,
     /// Status as stored.
@@ -56,6 +59,28 @@ pub struct OfferDemand {
     pub revived: i64,
     /// Requirements that each offer must meet.
     pub requirements: OfferRequirements,
+    /// The tasks that it wants to run.
+    pub tasks: Option<DeclaredTasks>,
+    /// The tasks that it wants in addition to those that it runs.
+    pub requested: Option<DeclaredTasks>,
+}
+
+/// Tasks of one size that an external framework has declared.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DeclaredTasks {
+    /// The scalars of one task.
+    pub size: Resources,
+    /// The number of tasks, if it is bounded.
+    pub count: Option<u32>,
+}
+
+impl DeclaredTasks {
+    pub(super) fn parse(demand: &TaskDemand) -> Self {
+        Self {
+            size: exact_resources(&demand.size).without_ports(),
+            count: demand.count,
+        }
+    }
 }
 
 /// Requirements that offers must meet. A change makes the outstanding offers obsolete.
@@ -63,6 +88,8 @@ pub struct OfferDemand {
 pub struct OfferRequirements {
     /// Minimum size of an offer.
     pub minimum: Resources,
+    /// Alternative minimum sizes by pool. They replace `minimum`.
+    pub pool_minimums: BTreeMap<ObjectName, Vec<Resources>>,
     /// Cap on the sum of outstanding offers, if any.
     pub total: Option<Resources>,
     /// Whether agents with GPUs may be offered.
@@ -76,7 +103,33 @@ pub struct OfferRequirements {
     pub constraints: BTreeMap<ObjectName, Vec<Vec<Constraint>>>,
 }
 
+impl OfferRequirements {
+    /// Returns the minimum sizes of an offer for the pool. It must contain one of them.
+    #[must_use]
+    pub(crate) fn minimums(&self, pool: &str) -> &[Resources] {
+        let own = self.pool_minimums.get(pool).filter(|own| !own.is_empty());
+        own.map_or(std::slice::from_ref(&self.minimum), Vec::as_slice)
+    }
+}
+
 impl CachedFramework {
+    /// Whether the two versions differ only in what the allocator does not read.
+    #[must_use]
+    pub(crate) fn is_served_like(&self, old: &Self) -> bool {
+        (&self.pool, &self.pools, self.scheduler, self.policy)
+            == (&old.pool, &old.pools, old.scheduler, old.policy)
+            && (&self.tolerations, &self.demand) == (&old.tolerations, &old.demand)
+            && (self.meta.deleting, self.can_receive_offers())
+                == (old.meta.deleting, old.can_receive_offers())
+            && (self.offer_timeout_ms, self.stream_id()) == (old.offer_timeout_ms, old.stream_id())
+    }
+
+    /// Whether this is not an object, but the placeholder of a reservation that waits.
+    #[must_use]
+    pub(crate) fn is_reservation(&self) -> bool {
+        self.meta.uid.is_empty() && self.key.placeholder_owner().is_some()
+    }
+
     /// Returns the framework's pools, the default pool first.
     pub(crate) fn all_pools(&self) -> impl Iterator<Item = &ObjectName> {
         std::iter::once(&self.pool).chain(&self.pools)
@@ -111,9 +164,11 @@ impl CachedFramework {
         connection.map(|connection| &*connection.stream)
     }
 
-    /// Whether the framework accepts offers from this agent for this pool.
-    #[must_use]
-    pub(crate) fn accepts_agent(&self, agent: &CachedAgent, pool: &ObjectName) -> bool {
+    /// Checks whether the framework wants offers from this agent for this pool.
+    ///
+    /// # Errors
+    /// Returns a phrase about the agent that says why not.
+    pub(crate) fn check_agent(&self, agent: &CachedAgent, pool: &str) -> Result<(), &'static str> {
         let terms = &self.demand.requirements;
         let meets = |c: &Constraint| {
             if c.attribute == kinds::HOSTNAME_ATTRIBUTE {
@@ -127,9 +182,15 @@ impl CachedFramework {
         let own = &agent.offered_attributes;
         let region = own.get("region").filter(|_| own.contains_key("zone"));
         let groups = terms.constraints.get(pool);
-        (terms.gpus || agent.allocatable.get("gpus").is_zero())
-            && (terms.region.is_none() || region.is_none() || region == terms.region.as_ref())
-            && groups.is_none_or(|groups| groups.iter().any(|group| group.iter().all(meets)))
+        if !terms.gpus && !agent.allocatable.get("gpus").is_zero() {
+            Err("has GPUs, and the framework lacks the capability GPU_RESOURCES")
+        } else if terms.region.is_some() && region.is_some() && region != terms.region.as_ref() {
+            Err("is in another region, and the framework lacks the capability REGION_AWARE")
+        } else if groups.is_some_and(|all| !all.iter().any(|group| group.iter().all(meets))) {
+            Err("meets none of the framework's offer constraints")
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -140,12 +201,19 @@ impl OfferDemand {
         let constraints = demand.constraints.into_iter();
         let constraints = constraints.map(|one| (one.pool.as_str().into(), one.groups));
         let suppressed = demand.suppressed_pools.iter();
+        let minimums = demand.pool_minimums.iter().map(|one| {
+            let any_of = one.any_of.iter().map(exact_resources);
+            (one.pool.as_str().into(), any_of.collect())
+        });
         Self {
             suppressed: demand.suppressed,
             suppressed_pools: suppressed.map(|pool| pool.as_str().into()).collect(),
             revived: demand.revived,
+            tasks: demand.tasks.as_ref().map(DeclaredTasks::parse),
+            requested: demand.requested.as_ref().map(DeclaredTasks::parse),
             requirements: OfferRequirements {
                 minimum: exact_resources(&demand.minimum),
+                pool_minimums: minimums.collect(),
                 total: (!demand.total.is_empty()).then(|| exact_resources(&demand.total)),
                 gpus: mesos.is_none_or(|info| has_capability(info, GPU_CAPABILITY)),
                 region: local.and_then(|connection| connection.region.clone()),
@@ -208,6 +276,7 @@ impl Cacheable for CachedFramework {
             pools,
             scheduler: spec.scheduler,
             policy: spec.policy,
+            tolerations: spec.tolerations,
             offer_timeout_ms: spec.offer_timeout.map(manifests::duration::Span::ms),
             is_mesos: spec.mesos.is_some(),
             failover_ms: spec
@@ -311,7 +380,7 @@ mod tests {
         ] {
             let framework = framework(&spec, &json!({}));
             assert_eq!(
-                framework.accepts_agent(&agent, &pool.into()),
+                framework.check_agent(&agent, pool).is_ok(),
                 expected,
                 "{spec} {pool}"
             );

@@ -10,7 +10,7 @@ use manifests::resources::{ResourceList, Resources, canonical};
 
 use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
-    ObjectKey, ObjectName, ReservedParts,
+    DeclaredTasks, ObjectKey, ObjectName, ReservedParts,
 };
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
@@ -114,6 +114,12 @@ impl Cacheable for CachedPool {
             lends: quota.lend,
             guarantees: exact_resources(&quota.guarantees).without_ports(),
             limits: limits.collect(),
+            tolerations: kind.spec.tolerations,
+            framework_demand: kind
+                .spec
+                .framework_demand
+                .as_ref()
+                .map(DeclaredTasks::parse),
             namespaces: kind.spec.namespaces,
             status: kind.status.unwrap_or_default(),
         }

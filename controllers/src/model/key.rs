@@ -35,14 +35,24 @@ impl ObjectKey {
     }
 
     /// Describes the object for readers in `namespace` without leaking names across namespaces:
-    /// `task a/t`, or `a task of another namespace`.
+    /// `task a/t`, or `a task of another namespace`. A placeholder is described as its owner.
     #[must_use]
     pub fn describe(&self, kind: &str, namespace: &str) -> String {
+        let (kind, name) = self.placeholder_owner().unwrap_or((kind, &self.name));
         if *self.namespace == *namespace {
-            format!("{kind} {self}")
+            format!("{kind} {namespace}/{name}")
         } else {
             format!("a {kind} of another namespace")
         }
+    }
+
+    /// For the key of a placeholder, returns the kind and name of the object that waits. Such a key
+    /// has the name `KIND/NAME` or `KIND/NAME/NUMBER`, which no object can have.
+    #[must_use]
+    pub(crate) fn placeholder_owner(&self) -> Option<(&str, &str)> {
+        let mut parts = self.name.split('/');
+        let owner = parts.next().zip(parts.next());
+        owner.filter(|(kind, _)| !self.namespace.is_empty() && *kind != "gang")
     }
 
     /// Returns the key of another object in the same namespace.

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Taint;
+use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::condition::Condition;
-use manifests::kinds::agent::{DISK_PRESSURE, NETWORK_UNAVAILABLE};
+use manifests::feasibility::AgentProperties;
+use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::kinds::{
     AgentPhase, Drain, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption, QueuePolicy,
     ReservationStatus, Strategy, TaskGroupSpec, TaskGroupStatus,
 };
 use manifests::resources::Resources;
 
-use super::{CachedTask, HasMeta, ObjectKey, ObjectName};
+use super::{CachedTask, DeclaredTasks, HasMeta, ObjectKey, ObjectName};
 
 /// Reason on an agent's `Ready` condition when the agent shuts down and stops its tasks.
 const STOPPED_REASON: &str = "Stopped";
@@ -76,6 +77,10 @@ pub struct CachedPool {
     pub guarantees: Resources,
     /// Limits by resource, in thousandths. Zero is a valid limit.
     pub limits: BTreeMap<String, i64>,
+    /// The taints that the pool's tasks and offers tolerate.
+    pub tolerations: Vec<Toleration>,
+    /// The tasks that each external framework of the pool wants, unless it declares its own.
+    pub framework_demand: Option<DeclaredTasks>,
     /// The namespaces that may use this pool and its descendants. Empty if the pool lists none.
     pub namespaces: Vec<String>,
     /// Status as stored.
@@ -292,13 +297,16 @@ impl CachedAgent {
         self.conditions.iter().any(pressed)
     }
 
-    /// Returns why the agent cannot give a task an address of the Pod network. A missing route to
-    /// another host does not keep it from that.
+    /// Returns the properties that decide which tasks the agent suits.
     #[must_use]
-    pub(crate) fn network_problem(&self) -> Option<&str> {
-        let is_present = |c: &&Condition| c.kind == NETWORK_UNAVAILABLE && c.status == "True";
-        let reason = self.conditions.iter().find(is_present)?.reason.as_deref();
-        reason.filter(|reason| *reason != "NoRouteCreated")
+    pub(crate) fn properties(&self) -> AgentProperties<'_> {
+        AgentProperties {
+            name: &self.name,
+            attributes: &self.attributes,
+            abilities: self.abilities,
+            taints: &self.taints,
+            conditions: &self.conditions,
+        }
     }
 
     /// Whether the agent reported that it is shutting down and has not registered again since.

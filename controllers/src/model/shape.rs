@@ -59,6 +59,8 @@ pub struct PlacementRules {
     /// Whether the task uses revocable resources: those that are allocated to other tasks but
     /// unused.
     pub revocable: bool,
+    /// Whether the task is a critical Pod, which may preempt the tasks of every pool.
+    pub critical: bool,
     /// The Volumes that the task mounts.
     pub volumes: Vec<super::ObjectKey>,
     /// What the task's claims require now. The cache updates it when they change.
@@ -156,6 +158,18 @@ fn selector_keys(selector: &LabelSelector) -> impl Iterator<Item = &String> {
 }
 
 impl TaskShape {
+    /// Whether the task is a critical Pod.
+    #[must_use]
+    pub(crate) fn is_critical(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.critical)
+    }
+
+    /// Returns the task's own tolerations.
+    #[must_use]
+    pub(crate) fn tolerations(&self) -> &[Toleration] {
+        self.rules.as_ref().map_or(&[], |rules| &rules.tolerations)
+    }
+
     /// Returns what the task's claims require.
     pub(crate) fn claims(&self) -> impl Iterator<Item = &ClaimRule> {
         self.rules.iter().flat_map(|rules| &rules.claims)

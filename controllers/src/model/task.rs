@@ -31,6 +31,8 @@ pub struct CachedTask {
     pub queued_us: i64,
     /// Higher values go first in a `Priority` queue.
     pub priority: i32,
+    /// Whether the task waits instead of preempting.
+    pub never_preempts: bool,
     /// The price that the task bids for its resources.
     pub bid: f64,
     /// Expected duration of a run, if specified.
@@ -99,6 +101,8 @@ pub struct CachedTask {
     /// The acknowledgement state, which determines when the task can be removed. Set only for a
     /// task of a Mesos framework.
     pub mesos: Option<MesosAckState>,
+    /// The Task of its Mesos executor. For an executor, its own name.
+    pub executor: Option<ObjectName>,
     /// Set only for the task of a Pod.
     pub pod: Option<Box<CachedPodSettings>>,
 }
@@ -110,8 +114,8 @@ pub struct CachedPodSettings {
     pub uid: String,
     /// Whether the Pod must not be placed yet.
     pub gated: bool,
-    /// Whether the Pod waits instead of preempting.
-    pub never_preempts: bool,
+    /// The workload that replaces the Pod when it is deleted, as `Kind/name`.
+    pub replaced_by: Option<ObjectName>,
     /// Whether its containers restart, so that it may never end by itself.
     pub restarts: bool,
     /// The number of Pods that start together, if the Pod belongs to a gang.
@@ -203,6 +207,12 @@ impl CachedTask {
     #[must_use]
     pub(crate) fn gang_size(&self) -> Option<usize> {
         self.pod.as_ref()?.gang_size
+    }
+
+    /// Returns the workload that replaces the task's Pod, under a name that no object can have.
+    #[must_use]
+    pub(crate) fn workload(&self) -> Option<ObjectKey> {
+        Some(self.key.sibling(self.pod.as_ref()?.replaced_by.as_ref()?))
     }
 
     /// Whether the task is pending and eligible for placement.

@@ -19,6 +19,10 @@ pub(super) struct CacheIndex {
     nested: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The tasks that are being killed, deleted or evicted, and are still charged.
     stopping: BTreeSet<ObjectKey>,
+    /// The pending Pods of each workload that replaces its Pods.
+    successors: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The pending critical Pods of each framework.
+    critical: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     topology: u64,
 }
 
@@ -37,6 +41,26 @@ impl ObjectCache {
     /// Returns the tasks that name the claim, in any state.
     pub(crate) fn users_of(&self, claim: &ObjectKey) -> impl Iterator<Item = &Arc<CachedTask>> {
         self.lookup_tasks(self.index.claim_users.get(claim))
+    }
+
+    /// Returns the pending Pods with this [`CachedTask::workload`].
+    pub(crate) fn pending_in(
+        &self,
+        workload: &ObjectKey,
+    ) -> impl Iterator<Item = &Arc<CachedTask>> {
+        self.lookup_tasks(self.index.successors.get(workload))
+    }
+
+    /// Whether the framework has a pending critical Pod.
+    #[must_use]
+    pub(crate) fn has_pending_critical(&self, framework: &ObjectKey) -> bool {
+        self.index.critical.contains_key(framework)
+    }
+
+    /// Whether any critical Pod is pending.
+    #[must_use]
+    pub(crate) fn has_any_pending_critical(&self) -> bool {
+        !self.index.critical.is_empty()
     }
 
     /// Returns the pool that is charged for the task.
@@ -82,6 +106,20 @@ impl ObjectCache {
 }
 
 impl CacheChange {
+    /// Whether the tolerations of a framework or pool were edited.
+    #[must_use]
+    pub(crate) fn alters_tolerations(&self) -> bool {
+        if let Self::Pool(ObjectDelta {
+            old: Some(old),
+            new: Some(new),
+        }) = self
+        {
+            return old.tolerations != new.tolerations;
+        }
+        matches!(self, Self::Framework(ObjectDelta { old: Some(old), new: Some(new) })
+            if old.tolerations != new.tolerations)
+    }
+
     /// Whether the change may alter which agents and tasks an affinity or spread rule counts: an
     /// agent's attributes, taints or schedulability, or a namespace's labels.
     #[must_use]
@@ -129,6 +167,10 @@ impl CacheIndex {
             unlink(&mut self.active, old.agent.as_ref(), &old.key);
             unlink(&mut self.members, old.group.as_ref(), &old.key);
             self.stopping.remove(&old.key);
+            if old.pod.is_some() && old.is_pending() {
+                unlink(&mut self.successors, old.workload().as_ref(), &old.key);
+                unlink(&mut self.critical, Some(&old.framework), &old.key);
+            }
             for claim in old.claim_keys() {
                 unlink(&mut self.claim_users, Some(&claim), &old.key);
             }
@@ -143,6 +185,16 @@ impl CacheIndex {
         }
         for claim in new.claim_keys() {
             let tasks = self.claim_users.entry(claim).or_default();
+            tasks.insert(new.key.clone());
+        }
+        if new.is_pending()
+            && let Some(workload) = new.workload()
+        {
+            let tasks = self.successors.entry(workload).or_default();
+            tasks.insert(new.key.clone());
+        }
+        if new.is_pending() && new.shape.is_critical() {
+            let tasks = self.critical.entry(new.framework.clone()).or_default();
             tasks.insert(new.key.clone());
         }
         if let Some(group) = &new.group {

@@ -12,6 +12,7 @@ use kube::Resource;
 use serde_json::{Error, Value};
 
 use super::index::CacheIndex;
+use super::placeholders::Placeholders;
 use super::pool_access::NamespacePoolIndex;
 use super::victim_index::VictimIndex;
 use super::{AssumedEvictions, KindCache, ListWatchEvent, ObjectDelta};
@@ -79,6 +80,7 @@ macro_rules! make {
             /// Tasks whose eviction is decided but not yet observed.
             pub(crate) stopping: AssumedEvictions,
             pub(super) shapes: ShapeInterner,
+            pub(crate) placeholders: Placeholders,
         }
 
         impl ObjectCache {

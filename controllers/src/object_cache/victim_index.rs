@@ -42,6 +42,14 @@ impl ObjectCache {
         ranks.flat_map(|(rank, agents)| agents.keys().map(move |agent| (*rank, agent)))
     }
 
+    /// Whether any revocable task is active.
+    #[must_use]
+    pub(crate) fn has_revocable(&self) -> bool {
+        self.by_rank()
+            .next()
+            .is_some_and(|(rank, _)| !rank.non_revocable)
+    }
+
     /// Returns a counter that increases whenever a task joins or leaves an agent, or changes its
     /// priority.
     #[must_use]

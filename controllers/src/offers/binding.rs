@@ -1,15 +1,17 @@
 //! Binds the tasks of built-in frameworks to agents. A gang is bound either completely or not at
 //! all.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use manifests::kinds::Scheduler;
 use manifests::resources::{Ranges, Resources};
 
 use super::round::AllocationRound;
 use crate::ledger::{ChargeTarget, ResourceSource, is_within};
-use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectKey, ObjectName};
+use crate::model::{CachedFramework, CachedPool, CachedTask, ObjectName};
 use crate::placement::{ColocatedRequest, HoldBypass, PlacementRequest, choose};
+use crate::preempt::ReadyNomination;
 use crate::queue::{SchedulingQueue, SchedulingUnit};
 
 /// Why a scheduling unit (a task or a gang) could not be placed.
@@ -20,6 +22,17 @@ pub(super) enum BindFailure {
     Capacity,
     /// A limit or a guarantee blocks the unit, or its request is invalid.
     Quota,
+}
+
+/// Why a scheduling unit is placed now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PlacementCause {
+    /// It is next in DRF order.
+    Order,
+    /// Capacity was kept for it, and no task was evicted.
+    Nomination,
+    /// Tasks were evicted for it.
+    Preemption,
 }
 
 /// A scheduling unit that is being placed in one pool.
@@ -36,6 +49,7 @@ pub(super) struct BindContext<'a> {
     pub(super) bypass: HoldBypass,
     /// Whether other pools' guarantees leave enough unreserved resources for the unit.
     has_headroom: bool,
+    cause: PlacementCause,
 }
 
 impl AllocationRound<'_> {
@@ -53,9 +67,7 @@ impl AllocationRound<'_> {
         let pools = SchedulingQueue::candidate_pools(self.cache, shares, total, framework, &unit);
         let mut failure = BindFailure::Quota;
         for pool in &pools {
-            let place =
-                |round: &mut Self, context: &mut BindContext<'_>| round.place_around_holds(context);
-            match self.place_in_pool(framework, pool, &unit, among.as_ref(), place) {
+            match self.place_in_order(framework, pool, &unit, among.as_ref()) {
                 Ok(()) => return Some(unit.tasks.len()),
                 Err(BindFailure::Capacity) => failure = BindFailure::Capacity,
                 Err(BindFailure::Quota) => {}
@@ -72,22 +84,37 @@ impl AllocationRound<'_> {
         Some(0)
     }
 
-    /// Places each task of the unit on the agent that preemption has chosen for it.
-    pub(super) fn place_assigned(
+    /// Places a unit that is next in DRF order, on one of the `candidates` if they are given.
+    pub(super) fn place_in_order(
         &mut self,
         framework: &CachedFramework,
         pool: &ObjectName,
         unit: &SchedulingUnit,
-        agents: &BTreeMap<ObjectKey, ObjectName>,
+        candidates: Option<&BTreeSet<ObjectName>>,
+    ) -> Result<(), BindFailure> {
+        self.place_in_pool(framework, pool, unit, candidates, Self::place_around_holds)
+    }
+
+    /// Places each task of the unit on the agent that was nominated for it, if there is one.
+    pub(super) fn place_assigned(
+        &mut self,
+        framework: &CachedFramework,
+        unit: &SchedulingUnit,
+        nomination: &ReadyNomination,
     ) {
+        let ReadyNomination { pool, agents, .. } = nomination;
         let place = |round: &mut Self, context: &mut BindContext<'_>| {
             context.bypass = round.allocator.starvation.full_bypass();
             context.bypass.guarantees = true;
+            context.cause = match nomination.has_victims {
+                true => PlacementCause::Preemption,
+                false => PlacementCause::Nomination,
+            };
             let agent_of = |member: &ColocatedRequest<'_>| agents.get(&member.tasks.first()?.key);
             let assigned: Vec<&ObjectName> = context.members.iter().filter_map(agent_of).collect();
             round.place_members(context, &assigned)
         };
-        // The preemptor notices a failure, since the tasks then have no pending binding.
+        // The preemptor notices a failure, since the tasks are then still queued.
         _ = self.place_in_pool(framework, pool, unit, None, place);
     }
 
@@ -118,14 +145,20 @@ impl AllocationRound<'_> {
             total: &total,
             candidates,
             bypass: self.allocator.starvation.own_bypass(unit, self.now_ms),
+            cause: PlacementCause::Order,
             has_headroom: !shares.has_unmet_guarantees()
+                || unit.is_critical()
                 || shares
                     .withheld_excess(pool, ledger.free(), &total)
                     .is_zero(),
         };
         place(self, &mut context)?;
+        if framework.scheduler == Scheduler::External || framework.is_reservation() {
+            self.serve_placeholder(framework, pool, unit, context.cause)?;
+        } else {
+            self.writes.push(self.allocator.binding_write(&unit.tasks));
+        }
         unit.tasks.iter().for_each(|task| self.queue.claim(task));
-        self.writes.push(self.allocator.binding_write(&unit.tasks));
         self.shrink_guarantee_holds(pool);
         self.allocator
             .starvation
@@ -138,7 +171,9 @@ impl AllocationRound<'_> {
     fn place_around_holds(&mut self, context: &mut BindContext<'_>) -> Result<(), BindFailure> {
         let mut placed = self.place_unit(context);
         let allocator = &self.allocator;
-        if placed.is_err() && !allocator.starvation.units().is_empty() {
+        if placed.is_err()
+            && (!allocator.starvation.units().is_empty() || context.unit.is_critical())
+        {
             let bypass = allocator.starvation.bypass(
                 &allocator.shares,
                 self.queue,
@@ -212,7 +247,7 @@ impl AllocationRound<'_> {
                 .iter()
                 .filter_map(|at| Some((*at, context.members.get(*at)?)))
             {
-                let mut request = member.placement(context.pool, &context.bypass);
+                let mut request = member.placement(self.cache, context.pool, &context.bypass);
                 request.pinned_agent = assigned.get(at).copied().or(request.pinned_agent);
                 match self.find_target(context, &request) {
                     Ok(target) => member

@@ -32,6 +32,7 @@ impl AllocationRound<'_> {
         let timeout_ms = timeout_ms.unwrap_or(self.allocator.offer_timeout_ms);
         self.allocator.offers.insert(TrackedOffer {
             is_draft: true,
+            created_ms: self.now_ms,
             expires_ms: self.now_ms.saturating_add(timeout_ms),
             ..TrackedOffer::new(key.clone(), target.clone(), recipient.pool.clone())
         });
@@ -120,6 +121,7 @@ impl Allocator {
         entry.volumes = volumes.map(|one| key.sibling(&one.name)).collect();
         entry.shared_with = sharers;
         entry.is_draft = false;
+        self.demands.on_offer(&entry.target.framework);
         Some(QueuedWrite {
             tag: WriteTag::CreateOffer(key.clone()),
             lane: WriteLane::Offer,

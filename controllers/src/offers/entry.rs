@@ -58,6 +58,14 @@ pub struct TrackedOffer {
     pub is_draft: bool,
     /// Whether the offer was made in the current leadership term.
     pub is_current_term: bool,
+    /// When the offer was made.
+    pub created_ms: u64,
+    /// Until then the offer counts as a task that is about to start, because it was made for one.
+    pub protected_until_ms: u64,
+    /// Whether tasks were preempted or capacity was held for the offer.
+    pub was_freed: bool,
+    /// When the decline filter on the rest of the accepted offer expires.
+    pub filter_until_ms: u64,
     /// Expiry time.
     pub expires_ms: u64,
     /// Whether to rescind the offer as soon as possible.
@@ -103,6 +111,10 @@ impl TrackedOffer {
             phase: OfferState::Proposed,
             is_draft: false,
             is_current_term: true,
+            created_ms: 0,
+            protected_until_ms: 0,
+            was_freed: false,
+            filter_until_ms: 0,
             expires_ms: 0,
             must_rescind: false,
             removing: false,
@@ -112,13 +124,17 @@ impl TrackedOffer {
         }
     }
 
-    /// Returns the key for a decline filter on this offer. The key names the framework that
-    /// accepted the offer or, failing that, the framework that it was made to.
+    /// Returns the framework that accepted the offer or, failing that, the one that it was made to.
+    #[must_use]
+    pub(crate) fn framework(&self) -> &ObjectKey {
+        self.accepted_by.as_ref().unwrap_or(&self.target.framework)
+    }
+
+    /// Returns the key for a decline filter on this offer.
     #[must_use]
     pub(crate) fn filter_key(&self) -> FilterKey {
-        let framework = self.accepted_by.as_ref().unwrap_or(&self.target.framework);
         (
-            framework.clone(),
+            self.framework().clone(),
             self.pool.clone(),
             self.target.agent.clone(),
         )

@@ -38,7 +38,7 @@ impl AllocationRound<'_> {
                     .collect();
                 free.push(context.bypass.leave(account, pool, &account.free(&None)));
                 PackingSlot::new(name, sum_scalars(&free), members, |member| {
-                    let request = member.placement(context.pool, &context.bypass);
+                    let request = member.placement(self.cache, context.pool, &context.bypass);
                     check_fit(self.cache, agent, account, &request, self.now_ms).is_ok()
                 })
             });

@@ -6,13 +6,12 @@ use std::ops::Bound;
 
 use manifests::resources::{Milli, Ranges, Resources};
 
-use super::Allocator;
 use super::round::{AllocationRound, OfferRecipient};
+use super::{Allocator, OfferIndex};
 use crate::fairness::{Contender, Shares};
 use crate::ledger::{ChargeTarget, ResourceSource, is_within, self_and_ancestors};
-use crate::model::{
-    CachedAgent, CachedFramework, ObjectKey, ObjectName, OfferRequirements, ReservedParts,
-};
+use crate::model::{CachedAgent, CachedFramework, ObjectKey, ObjectName, ReservedParts};
+use crate::placement::may_offer;
 
 /// Number of slices per agent. While built-in frameworks compete for resources, an offer grows by
 /// one slice at a time.
@@ -39,8 +38,11 @@ impl Allocator {
     /// Whether limits and guarantees leave the framework no usable resources in this pool, on any
     /// agent. This check avoids a scan of all agents.
     pub(super) fn is_out_of_quota(&self, framework: &CachedFramework, pool: &str) -> bool {
-        let (free, minimum) = (self.ledger.free(), &framework.demand.requirements.minimum);
-        let is_short = |(name, all): (&str, Milli)| {
+        let (free, minimums) = (
+            self.ledger.free(),
+            framework.demand.requirements.minimums(pool),
+        );
+        let is_short = |minimum: &Resources, (name, all): (&str, Milli)| {
             // No task can run with only CPU or only memory.
             let min = minimum
                 .get(name)
@@ -49,7 +51,10 @@ impl Allocator {
             min > 0 && min <= all.get() && self.shares.headroom(pool, name, all).get() < min
         };
         let has_reserved = |pool| self.ledger.reserved_agents(pool, true).next().is_some();
-        free.scalars().any(is_short) && !self_and_ancestors(pool).any(has_reserved)
+        minimums
+            .iter()
+            .all(|minimum| free.scalars().any(|all| is_short(minimum, all)))
+            && !self_and_ancestors(pool).any(has_reserved)
     }
 }
 
@@ -58,7 +63,7 @@ impl AllocationRound<'_> {
     /// there is none.
     pub(super) fn grant(&mut self, to: &OfferRecipient, slice: bool) -> bool {
         let is_barred = self.allocator.is_out_of_quota(&to.framework, &to.pool);
-        let wanted = self.remaining_demand(&to.framework);
+        let wanted = remaining_demand(&self.allocator.offers, &to.framework);
         let wants = wanted.as_ref().is_none_or(|wanted| !wanted.is_zero());
         let given = !is_barred && wants && self.grant_next(to, wanted.as_ref(), slice);
         if !given {
@@ -75,6 +80,9 @@ impl AllocationRound<'_> {
 
     fn grant_next(&mut self, to: &OfferRecipient, wanted: Option<&Resources>, slice: bool) -> bool {
         let client = to.client_key();
+        let Some(pool) = self.cache.pools.get(&to.pool) else {
+            return false;
+        };
         let first = self.last_granted.get(&client).cloned();
         let mut next = self.next_candidate_agent(
             &client,
@@ -82,7 +90,7 @@ impl AllocationRound<'_> {
         );
         while let Some(name) = next {
             let agent = self.cache.agents.get(&name).cloned();
-            let agent = agent.filter(|agent| to.framework.accepts_agent(agent, &to.pool));
+            let agent = agent.filter(|agent| may_offer(&to.framework, pool, agent, self.now_ms));
             if agent.is_some_and(|agent| self.grant_on(to, &agent, wanted, slice)) {
                 self.shrink_guarantee_holds(&to.pool);
                 self.last_granted.insert(client, name);
@@ -102,7 +110,8 @@ impl AllocationRound<'_> {
         wanted: Option<&Resources>,
         slice: bool,
     ) -> bool {
-        let OfferRequirements { minimum, total, .. } = &to.framework.demand.requirements;
+        let requirements = &to.framework.demand.requirements;
+        let (minimums, total) = (requirements.minimums(&to.pool), &requirements.total);
         let mut sources = self.sources(&agent.name, &to.pool);
         let mut reserved = ReservedParts::new();
         if to.framework.is_mesos {
@@ -119,7 +128,7 @@ impl AllocationRound<'_> {
             .fold(Resources::default(), |sum, part| sum.saturating_add(part));
         for source in sources {
             let target = to.charge_target(&agent.name, source);
-            let only_reserved = || is_offerable(&base, minimum).then(Resources::default);
+            let only_reserved = || is_offerable(&base, minimums).then(Resources::default);
             let Some(mut amount) = self
                 .allowed_amount(to, &target, &base)
                 .or_else(only_reserved)
@@ -130,7 +139,15 @@ impl AllocationRound<'_> {
                 amount = cap_to_demand(total, wanted, &amount);
             }
             if slice {
-                amount = agent_slice(&agent.allocatable, &amount, minimum);
+                let minimum = minimums
+                    .iter()
+                    .find(|minimum| amount.contains(minimum))
+                    .or(minimums.first());
+                amount = agent_slice(
+                    &agent.allocatable,
+                    &amount,
+                    &minimum.cloned().unwrap_or_default(),
+                );
             }
             if amount.is_zero() && base.is_zero() {
                 continue;
@@ -140,7 +157,7 @@ impl AllocationRound<'_> {
                 amount.set_ports(slice_ports(&agent.allocatable, &free));
             }
             let amount = amount.saturating_add(&base);
-            if !self.is_declined(to, agent, &amount) {
+            if !self.is_declined(to, &agent.name, &amount) {
                 let key = self.ensure_draft(to, &target);
                 self.extend_draft(&key, &amount, &reserved);
                 return true;
@@ -149,25 +166,13 @@ impl AllocationRound<'_> {
         false
     }
 
-    /// Returns the framework's remaining total demand, or `None` if it is unbounded.
-    fn remaining_demand(&self, framework: &CachedFramework) -> Option<Resources> {
-        let total = framework.demand.requirements.total.as_ref()?;
-        let entries = self.allocator.offers.for_framework(&framework.key);
-        let outstanding = entries.filter(|entry| entry.may_be_accepted());
-        let outstanding = outstanding.fold(Resources::default(), |sum, entry| {
-            sum.saturating_add(&entry.resources.without_ports())
-        });
-        Some(total.saturating_sub(&outstanding).without_ports())
-    }
-
     /// Returns the resource sources that the pool may use on the agent: the pool's reservations,
     /// then unreserved resources. If the agent is full, removes it from `offerable`.
     fn sources(&mut self, agent: &ObjectName, pool: &ObjectName) -> Vec<ResourceSource> {
         let account = self.allocator.ledger.account(agent);
         let mut sources = Vec::new();
         if account.is_open() {
-            let min = Resources::default();
-            let has = |source: &ResourceSource| is_offerable(&account.free(source), &min);
+            let has = |source: &ResourceSource| is_offerable(&account.free(source), &[]);
             let any = has(&None) || account.holds().keys().any(|key| has(&Some(key.clone())));
             if any {
                 if account.excluding_reservation(pool).is_none() {
@@ -185,21 +190,21 @@ impl AllocationRound<'_> {
 
     /// Returns the free resources of the target, capped by limits and other pools' guarantees, or
     /// `None` if that is below the framework's minimum, together with `base`.
-    fn allowed_amount(
+    pub(super) fn allowed_amount(
         &mut self,
         to: &OfferRecipient,
         target: &ChargeTarget,
         base: &Resources,
     ) -> Option<Resources> {
-        let minimum = &to.framework.demand.requirements.minimum;
+        let minimums = to.framework.demand.requirements.minimums(&to.pool);
         let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
         let free = ledger
             .account(&target.agent)
             .free(&target.source)
             .into_owned();
         let is_enough = |amount: &Resources| {
-            is_offerable(amount, minimum)
-                || !base.is_zero() && is_offerable(&amount.saturating_add(base), minimum)
+            is_offerable(amount, minimums)
+                || !base.is_zero() && is_offerable(&amount.saturating_add(base), minimums)
         };
         // Fast path: most agents are full.
         if !is_enough(&free) {
@@ -243,25 +248,82 @@ impl AllocationRound<'_> {
         allowed.then_some(amount)
     }
 
-    fn is_declined(&self, to: &OfferRecipient, agent: &CachedAgent, amount: &Resources) -> bool {
-        let filter_key = (
-            to.framework.key.clone(),
-            to.pool.clone(),
-            agent.name.clone(),
-        );
+    pub(super) fn is_declined(
+        &self,
+        to: &OfferRecipient,
+        agent: &ObjectName,
+        amount: &Resources,
+    ) -> bool {
+        let filter_key = (to.framework.key.clone(), to.pool.clone(), agent.clone());
         let filters = &self.allocator.filters;
         filters.blocks(&filter_key, amount, self.now_ms)
     }
 }
 
-/// Whether `amount` is large enough to offer to a framework with this `minimum`.
-fn is_offerable(amount: &Resources, minimum: &Resources) -> bool {
-    if minimum.is_zero() {
+/// Whether `amount` is large enough to offer to a framework with these alternative minimums.
+fn is_offerable(amount: &Resources, minimums: &[Resources]) -> bool {
+    if minimums.iter().all(Resources::is_zero) {
         amount.get("cpus").get() >= CPUS_MIN_MILLI
             || amount.get("mem").get() >= MEM_MIN_BYTES.saturating_mul(1_000)
     } else {
-        amount.contains(minimum)
+        minimums.iter().any(|minimum| amount.contains(minimum))
     }
+}
+
+/// Returns the smallest offer to the framework that contains `size`.
+#[must_use]
+pub(crate) fn offerable_size(
+    framework: &CachedFramework,
+    pool: &str,
+    size: &Resources,
+) -> Resources {
+    let minimums = framework.demand.requirements.minimums(pool);
+    if is_offerable(size, minimums) {
+        return size.clone();
+    }
+    let least = || Resources::new([("cpus", Milli::new(CPUS_MIN_MILLI).unwrap_or_default())]);
+    let minimum = minimums.iter().find(|minimum| !minimum.is_zero());
+    Resources::max(size, &minimum.map_or_else(least, Resources::without_ports))
+}
+
+/// Returns the framework's remaining total demand, or `None` if it is unbounded.
+fn remaining_demand(offers: &OfferIndex, framework: &CachedFramework) -> Option<Resources> {
+    let total = framework.demand.requirements.total.as_ref()?;
+    let outstanding = offers
+        .for_framework(&framework.key)
+        .filter(|entry| entry.may_be_accepted());
+    let left = outstanding.fold(total.clone(), |left, entry| {
+        left.saturating_sub(&entry.resources)
+    });
+    Some(left.without_ports())
+}
+
+/// Caps `amount` at what the framework's `demand.total` leaves beside its outstanding offers.
+pub(super) fn cap_to_total(
+    offers: &OfferIndex,
+    framework: &CachedFramework,
+    amount: &Resources,
+) -> Resources {
+    let both = framework
+        .demand
+        .requirements
+        .total
+        .as_ref()
+        .zip(remaining_demand(offers, framework));
+    both.map_or_else(
+        || amount.clone(),
+        |(total, wanted)| cap_to_demand(total, &wanted, amount),
+    )
+}
+
+/// Whether the framework's `demand.total` allows a further offer of this size.
+#[must_use]
+pub(crate) fn is_within_demand(
+    offers: &OfferIndex,
+    framework: &CachedFramework,
+    size: &Resources,
+) -> bool {
+    cap_to_total(offers, framework, size) == *size
 }
 
 /// Caps `amount` at the remaining demand `wanted`. Resources that the demand does not list are not
@@ -298,7 +360,7 @@ fn agent_slice(total: &Resources, free: &Resources, minimum: &Resources) -> Reso
 }
 
 /// Returns the lowest free ports for one slice, leaving the rest for other offers.
-fn slice_ports(total: &Resources, free: &Resources) -> Ranges {
+pub(super) fn slice_ports(total: &Resources, free: &Resources) -> Ranges {
     let max = (total.ports().count() / SLICES_PER_AGENT).max(PORTS_MIN);
     free.ports().lowest(max)
 }

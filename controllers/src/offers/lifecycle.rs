@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use manifests::kinds::{Launched, OfferPhase};
+use manifests::kinds::{Launched, OfferOutcome, OfferPhase};
 use manifests::resources::Resources;
 
 use super::{Allocator, OfferState, TrackedOffer};
@@ -126,7 +126,7 @@ impl Allocator {
         now_ms: u64,
     ) -> Vec<QueuedWrite> {
         let touched = self.offers.accept(key, version, launched);
-        if let Some(entry) = self.offers.get(key) {
+        if let Some(entry) = self.offers.get_mut(key) {
             let is_unused = launched.is_empty() && entry.conversions.is_empty();
             let min_ms = if is_unused { MIN_FILTER_MS } else { 0 };
             let until = now_ms.saturating_add(refuse_ms.max(min_ms));
@@ -135,6 +135,13 @@ impl Allocator {
                 self.filters.record_accept(&filter_key.0, &entry.pool);
             }
             self.filters.add(filter_key, entry.remainder(cache), until);
+            entry.filter_until_ms = until;
+            let outcome = if is_unused {
+                OfferOutcome::Declined
+            } else {
+                OfferOutcome::Accepted
+            };
+            self.record_outcome(key, outcome, until);
         }
         touched
             .iter()
@@ -165,8 +172,18 @@ impl Allocator {
             let until = now_ms.saturating_add(refuse_ms);
             self.filters
                 .add(entry.filter_key(), offer.resources.clone(), until);
+            self.record_outcome(&offer.key, OfferOutcome::Declined, until);
         }
         self.discard(&offer.key).into_iter().collect()
+    }
+
+    /// Records how an offer ended in the history of its framework.
+    fn record_outcome(&mut self, key: &ObjectKey, outcome: OfferOutcome, filter_until_ms: u64) {
+        if let Some(offer) = self.offers.get(key)
+            && let Some(history) = self.demands.history(offer.framework())
+        {
+            history.record_outcome(offer, outcome, filter_until_ms, self.now_ms);
+        }
     }
 
     /// Closes a declined or merged offer and deletes its object.
@@ -224,11 +241,15 @@ impl Allocator {
     }
 
     /// Marks these offers for rescinding, and rescinds those that are already open.
-    pub(super) fn rescind_all(&mut self, unwanted: Vec<ObjectKey>) -> Vec<QueuedWrite> {
+    pub(crate) fn rescind_all(&mut self, unwanted: Vec<ObjectKey>) -> Vec<QueuedWrite> {
         let mut writes = Vec::new();
         for key in unwanted {
             if let Some(entry) = self.offers.get_mut(&key).filter(|e| e.may_be_accepted()) {
-                entry.must_rescind = true;
+                if !std::mem::replace(&mut entry.must_rescind, true)
+                    && entry.phase != OfferState::Rescinding
+                {
+                    self.record_outcome(&key, OfferOutcome::Rescinded, 0);
+                }
                 writes.extend(self.rescind(&key));
             }
         }
@@ -264,6 +285,7 @@ impl Allocator {
                         let until = now_ms + MIN_FILTER_MS;
                         self.filters
                             .add(entry.filter_key(), entry.resources.clone(), until);
+                        self.record_outcome(&key, OfferOutcome::Expired, until);
                     }
                     over.push(key);
                 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Toleration;
 use manifests::kinds::Scheduler;
 use manifests::resources::Resources;
 
@@ -14,6 +15,7 @@ use crate::model::{
     OfferRequirements, ReservationHold,
 };
 use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::placement::may_offer;
 use crate::preempt::is_nomination;
 
 /// Returns the charge target of a task, or `None` if the task is not bound to an agent.
@@ -98,7 +100,17 @@ impl Allocator {
     /// Recomputes an offer's charge. Returns the write that deletes it if it has settled.
     #[must_use = "the delete is issued only once"]
     pub(super) fn recharge(&mut self, cache: &ObjectCache, key: &ObjectKey) -> Option<QueuedWrite> {
-        let (due, settled) = self.offers.get(key)?.due_charge(cache);
+        let offer = self.offers.get(key)?;
+        let (due, settled) = offer.due_charge(cache);
+        let is_used =
+            matches!(&offer.phase, OfferState::Accepted(launched) if !launched.is_empty());
+        if settled
+            && is_used
+            && !offer.removing
+            && let Some(history) = self.demands.history(offer.framework())
+        {
+            history.record_remainder(offer, &offer.remainder(cache));
+        }
         self.charge_offer(key, &due);
         if settled {
             self.delete_settled(key)
@@ -136,11 +148,20 @@ impl Allocator {
         self.ledger.set_capacity(&name, total);
         self.update_static_reservations(cache, &name);
         self.update_agent_open(cache, &name);
-        if self.ledger.account(&name).is_open() && !outdated {
-            return Vec::new();
-        }
-        let here = self.offers.on_agent(&name).map(|entry| entry.key.clone());
-        let here = here.collect();
+        let agent = delta
+            .new
+            .as_ref()
+            .filter(|_| self.ledger.account(&name).is_open() && !outdated);
+        let here = self.offers.on_agent(&name).filter(|entry| {
+            let framework = cache.frameworks.get(&entry.target.framework);
+            let recipient = framework.zip(cache.pools.get(&entry.pool));
+            agent.is_none_or(|agent| {
+                recipient.is_some_and(|(framework, pool)| {
+                    !may_offer(framework, pool, agent, self.now_ms)
+                })
+            })
+        });
+        let here = here.map(|entry| entry.key.clone()).collect();
         self.rescind_all(here)
     }
 
@@ -274,7 +295,10 @@ impl Allocator {
         } else {
             self.sharers.remove(key);
         }
-        self.freed = true;
+        // The allocator's own writes to the status free nothing.
+        self.freed |= old
+            .zip(new)
+            .is_none_or(|(old, new)| !new.is_served_like(old));
         if should_revive(old, new) {
             self.filters.revive(key);
             self.external_state.revive(key);
@@ -324,7 +348,10 @@ impl Allocator {
         self.shares.set_pool(&pool.name, delta.new.as_ref());
         self.external_state.revive_all();
         self.freed = true;
-        let limits = |p: &Option<Arc<CachedPool>>| p.as_ref().map(|p| p.limits.clone());
+        let limits = |p: &Option<Arc<CachedPool>>| {
+            p.as_ref()
+                .map(|p| (p.limits.clone(), p.tolerations.clone()))
+        };
         let limited = limits(&delta.old) != limits(&delta.new);
         let guarantees_of = |p: &Option<Arc<CachedPool>>| {
             let guarantees = p.as_ref().map(|p| p.guarantees.clone());
@@ -351,9 +378,12 @@ impl Allocator {
 
 /// Returns the settings that an offer depends on. If any changes, the framework's offers are
 /// rescinded.
-fn offer_settings(framework: &CachedFramework) -> (Scheduler, Option<u64>, &OfferRequirements) {
+fn offer_settings(
+    framework: &CachedFramework,
+) -> (Scheduler, &[Toleration], Option<u64>, &OfferRequirements) {
     (
         framework.scheduler,
+        &framework.tolerations,
         framework.offer_timeout_ms,
         &framework.demand.requirements,
     )
@@ -365,7 +395,7 @@ fn should_revive(old: Option<&CachedFramework>, new: Option<&CachedFramework>) -
     let Some((old, new)) = old.zip(new) else {
         return true;
     };
-    (old.scheduler, old.offer_timeout_ms) != (new.scheduler, new.offer_timeout_ms)
+    offer_settings(old) != offer_settings(new)
         || old.stream_id() != new.stream_id()
         || new.demand.is_wider_than(&old.demand)
 }

@@ -18,7 +18,7 @@ use crate::ledger::{ChargeTarget, ResourceSource};
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::preempt::ReadyNomination;
-use crate::queue::{SchedulingQueue, SchedulingUnit};
+use crate::queue::{QueuePosition, SchedulingQueue, SchedulingUnit};
 
 /// Maximum number of tasks placed per round. It is enough to fill a transaction, but small enough
 /// that the first task's binding does not wait long for the round to finish.
@@ -42,6 +42,10 @@ pub(super) struct AllocationRound<'a> {
     /// For each (external framework, pool) pair, the agent whose resources were last added to an
     /// offer. Earlier agents can be skipped, because free capacity only shrinks within a round.
     pub(super) last_granted: HashMap<(ObjectKey, ObjectName), ObjectName>,
+    /// The (external framework, pool) pairs whose next placeholder did not fit in this round.
+    pub(super) unplaced: BTreeSet<(ObjectKey, ObjectName)>,
+    /// The offers that were made for placeholders whose size is a guess.
+    pub(super) guessed: Vec<(ObjectKey, OfferRecipient)>,
     /// Whether any external framework takes part in the round.
     pub(super) has_externals: bool,
     /// Cache of `Ledger::freed_since` by stamp. `None` if the journal overflowed.
@@ -113,14 +117,16 @@ impl Allocator {
             created_offers: Vec::new(),
             writes: Vec::new(),
             last_granted: HashMap::default(),
+            unplaced: BTreeSet::new(),
+            guessed: Vec::new(),
             has_externals: false,
             freed_by_stamp: BTreeMap::new(),
         };
         for nomination in ready {
             round.place_nominated(nomination);
         }
-        round.serve_starved();
         round.fill();
+        round.complete_guessed_offers();
         round.back_off_if_no_offers();
         let AllocationRound {
             created_offers,
@@ -156,7 +162,7 @@ impl AllocationRound<'_> {
         }
         self.activate_externals();
         while let Some((key, pool)) = self.allocator.shares.next() {
-            let framework = self.cache.frameworks.get(&key);
+            let framework = self.cache.queued_framework(&key);
             // The framework may have left the pool since it was activated.
             let framework =
                 framework.filter(|of| of.unsuppressed_pools().any(|open| *open == pool));
@@ -184,8 +190,11 @@ impl AllocationRound<'_> {
                     break;
                 }
                 Some(framework) => {
-                    let pool = pool.clone();
-                    self.grant(&OfferRecipient { framework, pool }, builtin > 0)
+                    let to = OfferRecipient {
+                        framework,
+                        pool: pool.clone(),
+                    };
+                    self.offer_for_placeholder(&to, builtin > 0) || self.grant(&to, builtin > 0)
                 }
                 None => false,
             };
@@ -236,17 +245,10 @@ impl AllocationRound<'_> {
 
     /// Returns the framework and its scheduling pool, if the built-in scheduler may serve it now.
     fn builtin_framework(&self, key: &ObjectKey) -> Option<(Arc<CachedFramework>, ObjectName)> {
-        let framework = self.cache.frameworks.get(key)?;
+        let framework = self.cache.queued_framework(key)?;
         let pool = self.cache.scheduling_pool(framework)?;
         let serves = framework.scheduler == Scheduler::Builtin && !framework.meta.deleting;
         serves.then(|| (Arc::clone(framework), pool.name.clone()))
-    }
-
-    /// Places the first unit of a built-in framework that fits, regardless of DRF order.
-    pub(super) fn serve(&mut self, key: &ObjectKey) {
-        if let Some((framework, _)) = self.builtin_framework(key) {
-            while self.place_within_budget(&framework) == Some(0) {}
-        }
     }
 
     /// Tries the next unit of a built-in framework. Returns the number of tasks placed, or `None`
@@ -264,16 +266,18 @@ impl AllocationRound<'_> {
     /// Places a scheduling unit whose preemption victims have terminated, before other tasks can
     /// take the freed capacity.
     fn place_nominated(&mut self, nomination: &ReadyNomination) {
-        let Some((framework, _)) = self.builtin_framework(&nomination.framework) else {
+        let framework = self.cache.queued_framework(&nomination.framework);
+        let Some(framework) = framework.filter(|own| self.is_eligible(own)) else {
             return;
         };
         let waits = |task: &Arc<CachedTask>| {
-            let now = self
-                .cache
-                .tasks
-                .get(&task.key)
-                .filter(|now| now.is_pending());
-            now.filter(|now| self.allocator.pending_bindings.get(&now.key).is_none())
+            let is_queued = matches!(
+                self.queue.position(&task.key),
+                Some(QueuePosition::Queued { .. })
+            );
+            self.cache
+                .queued_task(&task.key)
+                .filter(|_| is_queued)
                 .cloned()
         };
         // All tasks must still be pending, or the freed capacity no longer matches the request.
@@ -283,7 +287,7 @@ impl AllocationRound<'_> {
                 tasks,
                 ..nomination.unit.clone()
             };
-            self.place_assigned(&framework, &nomination.pool, &unit, &nomination.agents);
+            self.place_assigned(framework, &unit, nomination);
         }
     }
 }

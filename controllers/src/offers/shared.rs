@@ -7,6 +7,7 @@
 use super::{Allocator, TrackedOffer};
 use crate::model::{CachedFramework, ObjectKey};
 use crate::object_cache::ObjectCache;
+use crate::placement::may_offer;
 
 /// Maximum number of other frameworks per offer. More competitors cause more failed acceptances.
 const SHARERS_MAX: usize = 16;
@@ -28,8 +29,16 @@ impl Allocator {
             let filter_key = (other.key.clone(), offer.pool.clone(), agent.name.clone());
             !other.meta.deleting
                 && other.unsuppressed_pools().any(|pool| *pool == offer.pool)
-                && other.accepts_agent(agent, &offer.pool)
-                && offer.resources.contains(&other.demand.requirements.minimum)
+                && cache
+                    .pools
+                    .get(&offer.pool)
+                    .is_some_and(|pool| may_offer(other, pool, agent, now_ms))
+                && other
+                    .demand
+                    .requirements
+                    .minimums(&offer.pool)
+                    .iter()
+                    .any(|minimum| offer.resources.contains(minimum))
                 && !self.filters.blocks(&filter_key, &offer.resources, now_ms)
         };
         // Start after the name of the framework that the offer is made to, and wrap around. The

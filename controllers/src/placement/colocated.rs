@@ -8,6 +8,7 @@ use manifests::resources::Resources;
 
 use super::{HoldBypass, PlacementRequest};
 use crate::model::{CachedPool, CachedTask, ObjectName, TaskShape};
+use crate::object_cache::ObjectCache;
 use crate::select::repels;
 
 /// Tasks that must share an agent, usually one.
@@ -46,10 +47,17 @@ impl<'a> ColocatedRequest<'a> {
     /// Returns the request to place these tasks for a pool.
     pub(crate) fn placement<'p>(
         &'p self,
+        cache: &'p ObjectCache,
         pool: &'p CachedPool,
         bypass: &'p HoldBypass,
     ) -> PlacementRequest<'p> {
+        let framework = self
+            .tasks
+            .first()
+            .and_then(|task| cache.queued_framework(&task.framework));
         PlacementRequest {
+            framework: framework.map(Arc::as_ref),
+            pool_tolerations: &pool.tolerations,
             shapes: self.shapes().collect(),
             resources: &self.resources,
             ports: &self.ports,

@@ -1,6 +1,6 @@
 //! `PlacementObstacle`: why a request cannot be placed on an agent.
 
-use manifests::kinds::{Ability, Constraint};
+use manifests::feasibility::Infeasibility;
 use manifests::resources::Ranges;
 
 use crate::ledger::{AffinityViolation, SoftHoldOwner};
@@ -17,22 +17,17 @@ pub(crate) enum PlacementObstacle {
     Closed,
     /// The rest of the group is on another agent.
     GroupElsewhere,
-    /// An attribute constraint is not met.
-    Constraint(Constraint),
+
     /// The agent does not have this Volume.
     MissingVolume(ObjectName),
     /// The agent cannot reach the volume of this claim.
     UnreachableClaim(ObjectName),
     /// The agent has no plugin of the CSI driver that a claim needs.
     MissingCsiDriver(String),
-    /// The agent lacks a required feature.
-    MissingAbility(Ability),
-    /// The agent has no Pod network, for this reason.
-    NetworkUnavailable(String),
-    /// No node affinity term matches.
-    Affinity,
-    /// The agent has an untolerated taint, given as `key=value:effect`.
-    Tainted(String),
+    /// The agent's attributes, features or taints do not suit the task.
+    Infeasible(Infeasibility),
+    /// The external framework does not get offers from the agent. Holds the message.
+    NotOffered(&'static str),
     /// The agent is in maintenance, or will be before the task is expected to finish. Holds the
     /// message.
     Maintenance(String),
@@ -50,6 +45,12 @@ pub(crate) enum PlacementObstacle {
     InterTaskAffinity(AffinityViolation),
 }
 
+impl From<Infeasibility> for PlacementObstacle {
+    fn from(reason: Infeasibility) -> Self {
+        Self::Infeasible(reason)
+    }
+}
+
 impl PlacementObstacle {
     /// Returns a phrase about the agent, such as `has the taint gpu:NoSchedule, which it does not
     /// tolerate`. Returns `None` for the obstacles that the explainer describes itself, such as
@@ -57,25 +58,21 @@ impl PlacementObstacle {
     #[must_use]
     pub(crate) fn message(&self) -> Option<String> {
         match self {
-            Self::MissingAbility(Ability::Images) => Some(
-                "cannot run images; start it as root, or run host processes (in a Pod, with runtimeClassName: process)".to_owned(),
-            ),
-            Self::MissingAbility(ability) => Some(format!("cannot {ability}")),
-            Self::MissingVolume(name) => Some(format!("does not have the volume {name}; see `stoa why volume/{name}`")),
-            Self::UnreachableClaim(name) => Some(format!("cannot reach the volume of the claim {name}; see `stoa why pvc/{name}`")),
+            Self::Infeasible(reason) => Some(reason.to_string()),
+            Self::NotOffered(reason) => Some((*reason).to_owned()),
+            Self::MissingVolume(name) => Some(format!(
+                "does not have the volume {name}; see `stoa why volume/{name}`"
+            )),
+            Self::UnreachableClaim(name) => Some(format!(
+                "cannot reach the volume of the claim {name}; see `stoa why pvc/{name}`"
+            )),
             Self::MissingCsiDriver(driver) => Some(format!("has no CSI plugin {driver}")),
-            Self::NetworkUnavailable(reason) => Some(format!("has the condition NetworkUnavailable ({reason})")),
-            Self::Affinity => Some("meets none of the terms of its node affinity".to_owned()),
-            Self::Tainted(taint) => {
-                Some(format!("has the taint {taint}, which it does not tolerate"))
-            }
             Self::Maintenance(when) => Some(when.clone()),
             Self::InterTaskAffinity(violation) => Some(violation.to_string()),
             Self::NotReady
             | Self::DiskPressure
             | Self::Closed
             | Self::GroupElsewhere
-            | Self::Constraint(_)
             | Self::TooLarge
             | Self::PortTaken(_)
             | Self::Reserved(..)

@@ -4,14 +4,14 @@
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
 use manifests::selector::tolerates;
 
-use super::{PlacementRequest, tolerations};
+use super::PlacementRequest;
 use crate::ledger::{AgentAccount, Ledger};
 use crate::model::{CachedAgent, TaskShape};
 use crate::object_cache::ObjectCache;
 use crate::select::matches_agent;
 
 /// The taint effect that only lowers an agent's score.
-pub(super) const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
+const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 
 /// Penalty for each untolerated `PreferNoSchedule` taint. It equals the maximum affinity weight.
 const TAINT_WEIGHT: i64 = 100;
@@ -38,7 +38,8 @@ pub(super) fn penalty(
     let one = |shape: &&TaskShape| {
         let taints = agent.taints.iter();
         let soft = taints.filter(|taint| taint.effect == PREFER_NO_SCHEDULE);
-        let soft = soft.filter(|taint| !tolerates(tolerations(shape), taint));
+        let tolerations = request.tolerations(shape);
+        let soft = soft.filter(|taint| !tolerations.iter().any(|list| tolerates(list, taint)));
         let preference =
             preferred_terms(shape).filter(|term| matches_agent(&term.preference, agent));
         let preference: i64 = preference.map(|term| i64::from(term.weight)).sum();

@@ -40,6 +40,8 @@ fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> Place
         resources: &shape.resources,
         ports: &shape.ports,
         pool,
+        pool_tolerations: &[],
+        framework: None,
         pinned_agent: None,
         strategy,
         expected_ms: None,

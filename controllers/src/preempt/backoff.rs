@@ -19,8 +19,9 @@ const WASTED_BACKOFF_MAX_MS: u64 = 60_000;
 #[derive(Debug)]
 pub(super) struct FailedSearch {
     /// The values of `Ledger::stamp`, `ObjectCache::task_churn` and `policy_changes` when the search
-    /// failed. While they are unchanged, a new search would fail too.
-    fingerprint: [u64; 3],
+    /// failed, and the time if there were offers. While they are unchanged, a new search would fail
+    /// too.
+    fingerprint: [u64; 4],
     until_ms: u64,
     backoff_ms: u64,
     reason: NoVictims,
@@ -32,7 +33,7 @@ impl Preemptor {
     pub(super) fn should_search(
         &mut self,
         id: &(ObjectKey, TaskClass),
-        fingerprint: [u64; 3],
+        fingerprint: [u64; 4],
         now_ms: u64,
     ) -> bool {
         let Some(failed_search) = self.failed.get(id) else {
@@ -52,16 +53,17 @@ impl Preemptor {
     /// all.
     pub(crate) fn record_failed_nomination(&mut self, nomination: &ReadyNomination, now_ms: u64) {
         let id = (nomination.framework.clone(), nomination.unit.class.clone());
-        self.back_off(id, [0; 3], NoVictims::DidNotFit, now_ms);
+        self.back_off(id, [0; 4], NoVictims::DidNotFit, now_ms);
     }
 
+    /// Records a failed search. Returns when the backoff ends.
     pub(super) fn back_off(
         &mut self,
         id: (ObjectKey, TaskClass),
-        fingerprint: [u64; 3],
+        fingerprint: [u64; 4],
         reason: NoVictims,
         now_ms: u64,
-    ) {
+    ) -> u64 {
         // Finding that a unit may not preempt at all costs no search.
         let last = self
             .failed
@@ -81,6 +83,24 @@ impl Preemptor {
             reason,
         };
         self.failed.insert(id, failed_search);
+        now_ms + backoff_ms
+    }
+
+    /// Whether the class backs off because its last nomination was in vain.
+    pub(super) fn is_backing_off(&self, id: &(ObjectKey, TaskClass), now_ms: u64) -> bool {
+        self.failed
+            .get(id)
+            .is_some_and(|last| last.reason == NoVictims::DidNotFit && now_ms < last.until_ms)
+    }
+
+    /// Lets the next pass search again for the framework, whose placeholders have changed.
+    pub(crate) fn forget_failures(&mut self, framework: &ObjectKey) {
+        let first = (framework.clone(), TaskClass::Shape((0, i32::MIN)));
+        let own = self
+            .failed
+            .range_mut(first..)
+            .take_while(|((of, _), _)| of == framework);
+        own.for_each(|(_, last)| last.fingerprint = [0; 4]);
     }
 
     /// Whether [`Self::failure_of`] has changed for some class since the last call.

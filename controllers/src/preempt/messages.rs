@@ -4,6 +4,7 @@ use super::victim_search::PreemptionPlan;
 use crate::effect::EventRecord;
 use crate::evict::EvictionCause;
 use crate::model::CachedTask;
+use crate::object_cache::ObjectCache;
 use crate::queue::SchedulingUnit;
 
 /// Maximum number of victims named in an Event. For the rest, the Event gives only their number.
@@ -24,7 +25,7 @@ pub(super) fn eviction_message(
     } else if unit.tasks.len() > 1 {
         format!("task {} and its group", task.key)
     } else {
-        format!("task {}", task.key)
+        task.key.describe("task", &victim.key.namespace)
     };
     match cause {
         EvictionCause::Reclaimed => {
@@ -33,7 +34,9 @@ pub(super) fn eviction_message(
         EvictionCause::FairShare => {
             format!("stopped for {preemptor}, whose pool is below its fair share")
         }
-        EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved if is_foreign => {
+        EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved
+            if is_foreign || task.key.placeholder_owner().is_some() =>
+        {
             format!("stopped for {preemptor}")
         }
         EvictionCause::Preempted | EvictionCause::Drained | EvictionCause::Moved => {
@@ -51,8 +54,12 @@ pub(super) fn victim_event(task: &CachedTask, cause: EvictionCause, message: &st
     )
 }
 
-/// Returns the Event for the preempting task.
-pub(super) fn preemptor_event(unit: &SchedulingUnit, plan: &PreemptionPlan) -> Option<EventRecord> {
+/// Returns the Event for the preempting task, framework or reservation.
+pub(super) fn preemptor_event(
+    cache: &ObjectCache,
+    unit: &SchedulingUnit,
+    plan: &PreemptionPlan,
+) -> Option<EventRecord> {
     let task = unit.tasks.first().filter(|_| !plan.victims.is_empty())?;
     let all = || plan.victims.iter().flat_map(|(tasks, _)| tasks);
     let victims = all().take(NAMED_MAX).map(|victim| {
@@ -69,5 +76,20 @@ pub(super) fn preemptor_event(unit: &SchedulingUnit, plan: &PreemptionPlan) -> O
     }
     let agents: Vec<&str> = plan.needed.keys().map(|agent| &**agent).collect();
     let text = format!("frees capacity on {}: preempts {named}", agents.join(", "));
-    Some(EventRecord::for_task(task, "Preempts", text))
+    let record = EventRecord::for_task(task, "Preempts", text);
+    let Some((kind, name)) = task.key.placeholder_owner() else {
+        return Some(record);
+    };
+    let owner = task.key.sibling(name);
+    let (kind, meta) = match kind {
+        "framework" => ("Framework", &cache.frameworks.get(&owner)?.meta),
+        _ => ("Reservation", &cache.reservations.get(&owner)?.meta),
+    };
+    Some(EventRecord {
+        kind,
+        name: name.to_owned(),
+        uid: meta.uid.clone(),
+        framework: None,
+        ..record
+    })
 }

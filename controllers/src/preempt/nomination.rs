@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use manifests::resources::Resources;
 
-use super::ReadyNomination;
 use super::victim_search::PreemptionPlan;
+use super::{PreemptionContext, ReadyNomination};
 use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold};
 use crate::object_cache::ObjectCache;
+use crate::offers::TrackedOffer;
 use crate::queue::SchedulingUnit;
 
 /// Maximum time to wait for the victims to terminate. A victim may use its full grace period, but
@@ -43,6 +44,8 @@ pub(super) struct Nomination {
     victims: Vec<Arc<CachedTask>>,
     /// Tasks that were terminating already, and whose capacity the unit may need too.
     awaited: Vec<Arc<CachedTask>>,
+    /// The offers that are rescinded for the unit.
+    offers: Vec<ObjectKey>,
     until_ms: u64,
     /// Whether the victims and the awaited tasks have terminated.
     all_gone: bool,
@@ -57,13 +60,14 @@ impl Nomination {
         plan: PreemptionPlan,
         now_ms: u64,
     ) -> Self {
-        let is_free = plan.victims.is_empty() && plan.awaited.is_empty();
+        let is_free = plan.victims.is_empty() && plan.awaited.is_empty() && plan.offers.is_empty();
         Self {
             target: ReadyNomination {
                 framework: framework.clone(),
                 pool: plan.pool,
                 unit,
                 agents: plan.agents,
+                has_victims: !plan.victims.is_empty(),
             },
             needed: plan.needed,
             victims: plan
@@ -72,6 +76,7 @@ impl Nomination {
                 .flat_map(|(tasks, _)| tasks)
                 .collect(),
             awaited: plan.awaited,
+            offers: plan.offers,
             until_ms: if is_free {
                 now_ms
             } else {
@@ -82,9 +87,17 @@ impl Nomination {
         }
     }
 
-    pub(super) fn is_for(&self, unit: &SchedulingUnit) -> bool {
-        let mut tasks = unit.tasks.iter();
-        tasks.any(|task| self.target.agents.contains_key(&task.key))
+    pub(super) fn is_on(&self, agent: &ObjectName) -> bool {
+        self.needed.contains_key(agent)
+    }
+
+    /// Whether it only waits for offers to be rescinded, on behalf of this framework.
+    pub(super) fn rescinds_for(&self, framework: &ObjectKey) -> bool {
+        self.target.framework == *framework && self.needs_only_offers()
+    }
+
+    fn needs_only_offers(&self) -> bool {
+        !self.offers.is_empty() && self.victims.is_empty() && self.awaited.is_empty()
     }
 
     pub(super) fn victims(&self) -> impl Iterator<Item = &ObjectKey> {
@@ -98,7 +111,7 @@ impl Nomination {
     /// Whether all tasks of the unit are still pending, with the same request.
     pub(super) fn is_wanted(&self, cache: &ObjectCache) -> bool {
         self.target.unit.tasks.iter().all(|task| {
-            let now = cache.tasks.get(&task.key);
+            let now = cache.queued_task(&task.key);
             now.is_some_and(|now| now.is_pending() && now.shape.id == task.shape.id)
         })
     }
@@ -135,11 +148,10 @@ impl Nomination {
     pub(super) fn update_state(
         &mut self,
         hold: &ObjectKey,
-        cache: &ObjectCache,
-        ledger: &Ledger,
-        shares: &Shares,
-        now_ms: u64,
+        context: &PreemptionContext<'_>,
     ) -> NominationState {
+        let (cache, now_ms) = (context.cache, context.now_ms);
+        let (ledger, shares) = (&*context.ledger, &*context.shares);
         if self.eviction_rejected {
             return NominationState::Failed;
         }
@@ -149,10 +161,22 @@ impl Nomination {
                 task.is_active() && task.meta.uid == run.meta.uid && task.attempt == run.attempt
             })
         };
-        let victims_gone = !self.victims.iter().any(runs);
+        let is_open = |key: &ObjectKey| {
+            context
+                .offers
+                .get(key)
+                .is_some_and(TrackedOffer::may_be_accepted)
+        };
+        let victims_gone = !self.victims.iter().any(runs) && !self.offers.iter().any(is_open);
         if victims_gone && !self.all_gone && !self.awaited.iter().any(runs) {
             self.all_gone = true;
-            self.until_ms = now_ms + CAPACITY_TIMEOUT_MS;
+            // An offer releases its charge as it closes, unless it was accepted in time.
+            self.until_ms = now_ms
+                + if self.needs_only_offers() {
+                    0
+                } else {
+                    CAPACITY_TIMEOUT_MS
+                };
         }
         let free = |(agent, capacity): (&ObjectName, &Resources)| {
             let account = ledger

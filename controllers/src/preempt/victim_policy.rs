@@ -3,6 +3,7 @@
 //! | victim | condition |
 //! |---|---|
 //! | revocable | always |
+//! | any, except a critical Pod of no lower priority | the unit is a critical Pod. Nothing else evicts a critical Pod |
 //! | of lower priority, in the unit's pool or a descendant | the pool's `preemption` is `LowerPriority`. If the pool lists no namespaces, the victim must be in the unit's namespace |
 //! | borrows a resource that the unit lacks | the unit fits within the guarantee of a pool that does not contain the victim |
 //! | in a pool above its fair share | the unit's pool has `fairSharePreemption`, and the victim's pool keeps at least as large a share |
@@ -59,6 +60,7 @@ pub(super) struct VictimPolicy<'a> {
     rank: VictimRank,
     /// Whether the unit may preempt down to fair shares.
     for_share: bool,
+    pub(super) is_critical: bool,
 }
 
 /// Whether the pool's settings can ever cause preemption.
@@ -87,6 +89,23 @@ pub(crate) fn borrowed_by(
     above.fold(shares.direct_allocation(pool).get(resource), Ord::min)
 }
 
+/// Whether `amount`, which is charged to `pool`, is within a guarantee as seen from `other`.
+pub(super) fn is_within_guarantee(
+    cache: &ObjectCache,
+    shares: &Shares,
+    pool: &str,
+    other: &str,
+    amount: &Resources,
+) -> bool {
+    separate_levels(cache, pool, other).any(|level| {
+        is_covered(
+            amount,
+            &level.guarantees,
+            &shares.subtree_allocation(&level.name),
+        )
+    })
+}
+
 /// Returns `pool` and those of its ancestors that do not contain `other`.
 fn separate_levels<'a>(
     cache: &'a ObjectCache,
@@ -98,21 +117,24 @@ fn separate_levels<'a>(
 }
 
 impl<'a> VictimPolicy<'a> {
-    /// Creates the policy for a scheduling unit. Returns `None` if the unit may not evict any task.
-    /// That is always so if it contains a revocable task.
+    /// Creates the policy for a scheduling unit.
     pub(super) fn new(
         cache: &'a ObjectCache,
         shares: &'a Shares,
         pool: &'a CachedPool,
         unit: &SchedulingUnit,
         now_ms: u64,
-    ) -> Option<Self> {
+    ) -> Self {
         let lowest = unit
             .tasks
             .iter()
             .map(|task| VictimRank::from_task(task))
-            .min()?;
-        let namespace = &unit.tasks.first()?.key.namespace;
+            .min();
+        let lowest = lowest.unwrap_or(VictimRank {
+            non_revocable: false,
+            priority: 0,
+        });
+        let namespace = unit.tasks.first().map(|task| &task.key.namespace);
         let total = unit.total();
         let covering = shares.covering_pools(&pool.name, &total).into_iter();
         let mut levels = self_and_ancestors(&pool.name).filter_map(|level| cache.pools.get(level));
@@ -121,15 +143,15 @@ impl<'a> VictimPolicy<'a> {
                 .iter()
                 .any(|task| task.requeued_by == Some(cause))
         };
-        let policy = Self {
+        Self {
+            is_critical: unit.is_critical(),
             cache,
             shares,
             pool,
             rank: lowest,
-            confined_to: cache
-                .namespaces_of(&pool.name)
-                .is_none()
-                .then(|| namespace.clone()),
+            confined_to: namespace
+                .filter(|_| cache.namespaces_of(&pool.name).is_none())
+                .cloned(),
             covering: covering
                 .filter_map(|level| cache.pools.get(level).map(|level| &**level))
                 .collect(),
@@ -143,22 +165,25 @@ impl<'a> VictimPolicy<'a> {
             now_ms,
             for_share: levels.any(|level| level.preempts_for_share),
             total,
-        };
-        let any_victim = cache
-            .by_rank()
-            .next()
-            .is_some_and(|(rank, _)| policy.is_eligible_rank(rank));
-        (lowest.non_revocable && (any_victim || policy.is_guaranteed())).then_some(policy)
+        }
     }
 
-    /// Whether the unit fits within a guarantee.
-    pub(super) fn is_guaranteed(&self) -> bool {
-        !self.covering.is_empty()
+    /// Returns false if the unit may not evict any task. That is always so if it contains a
+    /// revocable task.
+    pub(super) fn has_victims(&self) -> bool {
+        let lowest = self.cache.by_rank().next();
+        self.rank.non_revocable
+            && (self.is_owed() || lowest.is_some_and(|(rank, _)| self.is_eligible_rank(rank)))
+    }
+
+    /// Whether the unit fits within a guarantee, or is critical.
+    pub(super) fn is_owed(&self) -> bool {
+        !self.covering.is_empty() || self.is_critical
     }
 
     /// Whether tasks of this rank can be victims at all.
     pub(super) fn is_eligible_rank(&self, rank: VictimRank) -> bool {
-        !rank.non_revocable || self.is_guaranteed() || self.for_share || self.outranks(rank)
+        !rank.non_revocable || self.is_owed() || self.for_share || self.outranks(rank)
     }
 
     fn outranks(&self, rank: VictimRank) -> bool {
@@ -175,6 +200,11 @@ impl<'a> VictimPolicy<'a> {
     ) -> Option<EvictionCause> {
         if !group.cost.rank.non_revocable {
             return Some(EvictionCause::Preempted);
+        }
+        let is_critical = group.tasks.iter().any(|task| task.shape.is_critical());
+        if self.is_critical || is_critical {
+            let may_evict = self.is_critical && (!is_critical || group.cost.rank < self.rank);
+            return may_evict.then_some(EvictionCause::Preempted);
         }
         if self.preempted_attempt.is_some() && self.may_cycle(group) {
             return None;

@@ -19,6 +19,7 @@ use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
 use crate::model::{CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
+use crate::offers::TrackedOffer;
 use crate::placement::{ColocatedRequest, HoldBypass};
 use crate::queue::SchedulingUnit;
 
@@ -38,17 +39,19 @@ pub(super) struct PreemptionPlan {
     pub(super) victims: Vec<(Vec<Arc<CachedTask>>, EvictionCause)>,
     /// Tasks that are terminating already, and that the plan counts on.
     pub(super) awaited: Vec<Arc<CachedTask>>,
+    /// The offers to rescind.
+    pub(super) offers: Vec<ObjectKey>,
+    /// Whether the unit fits within a guarantee, or is critical.
+    pub(super) is_owed: bool,
 }
 
-/// The result of a victim search.
+/// What is about to be released, besides the tasks that the cache shows as terminating.
 #[derive(Debug)]
-pub(super) enum VictimSearchResult {
-    /// The unit fits after these evictions.
-    Plan(PreemptionPlan),
-    /// The unit fits already, or will once the terminating tasks are gone.
-    FitsSoon,
-    /// No eligible set of victims makes the unit fit.
-    Failed(NoVictims),
+pub(super) struct Leaving<'a> {
+    /// The victims of other nominations.
+    pub(super) victims: BTreeSet<&'a ObjectKey>,
+    /// The holds for the successors of deleted Pods, by agent.
+    pub(super) holds: BTreeMap<&'a ObjectName, Vec<&'a ObjectKey>>,
 }
 
 /// Why no task is preempted for a unit.
@@ -73,12 +76,15 @@ pub(super) struct VictimSearch<'a> {
     ledger: &'a Ledger,
     shares: &'a Shares,
     now_ms: u64,
-    budgets: &'a DisruptionBudgets,
+    /// `None` if the search neither evicts tasks nor waits for terminating ones.
+    budgets: Option<&'a DisruptionBudgets>,
+    ignores_budgets: bool,
     policy: &'a VictimPolicy<'a>,
     unit: &'a SchedulingUnit,
     bypass: HoldBypass,
-    /// Victims of other nominations.
-    other_victims: BTreeSet<&'a ObjectKey>,
+    leaving: &'a Leaving<'a>,
+    /// The offers that count as rescinded, ordered by agent. `shares` is without them.
+    offers: Vec<&'a TrackedOffer>,
     /// The reason to give if the search fails: the most specific obstacle so far.
     obstacle: RefCell<NoVictims>,
 }
@@ -112,12 +118,14 @@ impl<'a> PlanDraft<'a> {
 
 impl<'a> VictimSearch<'a> {
     pub(super) fn new(
-        context: &'a PreemptionContext<'a>,
-        budgets: &'a DisruptionBudgets,
+        context: &'a PreemptionContext<'_>,
+        budgets: Option<&'a DisruptionBudgets>,
         policy: &'a VictimPolicy<'a>,
         unit: &'a SchedulingUnit,
-        other_victims: BTreeSet<&'a ObjectKey>,
+        leaving: &'a Leaving<'a>,
+        mut offers: Vec<&'a TrackedOffer>,
     ) -> Self {
+        offers.sort_by_key(|offer| &offer.target.agent);
         Self {
             cache: context.cache,
             ledger: context.ledger,
@@ -133,16 +141,19 @@ impl<'a> VictimSearch<'a> {
                 unit,
                 context.now_ms,
             ),
-            other_victims,
+            ignores_budgets: false,
+            leaving,
+            offers,
             obstacle: RefCell::new(NoVictims::NoneEligible),
         }
     }
 
     /// Searches for victims for the whole unit.
-    pub(super) fn run(mut self) -> VictimSearchResult {
-        let Some(members) = self.unit.members(self.ledger.total()) else {
-            return VictimSearchResult::Failed(NoVictims::NotEnough);
-        };
+    pub(super) fn run(mut self) -> Result<PreemptionPlan, NoVictims> {
+        let members = self
+            .unit
+            .members(self.ledger.total())
+            .ok_or(NoVictims::NotEnough)?;
         let terminating = self.terminating_tasks();
         let mut start = PlanDraft::default();
         for (task, pool) in terminating
@@ -153,13 +164,16 @@ impl<'a> VictimSearch<'a> {
         }
         let mut found = self.cheapest_draft(&start, &members);
         // A guarantee that is needed goes before one that is kept free.
-        if found.is_none() && self.policy.is_guaranteed() {
+        if found.is_none() && self.policy.is_owed() && !self.bypass.guarantees {
             self.bypass.guarantees = true;
             found = self.cheapest_draft(&start, &members);
         }
-        let Some(draft) = found else {
-            return VictimSearchResult::Failed(self.obstacle.borrow().clone());
-        };
+        // As in Kubernetes, budgets hold for a critical Pod only if there is another way.
+        if found.is_none() && self.policy.is_critical {
+            self.ignores_budgets = true;
+            found = self.cheapest_draft(&start, &members);
+        }
+        let draft = found.ok_or_else(|| self.obstacle.borrow().clone())?;
         let is_limited = !self
             .shares
             .limit_excess(&self.policy.pool.name, &self.policy.total)
@@ -173,12 +187,10 @@ impl<'a> VictimSearch<'a> {
             .into_iter()
             .filter(|task| is_limited || on_needed(task));
         let awaited: Vec<Arc<CachedTask>> = awaited.cloned().collect();
-        // Capacity that frees up anyway goes by the DRF order, unless it is guaranteed to the unit.
-        if draft.victims.is_empty() && !self.policy.is_guaranteed() {
-            return VictimSearchResult::FitsSoon;
-        }
         let victims = draft.victims.into_iter();
-        VictimSearchResult::Plan(PreemptionPlan {
+        Ok(PreemptionPlan {
+            offers: self.offers.iter().map(|offer| offer.key.clone()).collect(),
+            is_owed: self.policy.is_owed(),
             pool: self.policy.pool.name.clone(),
             agents: draft.agents,
             needed: draft.needed,
@@ -191,8 +203,12 @@ impl<'a> VictimSearch<'a> {
 
     /// Returns the tasks that are terminating on an agent that can report it.
     fn terminating_tasks(&self) -> Vec<&'a Arc<CachedTask>> {
+        if self.budgets.is_none() {
+            return Vec::new();
+        }
         let victims = self
-            .other_victims
+            .leaving
+            .victims
             .iter()
             .filter_map(|key| self.cache.tasks.get(*key));
         let victims = victims.filter(|task| task.is_active() && !task.is_stopping());
@@ -260,10 +276,21 @@ impl<'a> VictimSearch<'a> {
         {
             return None;
         }
-        let free = self
-            .ledger
-            .free()
-            .saturating_add(&sum_scalars(draft.lost.values()));
+        if self.policy.is_critical {
+            return Some(draft);
+        }
+        let offered = self
+            .offers
+            .iter()
+            .filter(|offer| offer.target.source.is_none())
+            .map(|offer| &offer.charged);
+        let free = sum_scalars(
+            draft
+                .lost
+                .values()
+                .chain(offered)
+                .chain([self.ledger.free()]),
+        );
         let shortage = self.shares.withheld_excess(pool, &free, &self.policy.total);
         draft.evict(self.select_anywhere(&draft, &shortage, |_| true)?);
         Some(draft)
@@ -293,11 +320,11 @@ impl<'a> VictimSearch<'a> {
 
     /// Returns the agents that may have victims, those with the least important task first.
     fn agents_with_victims(&self) -> impl Iterator<Item = &'a ObjectName> {
-        let (policy, mut seen) = (self.policy, BTreeSet::new());
+        let (policy, may_evict, mut seen) = (self.policy, self.budgets.is_some(), BTreeSet::new());
         let ranked = self
             .cache
             .by_rank()
-            .take_while(move |(rank, _)| policy.is_eligible_rank(*rank));
+            .take_while(move |(rank, _)| may_evict && policy.is_eligible_rank(*rank));
         ranked
             .map(|(_, agent)| agent)
             .filter(move |agent| seen.insert(*agent))
@@ -313,7 +340,7 @@ impl<'a> VictimSearch<'a> {
         counts: impl Fn(&CachedTask) -> bool,
     ) -> Vec<VictimGroup<'a>> {
         let mut seen = BTreeSet::new();
-        let tasks = tasks.filter(|task| !self.is_leaving(draft, task));
+        let tasks = tasks.filter(|task| self.budgets.is_some() && !self.is_leaving(draft, task));
         let groups = tasks.filter_map(|task| {
             if self
                 .cache
@@ -363,7 +390,10 @@ impl<'a> VictimSearch<'a> {
             let tasks: Vec<&CachedTask> = tasks.map(|task| &**task).collect();
             let refuse = |budget| *self.obstacle.borrow_mut() = NoVictims::Budget(budget);
             self.policy.causes(set, shortage, &draft.lost).is_some()
-                && self.budgets.may_stop_all(&tasks).map_err(refuse).is_ok()
+                && self
+                    .budgets
+                    .filter(|_| !self.ignores_budgets)
+                    .is_none_or(|budgets| budgets.may_stop_all(&tasks).map_err(refuse).is_ok())
         };
         let selector = VictimSelector {
             shortage,
@@ -378,7 +408,7 @@ impl<'a> VictimSearch<'a> {
     /// Whether the task is terminating already, or is a victim of this or another search.
     fn is_leaving(&self, draft: &PlanDraft<'a>, task: &CachedTask) -> bool {
         task.is_stopping()
-            || self.other_victims.contains(&task.key)
+            || self.leaving.victims.contains(&task.key)
             || draft.tasks().any(|victim| victim.key == task.key)
     }
 }

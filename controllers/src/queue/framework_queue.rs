@@ -163,6 +163,8 @@ impl FrameworkQueue {
             self.blocked.remove(&head);
         }
         change(class_queue);
+        // An external framework is served when it is next for an offer.
+        class_queue.is_blocked |= self.order.is_external();
         let Some(rank) = first_rank(&self.tasks, class_queue.number) else {
             self.class_queues.remove(class);
             return;
@@ -210,6 +212,9 @@ impl FrameworkQueue {
 
     /// Unblocks all classes, or only those that were blocked by capacity.
     pub(super) fn unblock(&mut self, capacity_only: bool) {
+        if self.order.is_external() {
+            return;
+        }
         if !capacity_only {
             for class_queue in self.class_queues.values_mut() {
                 class_queue.failed_at_stamp = None;
@@ -351,7 +356,7 @@ impl FrameworkQueue {
         cache: &ObjectCache,
         class: &TaskClass,
     ) -> Option<SchedulingUnit> {
-        let found = |key: &ObjectKey| cache.tasks.get(key).cloned();
+        let found = |key: &ObjectKey| cache.queued_task(key).cloned();
         let unit = |tasks: Vec<Arc<CachedTask>>, together, pinned_agent| {
             (!tasks.is_empty()).then(|| SchedulingUnit {
                 class: class.clone(),
@@ -376,7 +381,7 @@ impl FrameworkQueue {
                 }
             }
             TaskClass::Gang(group) => {
-                if let Some(size) = cache.tasks.get(self.tasks(class).next()?)?.gang_size() {
+                if let Some(size) = cache.queued_task(self.tasks(class).next()?)?.gang_size() {
                     let pods: Vec<_> = self.tasks(class).take(size).filter_map(found).collect();
                     return unit(pods, false, None).filter(|unit| unit.tasks.len() == size);
                 }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use manifests::kinds::QueuePolicy;
+use manifests::kinds::{QueuePolicy, Scheduler};
 use manifests::resources::Resources;
 
 use super::rank::to_millionths;
@@ -19,7 +19,7 @@ impl SchedulingQueue {
     /// order in which the framework lists them.
     ///
     /// A pool is excluded if its reserve price exceeds the unit's bid. A gang's bid is the lowest
-    /// bid among its tasks.
+    /// bid among its tasks. External frameworks and reservations do not bid.
     #[must_use]
     pub(crate) fn candidate_pools(
         cache: &ObjectCache,
@@ -33,7 +33,14 @@ impl SchedulingQueue {
         let affordable = |pool: &&ObjectName| {
             cache.usable_pool(framework, pool).is_some_and(|pool| {
                 let priced = own || pool.policy == QueuePolicy::LimitedPrice;
-                !priced || bid >= Some(to_millionths(pool.reserve_price))
+                match framework.scheduler {
+                    Scheduler::External => !framework.demand.suppressed_pools.contains(&pool.name),
+                    Scheduler::Builtin => {
+                        !priced
+                            || framework.is_reservation()
+                            || bid >= Some(to_millionths(pool.reserve_price))
+                    }
+                }
             })
         };
         let pools = framework.all_pools().filter(affordable);

@@ -20,6 +20,8 @@ pub enum QueuePosition<'a> {
     },
     /// Delayed until this time, in Unix milliseconds.
     Parked(u64),
+    /// Left to an external framework.
+    Delegated,
 }
 
 impl SchedulingQueue {
@@ -33,8 +35,31 @@ impl SchedulingQueue {
                 class: &class_key.class,
             }),
             QueueEntryState::Parked(at_ms) => Some(QueuePosition::Parked(*at_ms)),
+            QueueEntryState::Delegated(_) => Some(QueuePosition::Delegated),
             QueueEntryState::Claimed | QueueEntryState::Detached => None,
         }
+    }
+
+    /// Returns the pending tasks of an external framework, oldest first.
+    pub(crate) fn delegated(&self, framework: &ObjectKey) -> impl Iterator<Item = &ObjectKey> {
+        self.delegated
+            .get(framework)
+            .into_iter()
+            .flat_map(|tasks| tasks.values())
+    }
+
+    /// Returns the first unit of the framework, blocked or not.
+    #[must_use]
+    pub(crate) fn first_unit(
+        &self,
+        cache: &ObjectCache,
+        framework: &ObjectKey,
+    ) -> Option<SchedulingUnit> {
+        self.peek_unit(
+            cache,
+            framework,
+            self.first_classes(framework, 1).first()?.0,
+        )
     }
 
     /// Whether the class is blocked because its last attempt failed.
@@ -63,6 +88,18 @@ impl SchedulingQueue {
     ) -> impl Iterator<Item = &TaskClass> {
         let queue = self.frameworks.get(framework).into_iter();
         queue.flat_map(FrameworkQueue::blocked)
+    }
+
+    /// Returns the blocked classes of the built-in frameworks, ordered by framework and class.
+    pub(crate) fn blocked_builtin_classes(&self) -> impl Iterator<Item = (&ObjectKey, &TaskClass)> {
+        let builtin = self
+            .frameworks
+            .iter()
+            .filter(|(_, queue)| !queue.order().is_external());
+        builtin.flat_map(|(framework, queue)| {
+            let blocked = queue.classes().filter(|(_, is_blocked, _)| *is_blocked);
+            blocked.map(move |(class, ..)| (framework, class))
+        })
     }
 
     /// Returns the framework's first `count` classes, each with the time at which a task last left
@@ -104,13 +141,8 @@ impl SchedulingQueue {
             .into_iter()
             .flat_map(|queue| queue.tasks(class).skip(1));
         let later = later
-            .filter_map(|key| cache.tasks.get(key))
-            .map(|task| SchedulingUnit {
-                class: class.clone(),
-                tasks: vec![Arc::clone(task)],
-                colocated: false,
-                pinned_agent: None,
-            });
+            .filter_map(|key| cache.queued_task(key))
+            .map(|task| SchedulingUnit::single(class, task));
         self.peek_unit(cache, framework, class)
             .into_iter()
             .chain(later)

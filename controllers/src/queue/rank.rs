@@ -23,7 +23,7 @@
 
 use std::sync::Arc;
 
-use manifests::kinds::{Preemption, QueuePolicy};
+use manifests::kinds::{Preemption, QueuePolicy, Scheduler};
 use manifests::resources::{Ratio, Resources};
 
 use crate::model::{CachedPool, CachedTask, ObjectKey, TaskShape};
@@ -36,6 +36,8 @@ pub(super) struct QueueOrder {
     ageing_ms: Option<u64>,
     /// Whether one of the framework's pools preempts by priority.
     preempts: bool,
+    /// Whether the framework has an external scheduler.
+    is_external: bool,
 }
 
 /// A task's sort key within its class.
@@ -72,7 +74,7 @@ impl QueueOrder {
     /// Returns the queue order of a framework. The policy is the framework's own, or else that of
     /// its default pool. The ageing period comes from the pool; a period of zero disables ageing.
     pub(super) fn for_framework(cache: &ObjectCache, framework: &ObjectKey) -> Self {
-        let framework = cache.frameworks.get(framework);
+        let framework = cache.queued_framework(framework);
         let pool = framework.and_then(|framework| cache.pools.get(&framework.pool));
         let own = framework.and_then(|framework| framework.policy);
         let mut pools = framework
@@ -80,6 +82,7 @@ impl QueueOrder {
             .flat_map(|framework| framework.all_pools());
         let preempts = |pool: &Arc<CachedPool>| pool.preemption == Preemption::LowerPriority;
         Self {
+            is_external: framework.is_some_and(|own| own.scheduler == Scheduler::External),
             preempts: pools.any(|pool| cache.pools.get(pool).is_some_and(preempts)),
             policy: own.or(pool.map(|pool| pool.policy)).unwrap_or_default(),
             ageing_ms: pool
@@ -91,6 +94,11 @@ impl QueueOrder {
     /// Whether tasks are ordered by bid.
     pub(super) fn is_priced(self) -> bool {
         self.policy == QueuePolicy::LimitedPrice
+    }
+
+    /// Whether the framework has an external scheduler.
+    pub(super) fn is_external(self) -> bool {
+        self.is_external
     }
 
     /// Whether tasks may preempt those of lower priority.
@@ -223,7 +231,7 @@ mod tests {
             let order = QueueOrder {
                 policy,
                 ageing_ms,
-                preempts: false,
+                ..QueueOrder::default()
             };
             let half = Ratio::new(1, 2).unwrap();
             let places = tasks.iter().zip(1..);

@@ -23,6 +23,23 @@ pub struct SchedulingUnit {
 }
 
 impl SchedulingUnit {
+    /// Returns the unit of one independent task.
+    #[must_use]
+    pub(crate) fn single(class: &TaskClass, task: &Arc<CachedTask>) -> Self {
+        Self {
+            class: class.clone(),
+            tasks: vec![Arc::clone(task)],
+            colocated: false,
+            pinned_agent: None,
+        }
+    }
+
+    /// Whether all tasks are critical Pods.
+    #[must_use]
+    pub(crate) fn is_critical(&self) -> bool {
+        self.tasks.iter().all(|task| task.shape.is_critical())
+    }
+
     /// Returns the scalars that all tasks request together.
     #[must_use]
     pub(crate) fn total(&self) -> Resources {

@@ -9,8 +9,7 @@ mod task_counts;
 
 use manifests::codec;
 use manifests::condition::{self, Condition};
-use manifests::kinds::ResourcePoolStatus;
-use manifests::resources::ResourceList;
+use manifests::kinds::{DemandStatus, ResourcePoolStatus};
 use serde_json::{Value, json};
 
 use guaranteed::UnmetGuarantees;
@@ -23,7 +22,7 @@ use crate::explain::offered_condition;
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, CachedFramework, CachedPool, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
-use crate::ops;
+use crate::ops::{self, merge_patch};
 
 /// Minimum interval between status writes. The counts are informational.
 const WRITE_INTERVAL_MS: u64 = 1_000;
@@ -35,6 +34,9 @@ const OBJECTS_MAX: usize = 1_000;
 /// A pool's past usage is written with every other change of its status, and by itself at most this
 /// often.
 const USAGE_INTERVAL_MS: u64 = 60_000;
+
+/// Minimum interval between writes that only update the last offers of a framework.
+const LAST_OFFERS_INTERVAL_MS: u64 = 10_000;
 
 /// An object whose status may be outdated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,7 +95,20 @@ impl Reconciler for CountsReconciler {
                 self.dirty = true;
                 self.offers.mark_all();
             }
+            CacheChange::Reservation(delta) => self.mark_with_ancestors(Some(&delta.latest().pool)),
             _ => {}
+        }
+    }
+
+    fn observe_demand(&mut self, owner: &ObjectKey, cache: &ObjectCache) {
+        self.offers.mark(owner);
+        self.mark(StatusTarget::Framework(owner.clone()));
+        for pool in cache
+            .queued_framework(owner)
+            .into_iter()
+            .flat_map(|own| own.all_pools())
+        {
+            self.mark_with_ancestors(Some(pool));
         }
     }
 
@@ -224,8 +239,7 @@ impl CountsReconciler {
         let mut conditions = framework.status.conditions.clone();
         let mut changed =
             condition::set(&mut conditions, ready_condition(cache, framework, now_ms));
-        let offered = check_offered
-            .then(|| offered_condition(cache, cluster.ledger, cluster.filters, framework, now_ms));
+        let offered = check_offered.then(|| offered_condition(cluster, framework, now_ms));
         if let Some(offered) = offered.flatten() {
             changed |= condition::set(&mut conditions, offered);
         }
@@ -240,6 +254,10 @@ impl CountsReconciler {
             "waitingSince": since,
             "used": merge_patch(&framework.status.used, &used),
         });
+        let demand = demand_status(cluster, framework, now_ms);
+        if demand != framework.status.demand {
+            status["demand"] = merge_patch(&framework.status.demand, &demand);
+        }
         if changed {
             // A merge patch replaces the whole list, so guard against overwriting another writer's
             // condition.
@@ -252,7 +270,8 @@ impl CountsReconciler {
         };
         let same = counts == counted
             && since == framework.status.waiting_since
-            && used == framework.status.used;
+            && used == framework.status.used
+            && demand == framework.status.demand;
         (!same).then(|| ReconcileWrite::status(framework, &status))
     }
 
@@ -299,16 +318,30 @@ impl CountsReconciler {
     }
 }
 
-/// Returns the merge patch from `before` to `after`. Removed resources are set to null, since
-/// omitted keys would be kept.
-fn merge_patch(before: &ResourceList, after: &ResourceList) -> Value {
-    let mut list = json!(after);
-    for (gone, _) in before.iter() {
-        if after.get(gone).is_none() {
-            list[gone] = Value::Null;
-        }
-    }
-    list
+/// Returns the framework's new `status.demand`. Offers alone change it only every few seconds.
+fn demand_status(
+    cluster: &ReconcileContext<'_>,
+    framework: &CachedFramework,
+    now_ms: u64,
+) -> Option<DemandStatus> {
+    let demand = cluster.demands.status(&framework.key, now_ms)?;
+    let stored = framework.status.demand.clone().unwrap_or_default();
+    let recent = ops::timestamp(now_ms.saturating_sub(LAST_OFFERS_INTERVAL_MS));
+    let is_recent = stored
+        .last_offers
+        .last()
+        .is_some_and(|last| last.at.0 > recent);
+    let same_offers = DemandStatus {
+        last_offers: stored.last_offers.clone(),
+        ..demand.clone()
+    };
+    let demand = if is_recent && same_offers == stored {
+        stored
+    } else {
+        demand
+    };
+    // A new leader takes a missing status to mean that no request has been served.
+    (demand != DemandStatus::default() || framework.demand.requested.is_some()).then_some(demand)
 }
 
 /// Whether an agent was added, removed or resized.

@@ -54,6 +54,10 @@ impl Reconciler for DrainReconciler {
             if delta.versions().any(|agent| needs_reconcile(agent)) {
                 self.work_queue.mark(delta.latest().name.clone());
             }
+        } else if change.alters_tolerations() {
+            for agent in cache.agents.iter().filter(|agent| needs_reconcile(agent)) {
+                self.work_queue.mark(agent.name.clone());
+            }
         } else if let CacheChange::Task(delta) = change {
             self.evictions.observe(delta);
             for agent in delta.versions().filter_map(|task| task.agent.as_ref()) {
@@ -129,7 +133,7 @@ impl DrainReconciler {
             let decision = if self.evictions.contains(&task.key) {
                 DrainDecision::Blocked(DrainBlocker::Stopping(None))
             } else {
-                decide(task, &group, agent, may_stop, now_ms)
+                decide(cache, task, &group, agent, may_stop, now_ms)
             };
             let blocker = match decision {
                 DrainDecision::Keep(until_ms) => {

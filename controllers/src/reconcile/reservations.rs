@@ -26,7 +26,7 @@ use super::{ReconcileContext, ReconcileResult, Reconciler, WorkQueue};
 use crate::budgets::DisruptionBudgets;
 use crate::effect::WriteOutcome;
 use crate::evict::{EvictionCause, evicted_together};
-use crate::model::{CachedReservation, CachedTask, ObjectRef};
+use crate::model::{CachedReservation, CachedTask, ObjectKey, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache};
 
 /// Maximum passes per second while a reservation waits for capacity. Each pass checks every agent,
@@ -69,6 +69,12 @@ impl Reconciler for ReservationReconciler {
             || change.alters_pool_access()
             || matches!(change, CacheChange::Reservation(_) | CacheChange::Agent(_))
         {
+            self.work_queue.mark(());
+        }
+    }
+
+    fn observe_demand(&mut self, owner: &ObjectKey, _cache: &ObjectCache) {
+        if owner.placeholder_owner().is_some() {
             self.work_queue.mark(());
         }
     }

@@ -45,6 +45,7 @@ impl<R: Reconciler> ReconcilerFixture<R> {
     pub(super) fn reconcile(&mut self) -> ReconcileResult {
         let cluster = ReconcileContext {
             pending_bindings: &Default::default(),
+            demands: &Default::default(),
             cache: &self.cache,
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),

@@ -197,7 +197,12 @@ impl<'a> ForecastInput<'a> {
             .saturating_sub(&sum_scalars(others.map(|held| &held.resources)));
         let capacity = self.bypass.leave(account, pool, &capacity);
         PackingSlot::new(name, capacity, self.members, |member| {
-            check_suitability(agent, account, &member.placement(self.pool, self.bypass)).is_ok()
+            check_suitability(
+                agent,
+                account,
+                &member.placement(self.cache, self.pool, self.bypass),
+            )
+            .is_ok()
         })
     }
 
@@ -261,7 +266,12 @@ pub(crate) fn can_ever_fit(
     let slots = cache.agents.iter().filter_map(|agent| {
         let account = ledger.account(&agent.name);
         PackingSlot::new(&agent.name, account.total().clone(), members, |member| {
-            check_suitability(agent, account, &member.placement(pool, HoldBypass::NONE)).is_ok()
+            check_suitability(
+                agent,
+                account,
+                &member.placement(cache, pool, HoldBypass::NONE),
+            )
+            .is_ok()
         })
     });
     let slots: Vec<PackingSlot<'_>> = slots.take(EMPTY_AGENTS_MAX).collect();

@@ -82,6 +82,13 @@ impl StarvationHolds {
         &self.units
     }
 
+    /// Returns the framework's unit that has holds, if any.
+    pub(crate) fn unit_of(&self, framework: &ObjectKey) -> Option<&StarvedUnit> {
+        self.units
+            .iter()
+            .find(|starved| starved.contender.framework == *framework)
+    }
+
     /// Whether the holds have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
@@ -145,10 +152,7 @@ impl StarvationHolds {
     ) -> Vec<StarvedUnit> {
         let mut found = Vec::new();
         for key in queue.frameworks() {
-            let framework = cache
-                .frameworks
-                .get(key)
-                .filter(|of| of.scheduler == Scheduler::Builtin);
+            let framework = cache.queued_framework(key);
             let Some((framework, pool)) =
                 framework.and_then(|of| Some((of, cache.scheduling_pool(of)?)))
             else {
@@ -187,9 +191,14 @@ impl StarvationHolds {
                     &unit,
                 );
                 let pool = pools.first().filter(|_| shares.total().contains(&total))?;
+                // Which of an external framework's tasks started while overdue is not known.
+                let is_bounded = framework.scheduler == Scheduler::Builtin
+                    || shares.framework_allocation(&framework.key).is_zero();
                 Some(StarvedUnit {
                     contender: queue.contender(shares, &framework.key, pool, &unit),
-                    is_overdue: overdue_ms <= now_ms && !self.overdue_runs.contains_key(pool),
+                    is_overdue: overdue_ms <= now_ms
+                        && is_bounded
+                        && !self.overdue_runs.contains_key(pool),
                     unit,
                     total,
                     agents: Vec::new(),
@@ -239,6 +248,12 @@ impl StarvationHolds {
         unit: &SchedulingUnit,
         now_ms: u64,
     ) -> HoldBypass {
+        if unit.is_critical() {
+            return HoldBypass {
+                guarantees: true,
+                ..self.full_bypass()
+            };
+        }
         let mut bypass = self.own_bypass(unit, now_ms);
         let Some(task) = unit.tasks.first().filter(|_| !self.units.is_empty()) else {
             return bypass;
@@ -264,10 +279,10 @@ impl StarvationHolds {
 
     /// Returns the bypass for offers to an external framework.
     pub(crate) fn offer_bypass(&self, shares: &Shares, to: &Contender) -> HoldBypass {
-        let later = self
-            .units
-            .iter()
-            .filter(|starved| goes_before(shares, to, Ratio::ZERO, starved));
+        let later = self.units.iter().filter(|starved| {
+            starved.contender.framework == to.framework
+                || goes_before(shares, to, Ratio::ZERO, starved)
+        });
         HoldBypass {
             starved: later
                 .map(|starved| starved.contender.framework.clone())

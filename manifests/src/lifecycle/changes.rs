@@ -229,6 +229,8 @@ pub const CHANGES: &[SpecChangeRule] = &[
     future_only("ResourcePool", "usageHalfLife", ""),
     future_only("ResourcePool", "defragment", ""),
     future_only("ResourcePool", "namespaces", ""),
+    future_only("ResourcePool", "frameworkDemand", ""),
+    tolerations("ResourcePool"),
     future_only(
         "ResourcePool",
         "quota.guarantees",
@@ -255,6 +257,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     future_only("Framework", "demand", OFFERS_WITHDRAWN_NOTE),
     future_only("Framework", "pools", OFFERS_WITHDRAWN_NOTE),
     future_only("Framework", "mesos", OFFERS_WITHDRAWN_NOTE),
+    tolerations("Framework"),
     SpecChangeRule {
         waiting: Effect::Applies,
         running: Effect::Applies,
@@ -345,6 +348,11 @@ pub fn restarting_fields() -> impl Iterator<Item = &'static str> {
         .iter()
         .filter(|change| change.kind == "Task" && change.running == Effect::Replaced);
     shaping.map(|change| change.field)
+}
+
+const fn tolerations(kind: &'static str) -> SpecChangeRule {
+    let note = "Outstanding offers are withdrawn. A task that no longer tolerates a `NoExecute` taint is evicted.";
+    future_only(kind, "tolerations", note)
 }
 
 /// The note for fields that affect offers.

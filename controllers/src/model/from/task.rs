@@ -11,7 +11,7 @@ use manifests::resources::{ResourceList, Resources};
 
 use super::{exact_resources, key, meta, reserved_parts, unsigned_ms};
 use crate::model::{
-    Cacheable, CachedPodSettings, CachedTask, MesosAckState, ObjectKey, PlacementRules,
+    Cacheable, CachedPodSettings, CachedTask, MesosAckState, ObjectKey, ObjectName, PlacementRules,
     RequeueCause, ShapeInterner, TaskShape,
 };
 
@@ -27,12 +27,14 @@ fn placement_rules(key: &ObjectKey, spec: &mut kinds::TaskSpec) -> Option<Box<Pl
         .iter()
         .filter_map(|one| one.persistent.as_ref());
     let volumes: Vec<ObjectKey> = mounted.map(|one| key.sibling(&one.name)).collect();
-    (any || !volumes.is_empty()).then(|| {
+    let critical = spec.pod.as_ref().is_some_and(|pod| pod.critical);
+    (any || critical || !volumes.is_empty()).then(|| {
         Box::new(PlacementRules {
             affinity,
             spread,
             tolerations,
             revocable: spec.revocable,
+            critical,
             volumes,
             ..PlacementRules::default()
         })
@@ -91,6 +93,12 @@ fn mesos_ack_state(status: &kinds::TaskStatus) -> MesosAckState {
     }
 }
 
+fn executor(key: &ObjectKey, spec: &kinds::TaskSpec) -> Option<ObjectName> {
+    let own = spec.mesos.as_ref()?.executor.as_ref().map(|_| &*key.name);
+    let name = own.or(spec.executor.as_deref()).or(spec.mesos_parent());
+    name.map(Into::into)
+}
+
 fn is_service(spec: &kinds::TaskSpec) -> bool {
     let pod = spec.pod.as_ref();
     pod.map_or(spec.restart_policy, |pod| pod.restart_policy) == RestartPolicy::Always
@@ -100,7 +108,7 @@ fn pod_settings(pod: &kinds::PodSettings) -> Box<CachedPodSettings> {
     Box::new(CachedPodSettings {
         uid: pod.uid.clone(),
         gated: pod.gated,
-        never_preempts: pod.never_preempts,
+        replaced_by: pod.replaced_by.as_deref().map(Into::into),
         restarts: pod.restart_policy != RestartPolicy::Never,
         gang_size: pod.gang.as_ref().map(|gang| gang.size.max(1) as usize),
     })
@@ -138,6 +146,8 @@ impl Cacheable for CachedTask {
             started_ms: started.map_or(now_ms, |t| unsigned_ms(t.0.as_millisecond()).min(now_ms)),
             is_service: is_service(&spec),
             pod: spec.pod.as_deref().map(pod_settings),
+            never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
+            executor: executor(&key, &spec),
             requeued_by: requeue_cause(&status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use manifests::resources::Resources;
 
 use super::{PlanDraft, Victim, VictimSearch};
-use crate::ledger::{AgentAccount, is_within};
+use crate::ledger::{AgentAccount, ChargeOwner, is_within};
 use crate::model::{CachedAgent, CachedTask, ObjectName, sum_scalars};
 use crate::placement::{
     ColocatedRequest, PackingResult, PackingSlot, PlacementRequest, check_fit, check_suitability,
     choose, pack,
 };
 use crate::preempt::candidate::{EvictionCost, VictimGroup};
+use crate::select::is_critical_daemon;
 
 /// Maximum number of agents with enough victims that are compared. Agents are ordered by the lowest
 /// priority among their tasks, so the most promising agents come first.
@@ -64,7 +65,7 @@ impl<'a> VictimSearch<'a> {
         member: &ColocatedRequest<'_>,
         agent: Option<&ObjectName>,
     ) -> Option<()> {
-        let mut request = member.placement(self.policy.pool, &self.bypass);
+        let mut request = member.placement(self.cache, self.policy.pool, &self.bypass);
         request.pinned_agent = agent.or(request.pinned_agent);
         let free = self
             .free_agent(draft, member, &request)
@@ -107,15 +108,19 @@ impl<'a> VictimSearch<'a> {
         let best =
             choose(self.cache, self.ledger, request, None, self.now_ms).map(|(agent, _)| agent);
         let others = self
-            .other_victims
+            .leaving
+            .victims
             .iter()
             .filter_map(|key| self.cache.tasks.get(*key));
         let leaving = draft
             .tasks()
             .chain(others)
             .chain(self.cache.stopping_tasks());
-        let leaving: BTreeSet<&ObjectName> =
-            leaving.filter_map(|task| task.agent.as_ref()).collect();
+        let leaving = leaving
+            .filter_map(|task| task.agent.as_ref())
+            .chain(self.leaving.holds.keys().copied());
+        let leaving: BTreeSet<&ObjectName> = leaving.filter(|_| self.budgets.is_some()).collect();
+        let offered = self.offers.iter().map(|offer| &offer.target.agent);
         let least_loaded = self.ledger.by_load().map(|(_, agent)| agent);
         let least_loaded = least_loaded.take(if draft.agents.is_empty() {
             0
@@ -126,6 +131,7 @@ impl<'a> VictimSearch<'a> {
             .accounts
             .keys()
             .chain(&best)
+            .chain(offered)
             .chain(leaving)
             .chain(least_loaded);
         let mut agents = names
@@ -202,7 +208,7 @@ impl<'a> VictimSearch<'a> {
                 .map(|task| &***task);
             let account = account.without_tasks(tasks.filter(|task| is_on(task, name)));
             PackingSlot::new(name, self.usable(&account), members, |member| {
-                let request = member.placement(self.policy.pool, &self.bypass);
+                let request = member.placement(self.cache, self.policy.pool, &self.bypass);
                 check_fit(self.cache, agent, &account, &request, self.now_ms).is_ok()
             })
         });
@@ -223,12 +229,33 @@ impl<'a> VictimSearch<'a> {
         })
     }
 
-    /// Returns the agent's account without the tasks that are leaving, and with those of the unit.
+    /// Returns the agent's account without the offers and tasks that are leaving, and with the
+    /// tasks of the unit.
     fn account(&self, draft: &PlanDraft<'a>, agent: &ObjectName) -> Option<AgentAccount> {
-        let account = draft
+        let mut account = draft
             .accounts
             .get(agent)
-            .or_else(|| self.ledger.get(agent))?;
+            .or_else(|| self.ledger.get(agent))?
+            .clone();
+        let first = self
+            .offers
+            .partition_point(|offer| offer.target.agent < *agent);
+        for offer in self.offers[first..]
+            .iter()
+            .take_while(|offer| offer.target.agent == *agent)
+        {
+            let (owner, sources) = (
+                ChargeOwner::Offer(offer.key.clone()),
+                (&offer.charged_reserved, &offer.target.source),
+            );
+            account = account.without_charge(&owner, sources, &offer.charged);
+        }
+        if self.budgets.is_none() {
+            return Some(account);
+        }
+        for hold in self.leaving.holds.get(agent).into_iter().flatten() {
+            account = account.with_hold(hold, None);
+        }
         let ended = self
             .cache
             .stopping_tasks()
@@ -262,10 +289,14 @@ impl<'a> VictimSearch<'a> {
     /// Returns the scalars that are charged, or held for others. They may exceed the capacity.
     fn unusable(&self, account: &AgentAccount) -> Resources {
         let pool = &self.policy.pool.name;
-        let others = account
-            .holds()
+        let is_daemon = self
+            .unit
+            .tasks
             .iter()
-            .filter(|(_, held)| !is_within(pool, &held.pool));
+            .all(|task| is_critical_daemon(&task.shape));
+        let others = account.holds().iter().filter(|(_, held)| {
+            !is_within(pool, &held.pool) && (held.pool.is_empty() || !is_daemon)
+        });
         let mut parts: Vec<Resources> = others
             .map(|(key, held)| {
                 held.resources

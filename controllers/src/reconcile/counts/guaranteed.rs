@@ -1,4 +1,5 @@
-//! A pool's `Guaranteed` condition. It is False while a task that fits within the guarantee waits.
+//! A pool's `Guaranteed` condition. It is False while a task or placeholder that fits within the
+//! guarantee waits.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -31,13 +32,26 @@ impl UnmetGuarantees {
         if pool.guarantees.is_zero() && !known.any(|condition| condition.kind == GUARANTEED) {
             return None;
         }
-        let requests = (waiting > 0).then(|| self.0.get_or_init(|| requests_by_pool(cluster)));
-        let message = requests.and_then(|requests| requests.get(&pool.name)).map(|requested| {
-            let unused = pool.guarantees.saturating_sub(&cluster.shares.subtree_allocation(&pool.name));
-            let missing = Resources::new(unused.scalars().filter(|(name, _)| !requested.get(name).is_zero()));
-            let promised = &pool.guarantees;
-            format!("it is guaranteed {promised}, and lacks {missing} of that while {waiting} of its tasks wait")
-        });
+        let requests =
+            (!cluster.queue.is_empty()).then(|| self.0.get_or_init(|| requests_by_pool(cluster)));
+        let message = requests
+            .and_then(|requests| requests.get(&pool.name))
+            .map(|requested| {
+                let unused = pool
+                    .guarantees
+                    .saturating_sub(&cluster.shares.subtree_allocation(&pool.name));
+                let missing = Resources::new(
+                    unused
+                        .scalars()
+                        .filter(|(name, _)| !requested.get(name).is_zero()),
+                );
+                let promised = &pool.guarantees;
+                let who = match waiting {
+                    0 => "a framework or reservation waits".to_owned(),
+                    _ => format!("{waiting} of its tasks wait"),
+                };
+                format!("it is guaranteed {promised}, and lacks {missing} of that while {who}")
+            });
         let (status, reason) = if message.is_some() {
             ("False", "Unmet")
         } else {
@@ -57,10 +71,9 @@ fn requests_by_pool(cluster: &ReconcileContext<'_>) -> BTreeMap<ObjectName, Reso
     let (cache, mut requests) = (cluster.cache, BTreeMap::<ObjectName, Resources>::new());
     for (framework, class, ..) in cluster.queue.classes() {
         let pools = cache
-            .frameworks
-            .get(framework)
+            .queued_framework(framework)
             .into_iter()
-            .flat_map(|of| of.all_pools());
+            .flat_map(|of| of.unsuppressed_pools());
         let levels = pools
             .flat_map(|pool| self_and_ancestors(pool))
             .filter_map(|level| cache.pools.get(level));

@@ -5,6 +5,7 @@ use manifests::kinds::AgentPhase;
 
 use super::{taints, transitions};
 use crate::model::{CachedAgent, CachedTask, ObjectKey};
+use crate::object_cache::ObjectCache;
 use crate::reconcile::pending_evictions::restarts_elsewhere;
 use crate::select::stays_during_drain;
 
@@ -71,6 +72,7 @@ impl DrainBlocker {
 /// Decides what to do with the task now. `group` lists the tasks that would be evicted with it,
 /// itself included. `may_stop` returns the disruption budget that forbids that, if any.
 pub(super) fn decide(
+    cache: &ObjectCache,
     task: &CachedTask,
     group: &[&CachedTask],
     agent: &CachedAgent,
@@ -79,7 +81,7 @@ pub(super) fn decide(
 ) -> DrainDecision {
     let (drain, taint) = (
         transitions::active_drain(agent).filter(|_| !stays_during_drain(&task.shape)),
-        taints::first_eviction(task, &agent.taints, now_ms),
+        taints::first_eviction(cache, task, &agent.taints, now_ms),
     );
     let tainted = taint.filter(|(at_ms, _)| *at_ms <= now_ms);
     if drain.is_none() && tainted.is_none() {

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{Taint, Toleration};
 use manifests::selector::toleration_seconds;
 
 use crate::model::CachedTask;
+use crate::object_cache::ObjectCache;
 
 /// The taint effect that evicts running tasks.
 const NO_EXECUTE: &str = "NoExecute";
@@ -15,19 +16,27 @@ pub(super) fn evicts(taint: &Taint) -> bool {
 }
 
 /// Returns the earliest time at which a taint evicts the task, and that taint. Returns `None` if
-/// the task tolerates all the taints indefinitely.
+/// the task, its framework or its pool tolerates all the taints indefinitely.
 pub(super) fn first_eviction<'a>(
+    cache: &ObjectCache,
     task: &CachedTask,
     taints: &'a [Taint],
     now_ms: u64,
 ) -> Option<(u64, &'a Taint)> {
-    let rules = task.shape.rules.as_deref();
-    let tolerations = rules.map(|rules| rules.tolerations.as_slice());
+    let framework = cache.frameworks.get(&task.framework);
+    let pool = cache
+        .charged_pool(task)
+        .and_then(|pool| cache.pools.get(pool));
+    let tolerations = [
+        task.shape.tolerations(),
+        framework.map_or(&[], |own| &own.tolerations),
+        pool.map_or(&[], |own| &own.tolerations),
+    ];
     let stopping = taints.iter().filter(|taint| evicts(taint));
     let due = stopping.filter_map(|taint| {
         let since = taint.time_added.as_ref();
         let since_ms = since.and_then(|time| u64::try_from(time.0.as_millisecond()).ok());
-        let tolerated_ms = toleration_ms(tolerations.unwrap_or_default(), taint)?;
+        let tolerated_ms = toleration_ms(&tolerations.concat(), taint)?;
         Some((
             since_ms.unwrap_or(now_ms).saturating_add(tolerated_ms),
             taint,

@@ -141,7 +141,14 @@ fn task_is_evicted_when_unblocked_or_after_the_deadline() {
     ] {
         let task = task(restart, killed);
         let may_stop = || if is_kept { Err(budget.clone()) } else { Ok(()) };
-        let reported = decide(&task, &[&task], &drained(deadline), may_stop, NOW_MS);
+        let reported = decide(
+            &Default::default(),
+            &task,
+            &[&task],
+            &drained(deadline),
+            may_stop,
+            NOW_MS,
+        );
         assert_eq!(
             reported, expected,
             "{restart} {killed} {is_kept} {deadline}"

@@ -82,6 +82,7 @@ impl GarbageFixture {
     fn writes(&mut self) -> Vec<String> {
         let cluster = ReconcileContext {
             pending_bindings: &Default::default(),
+            demands: &Default::default(),
             cache: &ObjectCache::default(),
             ledger: &mut Ledger::default(),
             shares: &Shares::default(),

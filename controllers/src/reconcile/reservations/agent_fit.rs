@@ -6,11 +6,14 @@ use manifests::kinds::AgentPhase;
 use manifests::resources::{ResourceShortfall, Resources, amount_text};
 
 use super::nested::ReservationOrigin;
+use crate::demand::{reservation_hold, reservation_owner};
 use crate::fairness::LimitExceeded;
 use crate::ledger::{AgentAccount, Ledger, is_within};
 use crate::model::{CachedAgent, CachedReservation, CachedTask, ObjectKey, ObjectName};
 use crate::object_cache::ObjectCache;
+use crate::placement::HoldBypass;
 use crate::reconcile::pending_evictions::restarts_elsewhere;
+use crate::select::is_critical_daemon;
 
 /// Why an agent cannot hold a reservation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub(super) enum ReservationObstacle {
     TooSmall(ResourceShortfall),
     /// The agent has too little free capacity.
     Insufficient(ResourceShortfall),
+    /// The free capacity is kept for a guarantee or a starved task.
+    Held,
     /// The parent reservation is not on the agent.
     ParentAbsent(ObjectKey),
     /// The parent reservation has too few resources left on the agent.
@@ -60,6 +65,7 @@ impl ReservationObstacle {
             Self::ForeignTask(_) => "still run tasks of other pools",
             Self::TooSmall(_) => "are too small",
             Self::Insufficient(_) => "have too little free capacity",
+            Self::Held => "keep their free capacity for a guarantee or a waiting task",
             Self::ParentAbsent(_) => "are not held by the parent reservation",
             Self::ParentExhausted(..) => "have too little left in the parent reservation",
             Self::Limit(_) => "would exceed the limit of a pool",
@@ -87,6 +93,7 @@ impl ReservationObstacle {
             Self::ForeignTask(task) => format!("still runs {}", task.describe("task", namespace)),
             Self::TooSmall(s) => format!("needs {} {}, {} in total", s.need, s.resource, s.have),
             Self::Insufficient(short) => short.to_string(),
+            Self::Held => "keeps its free capacity for a guarantee or a waiting task".to_owned(),
             Self::ParentAbsent(parent) => format!("is not held by {}", reservation(parent)),
             Self::ParentExhausted(parent, s) => format!(
                 "needs {} {}, of which {} has {} left there",
@@ -179,6 +186,13 @@ pub(super) fn check_candidate(
     let account = ledger
         .get(&agent.name)
         .ok_or(ReservationObstacle::NotReady)?;
+    // The allocator may have kept capacity for the reservation, in its turn.
+    let own = reservation_hold(&reservation_owner(&reservation.key));
+    let without_own = account
+        .holds()
+        .contains_key(&own)
+        .then(|| account.with_hold(&own, None));
+    let account = without_own.as_ref().unwrap_or(account);
     if let Some((other, _)) = account.excluding_reservation(&reservation.pool) {
         return Err(ReservationObstacle::HeldExclusively(other.clone()));
     }
@@ -198,7 +212,19 @@ pub(super) fn check_candidate(
         &reservation.resources,
         &capacity,
         ReservationObstacle::Insufficient,
-    )
+    )?;
+    if without_own.is_some() || source.is_some() || !reservation.mesos.is_empty() {
+        return Ok(());
+    }
+    let left = HoldBypass::NONE.leave(account, &reservation.pool, &capacity);
+    let wanted = if reservation.exclusive {
+        &capacity
+    } else {
+        &reservation.resources
+    };
+    left.contains(wanted)
+        .then_some(())
+        .ok_or(ReservationObstacle::Held)
 }
 
 /// Returns the most that the reservation can hold on the agent. As in Mesos, a reservation of the
@@ -253,7 +279,7 @@ fn check_attributes(
     }
 }
 
-/// Returns the tasks on the agent that are outside the reservation's pool.
+/// Returns the tasks on the agent that are outside the reservation's pool, except critical daemons.
 pub(super) fn foreign_tasks<'a>(
     cache: &'a ObjectCache,
     reservation: &'a CachedReservation,
@@ -266,6 +292,7 @@ pub(super) fn foreign_tasks<'a>(
         // A framework may have several pools, so use the one that the task is charged to.
         let pool = task.pool.as_ref().or(home);
         pool.is_none_or(|pool| !is_within(pool, &reservation.pool))
+            && !is_critical_daemon(&task.shape)
     })
 }
 

@@ -1,11 +1,13 @@
 //! Chooses the agents for a reservation.
 
+use manifests::explain::Explanation;
 use manifests::kinds::ReservationStatus;
 
 use super::agent_fit::{self, ReservationObstacle, ReservationShortfall};
 use super::headroom::ReservationHeadroom;
 use super::nested::ReservationOrigin;
 use super::report::build_status;
+use crate::demand::reservation_owner;
 use crate::ledger::{Ledger, is_within};
 use crate::model::{CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
@@ -26,6 +28,8 @@ pub(super) struct ReservationChoice {
     pub(super) error: Option<String>,
     /// Whether neither the reservation's pool nor any of its descendants exists.
     pub(super) is_pool_missing: bool,
+    /// Why its placeholder waits.
+    pub(super) waiting: Option<Explanation>,
 }
 
 /// Computes the reservation's status. Previously chosen agents are kept while they satisfy the
@@ -51,6 +55,10 @@ pub(super) fn compute_status(
     };
     let (mut choice, spare) = split_chosen(cache, ledger, reservation, &origin);
     choice.is_pool_missing = is_pool_missing;
+    choice.waiting = cluster
+        .demands
+        .explanation(&reservation_owner(&reservation.key))
+        .cloned();
     choice.shrink(reservation.count, |agent| {
         is_used(ledger, reservation, agent)
     });

@@ -67,7 +67,7 @@ pub(super) fn build_status(
         bound,
         agents: choice.agents.clone(),
         message: message.reduce(|first, second| format!("{first}; {second}")),
-        waiting: reservation.status.waiting.clone(),
+        waiting: choice.waiting.clone().filter(|_| phase != "Bound"),
         conditions,
     }
 }
@@ -185,6 +185,7 @@ pub(super) fn write(reservation: &CachedReservation, status: &ReservationStatus)
         "bound": status.bound,
         "agents": status.agents,
         "message": status.message,
+        "waiting": ops::merge_patch(&reservation.status.waiting, &status.waiting),
         "conditions": status.conditions,
     });
     ReconcileWrite::status_if_unchanged(reservation, &status)

@@ -75,10 +75,16 @@ pub(super) fn placement_rules(
             "minDomains": from.text("domains").map(parse_number::<i32>).transpose()?,
         }]);
     }
-    if let Some(key) = from.text("tolerates") {
-        spec["tolerations"] = json!([{ "key": key, "operator": "Exists" }]);
+    if let Some(tolerations) = tolerations(from) {
+        spec["tolerations"] = tolerations;
     }
     Ok(own)
+}
+
+/// Parses `tolerates=gpu`.
+pub(super) fn tolerations(from: &mut CommandFields<'_>) -> Option<Value> {
+    from.text("tolerates")
+        .map(|key| json!([{ "key": key, "operator": "Exists" }]))
 }
 
 /// Parses `taint=gpu` or `taint=gpu:PreferNoSchedule`.

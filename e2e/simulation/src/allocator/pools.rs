@@ -1,10 +1,10 @@
-//! The scenario commands `pool`, `namespace` and `volume`.
+//! The scenario commands `pool`, `framework`, `namespace` and `volume`.
 
 use manifests::kinds::pool::POOLS_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::fields::{CommandFields, parse_number};
-use super::placement_rules::labels;
+use super::placement_rules::{labels, tolerations};
 use super::problem::ScenarioProblem;
 use super::script::ScenarioCommand;
 
@@ -41,6 +41,8 @@ pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "fairSharePreemption": from.flag("fair"),
         "usageHalfLife": from.text("halflife"),
         "defragment": from.flag("defrag"),
+        "frameworkDemand": task_demand(from, "wants")?,
+        "tolerations": tolerations(from).unwrap_or(json!([])),
         "quota": {
             "lend": from.flag("lend"),
             "limits": from.amounts("limits")?,
@@ -54,4 +56,66 @@ pub(super) fn volume(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProb
     Ok(json!({
         "agent": from.required("agent")?, "pool": from.required("pool")?, "size": from.required("size")?,
     }))
+}
+
+pub(super) fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
+    let scheduler = if from.flag("external") {
+        "External"
+    } else {
+        "Builtin"
+    };
+    let list = |text: Option<&str>| -> Vec<String> {
+        let words = text.into_iter().flat_map(|text| text.split(','));
+        let words = words.filter(|word| !word.is_empty());
+        words.map(str::to_owned).collect()
+    };
+    let mesos = from.text("mesos").map(|capabilities| {
+        let capabilities = list(Some(capabilities)).into_iter();
+        let capabilities = capabilities.map(|capability| json!({ "type": capability }));
+        json!({ "capabilities": capabilities.collect::<Vec<_>>() })
+    });
+    let pool = from.required("pool")?;
+    let minimums: Value = size(from, "minimum")?
+        .into_iter()
+        .map(|size| json!({ "pool": pool, "anyOf": [size] }))
+        .collect();
+    Ok(json!({
+        "pool": pool,
+        "tolerations": tolerations(from).unwrap_or(json!([])),
+        "pools": list(from.text("pools")),
+        "scheduler": scheduler,
+        "policy": from.text("policy"),
+        "offerTimeout": from.text("timeout"),
+        "failoverTimeout": from.text("failover"),
+        "mesos": mesos,
+        "demand": {
+            "suppressed": from.flag("suppressed"),
+            "suppressedPools": list(from.text("suppress")),
+            "shared": from.flag("shared"),
+            "revived": from.number("revived", 0)?,
+            "total": from.amounts("total")?,
+            "tasks": task_demand(from, "wants")?,
+            "requested": task_demand(from, "asks")?,
+            "poolMinimums": minimums,
+        },
+    }))
+}
+
+fn size(
+    from: &mut CommandFields<'_>,
+    name: &'static str,
+) -> Result<Option<Value>, ScenarioProblem> {
+    Ok(Some(from.amounts(name)?).filter(|size| *size != json!({})))
+}
+
+/// Parses `wants=cpus:2 count=3`.
+fn task_demand(
+    from: &mut CommandFields<'_>,
+    name: &'static str,
+) -> Result<Option<Value>, ScenarioProblem> {
+    let Some(size) = size(from, name)? else {
+        return Ok(None);
+    };
+    let count = from.text("count").map(parse_number::<u32>).transpose()?;
+    Ok(Some(json!({ "size": size, "count": count })))
 }

@@ -8,6 +8,7 @@
 //! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
 //! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | writes a framework |
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
+//! | `framework NAME external wants=cpus:2 asks=cpus:2 count=3 minimum=cpus:2 tolerates=gpu` | declared or requested tasks, the minimum offer for its first pool, and a toleration. A pool takes `wants` and `tolerates` too |
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | a Mesos framework connects, disconnects or is torn down |
 //! | `renew SERVER` | a server renews the Lease for its streams |
 //! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |
@@ -45,7 +46,7 @@ use super::budget::budget;
 use super::fields::{CommandFields, invalid_value, parse_number};
 use super::mesos::MesosSimEvent;
 use super::placement_rules::{placement_rules, taints};
-use super::pools::{namespace, pool, volume};
+use super::pools::{framework, namespace, pool, volume};
 use super::problem::{Error, ScenarioProblem};
 use super::view::ShowView;
 
@@ -263,40 +264,6 @@ fn static_reservation(text: &str) -> Result<Value, ScenarioProblem> {
         amount.ok_or_else(|| invalid_value(text, "a pool and an amount, as in `eng:cpus:2`"))?;
     let resources = json!({ name.unwrap_or_default(): amount });
     Ok(json!({ "pool": pool, "resources": resources }))
-}
-
-fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
-    let scheduler = if from.flag("external") {
-        "External"
-    } else {
-        "Builtin"
-    };
-    let list = |text: Option<&str>| -> Vec<String> {
-        let words = text.into_iter().flat_map(|text| text.split(','));
-        let words = words.filter(|word| !word.is_empty());
-        words.map(str::to_owned).collect()
-    };
-    let mesos = from.text("mesos").map(|capabilities| {
-        let capabilities = list(Some(capabilities)).into_iter();
-        let capabilities = capabilities.map(|capability| json!({ "type": capability }));
-        json!({ "capabilities": capabilities.collect::<Vec<_>>() })
-    });
-    Ok(json!({
-        "pool": from.required("pool")?,
-        "pools": list(from.text("pools")),
-        "scheduler": scheduler,
-        "policy": from.text("policy"),
-        "offerTimeout": from.text("timeout"),
-        "failoverTimeout": from.text("failover"),
-        "mesos": mesos,
-        "demand": {
-            "suppressed": from.flag("suppressed"),
-            "suppressedPools": list(from.text("suppress")),
-            "shared": from.flag("shared"),
-            "revived": from.number("revived", 0)?,
-            "total": from.amounts("total")?,
-        },
-    }))
 }
 
 fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {

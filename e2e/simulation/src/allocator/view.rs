@@ -28,7 +28,7 @@ pub enum ShowView {
         resource: String,
         /// The object's key.
         key: ObjectKey,
-        /// The status fields to print.
+        /// The status fields to print. Dots separate the parts of a path.
         fields: Vec<String>,
     },
 }
@@ -54,7 +54,11 @@ impl ShowView {
             } => {
                 let object = server.get(resource, key);
                 let field = |name: &String| match object {
-                    Some(object) => object["status"][name].to_string(),
+                    Some(object) => {
+                        let found =
+                            object["status"].pointer(&format!("/{}", name.replace('.', "/")));
+                        found.unwrap_or(&Value::Null).to_string()
+                    }
                     None => Value::Null.to_string(),
                 };
                 vec![fields.iter().map(field).collect::<Vec<_>>().join(" ")]

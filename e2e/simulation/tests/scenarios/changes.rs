@@ -856,6 +856,40 @@ const SCENARIOS: &[(&str, &str, &str, &str)] = &[
     ),
     (
         "ResourcePool",
+        "frameworkDemand",
+        "pool p
+         framework e pool=p external
+         pool p wants=cpus:3
+         pass 2000
+         show status kind=frameworks name=e fields=demand.source,demand.size.cpus",
+        r#""Declared" "3""#,
+    ),
+    (
+        "ResourcePool",
+        "tolerations",
+        "pool p tolerates=db
+         agent n1 cpus=4 taint=db
+         framework e pool=p external
+         show offers
+         pool p
+         show offers",
+        "e on n1: cpus 4 Open",
+    ),
+    (
+        "Framework",
+        "tolerations",
+        "pool p
+         agent n1 cpus=4 taint=db
+         framework f pool=p
+         task t framework=f cpus=1
+         show tasks
+         framework f pool=p tolerates=db
+         show tasks",
+        "t Pending -
+         t Staging n1",
+    ),
+    (
+        "ResourcePool",
         "quota.lend",
         "pool a guarantees=cpus:3
          pool b

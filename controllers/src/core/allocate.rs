@@ -1,0 +1,115 @@
+//! The hot path of a step: demands, nominations, an allocation round, and preemption.
+
+use super::ControllerCore;
+use crate::demand::DemandContext;
+use crate::model::CachedTask;
+use crate::object_cache::{CacheChange, ObjectDelta};
+use crate::offers::Allocator;
+use crate::preempt::{PreemptionContext, Preemptor};
+
+impl ControllerCore {
+    /// Expires offers, then runs a round that binds tasks and makes offers.
+    pub(super) fn allocate(&mut self, now_ms: u64) {
+        self.requeue_unbound(now_ms);
+        self.queue.unpark_due(&self.cache, now_ms);
+        let writes = self.allocator.expire(now_ms);
+        self.push(writes);
+        self.update_demands(now_ms);
+        let has_changes = self.allocator.dirty
+            || self.allocator.has_freed_capacity()
+            || self.preemptor.is_due(now_ms);
+        let due = has_changes || self.queue.active_frameworks().next().is_some();
+        if due && self.may_place() {
+            self.run_round(now_ms);
+            // Nothing must be preempted for a placeholder that has just got an offer.
+            self.update_demands(now_ms);
+            self.preempt(now_ms);
+        }
+    }
+
+    fn run_round(&mut self, now_ms: u64) {
+        let (preemptor, mut context) = self.preemption(now_ms);
+        let mut ready = preemptor.take_ready(&mut context);
+        let nominated = ready.len();
+        ready.extend(preemptor.take_successors(&mut context));
+        let writes = self
+            .allocator
+            .run_round(&self.cache, &mut self.queue, &ready, now_ms);
+        self.push(writes);
+        for nomination in &ready[..nominated] {
+            let mut tasks = nomination.unit.tasks.iter();
+            if tasks.all(|task| self.queue.position(&task.key).is_some()) {
+                self.preemptor.record_failed_nomination(nomination, now_ms);
+            }
+        }
+    }
+
+    fn preempt(&mut self, now_ms: u64) {
+        let (preemptor, mut context) = self.preemption(now_ms);
+        let offers = preemptor.rescind_for_blocked(&mut context);
+        let writes = self.allocator.rescind_all(offers);
+        self.push(writes);
+        let (preemptor, mut context) = self.preemption(now_ms);
+        let pass = preemptor.run_pass(&mut context);
+        let writes = self.allocator.rescind_all(pass.offers);
+        self.push(writes.into_iter().chain(pass.writes));
+        self.record_events(pass.records, now_ms);
+        // Holds and failed searches are not in the cache.
+        if self.preemptor.take_new_failure() || self.allocator.starvation.take_changed() {
+            self.explainer.invalidate();
+        }
+    }
+
+    /// Keeps the capacity of a deleted Pod for its successor, if anything else could take it.
+    pub(super) fn hold_for_successor(&mut self, delta: &ObjectDelta<CachedTask>, now_ms: u64) {
+        if !self.queue.is_empty() || !self.allocator.externals.is_empty() {
+            let (preemptor, mut context) = self.preemption(now_ms);
+            preemptor.hold_for_successor(&mut context, delta);
+        }
+    }
+
+    fn preemption(&mut self, now_ms: u64) -> (&mut Preemptor, PreemptionContext<'_>) {
+        let Allocator {
+            ledger,
+            shares,
+            starvation,
+            offers,
+            ..
+        } = &mut self.allocator;
+        let context = PreemptionContext {
+            cache: &self.cache,
+            ledger,
+            shares,
+            starvation,
+            offers,
+            queue: &self.queue,
+            now_ms,
+        };
+        (&mut self.preemptor, context)
+    }
+
+    fn update_demands(&mut self, now_ms: u64) {
+        let Allocator {
+            demands,
+            ledger,
+            shares,
+            offers,
+            dirty,
+            ..
+        } = &mut self.allocator;
+        shares.set_total(ledger.total());
+        let mut context = DemandContext {
+            cache: &mut self.cache,
+            queue: &mut self.queue,
+            ledger,
+            shares,
+            offers,
+            preemptor: &mut self.preemptor,
+            now_ms,
+        };
+        for delta in demands.update(&mut context) {
+            *dirty = true;
+            self.explainer.observe(&CacheChange::Task(delta), now_ms);
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! `Demands`: what external frameworks and unbound reservations wait for.
+//!
+//! Each task that one of them wants is a *placeholder* in the scheduling queue. Capacity is held,
+//! reclaimed and explained for placeholders by the code that does so for pending tasks. A
+//! placeholder that fits becomes an offer, or a hold that its reservation then takes
+//! (`offers/placeholders.rs`).
+//!
+//! `infer.rs` decides what a framework wants, from its spec and its `history.rs`. `reservation.rs`
+//! does so for a reservation.
+
+mod guess;
+mod history;
+mod infer;
+mod placeholders;
+mod reservation;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use manifests::explain::Explanation;
+use manifests::kinds::{DemandSource, DemandStatus, Scheduler};
+
+pub(crate) use history::OfferHistory;
+pub(crate) use placeholders::DemandContext;
+pub(crate) use reservation::{reservation_hold, reservation_owner};
+
+use self::reservation::ReservationWait;
+use crate::model::{CachedFramework, CachedTask, ObjectKey};
+use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
+
+/// Minimum interval between passes over all demands.
+const PASS_INTERVAL_MS: u64 = 250;
+
+/// Maximum number of demands updated per pass. The rest are updated in later passes.
+const DEMANDS_MAX: usize = 64;
+
+/// The demands of all external frameworks and unbound reservations, by *owner*: the key of the
+/// framework, or of the reservation's placeholder framework.
+#[derive(Debug, Default)]
+pub(crate) struct Demands {
+    entries: BTreeMap<ObjectKey, Demand>,
+    /// Owners whose placeholders must be updated before anything more is preempted for them.
+    urgent: BTreeSet<ObjectKey>,
+    /// Owners whose status is outdated.
+    changed: BTreeSet<ObjectKey>,
+    /// Whether anything has changed since the last sweep over all demands began.
+    is_stale: bool,
+    /// The owner after which the current sweep continues.
+    cursor: Option<ObjectKey>,
+    next_pass_ms: u64,
+    /// When the next pause or backoff ends.
+    timer_ms: Option<u64>,
+}
+
+/// The demand of one framework or reservation.
+#[derive(Debug, Default)]
+struct Demand {
+    history: OfferHistory,
+    reservation: ReservationWait,
+    /// The placeholders in the queue.
+    placeholders: Vec<Arc<CachedTask>>,
+    /// When the wait began, and the guess that it began with, if any.
+    since: Option<(u64, Option<DemandSource>)>,
+    /// The number in the name of the last placeholder.
+    sequence: u64,
+    /// How the size of a framework's placeholders is known.
+    source: Option<DemandSource>,
+    /// Why the first placeholder waits.
+    explanation: Option<Explanation>,
+}
+
+/// Whether the framework has neither said what it wants, nor shown it by launching a task.
+#[must_use]
+pub(crate) fn is_guess(source: DemandSource) -> bool {
+    matches!(source, DemandSource::Share | DemandSource::Agent)
+}
+
+impl Demands {
+    /// Handles a cache change.
+    #[allow(
+        clippy::wildcard_enum_match_arm,
+        reason = "no demand depends on the other kinds"
+    )]
+    pub(crate) fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, now_ms: u64) {
+        match change {
+            CacheChange::Framework(delta) => self.observe_framework(delta, now_ms),
+            CacheChange::Task(delta) => self.observe_task(delta, cache),
+            CacheChange::Reservation(delta) => {
+                let owner = reservation_owner(&delta.latest().key);
+                if delta.new.as_deref().is_some_and(reservation::lacks_agents) {
+                    self.entries.entry(owner.clone()).or_default();
+                }
+                self.urgent.insert(owner);
+            }
+            CacheChange::Offer(_) | CacheChange::Agent(_) | CacheChange::Pool(_) => {}
+            _ if change.alters_pool_access() => {}
+            _ => return,
+        }
+        self.is_stale = !self.entries.is_empty();
+    }
+
+    fn observe_framework(&mut self, delta: &ObjectDelta<CachedFramework>, now_ms: u64) {
+        let key = &delta.latest().key;
+        let [old, new] = [&delta.old, &delta.new].map(|own| {
+            own.as_deref()
+                .filter(|own| own.scheduler == Scheduler::External)
+        });
+        let Some(new) = new else {
+            self.urgent
+                .extend(self.entries.contains_key(key).then(|| key.clone()));
+            return;
+        };
+        let history = &mut self.entries.entry(key.clone()).or_default().history;
+        history.observe_framework(old, new, now_ms);
+        self.mark(key);
+    }
+
+    fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
+        let owner = &delta.latest().framework;
+        // The initial list of tasks may come before that of the frameworks.
+        if !cache.frameworks.synced() {
+            self.entries.entry(owner.clone()).or_default();
+        }
+        if let Some(history) = self.history(owner) {
+            history.observe_task(delta);
+        }
+    }
+
+    /// Marks the owner's placeholders as outdated, if it has any.
+    fn mark(&mut self, owner: &ObjectKey) {
+        if self.source(owner).is_some() {
+            self.urgent.insert(owner.clone());
+        }
+    }
+
+    /// Returns the history of an external framework, to record something in it.
+    pub(crate) fn history(&mut self, framework: &ObjectKey) -> Option<&mut OfferHistory> {
+        let demand = self.entries.get_mut(framework)?;
+        if demand.source.is_some() {
+            self.urgent.insert(framework.clone());
+        }
+        Some(&mut demand.history)
+    }
+
+    /// Notes that the framework has a new offer, which may fit some of its placeholders.
+    pub(crate) fn on_offer(&mut self, framework: &ObjectKey) {
+        self.mark(framework);
+    }
+
+    /// Returns how the size of the framework's placeholders is known, or `None` if it has none.
+    #[must_use]
+    pub(crate) fn source(&self, framework: &ObjectKey) -> Option<DemandSource> {
+        self.entries.get(framework)?.source
+    }
+
+    /// Records why the owner's first placeholder waits.
+    pub(crate) fn set_explanation(&mut self, owner: &ObjectKey, explanation: &Explanation) {
+        if let Some(demand) = self.entries.get_mut(owner)
+            && demand.explanation.as_ref() != Some(explanation)
+        {
+            demand.explanation = Some(explanation.clone());
+            self.changed.insert(owner.clone());
+        }
+    }
+
+    /// Returns why the owner's first placeholder waits.
+    #[must_use]
+    pub(crate) fn explanation(&self, owner: &ObjectKey) -> Option<&Explanation> {
+        self.entries.get(owner)?.explanation.as_ref()
+    }
+
+    /// Returns the `status.demand` of an external framework.
+    #[must_use]
+    pub(crate) fn status(&self, framework: &ObjectKey, now_ms: u64) -> Option<DemandStatus> {
+        let demand = self.entries.get(framework)?;
+        let size = demand
+            .placeholders
+            .first()
+            .map(|task| task.shape.resources.to_list());
+        Some(DemandStatus {
+            size: size.unwrap_or_default(),
+            source: demand.source,
+            count: u32::try_from(demand.placeholders.len()).unwrap_or(u32::MAX),
+            waiting: demand.explanation.clone(),
+            ..demand.history.status(now_ms)
+        })
+    }
+
+    /// Returns the owners whose status has changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<ObjectKey> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Returns the time of the next step that the demands need.
+    #[must_use]
+    pub(crate) fn next_ms(&self, now_ms: u64) -> Option<u64> {
+        let pass_ms = (self.is_stale || self.cursor.is_some()).then_some(self.next_pass_ms);
+        let status_ms = (!self.changed.is_empty()).then_some(now_ms + PASS_INTERVAL_MS);
+        [pass_ms, status_ms, self.timer_ms]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Returns the owners to update now: the urgent ones, and the next part of the sweep.
+    fn take_due(&mut self, now_ms: u64) -> BTreeSet<ObjectKey> {
+        let mut due = std::mem::take(&mut self.urgent);
+        self.is_stale |= self.timer_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
+        if now_ms < self.next_pass_ms || !self.is_stale && self.cursor.is_none() {
+            return due;
+        }
+        self.next_pass_ms = now_ms + PASS_INTERVAL_MS;
+        self.is_stale &= self.cursor.is_some();
+        let after = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let owners = self
+            .entries
+            .range((after, Bound::Unbounded))
+            .take(DEMANDS_MAX);
+        let owners: Vec<ObjectKey> = owners.map(|(owner, _)| owner.clone()).collect();
+        self.cursor = owners.get(DEMANDS_MAX - 1).cloned();
+        due.extend(owners);
+        due
+    }
+}

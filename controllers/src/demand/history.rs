@@ -1,0 +1,337 @@
+//! `OfferHistory`: what an external framework has launched and declined, and its backoff after it
+//! left capacity unused that was freed for it.
+
+use std::collections::VecDeque;
+
+use manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
+use manifests::resources::Resources;
+
+use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
+use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::offers::TrackedOffer;
+use crate::ops;
+use crate::select::shape_allows;
+
+/// Number of declined offers that are remembered.
+const DECLINED_MAX: usize = 8;
+
+/// Number of offers in `status.demand.lastOffers`.
+const LAST_OFFERS_MAX: usize = 3;
+
+/// After a decline, a framework is not taken to want what fitted in the offer for this long. The
+/// pause doubles whenever it wastes capacity.
+const PAUSE_MS: u64 = 60_000;
+const PAUSE_MAX_MS: u64 = 3_600_000;
+
+/// The first backoff from preemption if the demand was inferred. It grows fourfold each time.
+const BACKOFF_MS: u64 = 900_000;
+const BACKOFF_MAX_MS: u64 = 86_400_000;
+
+/// The first pause and backoff if the framework has said that it wants more. They double each time.
+const STATED_MS: u64 = 10_000;
+
+/// What an external framework has done with its offers.
+#[derive(Debug, Default)]
+pub(crate) struct OfferHistory {
+    /// The task that it launched last.
+    last_launch: Option<Launch>,
+    /// The number of its active tasks, without executors.
+    pub(super) running: u32,
+    /// Whether it has revived offers since it last launched a task.
+    pub(super) is_revived: bool,
+    /// How many of the tasks in `demand.requested` it has yet to launch.
+    pub(super) requested_left: u32,
+    /// Whether its last demand was stated, and not inferred.
+    pub(super) is_stated: bool,
+    declined: VecDeque<Declined>,
+    wasted: u32,
+    wasted_at_ms: Option<u64>,
+    backoff_until_ms: u64,
+    last_offers: VecDeque<(u64, ObjectName, Resources, OfferOutcome)>,
+}
+
+/// A task that a framework has launched.
+#[derive(Debug)]
+struct Launch {
+    started_ms: u64,
+    /// Its scalars. `None` if it was pending before: such a framework shows its demand that way.
+    size: Option<Resources>,
+    executor: Option<ObjectKey>,
+}
+
+/// Resources that a framework was offered and did not use.
+#[derive(Debug)]
+struct Declined {
+    agent: ObjectName,
+    resources: Resources,
+    /// When its decline filter expires.
+    filter_until_ms: u64,
+    /// When the pause began. `None` once the framework may have new needs.
+    paused_at_ms: Option<u64>,
+    /// Whether the framework used the rest of the offer.
+    is_remainder: bool,
+}
+
+/// Returns `first_ms` times `factor` to the power of `exponent`, at most `max_ms`.
+fn grow(first_ms: u64, factor: u64, exponent: u32, max_ms: u64) -> u64 {
+    first_ms
+        .saturating_mul(factor.saturating_pow(exponent))
+        .min(max_ms)
+}
+
+impl OfferHistory {
+    /// Handles a change of the framework. `old` is `None` if it is seen for the first time.
+    pub(super) fn observe_framework(
+        &mut self,
+        old: Option<&CachedFramework>,
+        new: &CachedFramework,
+        now_ms: u64,
+    ) {
+        let requested = new.demand.requested.as_ref();
+        let requested = requested.map_or(0, |tasks| tasks.count.unwrap_or(u32::MAX));
+        let Some(old) = old else {
+            self.requested_left = requested;
+            return new
+                .status
+                .demand
+                .iter()
+                .for_each(|stored| self.restore(stored));
+        };
+        let is_requested = old.demand.requested != new.demand.requested;
+        if is_requested {
+            self.requested_left = requested;
+        }
+        let is_revived = new.demand.is_wider_than(&old.demand);
+        if is_revived || old.stream_id() != new.stream_id() {
+            self.declined.clear();
+        }
+        if is_revived || is_requested || old.demand.tasks != new.demand.tasks {
+            self.end_pauses();
+            self.is_revived |= is_revived;
+            let stated_ms = grow(STATED_MS, 2, self.wasted.saturating_sub(1), BACKOFF_MAX_MS);
+            let since_ms = self.wasted_at_ms.unwrap_or(now_ms);
+            self.backoff_until_ms = self.backoff_until_ms.min(since_ms + stated_ms);
+        }
+    }
+
+    /// Continues from the status that an earlier leader wrote.
+    fn restore(&mut self, stored: &DemandStatus) {
+        let ms = |time: &k8s_openapi::apimachinery::pkg::apis::meta::v1::Time| {
+            u64::try_from(time.0.as_millisecond()).unwrap_or(0)
+        };
+        self.wasted = stored.wasted;
+        self.backoff_until_ms = stored.backoff_until.as_ref().map_or(0, ms);
+        let is_open = stored.source == Some(DemandSource::Requested);
+        self.requested_left = self
+            .requested_left
+            .min(if is_open { stored.count } else { 0 });
+        let offers = stored.last_offers.iter().map(|past| {
+            let resources = past.resources.exact().unwrap_or_default();
+            (
+                ms(&past.at),
+                past.agent.as_str().into(),
+                resources,
+                past.outcome,
+            )
+        });
+        self.last_offers = offers.collect();
+    }
+
+    /// Handles a change of one of the framework's tasks.
+    pub(super) fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>) {
+        let task = delta.latest();
+        if task.executor.as_ref() == Some(&task.key.name) {
+            return;
+        }
+        let [was, is] =
+            [&delta.old, &delta.new].map(|own| own.as_ref().is_some_and(|own| own.is_active()));
+        let [was_pending, is_pending] =
+            [&delta.old, &delta.new].map(|own| own.as_ref().is_some_and(|own| own.is_pending()));
+        self.running = (self.running + u32::from(is)).saturating_sub(u32::from(was));
+        if was != is || is_pending && !was_pending {
+            self.end_pauses();
+        }
+        if is && !was {
+            self.is_revived = false;
+            self.requested_left = self.requested_left.saturating_sub(1);
+            if self
+                .last_launch
+                .as_ref()
+                .is_none_or(|last| last.started_ms <= task.started_ms)
+            {
+                self.last_launch = Some(Launch {
+                    started_ms: task.started_ms,
+                    size: (!was_pending).then(|| task.charged_resources().without_ports()),
+                    executor: task.executor.as_ref().map(|name| task.key.sibling(name)),
+                });
+            }
+        }
+    }
+
+    /// Whether the framework has launched a task, as far as this leader knows.
+    pub(super) fn has_launched(&self) -> bool {
+        self.last_launch.is_some()
+    }
+
+    /// Returns the size of the task that it launched last, with its executor.
+    pub(super) fn launched_size(&self, cache: &ObjectCache) -> Option<Resources> {
+        let launch = self.last_launch.as_ref()?;
+        let executor = launch
+            .executor
+            .as_ref()
+            .and_then(|key| cache.tasks.get(key));
+        let executor = executor.map(|executor| executor.charged_resources());
+        Some(sum_scalars(
+            executor.into_iter().chain([launch.size.as_ref()?]),
+        ))
+    }
+
+    /// Records how an offer ended. Its decline filter lasts until `filter_until_ms`.
+    pub(crate) fn record_outcome(
+        &mut self,
+        offer: &TrackedOffer,
+        outcome: OfferOutcome,
+        filter_until_ms: u64,
+        now_ms: u64,
+    ) {
+        if self.last_offers.len() == LAST_OFFERS_MAX {
+            self.last_offers.pop_front();
+        }
+        let (agent, resources) = (offer.target.agent.clone(), offer.resources.without_ports());
+        self.last_offers
+            .push_back((now_ms, agent, resources, outcome));
+        // The offers of one preemption count once.
+        let counts = offer.was_freed
+            && self
+                .wasted_at_ms
+                .is_none_or(|at_ms| at_ms < offer.created_ms);
+        match outcome {
+            OfferOutcome::Accepted if counts => (self.wasted, self.backoff_until_ms) = (0, 0),
+            OfferOutcome::Declined | OfferOutcome::Expired => {
+                if counts {
+                    self.back_off(now_ms);
+                }
+                self.record_declined(Declined {
+                    agent: offer.target.agent.clone(),
+                    resources: offer.resources.without_ports(),
+                    filter_until_ms,
+                    paused_at_ms: Some(now_ms),
+                    is_remainder: false,
+                });
+            }
+            OfferOutcome::Accepted | OfferOutcome::Rescinded => {}
+        }
+    }
+
+    /// Records the part of an accepted offer that its tasks did not take.
+    pub(crate) fn record_remainder(&mut self, offer: &TrackedOffer, remainder: &Resources) {
+        self.record_declined(Declined {
+            agent: offer.target.agent.clone(),
+            resources: remainder.without_ports(),
+            filter_until_ms: offer.filter_until_ms,
+            paused_at_ms: self.last_offers.back().map(|(at_ms, ..)| *at_ms),
+            is_remainder: true,
+        });
+    }
+
+    fn record_declined(&mut self, new: Declined) {
+        self.declined.retain(|old| {
+            !new.resources.contains(&old.resources) || old.filter_until_ms > new.filter_until_ms
+        });
+        if self.declined.len() == DECLINED_MAX {
+            self.declined.pop_front();
+        }
+        self.declined.push_back(new);
+    }
+
+    fn back_off(&mut self, now_ms: u64) {
+        let (first_ms, factor) = if self.is_stated {
+            (STATED_MS, 2)
+        } else {
+            (BACKOFF_MS, 4)
+        };
+        self.backoff_until_ms = now_ms + grow(first_ms, factor, self.wasted, BACKOFF_MAX_MS);
+        self.wasted = self.wasted.saturating_add(1);
+        self.wasted_at_ms = Some(now_ms);
+    }
+
+    /// Lets declined offers count only while their filters last, because the framework may want
+    /// something else now.
+    fn end_pauses(&mut self) {
+        self.declined
+            .iter_mut()
+            .for_each(|one| one.paused_at_ms = None);
+    }
+
+    /// Returns until when the framework is not taken to want this task, because it has declined
+    /// resources that would fit it. `is_stated` says that it has asked for the task.
+    pub(super) fn paused_until_ms(
+        &self,
+        cache: &ObjectCache,
+        task: &CachedTask,
+        is_stated: bool,
+    ) -> u64 {
+        let first_ms = if is_stated { STATED_MS } else { PAUSE_MS };
+        let pause_ms = grow(first_ms, 2, self.wasted, PAUSE_MAX_MS);
+        let ends = self.fitting(cache, task).map(|one| {
+            let at_ms = one
+                .paused_at_ms
+                .filter(|_| !(is_stated && one.is_remainder));
+            one.filter_until_ms
+                .max(at_ms.map_or(0, |at_ms| at_ms + pause_ms))
+        });
+        ends.max().unwrap_or(0)
+    }
+
+    /// Whether the framework has declined a whole offer that fits the task, and has done nothing
+    /// since.
+    pub(super) fn has_declined(&self, cache: &ObjectCache, task: &CachedTask) -> bool {
+        self.fitting(cache, task)
+            .any(|one| one.paused_at_ms.is_some() && !one.is_remainder)
+    }
+
+    fn fitting(&self, cache: &ObjectCache, task: &CachedTask) -> impl Iterator<Item = &Declined> {
+        self.declined
+            .iter()
+            .filter(|one| fits(cache, task, &one.agent, &one.resources))
+    }
+
+    /// Returns until when no task is preempted for the framework.
+    pub(super) fn backoff_until_ms(&self) -> u64 {
+        self.backoff_until_ms
+    }
+
+    /// Returns the part of `status.demand` that describes the past.
+    pub(super) fn status(&self, now_ms: u64) -> DemandStatus {
+        let offers = self
+            .last_offers
+            .iter()
+            .map(|(at_ms, agent, resources, outcome)| PastOffer {
+                at: ops::condition_time(*at_ms),
+                agent: agent.to_string(),
+                resources: resources.to_list(),
+                outcome: *outcome,
+            });
+        DemandStatus {
+            last_offers: offers.collect(),
+            wasted: self.wasted,
+            backoff_until: (now_ms < self.backoff_until_ms)
+                .then(|| ops::condition_time(self.backoff_until_ms)),
+            ..DemandStatus::default()
+        }
+    }
+}
+
+/// Whether the task could be launched with these resources of the agent.
+pub(super) fn fits(
+    cache: &ObjectCache,
+    task: &CachedTask,
+    agent: &str,
+    resources: &Resources,
+) -> bool {
+    resources.contains(&task.shape.resources.without_ports())
+        && cache
+            .agents
+            .get(agent)
+            .is_none_or(|agent| shape_allows(&task.shape, agent))
+}

@@ -1,0 +1,280 @@
+//! Decides which tasks an external framework waits for. The first source that applies is used:
+//!
+//! | source | tasks |
+//! |---|---|
+//! | its pending Tasks and Pods | those |
+//! | `demand.requested` | as many as it has not launched yet |
+//! | `demand.tasks`, or its pool's `frameworkDemand` | as many as it does not run |
+//! | the task that it launched last | more of that size |
+//! | a guess (`guess.rs`), if it has never launched a task or has revived offers | one |
+//!
+//! A task does not count while an outstanding offer fits it, or after such an offer was declined.
+
+use std::sync::Arc;
+
+use manifests::kinds::DemandSource;
+use manifests::resources::Resources;
+
+use super::history::{OfferHistory, fits};
+use super::placeholders::{DemandView, Wanted, template};
+use super::{Demand, guess, is_guess};
+use crate::ledger::self_and_ancestors;
+use crate::model::{
+    CachedFramework, CachedPool, CachedTask, DeclaredTasks, ObjectName, sum_scalars,
+};
+use crate::offers::{is_within_demand, offerable_size};
+
+/// Maximum number of placeholders of one framework.
+const PLACEHOLDERS_MAX: u32 = 64;
+
+/// A framework that states no count is taken to want one more task for this many that it runs.
+const RUNNING_PER_WANTED: u32 = 4;
+
+/// The inputs of the decision for one framework.
+pub(super) struct Inference<'a> {
+    view: &'a DemandView<'a>,
+    framework: &'a CachedFramework,
+    history: &'a OfferHistory,
+    /// The pools for which it wants offers. There is at least one.
+    pools: Vec<&'a CachedPool>,
+    /// Its offers that are still charged, by agent.
+    offers: Vec<(&'a ObjectName, Resources)>,
+    /// Whether one of those offers fits a task that it wants.
+    is_offered: bool,
+    /// The earliest time at which the result changes by itself.
+    timer_ms: Option<u64>,
+}
+
+/// Returns what the framework waits for. `nominated` are its placeholders for which tasks are
+/// being evicted.
+pub(super) fn wanted(
+    view: &DemandView<'_>,
+    framework: &CachedFramework,
+    demand: &mut Demand,
+    nominated: &[Arc<CachedTask>],
+) -> Wanted {
+    let pools = framework
+        .unsuppressed_pools()
+        .filter_map(|pool| view.cache.usable_pool(framework, pool));
+    let pools: Vec<&CachedPool> = pools.map(Arc::as_ref).collect();
+    let Some(pool) = pools.first().copied().filter(|_| !framework.meta.deleting) else {
+        return Wanted::default();
+    };
+    let history = &mut demand.history;
+    if let Some(requested) = framework.demand.requested.as_ref()
+        && history.has_declined(view.cache, &sized(framework, pool, &requested.size))
+    {
+        history.requested_left = 0;
+    }
+    let offers = view
+        .offers
+        .for_framework(&framework.key)
+        .filter(|offer| !offer.charged.is_zero());
+    let mut inference = Inference {
+        view,
+        framework,
+        history,
+        pools,
+        offers: offers
+            .map(|offer| (&offer.target.agent, offer.charged.without_ports()))
+            .collect(),
+        is_offered: false,
+        timer_ms: None,
+    };
+    let stated = inference.stated();
+    let is_stated = stated.is_some();
+    let frozen = demand.source.zip(nominated.first());
+    let found = stated.or_else(|| inference.inferred(frozen, nominated.len()));
+    let may_preempt = !inference.is_before(inference.history.backoff_until_ms());
+    let Inference {
+        timer_ms,
+        is_offered,
+        ..
+    } = inference;
+    demand.history.is_stated = is_stated;
+    let (source, tasks) = found.unzip();
+    Wanted {
+        may_preempt: may_preempt && source != Some(DemandSource::Agent),
+        tasks: tasks.unwrap_or_default(),
+        source,
+        is_offered,
+        timer_ms,
+    }
+}
+
+/// Returns a task of this size, enlarged to the smallest offer that the framework takes.
+fn sized(framework: &CachedFramework, pool: &CachedPool, size: &Resources) -> Arc<CachedTask> {
+    Arc::new(template(offerable_size(framework, &pool.name, size)))
+}
+
+/// The source of a demand, and its tasks.
+type Found = (DemandSource, Vec<Arc<CachedTask>>);
+
+impl Inference<'_> {
+    /// Returns the demand that the framework or its pool has stated, if any. It may have no tasks.
+    fn stated(&mut self) -> Option<Found> {
+        let (view, framework, history) = (self.view, self.framework, self.history);
+        let pending = view
+            .queue
+            .delegated(&framework.key)
+            .filter_map(|key| view.cache.tasks.get(key));
+        let pending: Vec<_> = pending
+            .take(PLACEHOLDERS_MAX as usize)
+            .map(|task| self.mirror(task))
+            .collect();
+        let requested = framework
+            .demand
+            .requested
+            .as_ref()
+            .filter(|_| history.requested_left > 0);
+        let (source, mut tasks) = if !pending.is_empty() {
+            (DemandSource::Pending, pending)
+        } else if let Some(DeclaredTasks { size, count }) = requested {
+            (
+                DemandSource::Requested,
+                self.repeat(size, count.map(|_| history.requested_left)),
+            )
+        } else {
+            let of_pool = || {
+                self.pools
+                    .iter()
+                    .find_map(|pool| pool.framework_demand.as_ref())
+            };
+            let DeclaredTasks { size, count } = framework.demand.tasks.as_ref().or_else(of_pool)?;
+            (
+                DemandSource::Declared,
+                self.repeat(
+                    size,
+                    count.map(|count| count.saturating_sub(history.running)),
+                ),
+            )
+        };
+        tasks.retain(|task| {
+            !self.is_paused(task, true) && !self.take_from_offers(task) && self.may_be_offered(task)
+        });
+        Some((source, tasks))
+    }
+
+    /// Returns the demand that the framework's behaviour suggests. `frozen` is the demand for which
+    /// tasks are being evicted, which a new guess must not replace.
+    fn inferred(
+        &mut self,
+        frozen: Option<(DemandSource, &Arc<CachedTask>)>,
+        nominated: usize,
+    ) -> Option<Found> {
+        let may_guess = !self.history.has_launched() || self.history.is_revived;
+        let sources = [
+            DemandSource::Launched,
+            DemandSource::Share,
+            DemandSource::Agent,
+        ];
+        let mut sources = sources
+            .into_iter()
+            .filter(|source| may_guess || !is_guess(*source));
+        sources.find_map(|source| {
+            let size = match frozen {
+                Some((known, task)) if known == source => task.shape.resources.clone(),
+                _ if source == DemandSource::Launched => {
+                    self.history.launched_size(self.view.cache)?
+                }
+                _ => guess::size(
+                    self.view,
+                    self.framework,
+                    &self.pools,
+                    &self.offered(),
+                    source,
+                )?,
+            };
+            let mut tasks = self.repeat(&size, is_guess(source).then_some(1));
+            let task = Arc::clone(tasks.first()?);
+            if self.is_paused(&task, false) {
+                return None;
+            }
+            // Its answer to the offer will show whether it wants more.
+            if self.take_from_offers(&task) || !self.may_be_offered(&task) {
+                tasks.clear();
+            }
+            tasks.resize(tasks.len().max(nominated), task);
+            Some((source, tasks))
+        })
+    }
+
+    /// Returns `count` tasks of this size. Without a count, returns as many as fit within a
+    /// guarantee, or a number that grows with the running tasks.
+    fn repeat(&self, size: &Resources, count: Option<u32>) -> Vec<Arc<CachedTask>> {
+        let task = sized(self.framework, self.pools[0], size);
+        let count = count.unwrap_or_else(|| {
+            let growth = (self.history.running / RUNNING_PER_WANTED).max(1);
+            growth.max(self.count_within_guarantee(&task.shape.resources))
+        });
+        vec![task; count.min(PLACEHOLDERS_MAX) as usize]
+    }
+
+    fn count_within_guarantee(&self, size: &Resources) -> u32 {
+        let levels = self
+            .pools
+            .iter()
+            .flat_map(|pool| self_and_ancestors(&pool.name));
+        let counts = levels.filter_map(|level| {
+            let guarantees = &self.view.cache.pools.get(level)?.guarantees;
+            let unused = guarantees.saturating_sub(&self.view.shares.subtree_allocation(level));
+            let listed = size
+                .scalars()
+                .filter(|(name, _)| !guarantees.get(name).is_zero());
+            listed
+                .filter_map(|(name, each)| unused.get(name).get().checked_div(each.get()))
+                .min()
+        });
+        counts
+            .max()
+            .map_or(0, |count| u32::try_from(count).unwrap_or(u32::MAX))
+    }
+
+    /// Returns the pending task, enlarged to the smallest offer that the framework takes.
+    fn mirror(&self, task: &Arc<CachedTask>) -> Arc<CachedTask> {
+        let size = offerable_size(self.framework, &self.pools[0].name, &task.shape.resources);
+        if size == task.shape.resources {
+            return Arc::clone(task);
+        }
+        let mut larger = CachedTask::clone(task);
+        Arc::make_mut(&mut larger.shape).resources = size;
+        Arc::new(larger)
+    }
+
+    fn offered(&self) -> Resources {
+        sum_scalars(self.offers.iter().map(|(_, resources)| resources))
+    }
+
+    /// Whether `demand.total` leaves room for an offer that fits the task.
+    fn may_be_offered(&self, task: &CachedTask) -> bool {
+        is_within_demand(self.view.offers, self.framework, &task.shape.resources)
+    }
+
+    /// Subtracts the task from the first offer that fits it. Returns false if none does.
+    fn take_from_offers(&mut self, task: &CachedTask) -> bool {
+        let mut offers = self.offers.iter_mut();
+        let found = offers.find(|(agent, left)| fits(self.view.cache, task, agent, left));
+        let Some((_, left)) = found else {
+            return false;
+        };
+        *left = left.saturating_sub(&task.shape.resources);
+        self.is_offered = true;
+        true
+    }
+
+    fn is_paused(&mut self, task: &CachedTask, is_stated: bool) -> bool {
+        self.is_before(
+            self.history
+                .paused_until_ms(self.view.cache, task, is_stated),
+        )
+    }
+
+    /// Whether that time is yet to come. If so, the demand is updated then.
+    fn is_before(&mut self, at_ms: u64) -> bool {
+        let is_before = self.view.now_ms < at_ms;
+        if is_before {
+            self.timer_ms = Some(self.timer_ms.map_or(at_ms, |known| known.min(at_ms)));
+        }
+        is_before
+    }
+}

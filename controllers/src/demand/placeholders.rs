@@ -1,0 +1,272 @@
+//! Makes the placeholders in the queue match what their owners want.
+
+use std::sync::Arc;
+
+use manifests::kinds::{self, DemandSource, Scheduler};
+use manifests::resources::Resources;
+use smol_str::format_smolstr;
+
+use super::{Demand, Demands, infer, is_guess, reservation};
+use crate::fairness::{FairShares, Shares};
+use crate::ledger::Ledger;
+use crate::model::{Cacheable, CachedMeta, CachedTask, ObjectKey};
+use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::offers::OfferIndex;
+use crate::preempt::Preemptor;
+use crate::queue::SchedulingQueue;
+
+/// The state that an update of the demands reads and changes.
+#[derive(Debug)]
+pub(crate) struct DemandContext<'a> {
+    pub cache: &'a mut ObjectCache,
+    pub queue: &'a mut SchedulingQueue,
+    pub ledger: &'a mut Ledger,
+    pub shares: &'a mut Shares,
+    pub offers: &'a OfferIndex,
+    pub preemptor: &'a mut Preemptor,
+    pub now_ms: u64,
+}
+
+/// The state from which one demand is computed.
+#[derive(Debug)]
+pub(super) struct DemandView<'a> {
+    pub(super) cache: &'a ObjectCache,
+    pub(super) queue: &'a SchedulingQueue,
+    pub(super) ledger: &'a Ledger,
+    pub(super) shares: &'a Shares,
+    pub(super) offers: &'a OfferIndex,
+    pub(super) fair_shares: &'a FairShares,
+    pub(super) now_ms: u64,
+}
+
+/// What a framework or reservation waits for.
+#[derive(Debug, Default)]
+pub(super) struct Wanted {
+    /// The tasks that its placeholders are to resemble.
+    pub(super) tasks: Vec<Arc<CachedTask>>,
+    /// Whether it wants further tasks, which outstanding offers fit.
+    pub(super) is_offered: bool,
+    pub(super) may_preempt: bool,
+    pub(super) source: Option<DemandSource>,
+    /// When this changes by itself.
+    pub(super) timer_ms: Option<u64>,
+}
+
+impl Wanted {
+    fn never_preempts(&self, task: &CachedTask) -> bool {
+        !self.may_preempt || task.never_preempts
+    }
+
+    /// Removes a task that the placeholder stands for. Returns false if there is none.
+    fn take(&mut self, placeholder: &CachedTask) -> bool {
+        let found = self.tasks.iter().position(|task| {
+            task.shape.is_equivalent(&placeholder.shape)
+                && task.priority == placeholder.priority
+                && self.never_preempts(task) == placeholder.never_preempts
+        });
+        found.map(|at| self.tasks.remove(at)).is_some()
+    }
+}
+
+/// Returns a pending task that requests these resources and has no other requirements.
+pub(super) fn template(resources: Resources) -> CachedTask {
+    let mut task = CachedTask::parse(kinds::Task::new("", kinds::TaskSpec::default()), 0);
+    let shape = Arc::make_mut(&mut task.shape);
+    (shape.resources, shape.required_abilities) = (resources, Default::default());
+    task
+}
+
+impl DemandContext<'_> {
+    fn view<'v>(&'v self, fair_shares: &'v FairShares) -> DemandView<'v> {
+        DemandView {
+            cache: self.cache,
+            queue: self.queue,
+            ledger: self.ledger,
+            shares: self.shares,
+            offers: self.offers,
+            fair_shares,
+            now_ms: self.now_ms,
+        }
+    }
+}
+
+impl Demands {
+    /// Updates the demands that are due. Returns the placeholders that were added or removed.
+    pub(crate) fn update(
+        &mut self,
+        context: &mut DemandContext<'_>,
+    ) -> Vec<ObjectDelta<CachedTask>> {
+        let (mut deltas, fair_shares) = (Vec::new(), FairShares::default());
+        for owner in self.take_due(context.now_ms) {
+            let Some(demand) = self.entries.get_mut(&owner) else {
+                continue;
+            };
+            let wanted = match owner.placeholder_owner() {
+                Some((_, name)) => demand.for_reservation(context, &fair_shares, &owner, name),
+                None => {
+                    demand.for_framework(&context.view(&fair_shares), context.preemptor, &owner)
+                }
+            };
+            let (is_gone, known) = (wanted.is_none(), (deltas.len(), demand.source));
+            let wanted = wanted.unwrap_or_default();
+            self.timer_ms = self.timer_ms.into_iter().chain(wanted.timer_ms).min();
+            demand.replace_placeholders(context, &owner, wanted, &mut deltas);
+            if known != (deltas.len(), demand.source) {
+                self.changed.insert(owner.clone());
+            }
+            if is_gone {
+                self.entries.remove(&owner);
+                if context
+                    .cache
+                    .placeholders
+                    .frameworks
+                    .remove(&owner)
+                    .is_some()
+                {
+                    context.shares.set_default_pool(&owner, None);
+                }
+            }
+        }
+        deltas
+    }
+}
+
+impl Demand {
+    /// Returns `None` if the framework is gone or no longer external.
+    fn for_framework(
+        &mut self,
+        view: &DemandView<'_>,
+        preemptor: &Preemptor,
+        owner: &ObjectKey,
+    ) -> Option<Wanted> {
+        let framework = view.cache.frameworks.get(owner);
+        let framework = framework.filter(|own| own.scheduler == Scheduler::External)?;
+        let nominated = self
+            .placeholders
+            .iter()
+            .filter(|task| preemptor.is_nominated(&task.key));
+        let nominated: Vec<Arc<CachedTask>> = nominated.cloned().collect();
+        Some(infer::wanted(view, framework, self, &nominated))
+    }
+
+    /// Returns `None` if the reservation is gone or has all its agents.
+    fn for_reservation(
+        &mut self,
+        context: &mut DemandContext<'_>,
+        fair_shares: &FairShares,
+        owner: &ObjectKey,
+        name: &str,
+    ) -> Option<Wanted> {
+        let found = context
+            .cache
+            .reservations
+            .get(&owner.sibling(name))
+            .cloned();
+        let found = found
+            .as_deref()
+            .filter(|own| reservation::lacks_agents(own));
+        let timer_ms = self
+            .reservation
+            .update_hold(owner, found, context.ledger, context.now_ms);
+        let found = found?;
+        if timer_ms.is_some() {
+            return Some(Wanted {
+                timer_ms,
+                ..Wanted::default()
+            });
+        }
+        let frameworks = &mut context.cache.placeholders.frameworks;
+        if frameworks
+            .get(owner)
+            .is_none_or(|known| known.pool != found.pool)
+        {
+            frameworks.insert(
+                owner.clone(),
+                Arc::new(reservation::framework(owner, found)),
+            );
+            context.shares.set_default_pool(owner, Some(&found.pool));
+        }
+        Some(self.reservation.wanted(&context.view(fair_shares), found))
+    }
+
+    /// Keeps the placeholders that are still wanted, the nominated ones first, and adds the rest.
+    fn replace_placeholders(
+        &mut self,
+        context: &mut DemandContext<'_>,
+        owner: &ObjectKey,
+        mut wanted: Wanted,
+        deltas: &mut Vec<ObjectDelta<CachedTask>>,
+    ) {
+        let DemandContext {
+            cache,
+            queue,
+            preemptor,
+            now_ms,
+            ..
+        } = context;
+        let known = deltas.len();
+        let is_queued = |task: &CachedTask| queue.position(&task.key).is_some();
+        // As with a queue of tasks, the wait goes on while the framework uses what it gets.
+        let is_waiting = wanted.is_offered || !wanted.tasks.is_empty();
+        let guess = wanted.source.filter(|source| is_guess(*source));
+        self.since
+            .take_if(|(_, known)| !is_waiting || guess.is_some() && guess != *known);
+        let since_ms = if is_waiting {
+            self.since.get_or_insert((*now_ms, guess)).0
+        } else {
+            *now_ms
+        };
+        self.placeholders
+            .sort_by_key(|task| !preemptor.is_nominated(&task.key));
+        for old in self
+            .placeholders
+            .extract_if(.., |task| !is_queued(task) || !wanted.take(task))
+        {
+            cache.placeholders.tasks.remove(&old.key);
+            deltas.push(ObjectDelta {
+                old: Some(old),
+                new: None,
+            });
+        }
+        for like in &wanted.tasks {
+            self.sequence += 1;
+            let prefix = if owner.placeholder_owner().is_some() {
+                ""
+            } else {
+                "framework/"
+            };
+            let key = owner.sibling(&format_smolstr!("{prefix}{}/{}", owner.name, self.sequence));
+            let created_ms = Some(like.meta.created_ms)
+                .filter(|at_ms| *at_ms > 0)
+                .unwrap_or(since_ms);
+            let new = cache.add_placeholder(CachedTask {
+                meta: CachedMeta {
+                    uid: key.to_string(),
+                    created_ms,
+                    ..CachedMeta::default()
+                },
+                key,
+                framework: owner.clone(),
+                queued_us: i64::try_from(created_ms.saturating_mul(1_000)).unwrap_or(i64::MAX),
+                never_preempts: wanted.never_preempts(like),
+                group: None,
+                pod: None,
+                explanation_hash: None,
+                ..CachedTask::clone(like)
+            });
+            self.placeholders.push(Arc::clone(&new));
+            deltas.push(ObjectDelta {
+                old: None,
+                new: Some(new),
+            });
+        }
+        if !wanted.tasks.is_empty() {
+            preemptor.forget_failures(owner);
+        }
+        for delta in &deltas[known..] {
+            queue.observe(cache, delta, *now_ms);
+        }
+        self.source = wanted.source.filter(|_| !self.placeholders.is_empty());
+        self.explanation.take_if(|_| self.placeholders.is_empty());
+    }
+}

@@ -1,0 +1,351 @@
+//! Unused offers as victims. Rescinding an offer costs no task its run, so it is tried first.
+//!
+//! | an offer is rescinded for a unit | if |
+//! |---|---|
+//! | of a framework that is served later | always; for an external framework's placeholder, once it is unused |
+//! | of the unit's own framework | it is unused and too small, so that it is merged into a larger one |
+//! | of any framework | the unit would otherwise evict a task; or it is unused and capacity is held for the unit |
+//!
+//! An offer that was made for a placeholder is protected: it counts as a task that is about to
+//! start, and the unit waits for the answer. Only a guarantee or a critical Pod overrides that.
+
+use std::collections::BTreeSet;
+
+use manifests::kinds::Scheduler;
+use manifests::resources::Resources;
+
+use super::PreemptionContext;
+use super::victim_policy::{VictimPolicy, is_within_guarantee};
+use super::victim_search::{Leaving, NoVictims, PreemptionPlan, VictimSearch};
+use crate::budgets::DisruptionBudgets;
+use crate::fairness::{Contender, Precedence, Shares};
+use crate::ledger::is_within;
+use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName, sum_scalars};
+use crate::offers::{OfferState, TrackedOffer};
+use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
+use crate::queue::SchedulingUnit;
+
+/// An offer that has not been answered for this long is *unused*.
+const UNUSED_MS: u64 = 5_000;
+
+/// Maximum number of offers that one search considers for each task of the unit, and in total.
+const OFFERS_PER_TASK: usize = 16;
+const OFFERS_MAX: usize = 256;
+
+/// Maximum number of offers of which a plan is checked to need each.
+const SPARED_MAX: usize = 16;
+
+/// The result of a search for one unit.
+#[derive(Debug)]
+pub(super) enum SearchResult {
+    /// The unit fits after this plan.
+    Plan(PreemptionPlan),
+    /// The unit fits already, or may once terminating tasks are gone and offers are answered.
+    FitsSoon,
+    /// No eligible set of victims makes the unit fit.
+    Failed(NoVictims),
+}
+
+/// Whether an offer may be rescinded for a unit. The cheapest come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum OfferCost {
+    Free,
+    /// Only in place of an eviction.
+    BelowEviction,
+    Protected,
+}
+
+type OfferVictim<'a> = (OfferCost, &'a TrackedOffer);
+
+/// A search for offers and tasks that make one unit fit in one pool.
+#[derive(Debug)]
+pub(super) struct UnitSearch<'s, 'a> {
+    pub(super) context: &'s mut PreemptionContext<'a>,
+    /// Computed by the first search that may evict.
+    pub(super) budgets: &'s mut Option<DisruptionBudgets>,
+    /// The victims of other nominations, and the holds that end soon.
+    pub(super) leaving: &'s Leaving<'s>,
+    pub(super) framework: &'a CachedFramework,
+    pub(super) pool: &'a CachedPool,
+    pub(super) unit: &'s SchedulingUnit,
+    /// Whether a search was run, and not just ruled out.
+    pub(super) has_searched: bool,
+}
+
+impl<'a> UnitSearch<'_, 'a> {
+    /// Looks for offers alone that make the unit fit.
+    pub(super) fn rescind(&mut self) -> Option<PreemptionPlan> {
+        let offers = self.offers(OfferCost::Free);
+        let plan = self
+            .attempt(&offers, false)
+            .ok()
+            .filter(|_| !offers.is_empty())?;
+        Some(self.spare_offers(offers, plan, false).0).filter(|plan| !plan.offers.is_empty())
+    }
+
+    /// Looks for offers, and else for offers and tasks, that make the unit fit.
+    pub(super) fn run(&mut self) -> SearchResult {
+        if let Some(plan) = self.rescind() {
+            return SearchResult::Plan(plan);
+        }
+        let cache = self.context.cache;
+        let may_evict = self.unit.tasks.iter().all(|task| !task.never_preempts)
+            && (super::may_preempt(cache, &self.pool.name)
+                || cache.has_revocable()
+                || self.unit.is_critical());
+        if !may_evict {
+            return SearchResult::Failed(NoVictims::NotEnabled);
+        }
+        let all = self.offers(OfferCost::Protected);
+        let (plan, cost) = match self.attempt(&all, true) {
+            Ok(plan) => self.spare_offers(all.clone(), plan, true),
+            Err(reason) => return SearchResult::Failed(reason),
+        };
+        if plan.victims.is_empty() && cost > OfferCost::Free {
+            // Those offers may be taken only by a unit that could evict a task instead.
+            let free: Vec<OfferVictim<'a>> = all
+                .into_iter()
+                .filter(|(cost, _)| *cost == OfferCost::Free)
+                .collect();
+            if let Err(reason) = self.attempt(&free, true) {
+                return SearchResult::Failed(reason);
+            }
+        }
+        // Capacity that frees up anyway goes by the DRF order, unless it is owed to the unit.
+        let is_needless = plan.victims.is_empty() && plan.offers.is_empty() && !plan.is_owed;
+        let awaits_successor = plan
+            .agents
+            .values()
+            .any(|agent| self.leaving.holds.contains_key(agent));
+        if is_needless || awaits_successor || cost == OfferCost::Protected {
+            return SearchResult::FitsSoon;
+        }
+        SearchResult::Plan(plan)
+    }
+
+    /// Searches as if these offers did not exist.
+    fn attempt(
+        &mut self,
+        offers: &[OfferVictim<'a>],
+        may_evict: bool,
+    ) -> Result<PreemptionPlan, NoVictims> {
+        if offers.is_empty() && !may_evict {
+            return Err(NoVictims::NotEnabled);
+        }
+        let context = &mut *self.context;
+        offers
+            .iter()
+            .for_each(|(_, offer)| context.shares.sub(&offer.target, &offer.charged));
+        let policy = VictimPolicy::new(
+            context.cache,
+            context.shares,
+            self.pool,
+            self.unit,
+            context.now_ms,
+        );
+        let found = if may_evict && !policy.has_victims() {
+            Err(NoVictims::NotEnabled)
+        } else {
+            self.has_searched = true;
+            let budgets = may_evict.then(|| {
+                &*self
+                    .budgets
+                    .get_or_insert_with(|| DisruptionBudgets::from_cache(context.cache))
+            });
+            let offers = offers.iter().map(|(_, offer)| *offer).collect();
+            VictimSearch::new(context, budgets, &policy, self.unit, self.leaving, offers).run()
+        };
+        offers
+            .iter()
+            .for_each(|(_, offer)| context.shares.add(&offer.target, &offer.charged));
+        found
+    }
+
+    /// Returns a plan with the same victims and as few of the offers as possible, and the cost of
+    /// the most expensive.
+    fn spare_offers(
+        &mut self,
+        mut offers: Vec<OfferVictim<'a>>,
+        mut plan: PreemptionPlan,
+        may_evict: bool,
+    ) -> (PreemptionPlan, OfferCost) {
+        let agents: BTreeSet<ObjectName> = plan.agents.values().cloned().collect();
+        offers.sort_by_key(|(cost, offer)| (!agents.contains(&offer.target.agent), *cost));
+        let mut suffices = |offers: &[OfferVictim<'a>]| {
+            let smaller = self.attempt(offers, may_evict).ok();
+            smaller
+                .filter(|smaller| smaller.victim_keys().eq(plan.victim_keys()))
+                .map(|smaller| plan = smaller)
+                .is_some()
+        };
+        // Offers on other agents matter only for limits and guarantees.
+        let (here, mut more) = (
+            offers.partition_point(|(_, offer)| agents.contains(&offer.target.agent)),
+            0,
+        );
+        while here + more < offers.len() && !suffices(&offers[..here + more]) {
+            more = more * 2 + 1;
+        }
+        offers.truncate(here + more);
+        for at in (0..offers.len()).rev().take(SPARED_MAX) {
+            let offer = offers.remove(at);
+            if !suffices(&offers) {
+                offers.insert(at, offer);
+            }
+        }
+        let cost = offers.iter().map(|(cost, _)| *cost).max();
+        (plan, cost.unwrap_or(OfferCost::Free))
+    }
+
+    /// Returns the offers up to this cost that may be in the unit's way.
+    fn offers(&self, max: OfferCost) -> Vec<OfferVictim<'a>> {
+        let PreemptionContext {
+            shares,
+            queue,
+            ledger,
+            offers,
+            ..
+        } = &*self.context;
+        let members = (!offers.is_empty()).then(|| self.unit.members(ledger.total()));
+        let Some(members) = members.flatten() else {
+            return Vec::new();
+        };
+        let (total, pool) = (self.unit.total(), &self.pool.name);
+        let own = queue.contender(shares, &self.framework.key, pool, self.unit);
+        let limits = shares.limit_excess(pool, &total);
+        let is_relevant = |offer: &TrackedOffer| {
+            // Without evictions, the agent must have enough that is free or offered.
+            let may_fit = |member: &ColocatedRequest<'_>| {
+                self.may_fit(&offer.target.agent, member, max == OfferCost::Free)
+            };
+            let mut kinds = members
+                .chunk_by(ColocatedRequest::is_like)
+                .filter_map(<[_]>::first);
+            limits
+                .iter()
+                .any(|(level, _)| is_within(&offer.pool, level))
+                || max > OfferCost::Free && shares.has_unmet_guarantees()
+                || kinds.any(may_fit)
+        };
+        let count = if max == OfferCost::Free {
+            OFFERS_PER_TASK * members.len()
+        } else {
+            OFFERS_MAX
+        };
+        let is_guaranteed = !shares.covering_pools(pool, &total).is_empty();
+        let waits = max == OfferCost::Free && self.is_external() && !is_guaranteed;
+        let charged = offers
+            .iter()
+            .filter(|offer| offer.is_current_term && !offer.charged.is_zero());
+        let relevant =
+            charged.filter(|offer| (!waits || self.is_unused(offer)) && is_relevant(offer));
+        let costed = relevant
+            .filter_map(|offer| Some((self.cost(offer, &own, &total, is_guaranteed)?, offer)));
+        // One that is being rescinded for another unit is not rescinded again.
+        let open = costed.filter(|(cost, offer)| {
+            *cost <= max && (max > OfferCost::Free || offer.phase == OfferState::Open)
+        });
+        open.take(count.min(OFFERS_MAX)).collect()
+    }
+
+    fn may_fit(
+        &self,
+        name: &ObjectName,
+        member: &ColocatedRequest<'_>,
+        must_be_unused: bool,
+    ) -> bool {
+        let PreemptionContext {
+            cache,
+            ledger,
+            offers,
+            ..
+        } = &*self.context;
+        let account = ledger.account(name);
+        let has_enough = || {
+            let offered = sum_scalars(offers.on_agent(name).map(|offer| &offer.charged));
+            sum_scalars([&offered, &account.uncharged()])
+                .contains(&member.resources.without_ports())
+        };
+        (!must_be_unused || has_enough())
+            && cache.agents.get(name).is_some_and(|agent| {
+                check_suitability(
+                    agent,
+                    account,
+                    &member.placement(cache, self.pool, HoldBypass::NONE),
+                )
+                .is_ok()
+            })
+    }
+
+    fn is_external(&self) -> bool {
+        self.framework.scheduler == Scheduler::External
+    }
+
+    fn is_unused(&self, offer: &TrackedOffer) -> bool {
+        offer.created_ms + UNUSED_MS <= self.context.now_ms
+    }
+
+    /// Returns what rescinding the offer costs, or `None` if it is not to be had.
+    fn cost(
+        &self,
+        offer: &TrackedOffer,
+        own: &Contender,
+        total: &Resources,
+        is_guaranteed: bool,
+    ) -> Option<OfferCost> {
+        let PreemptionContext {
+            cache,
+            shares,
+            ledger,
+            starvation,
+            now_ms,
+            ..
+        } = &*self.context;
+        let is_own = offer.target.framework == own.framework;
+        if is_own && offer.charged.contains(total) {
+            // It is for another task of the framework.
+            return None;
+        }
+        if !offer.may_be_accepted() {
+            return Some(OfferCost::Protected);
+        }
+        if offer.must_rescind || self.unit.is_critical() {
+            return Some(OfferCost::Free);
+        }
+        if *now_ms < offer.protected_until_ms {
+            let is_owed =
+                is_within_guarantee(cache, shares, &offer.pool, &own.pool, &offer.charged);
+            return (!is_owed).then_some(if is_guaranteed && !is_own {
+                OfferCost::Free
+            } else {
+                OfferCost::Protected
+            });
+        }
+        let theirs = Contender {
+            framework: offer.target.framework.clone(),
+            pool: offer.pool.clone(),
+            next: Shares::offer_request(ledger.free()),
+        };
+        let is_free = match shares.precedence(own, &theirs).filter(|_| !is_own) {
+            Some(Precedence::Guarantee) => true,
+            Some(_) => !self.is_external() || self.is_unused(offer),
+            None => {
+                self.is_unused(offer) && (is_own || starvation.unit_of(&own.framework).is_some())
+            }
+        };
+        Some(if is_free {
+            OfferCost::Free
+        } else {
+            OfferCost::BelowEviction
+        })
+    }
+}
+
+impl PreemptionPlan {
+    fn victim_keys(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.victims
+            .iter()
+            .flat_map(|(tasks, _)| tasks)
+            .map(|task| &task.key)
+    }
+}
