@@ -64,8 +64,8 @@ pub use group::{
 };
 pub use mesos::{Connection, Letter, MesosTask};
 pub use mesos_container::{
-    MEMORY_UNLIMITED_BYTES, MesosCheck, MesosContainer, MesosRlimit, MesosRlimitResource,
-    MesosSecretVariable, MesosTerminal,
+    MEMORY_UNLIMITED_BYTES, MesosCheck, MesosContainer, MesosHostEntry, MesosRlimit,
+    MesosRlimitResource, MesosSecretVariable, MesosTerminal,
 };
 pub use offer::{Acceptance, AcceptedTask, Launched, Offer, OfferPhase, OfferSpec, Refusal};
 pub use offer::{Conversion, OfferStatus, OfferedReservation, OfferedVolume};

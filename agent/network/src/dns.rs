@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{HostAlias, PodDNSConfig};
-use manifests::kinds::PodSettings;
+use manifests::kinds::{MesosContainer, PodSettings};
 use runtime::container_spec::{NetworkMode, RunContainers};
 use serde::Deserialize;
 
@@ -73,6 +73,31 @@ pub(crate) fn pod_resolv_conf(pod: &PodSettings, network: &str) -> String {
     }
 }
 
+/// Appends the extra hosts of a Mesos task to the `/etc/hosts` of its network.
+pub(crate) fn mesos_hosts(settings: &MesosContainer, network: &str) -> String {
+    let extra = settings.extra_hosts.iter();
+    let extra = extra.map(|entry| format!("{}\t{}\n", entry.ip, entry.name));
+    let lines = network.lines().map(|line| format!("{line}\n"));
+    lines.chain(extra).collect()
+}
+
+/// Applies the name servers and search domains of a Mesos task to the `/etc/resolv.conf` of its
+/// network. As in Docker, they replace the network's, and the domain `.` stands for none.
+pub(crate) fn mesos_resolv_conf(settings: &MesosContainer, network: &str) -> String {
+    if settings.nameservers.is_empty() && settings.search_domains.is_empty() {
+        return network.to_owned();
+    }
+    let mut dns = Dns::parse(network);
+    if !settings.nameservers.is_empty() {
+        dns.nameservers.clone_from(&settings.nameservers);
+    }
+    if !settings.search_domains.is_empty() {
+        dns.search.clone_from(&settings.search_domains);
+        dns.search.retain(|domain| domain != ".");
+    }
+    dns.to_resolv_conf()
+}
+
 /// The cluster's DNS, as a run of one namespace uses it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterDns {
@@ -87,10 +112,11 @@ impl ClusterDns {
     pub fn is_used_by(run: &RunContainers) -> bool {
         let policy = run.pod.as_ref().map(|pod| pod.dns_policy.as_str());
         let is_bridged = run.network == NetworkMode::Bridge;
+        let has_own_servers = run.mesos.iter().any(|own| !own.nameservers.is_empty());
         match policy {
             Some("ClusterFirstWithHostNet") => true,
             Some("Default" | "None") => false,
-            Some(_) | None => is_bridged && !run.host_dns,
+            Some(_) | None => is_bridged && !run.host_dns && !has_own_servers,
         }
     }
 
@@ -341,6 +367,24 @@ mod tests {
             host_network_hosts(&named, "::1 here\n"),
             format!("# Kubernetes-managed hosts file (host network).\n::1 here\n{added}")
         );
+    }
+
+    #[test]
+    fn a_mesos_task_replaces_name_servers_and_search_domains() {
+        for (settings, expected) in [
+            (json!({}), HOST_CONF),
+            (
+                json!({"nameservers": ["10.0.0.2"]}),
+                "nameserver 10.0.0.2\nsearch lan\noptions ndots:1 edns0\n",
+            ),
+            (
+                json!({"searchDomains": ["."]}),
+                "nameserver 9.9.9.9\noptions ndots:1 edns0\n",
+            ),
+        ] {
+            let settings = serde_json::from_value(settings).unwrap();
+            assert_eq!(mesos_resolv_conf(&settings, HOST_CONF), expected);
+        }
     }
 
     #[test]

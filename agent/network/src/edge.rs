@@ -141,14 +141,14 @@ impl NetworkManager {
         id: &RunId,
         run: &RunContainers,
     ) -> Result<BTreeMap<String, PathBuf>, String> {
-        let Some(pod) = etc_files::host_network_pod(run).cloned() else {
+        if !etc_files::needs_host_network_files(run) {
             return Ok(BTreeMap::new());
-        };
-        let dir = self.inner.network_dir(id);
-        let written = self.blocking(move |_| etc_files::write_for_host_network(&dir, &pod));
+        }
+        let (dir, run) = (self.inner.network_dir(id), run.clone());
+        let written = self.blocking(move |_| etc_files::write_for_host_network(&dir, &run));
         written
             .await
-            .map_err(|e| format!("cannot write the Pod's /etc/hosts and /etc/resolv.conf: {e}"))
+            .map_err(|e| format!("cannot write the task's /etc/hosts and /etc/resolv.conf: {e}"))
     }
 
     async fn set_up(

@@ -307,18 +307,30 @@ async fn check_images(tasks: &mut TaskLauncher, dir: &Path) -> TestResult<()> {
     ]);
     let image = json!({"image": {"type": "DOCKER", "docker": {"name": name}}});
     let mesos = json!({"type": "MESOS", "mesos": image, "volumes": volumes});
-    let docker = json!({"type": "DOCKER", "hostname": "web.example", "docker": {
-        "image": name, "network": "NONE",
-        "parameters": [{"key": "label", "value": "a=b"}, {"key": "user", "value": "web"}],
-    }});
+    let parameters = [
+        ("label", "a=b"),
+        ("user", "web"),
+        ("add-host", "db:10.0.0.9"),
+        ("dns", "127.0.0.2"),
+        ("dns-search", "corp.example"),
+        ("env", "MESOS_TASK_ID"),
+    ];
+    let parameters = parameters.map(|(key, value)| json!({"key": key, "value": value}));
+    let docker = |network: &str| {
+        let docker = json!({"image": name, "network": network, "parameters": parameters});
+        json!({"container": {"type": "DOCKER", "hostname": "web.example", "docker": docker}})
+    };
     // The image has no user `nobody`.
     let in_mesos = r#"test "$(id -un) $(pwd) $MESOS_SANDBOX" = 'nobody /mnt/mesos/sandbox /mnt/mesos/sandbox' &&
         touch /data/own && test -e inner/data/own && test "$(cat key)" = s"#;
-    let in_docker = r#"test "$(id -u) $(cat /proc/sys/kernel/hostname)" = '1000 web.example'"#;
+    let in_docker = r#"test "$(id -u) $(cat /proc/sys/kernel/hostname)" = '1000 web.example' &&
+        grep -q '^10.0.0.9.db$' /etc/hosts && grep -q localhost /etc/hosts && test -n "$MESOS_TASK_ID" &&
+        test "$(grep -E '^(nameserver|search)' /etc/resolv.conf | tr '\n' ' ')" = 'nameserver 127.0.0.2 search corp.example '"#;
     tasks
         .run(&[
             ("mesos", in_mesos, json!({"container": mesos})),
-            ("docker", in_docker, json!({"container": docker})),
+            ("docker", in_docker, docker("NONE")),
+            ("docker-host", in_docker, docker("HOST")),
         ])
         .await?;
     tasks.check_grace_period(dir, &[("image", mesos)]).await

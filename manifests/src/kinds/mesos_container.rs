@@ -34,6 +34,15 @@ pub struct MesosContainer {
     /// If set, the command's standard streams are a terminal of this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<MesosTerminal>,
+    /// Additional entries of `/etc/hosts`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extra_hosts: Vec<MesosHostEntry>,
+    /// If set, the IP addresses that replace the name servers in `/etc/resolv.conf`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nameservers: Vec<String>,
+    /// If set, the domains that replace the search list in `/etc/resolv.conf`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub search_domains: Vec<String>,
     /// Environment variables whose values are in Secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secret_env: Vec<MesosSecretVariable>,
@@ -47,6 +56,16 @@ pub struct MesosContainer {
     /// A check whose result is only reported, in `status.checkResult`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<MesosCheck>,
+}
+
+/// An entry of `/etc/hosts`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MesosHostEntry {
+    /// The host name.
+    pub name: String,
+    /// Its IP address.
+    pub ip: String,
 }
 
 /// One rlimit.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::{fs, io};
 
-use manifests::kinds::PodSettings;
+use manifests::kinds::{MesosContainer, PodSettings};
 use runtime::RunId;
 use runtime::container_spec::{RunContainers, RunNetwork};
 use runtime::edge::kernel::host;
@@ -26,6 +26,7 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 pub(super) struct EtcFiles {
     hostname: String,
     pod: Option<Box<PodSettings>>,
+    mesos: Box<MesosContainer>,
 }
 
 impl EtcFiles {
@@ -33,6 +34,7 @@ impl EtcFiles {
         Self {
             hostname: run.hostname.clone().unwrap_or_else(|| id.uid().to_owned()),
             pod: run.pod.clone(),
+            mesos: run.mesos.clone().unwrap_or_default(),
         }
     }
 
@@ -44,7 +46,11 @@ impl EtcFiles {
         address: Option<IpAddr>,
         cni: &Dns,
     ) -> io::Result<RunNetwork> {
-        let Self { hostname, pod } = self;
+        let Self {
+            hostname,
+            pod,
+            mesos,
+        } = self;
         let upstream = fs::read_to_string(UPSTREAM_RESOLV_CONF).ok();
         let reachable = dns::resolv_conf(&read(RESOLV_CONF), upstream.as_deref());
         let resolv_conf = cni.override_resolv_conf(&reachable);
@@ -53,7 +59,10 @@ impl EtcFiles {
                 dns::pod_hosts(pod, hostname, address),
                 dns::pod_resolv_conf(pod, &resolv_conf),
             ),
-            None => (dns::hosts(hostname, address), resolv_conf),
+            None => (
+                dns::mesos_hosts(mesos, &dns::hosts(hostname, address)),
+                dns::mesos_resolv_conf(mesos, &resolv_conf),
+            ),
         };
         let files = [
             (HOSTS, hosts),
@@ -69,27 +78,42 @@ impl EtcFiles {
     }
 }
 
-/// Returns the settings of a Pod on the host network, if it needs files of its own. Host processes
-/// use the host's files unless the Pod changes them, because a mount needs root.
-pub(super) fn host_network_pod(run: &RunContainers) -> Option<&PodSettings> {
-    let has_image = run.containers.iter().any(|one| one.spec.image.is_some());
-    let needs_files = |pod: &&PodSettings| {
-        let changes_dns = pod.dns_config.is_some() || ClusterDns::is_used_by(run);
-        has_image || !pod.host_aliases.is_empty() || changes_dns
+/// Returns true if a run on the host network needs files of its own. Host processes use the host's
+/// files unless the Pod changes them, because a mount needs root.
+pub(super) fn needs_host_network_files(run: &RunContainers) -> bool {
+    let Some(pod) = &run.pod else {
+        return run.mesos.as_ref().is_some_and(|own| {
+            let changes_dns = !own.nameservers.is_empty() || !own.search_domains.is_empty();
+            !own.extra_hosts.is_empty() || changes_dns
+        });
     };
-    run.pod.as_deref().filter(needs_files)
+    let has_image = run.containers.iter().any(|one| one.spec.image.is_some());
+    let changes_dns = pod.dns_config.is_some() || ClusterDns::is_used_by(run);
+    has_image || !pod.host_aliases.is_empty() || changes_dns
 }
 
-/// Writes the files of a Pod on the host network.
+/// Writes the files of a run on the host network.
 pub(super) fn write_for_host_network(
     dir: &NetworkDir,
-    pod: &PodSettings,
+    run: &RunContainers,
 ) -> io::Result<BTreeMap<String, PathBuf>> {
+    let (hosts, resolv_conf) = (read(HOSTS), read(RESOLV_CONF));
+    let (hosts, resolv_conf) = match (&run.pod, &run.mesos) {
+        (Some(pod), _) => (
+            dns::host_network_hosts(pod, &hosts),
+            dns::pod_resolv_conf(pod, &resolv_conf),
+        ),
+        (None, Some(mesos)) => (
+            dns::mesos_hosts(mesos, &hosts),
+            dns::mesos_resolv_conf(mesos, &resolv_conf),
+        ),
+        (None, None) => (hosts, resolv_conf),
+    };
     dir.create()?;
     dir.write_files(&[
-        (HOSTS, dns::host_network_hosts(pod, &read(HOSTS))),
+        (HOSTS, hosts),
         (HOSTNAME, format!("{}\n", host::hostname())),
-        (RESOLV_CONF, dns::pod_resolv_conf(pod, &read(RESOLV_CONF))),
+        (RESOLV_CONF, resolv_conf),
     ])
 }
 
@@ -104,6 +128,8 @@ impl NetworkManager {
         let mut text = cluster.resolv_conf(&read(RESOLV_CONF));
         if let Some(pod) = &run.pod {
             text = dns::pod_resolv_conf(pod, &text);
+        } else if let Some(mesos) = &run.mesos {
+            text = dns::mesos_resolv_conf(mesos, &text);
         }
         let dir = self.inner.network_dir(id);
         dir.write_files(&[(RESOLV_CONF, text)]).map(drop)
@@ -128,12 +154,16 @@ mod tests {
             serde_json::from_value(json!({"members": containers, "pod": pod})).unwrap()
         };
         let aliases = json!({"uid": "u", "hostAliases": [{"ip": "10.0.0.9", "hostnames": ["a"]}]});
-        assert!(host_network_pod(&run(Some("app"), json!(null))).is_none());
-        assert!(host_network_pod(&run(Some("app"), json!({"uid": "u"}))).is_some());
-        assert!(host_network_pod(&run(None, json!({"uid": "u"}))).is_none());
+        assert!(!needs_host_network_files(&run(Some("app"), json!(null))));
+        assert!(needs_host_network_files(&run(
+            Some("app"),
+            json!({"uid": "u"})
+        )));
+        assert!(!needs_host_network_files(&run(None, json!({"uid": "u"}))));
         let (root, changed) = (tempfile::tempdir().unwrap(), run(None, aliases));
         let dir = NetworkDir(root.path().join("u.0"));
-        let files = write_for_host_network(&dir, host_network_pod(&changed).unwrap()).unwrap();
+        assert!(needs_host_network_files(&changed));
+        let files = write_for_host_network(&dir, &changed).unwrap();
         let hosts = fs::read_to_string(&files[HOSTS]).unwrap();
         assert!(hosts.contains(&read(HOSTS)) && hosts.ends_with("\n10.0.0.9\ta\n"));
     }

@@ -1,15 +1,18 @@
 //! Converts `docker.parameters`, which Mesos passes to `docker run` as `--KEY=VALUE`.
 
+use std::net::IpAddr;
+
+use manifests::kinds::MesosHostEntry;
 use manifests::resources::{CPUS, PIDS};
 
 use super::{SpecDraft, TaskInfoError, non_empty};
 use crate::message::{ContainerVolume, DockerParameter, RlimitInfo, SeccompInfo};
 
 /// The supported keys, for the error message.
-const SUPPORTED: &str = "cap-add, cap-drop, cpu-quota, cpus, entrypoint, env, hostname, init, \
-    ipc=host, label, log-driver=none|json-file|local, log-opt=max-size|max-file, network, pid=host, \
-    pids-limit, privileged, read-only, rm, security-opt, shm-size, stop-signal, tmpfs, tty, ulimit, \
-    user, volume and workdir";
+const SUPPORTED: &str = "add-host, cap-add, cap-drop, cpu-quota, cpus, dns, dns-search, entrypoint, \
+    env, hostname, init, ipc=host, label, log-driver=none|json-file|local, log-opt=max-size|max-file, \
+    network, pid=host, pids-limit, privileged, read-only, rm, security-opt, shm-size, stop-signal, \
+    tmpfs, tty, ulimit, user, volume and workdir";
 
 impl SpecDraft {
     pub(super) fn add_docker_parameter(
@@ -39,10 +42,10 @@ impl SpecDraft {
             }
             // Unlike Mesos's users, this one is a user of the image.
             ("user", _) => (self.spec.user, self.mesos.user) = (Some(own), None),
-            ("env", _) => {
-                let (name, text) = value.split_once('=').ok_or("write NAME=VALUE")?;
-                self.spec.env.insert(name.to_owned(), text.to_owned());
-            }
+            ("env", _) => self.add_docker_variable(value)?,
+            ("add-host", _) => self.container.extra_hosts.push(host_entry(value)?),
+            ("dns", _) => self.container.nameservers.push(ip_address(value)?),
+            ("dns-search", _) => self.container.search_domains.push(domain(value)?),
             ("workdir", _) => self.spec.working_dir = Some(own),
             ("entrypoint", _) => self.set_entrypoint(value)?,
             ("hostname", _) => self.spec.network.get_or_insert_default().hostname = Some(own),
@@ -81,6 +84,19 @@ impl SpecDraft {
         Ok(())
     }
 
+    /// `NAME` alone passes on a variable of Mesos's Docker executor. Those are the task's own, which
+    /// the container already has. The agent's environment is not passed on.
+    fn add_docker_variable(&mut self, text: &str) -> Result<(), String> {
+        if text.is_empty() || text.starts_with('=') {
+            return Err("write NAME or NAME=VALUE".to_owned());
+        }
+        if let Some((name, value)) = text.split_once('=') {
+            self.container.secret_env.retain(|own| own.name != name);
+            self.spec.env.insert(name.to_owned(), value.to_owned());
+        }
+        Ok(())
+    }
+
     /// Replaces the image's entrypoint, or the shell that Mesos puts in its place.
     fn set_entrypoint(&mut self, program: &str) -> Result<(), String> {
         let program = non_empty(program).ok_or("name a program")?;
@@ -104,6 +120,26 @@ impl SpecDraft {
             _ => Err("Stoa supports only no-new-privileges and seccomp=unconfined".to_owned()),
         }
     }
+}
+
+/// Parses `NAME:IP` or `NAME=IP`. An IPv6 address may be in brackets.
+fn host_entry(text: &str) -> Result<MesosHostEntry, String> {
+    let (name, ip) = text.split_once([':', '=']).ok_or("write NAME:IP")?;
+    Ok(MesosHostEntry {
+        name: domain(name)?,
+        ip: ip_address(ip.trim_matches(['[', ']']))?,
+    })
+}
+
+fn ip_address(text: &str) -> Result<String, String> {
+    let address = text.parse::<IpAddr>().map(|address| address.to_string());
+    address.map_err(|_invalid| format!("'{text}' is not an IP address"))
+}
+
+fn domain(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    let name = non_empty(text).filter(|name| name.chars().all(is_allowed));
+    name.ok_or_else(|| format!("'{text}' is not a DNS name"))
 }
 
 /// Converts a size such as `64m` or `1GB`, whose units are binary, to a quantity.

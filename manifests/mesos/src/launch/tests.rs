@@ -88,6 +88,31 @@ fn docker_may_add_a_capability_that_a_pod_cannot_have_without_escalation() {
 }
 
 #[test]
+fn docker_parameters_set_hosts_name_servers_and_variables() {
+    let parameters = [
+        ("add-host", "db:10.0.0.9"),
+        ("add-host", "six=[::1]"),
+        ("dns", "10.0.0.2"),
+        ("dns-search", "corp.example"),
+        ("env", "OWN"),
+        ("env", "PATH"),
+    ];
+    let parameters = parameters.map(|(key, value)| json!({"key": key, "value": value}));
+    let more = json!({
+        "command": {"value": "x", "environment": {"variables": [{"name": "OWN", "value": "1"}]}},
+        "container": docker(&json!({"parameters": parameters})),
+    });
+    let expected = json!({
+        "/mesos/container": {
+            "extraHosts": [{"name": "db", "ip": "10.0.0.9"}, {"name": "six", "ip": "::1"}],
+            "nameservers": ["10.0.0.2"], "searchDomains": ["corp.example"],
+        },
+        "/env": {"OWN": "1", "MESOS_ALLOCATION_ROLE": "*"},
+    });
+    assert_fields(&convert("", &more), &expected);
+}
+
+#[test]
 fn the_user_is_the_commands_or_else_the_frameworks() {
     let parameter = docker(&json!({"parameters": [{"key": "user", "value": "web"}]}));
     let docker = docker(&json!({}));
@@ -230,7 +255,7 @@ fn invalid_tasks_are_rejected_with_a_reason() {
         json!({"container": fields})
     };
     let rlimit = json!({"type": "RLMT_NOFILE", "soft": 2, "hard": 1});
-    let log_driver = json!({"parameters": [{"key": "log-driver", "value": "x"}]});
+    let parameter = |key: &str, value: &str| json!({"container": docker(&json!({"parameters": [{"key": key, "value": value}]}))});
     let check = json!({"type": "COMMAND", "command": {"command": {"value": "x", "user": "b"}}});
     for (more, words) in [
         (json!({"command": null}), "at least one"),
@@ -252,7 +277,11 @@ fn invalid_tasks_are_rejected_with_a_reason() {
             "invalid health check",
         ),
         (json!({"check": check}), "the task's user"),
-        (json!({"container": docker(&log_driver)}), "'log-driver'"),
+        (parameter("log-driver", "x"), "'log-driver'"),
+        (parameter("add-host", "db:host-gateway"), "not an IP"),
+        (parameter("add-host", "a b:10.0.0.9"), "not a DNS name"),
+        (parameter("dns", "ns.example"), "not an IP address"),
+        (parameter("env", "=1"), "NAME or NAME=VALUE"),
         (
             json!({"container": docker(&json!({"network": "USER"}))}),
             "needs a name",
