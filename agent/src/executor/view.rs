@@ -189,6 +189,19 @@ pub(crate) fn state(agent_info: &LocalAgentInfo, objects: &[MesosTaskVersion]) -
     })
 }
 
+/// Adds the agent's resources to `/state`. `by_role` has their `Resource` messages, by the role that
+/// they are reserved for, or `*`.
+pub(crate) fn add_reservations(state: &mut Value, mut by_role: BTreeMap<String, Vec<Value>>) {
+    let totals =
+        |list: &[Value]| resource_totals(&amounts::from_mesos(&list.into()).unwrap_or_default());
+    let unreserved = by_role.remove("*").unwrap_or_default();
+    let reserved = by_role.iter().map(|(role, list)| (role, totals(list)));
+    state["reserved_resources"] = reserved.collect();
+    state["reserved_resources_full"] = by_role.into_iter().collect();
+    state["unreserved_resources"] = totals(&unreserved);
+    state["unreserved_resources_full"] = unreserved.into();
+}
+
 /// Returns the response to a GET call of the agent's operator API, or `None` if the call is not
 /// supported.
 pub(crate) fn get_response(

@@ -52,7 +52,7 @@ impl std::fmt::Debug for MesosAuthenticator {
 
 /// An authenticated identity, without an API client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct CallerIdentity {
+pub(crate) struct CallerIdentity {
     principal: Option<String>,
     namespace: String,
     user: String,
@@ -205,7 +205,13 @@ impl CallerIdentity {
     }
 
     /// See [`MesosCaller::may`].
-    fn may(&self, authorize: &AuthorizeFn, verb: &str, plural: &str, object: (&str, &str)) -> bool {
+    pub(crate) fn may(
+        &self,
+        authorize: &AuthorizeFn,
+        verb: &str,
+        plural: &str,
+        object: (&str, &str),
+    ) -> bool {
         // Local programs are confined to their namespace, even if stored role bindings grant more.
         let reads_cluster =
             matches!(plural, "agents" | "resourcepools") && matches!(verb, "list" | "watch");

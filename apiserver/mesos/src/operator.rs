@@ -11,6 +11,8 @@ mod response;
 
 mod snapshot;
 
+mod agent_reservations;
+
 mod browser;
 
 mod call;
@@ -54,6 +56,7 @@ mod tests;
 
 use mesos_listener::{MesosRequest, MesosResponse};
 
+pub(crate) use agent_reservations::visible_resources;
 pub(crate) use browser::check_cross_site;
 pub use call::operator_calls;
 pub(crate) use counters::MessageCounters;

@@ -58,9 +58,13 @@ pub(super) fn review_agent_clients(args: &Args, handle: &Handle) -> Arc<MesosAcc
         }),
         args.mesos_listen.is_some(),
     ));
-    let review: Arc<MesosAccessFn> = Arc::new(move |authorization, request| {
+    let review: Arc<MesosAccessFn> = Arc::new(move |agent, authorization, request| {
         let reviewer = Arc::clone(&reviewer);
-        Box::pin(async move { reviewer.review(authorization.as_deref(), &request).await })
+        Box::pin(async move {
+            reviewer
+                .review(&agent, authorization.as_deref(), &request)
+                .await
+        })
     });
     handle.review_mesos_access(&review);
     review

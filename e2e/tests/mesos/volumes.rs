@@ -313,9 +313,7 @@ async fn operators_and_tasks() -> TestResult<()> {
         .accept(&offer, &[launch("user", &offer, "sleep 600")])
         .await?;
     framework.wait_for_state("user", "TASK_RUNNING").await?;
-    let pages =
-        http::round_trip(&address, &RawHttpRequest::new("GET", "/slaves", Vec::new())).await?;
-    assert!(pages.text().contains("db#data#1"), "{}", pages.text());
+    check_pages(&address, &offer).await?;
     let destroy = json!({"volumes": [volume(16.0)]});
     assert_eq!(call("DESTROY_VOLUMES", destroy.clone()).await?, 409);
     framework
@@ -330,6 +328,29 @@ async fn operators_and_tasks() -> TestResult<()> {
     assert_eq!(call("UNRESERVE_RESOURCES", reserved).await?, 202);
     offer_with(&mut framework, &[free("cpus", 4.0), free("disk", 1024.0)]).await?;
     cluster.finish();
+    Ok(())
+}
+
+/// The master and the agent show the same reservations and volumes.
+async fn check_pages(master: &str, offer: &Value) -> TestResult<()> {
+    let page = async |address: &str, path: &str| -> TestResult<Value> {
+        let request = RawHttpRequest::new("GET", path, Vec::new());
+        let response = http::round_trip(address, &request).await?;
+        Ok(serde_json::from_slice(&response.expect_status(200)?.body)?)
+    };
+    let at = &offer["url"]["address"];
+    let agent = format!("{}:{}", at["ip"].as_str().unwrap(), at["port"]);
+    let (state, slaves) = (
+        page(&agent, "/state").await?,
+        page(master, "/slaves").await?,
+    );
+    let reserved = state["reserved_resources_full"]["db"].to_string();
+    assert!(reserved.contains("db#data#1"), "{state}");
+    for field in ["reserved_resources_full", "unreserved_resources_full"] {
+        assert_eq!(state[field], slaves["slaves"][0][field]);
+    }
+    assert_eq!(state["reserved_resources"]["db"]["disk"], 48.0);
+    assert_eq!(state["unreserved_resources"]["cpus"], 3.0);
     Ok(())
 }
 

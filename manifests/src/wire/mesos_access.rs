@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// The header that carries the client's `Authorization` header. The credentials are not in the
 /// body, because the audit log may record bodies.
@@ -17,6 +18,9 @@ pub struct MesosAccessRequest {
     pub distrust_reason: Option<String>,
     /// The namespaces for which the agent needs the client's permissions.
     pub namespaces: Vec<String>,
+    /// Whether the agent needs [`MesosGrant::resources_by_role`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_reservations: bool,
 }
 
 /// The servers' decision.
@@ -41,6 +45,10 @@ pub struct MesosGrant {
     pub sees_agent: bool,
     /// Its permissions in each requested namespace.
     pub namespaces: BTreeMap<String, Vec<MesosTaskPermission>>,
+    /// On request: the agent's resources as Mesos `Resource` messages, by the role that they are
+    /// reserved for, or `*`. Reservations and Volumes that the client may not list are left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources_by_role: Option<BTreeMap<String, Vec<Value>>>,
 }
 
 /// What a client may do with the Mesos tasks of one namespace.

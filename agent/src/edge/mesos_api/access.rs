@@ -84,7 +84,7 @@ impl AccessReviewer {
             authorization: None,
             distrust_reason: Some("it has no client"),
         };
-        let response = self.review(&nobody, Vec::new()).await;
+        let response = self.review(&nobody, MesosAccessRequest::default()).await;
         let is_enabled = response.map_or(was_enabled, |one| one != MesosAccessResponse::Disabled);
         *known = Some((is_enabled, Instant::now()));
         is_enabled
@@ -101,15 +101,23 @@ impl AccessReviewer {
             distrust_reason: self.local.distrust_reason(request),
         };
         let namespaces: BTreeSet<String> = namespaces.into_iter().map(str::to_owned).collect();
+        let wanted = MesosAccessRequest {
+            wants_reservations: super::endpoint(request) == "/state",
+            ..in_namespaces(namespaces)
+        };
         Ok(AgentApiClient {
-            grant: self.grant(&proof, namespaces.into_iter().collect()).await?,
+            grant: self.grant(&proof, wanted).await?,
             proof,
             reviewer: Arc::clone(self),
         })
     }
 
-    async fn grant(&self, proof: &ClientProof, namespaces: Vec<String>) -> ApiResult<MesosGrant> {
-        match self.review(proof, namespaces).await {
+    async fn grant(
+        &self,
+        proof: &ClientProof,
+        wanted: MesosAccessRequest,
+    ) -> ApiResult<MesosGrant> {
+        match self.review(proof, wanted).await {
             Some(MesosAccessResponse::Granted(grant)) => Ok(grant),
             Some(MesosAccessResponse::Unauthenticated(message)) => {
                 let mut response = text(StatusCode::UNAUTHORIZED, message);
@@ -132,11 +140,11 @@ impl AccessReviewer {
     async fn review(
         &self,
         proof: &ClientProof,
-        namespaces: Vec<String>,
+        wanted: MesosAccessRequest,
     ) -> Option<MesosAccessResponse> {
         let body = MesosAccessRequest {
             distrust_reason: proof.distrust_reason.map(str::to_owned),
-            namespaces,
+            ..wanted
         };
         let mut request = Request::post(&self.path).header(CONTENT_TYPE, "application/json");
         if let Some(credentials) = &proof.authorization {
@@ -154,6 +162,14 @@ impl AccessReviewer {
     }
 }
 
+/// Returns a request for the client's permissions in these namespaces.
+fn in_namespaces(namespaces: impl IntoIterator<Item = String>) -> MesosAccessRequest {
+    MesosAccessRequest {
+        namespaces: namespaces.into_iter().collect(),
+        ..MesosAccessRequest::default()
+    }
+}
+
 impl AgentApiClient {
     /// Checks a permission, also in a namespace that the first review did not cover.
     pub(super) async fn may(
@@ -164,7 +180,9 @@ impl AgentApiClient {
         if self.grant.namespaces.contains_key(namespace) {
             return Ok(self.grant.allows(permission, namespace));
         }
-        let grant = self.reviewer.grant(&self.proof, vec![namespace.to_owned()]);
+        let grant = self
+            .reviewer
+            .grant(&self.proof, in_namespaces([namespace.to_owned()]));
         Ok(grant.await?.allows(permission, namespace))
     }
 
@@ -173,8 +191,8 @@ impl AgentApiClient {
     pub(super) async fn access_ended(&self, permission: MesosTaskPermission, namespace: &str) {
         loop {
             sleep(RECHECK_INTERVAL).await;
-            let namespaces = vec![namespace.to_owned()];
-            match self.reviewer.review(&self.proof, namespaces).await {
+            let wanted = in_namespaces([namespace.to_owned()]);
+            match self.reviewer.review(&self.proof, wanted).await {
                 Some(MesosAccessResponse::Granted(grant))
                     if grant.allows(permission, namespace) => {}
                 Some(_) => return,

@@ -31,6 +31,9 @@ impl MesosAgentApi {
             "/state" => {
                 let mut state = view::state(&view.agent, &view.objects);
                 state["pid"] = format!("slave(1)@{}", self.address).into();
+                if let Some(by_role) = &view.client.grant.resources_by_role {
+                    view::add_reservations(&mut state, by_role.clone());
+                }
                 state
             }
             "/monitor/statistics" | "/containers" => json!(self.measure(view).await),

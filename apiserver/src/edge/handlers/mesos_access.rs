@@ -15,9 +15,10 @@ use super::stoa_routes;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
 
-/// Decides on a client, given its `Authorization` header. Fails if the credentials cannot be verified
-/// right now.
+/// Decides on a client, given the agent's name and the client's `Authorization` header. Fails if the
+/// credentials cannot be verified right now.
 pub type MesosAccessFn = dyn Fn(
+        String,
         Option<String>,
         MesosAccessRequest,
     ) -> BoxFuture<'static, Result<MesosAccessResponse, String>>
@@ -40,7 +41,7 @@ pub(crate) async fn handle(
     let authorization = authorization.and_then(|value| value.to_str().ok().map(str::to_owned));
     let body = stoa_routes::read_json(context, request).await?;
     let decision = match context.mesos_access.get().and_then(Weak::upgrade) {
-        Some(review) => review(authorization, body)
+        Some(review) => review(agent.to_owned(), authorization, body)
             .await
             .map_err(StatusError::unavailable)?,
         None => MesosAccessResponse::Disabled,

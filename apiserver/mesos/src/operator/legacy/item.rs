@@ -164,11 +164,7 @@ pub(crate) fn agent_identity(name: &str, agent: &Agent) -> Value {
 
 /// Returns an agent's reserved, unreserved, used and offered resources as lists of `Resource`.
 pub(crate) fn full_resources(agent: &Agent, sum: &UsageTotals<'_>) -> Value {
-    let mut by_role: std::collections::BTreeMap<String, Vec<Value>> = Default::default();
-    for resource in sum.all_resources(agent) {
-        let list = by_role.entry(resource.stack.role().to_owned()).or_default();
-        list.extend(resource.to_mesos(mesos::resource::ResourceFormat::Both));
-    }
+    let mut by_role = sum.resources_by_role(agent);
     let unreserved = by_role.remove("*").unwrap_or_default();
     json!({
         "reserved_resources_full": by_role, "unreserved_resources_full": unreserved,

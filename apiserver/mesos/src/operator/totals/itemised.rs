@@ -6,7 +6,8 @@ use kube::ResourceExt;
 use manifests::kinds::{Agent, OfferedReservation, OfferedVolume};
 use manifests::resources::{DISK, Resources};
 use mesos::agent_resources::AgentResources;
-use mesos::resource::MesosResource;
+use mesos::resource::{MesosResource, ResourceFormat};
+use serde_json::Value;
 
 use super::{UsageTotals, add};
 use crate::operator::message::allocatable;
@@ -15,6 +16,16 @@ impl UsageTotals<'_> {
     /// Returns all resources of the agent.
     pub(crate) fn all_resources(&self, agent: &Agent) -> Vec<MesosResource> {
         self.itemise(None, agent).list()
+    }
+
+    /// Returns them as `Resource` messages, by the role that they are reserved for, or `*`.
+    pub(crate) fn resources_by_role(&self, agent: &Agent) -> BTreeMap<String, Vec<Value>> {
+        let mut by_role: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+        for resource in self.all_resources(agent) {
+            let list = by_role.entry(resource.stack.role().to_owned()).or_default();
+            list.extend(resource.to_mesos(ResourceFormat::Both));
+        }
+        by_role
     }
 
     /// Returns the resources of the agent that no task uses, with the Volumes of one namespace.
