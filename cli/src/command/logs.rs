@@ -93,7 +93,20 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         if count > 1 {
             eprintln!("Found {count} pods, using pod/{}", chosen.name);
         }
-        return print(&cluster, &args, &chosen.name, output::raw).await;
+        let executor = custom_executor(&cluster, &chosen.name).await;
+        if let Some(executor) = &executor {
+            eprintln!(
+                "task/{} runs in a custom executor, using task/{executor}",
+                chosen.name
+            );
+        }
+        return print(
+            &cluster,
+            &args,
+            &executor.unwrap_or(chosen.name),
+            output::raw,
+        )
+        .await;
     }
     if args.follow && count > args.max_log_requests {
         return Err(CliError::new(format!("there are {count} Pods to follow"))
@@ -106,6 +119,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let each = futures::stream::iter(names).map(|name| print_prefixed(&cluster, &args, name));
     let concurrency = if args.follow { count } else { 1 };
     each.buffer_unordered(concurrency).try_collect().await
+}
+
+/// Returns the Task of the executor that runs a task and has its output. A failure is left to the
+/// request for the log, which a user may be permitted to read without the task.
+async fn custom_executor(cluster: &ClusterConnection, name: &str) -> Option<String> {
+    let request = CliRequest::get(task_path(&cluster.namespace, name));
+    let task: Task = codec::from_value(&cluster.fetch(request).await.ok()?).ok()?;
+    task.spec.executor
 }
 
 /// Prints whole lines with the Pod's name, so that the logs of several Pods can be interleaved.

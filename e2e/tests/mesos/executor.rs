@@ -22,6 +22,10 @@ pub(crate) fn runs_tasks_and_exchanges_messages() {
         let mut framework = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
         launch(&mut framework, MesosWireFormat::Json, &[("stays", "stay")]).await?;
         framework.wait_for_state("stays", "TASK_RUNNING").await?;
+        let name = ::mesos::names::task(framework.id(), "stays");
+        let logs = cluster.stoa(&["logs", &name]).await?;
+        assert!(logs.stderr.contains("custom executor"), "{}", logs.stderr);
+        assert_eq!(logs.ok()?, "starting\n");
         cluster.kill("a1").await?;
         cluster.restart("a1")?;
         cluster.wait_agents_ready().await?;
@@ -91,7 +95,7 @@ async fn launch(
     };
     let executor = json!({
         "executor_id": {"value": ID},
-        "command": {"value": format!("exec '{program}' mesos-executor{flag}")},
+        "command": {"value": format!("echo starting; exec '{program}' mesos-executor{flag}")},
         "resources": scheduler::resources(0.1, 64.0),
     });
     let offer = large_offer(framework).await?;

@@ -140,6 +140,11 @@ pub(crate) async fn handle(
     let name = info.path.name.as_deref().unwrap_or_default();
     let socket = websocket::upgrade_request(&request)?;
     let task = get_task(context, &info, name).await?;
+    if let Some(executor) = str_at(&task, "/spec/executor") {
+        return Err(StatusError::bad_request(format!(
+            "task \"{name}\" runs in a custom executor: its output is in the log of task \"{executor}\""
+        )));
+    }
     let agent = task_agent(&task, name)?;
     let mut path = agent_path(subresource, &task, &info.params)?;
     if info.path.is_pod() {
