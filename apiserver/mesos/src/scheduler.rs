@@ -13,6 +13,8 @@ pub(crate) mod events;
 
 pub(crate) mod framework;
 
+pub(crate) mod demand;
+
 pub(crate) mod legacy_pools;
 
 pub(crate) mod session;

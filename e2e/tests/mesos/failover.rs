@@ -5,7 +5,8 @@ use std::time::Duration;
 use ::mesos::wire::MesosWireFormat;
 use harness::mesos::scheduler::{self, TestScheduler};
 use harness::{ClusterConfig, TestCluster, TestResult, error, host, objects, wait};
-use kube::Client;
+use kube::{Api, Client};
+use manifests::kinds::Framework;
 use manifests::lifecycle::TaskState;
 use serde_json::json;
 
@@ -25,6 +26,7 @@ pub(crate) fn loses_no_updates() {
         let others = cluster.server_names();
         let others: Vec<_> = others.into_iter().filter(|name| *name != leader).collect();
 
+        check_handover(&cluster, &others[0], &leader).await?;
         check_failover_timeout(&cluster, &others[0]).await?;
         let address = cluster.mesos_address(&leader)?;
         let info = scheduler::framework_info("failover", 600.0);
@@ -62,6 +64,23 @@ pub(crate) fn loses_no_updates() {
         cluster.finish();
         Ok(())
     });
+}
+
+/// A server stores the acknowledgements that it has received before the next one sends updates.
+async fn check_handover(cluster: &TestCluster, from: &str, to: &str) -> TestResult<()> {
+    let (first, second) = (cluster.mesos_address(from)?, cluster.mesos_address(to)?);
+    let [before, now] = crate::lifecycle::resubscribe_after_a_burst(&first, &second).await?;
+    let frameworks = Api::<Framework>::default_namespaced(cluster.client(to).await?);
+    wait::until("the first server to hand over", TIMEOUT, async || {
+        let status = frameworks.get(now.id()).await?.status;
+        let connection = status.unwrap().connection.unwrap();
+        let is_flushed = connection.flushed_stream.as_deref() == Some(before.stream_id());
+        error::ensure(is_flushed && connection.connected, || {
+            format!("{connection:?}")
+        })
+    })
+    .await?;
+    now.tear_down().await
 }
 
 /// A framework that exceeds its failover timeout is removed, and its tasks are killed.

@@ -144,28 +144,40 @@ async fn check_updates_resent(
 pub(crate) fn acknowledged_updates_are_not_resent() {
     host::run_test(async || {
         let (cluster, address) = start_small_cluster().await?;
-        let info = scheduler::framework_info("burst", 600.0);
-        let mut before = TestScheduler::start(&address, MesosWireFormat::Json, info).await?;
-        let offer = before.next_offer().await?;
-        let ids: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
-        let tasks = ids
-            .iter()
-            .map(|id| scheduler::command_task(id, &offer, "true"));
-        before.launch(&offer, &tasks.collect::<Vec<_>>()).await?;
-        let mut updates = Vec::new();
-        for id in &ids {
-            updates.push(before.next_update(id).await?);
-        }
-        for update in updates.iter().flat_map(|update| [update, update]) {
-            before.acknowledge(update).await?;
-        }
-        let mut now = before.resubscribe(&address).await?;
-        for (id, acknowledged) in ids.iter().zip(&updates) {
-            assert_ne!(now.next_update(id).await?["uuid"], acknowledged["uuid"]);
-        }
+        resubscribe_after_a_burst(&address, &address).await?;
         cluster.finish();
         Ok(())
     });
+}
+
+/// Acknowledges a burst of updates at one server, and at once resubscribes at the `next`. Returns
+/// both subscriptions.
+pub(crate) async fn resubscribe_after_a_burst(
+    address: &str,
+    next: &str,
+) -> TestResult<[TestScheduler; 2]> {
+    let info = scheduler::framework_info("burst", 600.0);
+    let mut before = TestScheduler::start(address, MesosWireFormat::Json, info).await?;
+    let offer = crate::executor::large_offer(&mut before).await?;
+    let ids: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
+    let tasks = ids.iter().map(|id| {
+        let mut task = scheduler::command_task(id, &offer, "true");
+        task["resources"] = scheduler::resources(0.01, 32.0);
+        task
+    });
+    before.launch(&offer, &tasks.collect::<Vec<_>>()).await?;
+    let mut updates = Vec::new();
+    for id in &ids {
+        updates.push(before.next_update(id).await?);
+    }
+    for update in updates.iter().flat_map(|update| [update, update]) {
+        before.acknowledge(update).await?;
+    }
+    let mut now = before.resubscribe(next).await?;
+    for (id, acknowledged) in ids.iter().zip(&updates) {
+        assert_ne!(now.next_update(id).await?["uuid"], acknowledged["uuid"]);
+    }
+    Ok([before, now])
 }
 
 async fn check_reconciliation(framework: &mut TestScheduler) -> TestResult<()> {

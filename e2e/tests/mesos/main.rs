@@ -7,6 +7,7 @@
 )]
 
 mod agent_api;
+mod demand;
 mod executor;
 mod executor_limits;
 mod failover;
@@ -100,6 +101,6 @@ fn trials() -> Vec<Trial> {
         .chain(volumes::trials())
         .chain(tasks::trials())
         .chain(others::trials())
-        .chain([jvm::trial()])
+        .chain([demand::trial(), jvm::trial()])
         .collect()
 }

@@ -97,4 +97,8 @@ pub struct Connection {
     /// When `connected` last changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<MicroTime>,
+    /// The latest stream that has ended and whose acknowledgements are stored. The server of a new
+    /// stream waits for this before it resends updates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flushed_stream: Option<String>,
 }

@@ -9,10 +9,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Patch, PatchParams};
-use manifests::kinds::{Agent, Framework, Letter, Refusal, Task};
+use manifests::kinds::{Agent, Framework, FrameworkSpec, Letter, Refusal, Task};
 use mesos::message::{
     AcknowledgeCall, ExecutorMessageCall, InverseOffersCall, MesosTaskStatus, ReconcileCall,
-    RolesCall, SchedulerCall, TaskCall, without_nulls,
+    RequestCall, RolesCall, SchedulerCall, TaskCall, without_nulls,
 };
 use mesos::{launch, names, status};
 use mesos_listener::{MesosResponse, text};
@@ -24,7 +24,7 @@ use super::scheduler::SchedulerApiState;
 use super::subresources::{SubresourceClient, status_code};
 use super::{now_ms, now_s, subscribe};
 use crate::auth::MesosCaller;
-use crate::scheduler::framework;
+use crate::scheduler::{demand, framework};
 
 /// Maximum queued messages per executor. Further ones are dropped, which Mesos allows.
 const MESSAGES_MAX: usize = 256;
@@ -57,14 +57,11 @@ pub(super) async fn perform(
         stream: framework_stream,
     };
     let mut body = call.take_body();
-    // MESSAGE and TEARDOWN write a status with the server's own client, so the caller's permission
-    // must be checked here.
-    let permitted = match call.type_.as_str() {
-        "MESSAGE" => caller.require("patch", "tasks", ""),
-        "TEARDOWN" => caller.require("delete", "frameworks", &framework_stream.framework),
-        _ => Ok(()),
-    };
-    if let Err(reason) = permitted {
+    // MESSAGE writes a status with the server's own client, so the caller's permission must be
+    // checked here.
+    if call.type_ == "MESSAGE"
+        && let Err(reason) = caller.require("patch", "tasks", "")
+    {
         return text(StatusCode::FORBIDDEN, reason);
     }
     let done = match call.type_.as_str() {
@@ -75,6 +72,7 @@ pub(super) async fn perform(
         }
         "REVIVE" => return context.revive_or_suppress(body.into(), false).await,
         "SUPPRESS" => return context.revive_or_suppress(body.into(), true).await,
+        "REQUEST" => return context.request(&body.into()).await,
         "KILL" => context.kill(body.into()).await,
         "SHUTDOWN" => context.shutdown(&body.into()).await,
         "ACKNOWLEDGE" => {
@@ -83,7 +81,10 @@ pub(super) async fn perform(
         }
         "RECONCILE" => context.reconcile(&ReconcileCall::from(body).tasks).await,
         "MESSAGE" => context.send_message(body.into()).await,
-        "TEARDOWN" => teardown(&state.context.client, framework_stream).await,
+        "TEARDOWN" => {
+            let name = &framework_stream.framework;
+            return teardown(state, caller, name, Some(framework_stream)).await;
+        }
         "UPDATE_FRAMEWORK" => return subscribe::update(caller, &state.context, body.into()).await,
         "ACCEPT_INVERSE_OFFERS" | "DECLINE_INVERSE_OFFERS" => {
             context.resolve_inverse_offers(body.into());
@@ -91,9 +92,13 @@ pub(super) async fn perform(
         }
         "ACKNOWLEDGE_OPERATION_STATUS" => context.acknowledge_operation(&body.into()).await,
         "RECONCILE_OPERATIONS" => context.reconcile_operations(body.into()).await,
-        // Mesos's own allocator ignores REQUEST too.
+        // The caller has rejected all other types.
         _ => Ok(()),
     };
+    response(done)
+}
+
+fn response(done: kube::Result<()>) -> MesosResponse {
     match done {
         Ok(()) => text(StatusCode::ACCEPTED, ""),
         Err(error) => {
@@ -155,14 +160,31 @@ impl SchedulerCallContext<'_> {
     /// Handles REVIVE and SUPPRESS.
     async fn revive_or_suppress(&self, body: RolesCall, suppress: bool) -> MesosResponse {
         let revived = i64::try_from(now_ms()).unwrap_or(0);
+        let legacy = &self.state.context.legacy_pools;
+        self.modify_spec(|spec| {
+            framework::revive_or_suppress(spec, &body.roles, suppress, revived, legacy);
+        })
+        .await
+    }
+
+    /// Handles REQUEST, which replaces the previous one.
+    async fn request(&self, body: &RequestCall) -> MesosResponse {
+        let requested = match demand::requested(body) {
+            Ok(requested) => requested,
+            Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
+        };
+        self.modify_spec(|spec| {
+            spec.demand
+                .get_or_insert_default()
+                .requested
+                .clone_from(&requested);
+        })
+        .await
+    }
+
+    async fn modify_spec(&self, modify: impl Fn(&mut FrameworkSpec)) -> MesosResponse {
         let changed = subscribe::modify_spec(self.caller, &self.stream.framework, |spec| {
-            framework::revive_or_suppress(
-                spec,
-                &body.roles,
-                suppress,
-                revived,
-                &self.state.context.legacy_pools,
-            );
+            modify(spec);
             Ok(())
         });
         match changed.await {
@@ -304,20 +326,31 @@ impl SchedulerCallContext<'_> {
     }
 }
 
-/// Handles TEARDOWN: ends the framework permanently. The controllers stop its tasks.
-async fn teardown(client: &kube::Client, stream: &Arc<FrameworkStream>) -> kube::Result<()> {
-    let frameworks: Api<Framework> = Api::namespaced(client.clone(), &stream.namespace);
-    let (stream, name) = (Arc::clone(stream), stream.framework.clone());
-    let write = async move {
+/// Handles TEARDOWN: ends the framework permanently. The controllers stop its tasks. `stream` is
+/// `None` if the framework has already closed it.
+pub(super) async fn teardown(
+    state: &SchedulerApiState,
+    caller: &MesosCaller,
+    name: &str,
+    stream: Option<&Arc<FrameworkStream>>,
+) -> MesosResponse {
+    // The status is written with the server's own client.
+    if let Err(reason) = caller.require("delete", "frameworks", name) {
+        return text(StatusCode::FORBIDDEN, reason);
+    }
+    let frameworks: Api<Framework> =
+        Api::namespaced(state.context.client.clone(), &caller.namespace);
+    let write = async {
         // The patch has no resourceVersion, so that concurrent writes cannot make it fail.
         let patch = Patch::Merge(json!({"status": {"endedAt": MicroTime(jiff::Timestamp::now())}}));
         let params = PatchParams::default();
-        match frameworks.patch_status(&name, &params, &patch).await {
+        match frameworks.patch_status(name, &params, &patch).await {
             Err(error) if status_code(&error) == 404 => Ok(()),
             done => done.map(drop),
         }
     };
-    // Many clients exit without waiting for the response, which must not cancel the write.
-    let done = tokio::spawn(async move { stream.tear_down(write).await }).await;
-    done.map_err(|error| kube::Error::Service(error.into()))?
+    response(match stream {
+        Some(stream) => stream.tear_down(write).await,
+        None => write.await,
+    })
 }

@@ -41,6 +41,10 @@ const QUEUED_WRITES_MAX: usize = 8_192;
 /// reconnect immediately.
 const ERROR_LINGER: Duration = Duration::from_secs(3);
 
+/// How long the stream stays open after the response to TEARDOWN. A client that sees the end of the
+/// stream first subscribes again, and gets an ERROR event.
+const TEARDOWN_LINGER: Duration = Duration::from_millis(500);
+
 /// After a framework resubscribes, its status updates are delayed until the first offer is sent,
 /// but for at most this long.
 const FIRST_OFFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -139,7 +143,7 @@ impl FrameworkStream {
                 self.send_event(&event);
                 return self.ended.cancel();
             }
-            SessionEffect::Close => return self.close(),
+            SessionEffect::Close => return self.ended.cancel(),
             SessionEffect::Acknowledge { task, uuid } => return self.acknowledge(task, uuid),
             SessionEffect::Delivered { task, message_id } => SessionWrite::Dequeue(Dequeue {
                 task,
@@ -211,7 +215,7 @@ impl FrameworkStream {
         self.sender.close();
     }
 
-    /// Runs the write that ends the framework at its own request, and closes the stream if it
+    /// Runs the write that ends the framework at its own request, and ends the stream if it
     /// succeeds. The watches may see the write before its response arrives.
     pub(super) async fn tear_down(
         &self,
@@ -222,9 +226,15 @@ impl FrameworkStream {
             self.is_muted.store(true, Ordering::SeqCst);
             None
         });
-        write.await.inspect(|()| self.close()).inspect_err(|_| {
-            self.is_muted.store(false, Ordering::SeqCst);
-        })
+        let unmute = |_: &kube::Error| self.is_muted.store(false, Ordering::SeqCst);
+        write.await.inspect_err(unmute)?;
+        self.ended.cancel();
+        let sender = self.sender.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(TEARDOWN_LINGER).await;
+            sender.close();
+        });
+        Ok(())
     }
 
     /// Waits for the initial list of the framework's tasks. A framework reconciles as soon as it
@@ -297,11 +307,14 @@ pub(super) async fn run(
     let was_ended = stream.ended.is_cancelled();
     stream.ended.cancel();
     if was_ended {
-        tokio::select! {
-            () = stream.sender.closed() => {}
-            () = stop.cancelled() => {}
-            () = tokio::time::sleep(ERROR_LINGER) => {}
-        }
+        let sender = stream.sender.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = sender.closed() => {}
+                () = stop.cancelled() => {}
+                () = tokio::time::sleep(ERROR_LINGER) => {}
+            }
+        });
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use client::Api;
 use http::{HeaderValue, Method, StatusCode};
+use manifests::kinds::{Connection, Framework};
 use mesos::message::SchedulerCall;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::{MesosRequest, MesosResponse, text};
@@ -194,7 +195,9 @@ async fn handle_call(
     let Some(framework_stream) =
         framework_stream.filter(|framework_stream| framework_stream.is_open())
     else {
-        return not_connected_response(state, caller, &name).await;
+        let stream = request.header(STREAM_ID_HEADER);
+        let teardown_of = stream.filter(|_| call.type_ == "TEARDOWN");
+        return handle_without_stream(state, caller, &name, teardown_of).await;
     };
     if framework_stream.caller.principal != caller.principal {
         let reason = format!("Authenticated principal does not match that of framework {id}");
@@ -222,13 +225,15 @@ async fn handle_call(
     calls::perform(state, caller, &framework_stream, call).await
 }
 
-/// Returns the response for a framework that is not connected to this server.
-async fn not_connected_response(
+/// Handles a call of a framework that is not connected to this server. `teardown_of` is the stream
+/// id of a TEARDOWN.
+async fn handle_without_stream(
     state: &SchedulerApiState,
     caller: &MesosCaller,
     name: &str,
+    teardown_of: Option<&str>,
 ) -> MesosResponse {
-    let frameworks: Api<manifests::kinds::Framework> =
+    let frameworks: Api<Framework> =
         Api::namespaced(state.context.client.clone(), &caller.namespace);
     let known = match frameworks.get_opt(name).await {
         Ok(Some(known)) => known.status.unwrap_or_default(),
@@ -238,6 +243,8 @@ async fn not_connected_response(
     if known.ended_at.is_some() {
         return text(StatusCode::BAD_REQUEST, "Framework cannot be found");
     }
+    let is_last_stream = |own: &Connection| Some(own.stream.as_str()) == teardown_of;
+    let ends_last_stream = known.connection.as_ref().is_some_and(is_last_stream);
     let elsewhere = known
         .connection
         .filter(|own| own.connected && own.server != state.context.server);
@@ -250,6 +257,11 @@ async fn not_connected_response(
             .headers_mut()
             .insert(http::header::LOCATION, location);
         return response;
+    }
+    // A scheduler that exits sends TEARDOWN and closes its stream, and the server may see the two in
+    // either order. Otherwise its tasks would run until the failover timeout.
+    if ends_last_stream {
+        return calls::teardown(state, caller, name, None).await;
     }
     text(StatusCode::FORBIDDEN, "Framework is not subscribed")
 }

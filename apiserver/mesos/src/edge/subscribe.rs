@@ -1,5 +1,6 @@
 //! The SUBSCRIBE call: registers or re-registers a framework.
 
+mod connection;
 mod update_framework;
 
 use std::sync::Arc;
@@ -8,17 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::Api;
 use http::{Response, StatusCode};
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::PostParams;
 use kube::core::ObjectMeta;
-use manifests::kinds::{Framework, ResourcePool, ResourcePoolSpec};
+use manifests::kinds::{Connection, Framework, ResourcePool, ResourcePoolSpec};
 use mesos::message::{FrameworkInfo, MesosId, SubscribeCall};
 use mesos::names;
 use mesos::wire::{self, MesosMessageType, MesosWireFormat};
 use mesos_listener::{MesosBody, MesosRequest, MesosResponse, RecordStreamLimits, record_stream};
-use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
+use serde_json::Value;
 use uuid::Uuid;
 
+use self::connection::{record_connection, record_disconnect, wait_for_handover};
 pub(super) use self::update_framework::{modify_spec, update};
 use super::framework_stream::{self, FrameworkStream, FrameworkStreamParams};
 use super::scheduler::SchedulerApiState;
@@ -32,9 +33,6 @@ use crate::scheduler::{check, events, framework};
 /// Delay before the response to a failed subscription ends. Clients retry immediately after any
 /// response, so the delay limits their rate.
 const FAILURE_DELAY: Duration = Duration::from_secs(2);
-
-/// Interval between API retries.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The response header that lists all servers, so that a client can fail over. Stoa's own
 /// `libmesos.so` reads this header.
@@ -81,7 +79,7 @@ pub(super) async fn subscribe(
         None => register(&state.context, &caller, &mut info, &body, &stream).await,
     };
     match registered {
-        Ok(name) => {
+        Ok((name, previous)) => {
             let params = FrameworkStreamParams {
                 namespace: caller.namespace.clone(),
                 framework: name,
@@ -93,7 +91,7 @@ pub(super) async fn subscribe(
             };
             tracing::info!(framework = params.framework, peer = %request.peer, "a framework has subscribed");
             let context = state.context.for_local_address(request.local);
-            let mut response = open_stream(state, params, &context.master_info());
+            let mut response = open_stream(state, params, previous, &context.master_info());
             let masters = lease::addresses(&context).await.join(",");
             if let Ok(masters) = http::HeaderValue::from_str(&masters) {
                 response.headers_mut().insert(MASTERS_HEADER, masters);
@@ -124,14 +122,15 @@ pub(super) fn authorize(caller: &MesosCaller, framework: &str) -> Result<(), Str
     caller.require("watch", "offers", "")
 }
 
-/// Creates or updates the Framework and records its new stream. Returns the name of the Framework.
+/// Creates or updates the Framework and records its new stream. Returns the name of the Framework,
+/// and its previous connection.
 async fn register(
     context: &MasterContext,
     caller: &MesosCaller,
     info: &mut FrameworkInfo,
     body: &SubscribeCall,
     stream: &str,
-) -> Result<String, SubscribeError> {
+) -> Result<(String, Option<Connection>), SubscribeError> {
     let options =
         OfferOptions::from_call(body, &context.legacy_pools).map_err(SubscribeError::Rejected)?;
     let frameworks: Api<Framework> = Api::namespaced(caller.client.clone(), &caller.namespace);
@@ -147,7 +146,7 @@ async fn register(
     })?;
     info.id = Some(MesosId(id));
     let mut tries = 0;
-    loop {
+    let written = loop {
         tries += 1;
         let written = match frameworks.get_opt(&name).await? {
             None => {
@@ -165,17 +164,17 @@ async fn register(
             }
         };
         match written {
-            Ok(_) => break,
+            Ok(written) => break written,
             Err(error) if status_code(&error) == 409 && tries < ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
         }
-    }
+    };
     // Create pools last, so that a caller who may not create the framework creates no pools either.
     for pool in &options.pools {
         ensure_pool(context, caller, pool).await?;
     }
-    record_connection(context, &caller.namespace, &name, stream, true).await?;
-    Ok(name)
+    record_connection(context, &caller.namespace, &name, stream).await?;
+    Ok((name, written.status.and_then(|status| status.connection)))
 }
 
 fn check_resubscribe(known: &Framework, info: &FrameworkInfo) -> Result<(), SubscribeError> {
@@ -255,81 +254,10 @@ async fn ensure_pool(
     Ok(())
 }
 
-/// Records the framework's stream and whether it is connected.
-pub(super) async fn record_connection(
-    context: &MasterContext,
-    namespace: &str,
-    framework: &str,
-    stream: &str,
-    connected: bool,
-) -> kube::Result<()> {
-    let frameworks: Api<Framework> = Api::namespaced(context.client.clone(), namespace);
-    let since = jiff::Timestamp::now()
-        .strftime("%Y-%m-%dT%H:%M:%S%.6fZ")
-        .to_string();
-    let patch = json!({"status": {"connection": {
-        "stream": stream, "server": context.server, "connected": connected, "since": since,
-        "region": context.domain.as_ref().map(|domain| &domain.region),
-    }}});
-    let params = PatchParams::default();
-    frameworks
-        .patch_status(framework, &params, &Patch::Merge(&patch))
-        .await
-        .map(drop)
-}
-
-/// Marks the framework as disconnected, unless another stream has replaced this one.
-///
-/// Retries until the write succeeds, because nothing else detects the disconnect while this server
-/// is running. Without the write, the tasks of a framework that never reconnects would run forever.
-async fn record_disconnect(
-    context: &MasterContext,
-    framework_stream: &FrameworkStream,
-    stop: &CancellationToken,
-) {
-    let frameworks: Api<Framework> =
-        Api::namespaced(context.client.clone(), &framework_stream.namespace);
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        if tries > 1 {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        let mut known = match frameworks.get_opt(&framework_stream.framework).await {
-            Ok(Some(known)) => known,
-            Ok(None) => return,
-            // It is safe to give up at shutdown: the controllers detect from the expired Lease that
-            // this server has stopped. See `lease.rs`.
-            Err(_) if stop.is_cancelled() && tries >= ATTEMPTS_MAX => return,
-            Err(_) => continue,
-        };
-        let connection = known
-            .status
-            .as_mut()
-            .and_then(|status| status.connection.as_mut());
-        let Some(connection) =
-            connection.filter(|own| own.stream == framework_stream.stream && own.connected)
-        else {
-            return;
-        };
-        connection.connected = false;
-        connection.since = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(
-            jiff::Timestamp::now(),
-        ));
-        match frameworks
-            .replace_status(&framework_stream.framework, &PostParams::default(), &known)
-            .await
-        {
-            Ok(_) => return,
-            Err(_) if stop.is_cancelled() && tries >= ATTEMPTS_MAX => return,
-            Err(error) => tracing::debug!(%error, "cannot mark a framework as disconnected yet"),
-        }
-    }
-}
-
 fn open_stream(
     state: &Arc<SchedulerApiState>,
     params: FrameworkStreamParams,
+    previous: Option<Connection>,
     master: &Value,
 ) -> MesosResponse {
     let format = params.format;
@@ -347,6 +275,9 @@ fn open_stream(
     tokio::spawn(async move {
         if let Some(earlier) = earlier {
             earlier.flush_acknowledgements().await;
+        }
+        if let Some(previous) = previous {
+            wait_for_handover(&state.context, &framework_stream, &previous).await;
         }
         framework_stream::run(
             Arc::clone(&framework_stream),

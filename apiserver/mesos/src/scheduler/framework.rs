@@ -3,16 +3,14 @@
 use manifests::duration::Span;
 use manifests::kinds::framework::{Demand, OfferConstraints};
 use manifests::kinds::{
-    Constraint, ConstraintOperator, FrameworkSpec, HOSTNAME_ATTRIBUTE, Scheduler,
+    Constraint, ConstraintOperator, FrameworkSpec, HOSTNAME_ATTRIBUTE, OfferMinimum, Scheduler,
 };
 use manifests::pattern;
-use manifests::resources::ResourceList;
 use mesos::message::{AttributeConstraint, AttributeConstraintGroup, FrameworkInfo, SubscribeCall};
 use mesos::names;
-use serde_json::Value;
 
-use super::check;
 use super::legacy_pools::LegacyPools;
+use super::{check, demand};
 
 /// Returns the pools of these roles, in order and without duplicates.
 #[must_use]
@@ -27,7 +25,7 @@ pub(crate) fn pools(roles: &[String], legacy: &LegacyPools) -> Vec<String> {
 }
 
 /// The offer options that a framework sends along with its `FrameworkInfo`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct OfferOptions {
     /// The pools of the framework's roles.
     pub pools: Vec<String>,
@@ -35,13 +33,15 @@ pub(crate) struct OfferOptions {
     pub suppressed: Vec<String>,
     /// Constraints on the agents whose resources are offered.
     pub constraints: Vec<OfferConstraints>,
+    /// The minimum sizes of offers.
+    pub minimums: Vec<OfferMinimum>,
 }
 
 impl OfferOptions {
-    /// Parses the roles, `suppressed_roles` and `offer_constraints` of a call.
+    /// Parses the roles, `suppressed_roles`, `offer_constraints` and `offer_filters` of a call.
     ///
     /// # Errors
-    /// A constraint is malformed or unsupported.
+    /// A constraint or filter is malformed or unsupported.
     pub(crate) fn from_call(body: &SubscribeCall, legacy: &LegacyPools) -> Result<Self, String> {
         let roles = &body.offer_constraints.role_constraints;
         let constraints = roles.iter().map(|(role, options)| {
@@ -59,6 +59,7 @@ impl OfferOptions {
             pools: pools(&check::roles(&body.framework_info), legacy),
             suppressed: pools(&body.suppressed_roles, legacy),
             constraints: constraints.collect::<Result<_, String>>()?,
+            minimums: demand::pool_minimums(&body.framework_info, legacy)?,
         })
     }
 }
@@ -161,33 +162,12 @@ pub(crate) fn spec(
             suppressed_pools: if all { Vec::new() } else { suppressed },
             revived,
             constraints: options.constraints.clone(),
-            minimum: minimum_offer(info),
-            ..before
-                .and_then(|before| before.demand.clone())
-                .unwrap_or_default()
+            pool_minimums: options.minimums.clone(),
+            ..before.map(demand::kept).unwrap_or_default()
         }),
         tolerations: before.map_or_else(Vec::new, |before| before.tolerations.clone()),
         mesos: Some(info.clone().into()),
     }
-}
-
-/// Returns the minimum offer size from `offer_filters`. Stoa supports only one minimum per
-/// framework. The result is therefore empty unless the framework has exactly one role with exactly
-/// one set of quantities.
-fn minimum_offer(info: &FrameworkInfo) -> ResourceList {
-    let roles = check::roles(info);
-    let [role] = roles.as_slice() else {
-        return ResourceList::default();
-    };
-    let filter = info.offer_filters.get(role);
-    let Some([one]) = filter.map(|it| &it.min_allocatable_resources.quantities[..]) else {
-        return ResourceList::default();
-    };
-    let quantities = one.quantities.iter();
-    let list: Vec<Value> = quantities
-        .map(|(name, scalar)| serde_json::json!({"name": name, "scalar": scalar}))
-        .collect();
-    mesos::amounts::from_mesos(&list.into()).unwrap_or_default()
 }
 
 /// Applies SUPPRESS or REVIVE to these roles. An empty list means all roles.
@@ -231,7 +211,7 @@ pub(crate) fn revive_or_suppress(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -265,12 +245,15 @@ mod tests {
     }
 
     #[test]
-    fn offer_filters_set_the_minimum_offer() {
-        let filter = json!({"quantities": [{"quantities": {"cpus": {"value": 1.5}}}]});
-        let info =
-            json!({"role": "a", "offer_filters": {"a": {"min_allocatable_resources": filter}}});
-        let minimum = spec_of(&info, None, 1).demand.unwrap().minimum;
-        assert_eq!(minimum.exact().unwrap().get("cpus").get(), 1_500);
+    fn a_new_subscription_keeps_what_it_does_not_set() {
+        let info = multi_role_info(&["a"]);
+        let mut edited = serde_json::to_value(spec_of(&info, None, 1)).unwrap();
+        edited["tolerations"] = json!([{"key": "gpu", "operator": "Exists"}]);
+        edited["demand"]["minimum"] = json!({"cpus": "1"});
+        edited["demand"]["tasks"] = json!({"size": {"cpus": "2"}, "count": 3});
+        edited["demand"]["requested"] = json!({"size": {"cpus": "4"}, "count": 1});
+        let edited: FrameworkSpec = serde_json::from_value(edited).unwrap();
+        assert_eq!(spec_of(&info, Some(&edited), 1), edited);
     }
 
     #[test]

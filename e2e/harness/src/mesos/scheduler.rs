@@ -2,18 +2,21 @@
 //! their status updates.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::mesos::wire::MesosWireFormat;
 use serde_json::{Value, json};
 
 use super::client::{MesosEndpoint, MesosEventStream};
 use super::http::{RawHttpConnection, RawHttpResponse};
-use crate::{TestError, TestResult, wait};
+use crate::{TestError, TestResult, error, wait};
 
 /// Timeout for an expected event. Offers may wait for an allocation cycle, and tasks for a busy
 /// host.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the server keeps a stream open after its response to TEARDOWN.
+const TEARDOWN_LINGER: Duration = Duration::from_millis(500);
 
 /// Maximum number of buffered events.
 const BUFFERED_MAX: usize = 100_000;
@@ -230,13 +233,16 @@ impl TestScheduler {
     /// Sends TEARDOWN and reads the stream to its end.
     ///
     /// # Errors
-    /// Fails if the stream has an ERROR event or stays open.
+    /// Fails if the stream has an ERROR event, stays open, or ends together with the response.
     pub async fn tear_down(mut self) -> TestResult<()> {
+        let sent = Instant::now();
         self.call("TEARDOWN", Value::Null).await?;
         let error = self.next_matching(|event| event["type"] == "ERROR");
         match wait::timeout("the stream to end", EVENT_TIMEOUT, error).await? {
             Ok(event) => Err(TestError::new(format!("TEARDOWN was followed by {event}"))),
-            Err(_) => Ok(()),
+            Err(_) => error::ensure(sent.elapsed() >= TEARDOWN_LINGER, || {
+                "the stream ended before a client could read the response".to_owned()
+            }),
         }
     }
 

@@ -58,6 +58,10 @@ messages! {
     /// REVIVE and SUPPRESS.
     struct RolesCall { roles: Vec<String> }
 
+    struct RequestCall { requests: Vec<ResourceRequest> }
+
+    struct ResourceRequest { resources: Value }
+
     /// KILL, and a task of RECONCILE.
     struct TaskCall { task_id: MesosId, agent_id: Option<MesosId>, kill_policy: KillPolicyInfo }
 

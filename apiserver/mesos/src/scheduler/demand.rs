@@ -1,0 +1,153 @@
+//! Converts REQUEST and `offer_filters` to the demand of a Framework.
+
+use manifests::kinds::{Demand, FrameworkSpec, OfferMinimum, TaskDemand};
+use manifests::resources::ResourceList;
+use mesos::amounts;
+use mesos::message::{FrameworkInfo, RequestCall, ResourceQuantities};
+use serde_json::{Value, json};
+
+use super::check;
+use super::legacy_pools::LegacyPools;
+
+/// Returns the demand of a REQUEST, in which each request stands for one task. A Framework waits
+/// for one size at a time: that of the first request.
+///
+/// # Errors
+/// A resource is invalid.
+pub(crate) fn requested(call: &RequestCall) -> Result<Option<TaskDemand>, String> {
+    let mut sizes = Vec::new();
+    for (n, request) in call.requests.iter().enumerate() {
+        let size = task_size(&request.resources);
+        let size = size.map_err(|reason| format!("'request.requests[{n}]': {reason}"))?;
+        sizes.extend(size);
+    }
+    Ok(sizes.first().map(|first| TaskDemand {
+        size: first.clone(),
+        count: u32::try_from(sizes.iter().filter(|size| *size == first).count()).ok(),
+    }))
+}
+
+/// Sums the scalars of a list of `Resource`. Returns `None` if all are zero.
+fn task_size(resources: &Value) -> Result<Option<ResourceList>, String> {
+    let exact = amounts::from_mesos(resources)?.exact().unwrap_or_default();
+    let scalars = exact.without_ports();
+    Ok((!scalars.is_zero()).then(|| scalars.to_list()))
+}
+
+/// Returns the minimum offers that `offer_filters` sets for the framework's roles.
+///
+/// # Errors
+/// A quantity is invalid.
+pub(super) fn pool_minimums(
+    info: &FrameworkInfo,
+    legacy: &LegacyPools,
+) -> Result<Vec<OfferMinimum>, String> {
+    let mut minimums = Vec::new();
+    for role in check::roles(info) {
+        let Some(filters) = info.offer_filters.get(&role) else {
+            continue;
+        };
+        let alternatives = filters.min_allocatable_resources.quantities.iter();
+        // Every offer contains an empty alternative, so the role then has no minimum.
+        let any_of: Result<Option<Vec<_>>, _> = alternatives.map(quantities).collect();
+        let any_of =
+            any_of.map_err(|reason| format!("'offer_filters' for role '{role}': {reason}"))?;
+        if let Some(any_of) = any_of.filter(|any_of| !any_of.is_empty()) {
+            let pool = legacy.pool(&role)?;
+            minimums.push(OfferMinimum { pool, any_of });
+        }
+    }
+    Ok(minimums)
+}
+
+fn quantities(from: &ResourceQuantities) -> Result<Option<ResourceList>, String> {
+    let all = from.quantities.iter();
+    task_size(
+        &all.map(|(name, scalar)| json!({"name": name, "scalar": scalar}))
+            .collect(),
+    )
+}
+
+/// Returns the demand that a new `FrameworkInfo` starts from. Earlier releases stored
+/// `offer_filters` in `minimum`, which must not outlast those filters.
+pub(super) fn kept(before: &FrameworkSpec) -> Demand {
+    let mut demand = before.demand.clone().unwrap_or_default();
+    let info = FrameworkInfo::from_spec(before).unwrap_or_default();
+    if demand.pool_minimums.is_empty() && !info.offer_filters.is_empty() {
+        demand.minimum = ResourceList::default();
+    }
+    demand
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cpus(value: f64) -> Value {
+        json!({"name": "cpus", "type": "SCALAR", "scalar": {"value": value}})
+    }
+
+    #[test]
+    fn a_request_counts_the_tasks_of_the_first_size() {
+        let ports = json!({"name": "ports", "ranges": {"range": [{"begin": 80, "end": 80}]}});
+        let two = json!({"size": {"cpus": "2"}, "count": 2});
+        let invalid = "'request.requests[1]': resource 'cpus' cannot be -1";
+        for (lists, expected) in [
+            (json!([]), json!({"Ok": null})),
+            (json!([[], [cpus(0.0)]]), json!({"Ok": null})),
+            (
+                json!([[], [cpus(2.0), ports], [cpus(1.0)], [cpus(2.0)]]),
+                json!({"Ok": two}),
+            ),
+            (json!([[cpus(1.0)], [cpus(-1.0)]]), json!({"Err": invalid})),
+        ] {
+            let requests = lists.as_array().unwrap().iter();
+            let requests: Value = requests.map(|list| json!({"resources": list})).collect();
+            assert_eq!(
+                json!(requested(&json!({"requests": requests}).into())),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn each_role_has_its_own_minimum() {
+        let filter = |alternatives: &[(&str, f64)]| {
+            let one =
+                |(name, value): &(&str, f64)| json!({"quantities": {*name: {"value": value}}});
+            let all: Value = alternatives.iter().map(one).collect();
+            json!({"min_allocatable_resources": {"quantities": all}})
+        };
+        let minimums = |filters: Value| {
+            let info = json!({"roles": ["a/b", "c", "d", "e"], "offer_filters": filters});
+            json!(pool_minimums(&info.into(), &LegacyPools::default()))
+        };
+        let filters = json!({
+            "a/b": filter(&[("cpus", 2.0), ("mem", 1024.0)]), "c": filter(&[("gpus", 1.0)]),
+            "d": filter(&[]), "e": filter(&[("cpus", 2.0), ("mem", 0.0)]),
+            "foreign": filter(&[("cpus", 1.0)]),
+        });
+        let expected = json!([
+            {"pool": "a.b", "anyOf": [{"cpus": "2"}, {"mem": "1Gi"}]},
+            {"pool": "c", "anyOf": [{"gpus": "1"}]},
+        ]);
+        assert_eq!(minimums(filters)["Ok"], expected);
+        let error = "'offer_filters' for role 'c': resource 'cpus' cannot be -1";
+        assert_eq!(
+            minimums(json!({"c": filter(&[("cpus", -1.0)])}))["Err"],
+            error
+        );
+    }
+
+    #[test]
+    fn the_minimum_that_an_earlier_release_took_from_filters_is_dropped() {
+        let stored = json!({
+            "pool": "a", "demand": {"minimum": {"cpus": "2"}}, "mesos": {"offer_filters": {"a": {}}},
+        });
+        assert!(
+            kept(&serde_json::from_value(stored).unwrap())
+                .minimum
+                .is_empty()
+        );
+    }
+}
