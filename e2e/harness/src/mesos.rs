@@ -28,4 +28,6 @@ pub mod pymesos;
 
 pub mod spark;
 
+pub mod sharing;
+
 pub mod flink;

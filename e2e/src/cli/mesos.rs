@@ -1,11 +1,13 @@
 //! `stoa-e2e mesos`: runs real, unmodified Mesos frameworks from PyPI against `stoa up`.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use ::mesos::wire::MesosWireFormat;
 use harness::mesos::executor;
 use harness::mesos::flink::{self, Flink};
 use harness::mesos::pymesos::{self, PYTHONS, Python};
+use harness::mesos::sharing;
 use harness::mesos::spark::{self, Spark};
 use harness::{TestError, TestResult};
 
@@ -19,6 +21,9 @@ pub(crate) enum MesosCommand {
     /// Spark 3.5.8: runs jobs with known results while servers, an executor and an agent are
     /// killed.
     Spark(KeepArgs),
+    /// Spark 3.5.8 beside a Deployment and a queue of Jobs: measures shares, utilisation, the return
+    /// of a lent guarantee and evictions, while the leader is killed.
+    Sharing(SharingArgs),
     /// Flink 1.13.6: runs SQL jobs while workers are added and removed.
     Flink(KeepArgs),
 }
@@ -29,6 +34,16 @@ pub(crate) struct PymesosArgs {
     /// Number of tasks per batch.
     #[arg(long, default_value_t = 500)]
     tasks: usize,
+    #[command(flatten)]
+    keep: KeepArgs,
+}
+
+/// Flags of the sharing run.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct SharingArgs {
+    /// Seconds for which the shares are measured. An idle Spark first runs for a fifth of that.
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(20..=86_400))]
+    seconds: u64,
     #[command(flatten)]
     keep: KeepArgs,
 }
@@ -51,6 +66,10 @@ pub(crate) async fn run(command: &MesosCommand) -> TestResult<ExitCode> {
             pymesos::run(&install_pythons().await?, batch.tasks, batch.keep.keep).await?
         }
         MesosCommand::Spark(keep) => spark::run(&Spark::install().await?, keep.keep).await?,
+        MesosCommand::Sharing(args) => {
+            let duration = Duration::from_secs(args.seconds);
+            sharing::run(&Spark::install().await?, duration, args.keep.keep).await?
+        }
         MesosCommand::Flink(keep) => flink::run(&Flink::install().await?, keep.keep).await?,
     };
     Ok(report.exit_code())

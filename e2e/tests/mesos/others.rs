@@ -1,23 +1,38 @@
 //! Runs third-party clients, if they can be installed.
 
+use std::time::Duration;
+
 use harness::mesos::flink::{self, Flink};
 use harness::mesos::installer::InstallCache;
 use harness::mesos::pymesos::{self, PYTHONS, Python};
+use harness::mesos::sharing;
 use harness::mesos::spark::{self, Spark};
 use harness::prerequisite::Prerequisite;
-use harness::{TestError, TestResult, host};
+use harness::{TestResult, host};
 use libtest_mimic::Trial;
 
 /// Tasks per batch. The `stoa-e2e` command uses 500.
 const TASKS: usize = 40;
 
+/// How long shares are measured. The `stoa-e2e` command takes ten minutes.
+const SHARING_TIME: Duration = Duration::from_secs(60);
+
 /// Returns the tests that have prerequisites.
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials: Vec<_> = PYTHONS.into_iter().map(pymesos_trial).collect();
-    let large = match has_spark_and_flink() {
-        Ok(()) => Prerequisite::none(),
-        Err(fault) => Prerequisite::missing(&fault.to_string()),
-    };
+    let spark = installed(
+        InstallCache::has_spark,
+        "`stoa-e2e mesos spark` installs Spark",
+    );
+    trials.push(spark.trial("others::spark_shares_the_cluster", |_| {
+        host::run_test(async || {
+            sharing::run(&Spark::install().await?, SHARING_TIME, false)
+                .await?
+                .outcome()
+        });
+    }));
+    let hint = "`stoa-e2e mesos flink` installs Flink and Spark";
+    let large = installed(InstallCache::has_spark_and_flink, hint);
     trials.push(large.trial("others::spark_gets_right_results", |_| {
         host::run_test(async || spark::run(&Spark::install().await?, false).await?.outcome());
     }));
@@ -53,12 +68,10 @@ fn install_python(version: &'static str) -> TestResult<Python> {
 }
 
 /// Spark and Flink are 500 MB and take minutes to run, so tests never download them.
-fn has_spark_and_flink() -> TestResult<()> {
-    spark::libmesos_path()?;
-    if InstallCache::open()?.has_spark_and_flink() {
-        return Ok(());
+fn installed(is_in: fn(&InstallCache) -> bool, hint: &str) -> Prerequisite {
+    match spark::libmesos_path().and_then(|_| InstallCache::open()) {
+        Ok(cache) if is_in(&cache) => Prerequisite::none(),
+        Ok(_) => Prerequisite::missing(hint),
+        Err(fault) => Prerequisite::missing(&fault.to_string()),
     }
-    Err(TestError::new(
-        "`stoa-e2e mesos flink` installs Flink and Spark",
-    ))
 }

@@ -154,13 +154,16 @@ impl InstallCache {
             .await
     }
 
+    /// Returns true if Spark is already installed.
+    #[must_use]
+    pub fn has_spark(&self) -> bool {
+        self.0.join("spark-3.5.8").join(COMPLETE_MARKER).is_file()
+    }
+
     /// Returns true if Spark and Flink are already installed.
     #[must_use]
     pub fn has_spark_and_flink(&self) -> bool {
-        let names = ["spark-3.5.8", "flink-1.13.6"];
-        names
-            .iter()
-            .all(|name| self.0.join(name).join(COMPLETE_MARKER).is_file())
+        self.has_spark() && self.0.join("flink-1.13.6").join(COMPLETE_MARKER).is_file()
     }
 
     async fn java(&self) -> TestResult<()> {

@@ -74,7 +74,7 @@ impl Spark {
     }
 
     /// Returns the `spark-submit` command for a job.
-    fn submit_command(&self, up: &UpCluster, name: &str, is_coarse: bool) -> JobCommand {
+    pub(super) fn submit_command(&self, up: &UpCluster, name: &str, is_coarse: bool) -> JobCommand {
         let settings = [
             "spark.driver.host=127.0.0.1",
             "spark.cores.max=2",

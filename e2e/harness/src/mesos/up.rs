@@ -35,10 +35,16 @@ impl UpCluster {
     /// # Errors
     /// Fails if it does not become ready.
     pub(crate) async fn start() -> TestResult<Self> {
+        Self::start_with(&[]).await
+    }
+
+    /// Like [`Self::start`], with further flags of `stoa up`.
+    pub(crate) async fn start_with(flags: &[&str]) -> TestResult<Self> {
         let dir = tempfile::Builder::new().prefix("stoa-mesos-").tempdir()?;
         let root = dir.keep();
         let line = JobCommand::new(host::stoa_binary()?)
             .args(&["up", "--replicas", "3", "--agents", "2"])
+            .args(flags)
             .arg("--data-dir")
             .arg(root.join("cluster"));
         let job = ExternalJob::start(&line, &root, "up.log")?;
