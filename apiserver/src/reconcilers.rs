@@ -17,6 +17,8 @@ mod network;
 
 mod nodes;
 
+mod pod_frameworks;
+
 mod quotas;
 
 mod queue;
@@ -116,6 +118,7 @@ impl StoreReconcilers {
             Box::new(names::DefinitionNamingReconciler),
             Box::new(roles::RoleAggregationReconciler),
             Box::new(nodes::MissingNodeReconciler),
+            Box::new(pod_frameworks::PodFrameworkReconciler::default()),
             Box::new(network::NetworkObjectsReconciler),
             Box::new(services::ServiceAdoptionReconciler),
             Box::new(quotas::QuotaReconciler::default()),

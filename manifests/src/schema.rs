@@ -13,7 +13,8 @@ mod known;
 mod path;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use schemars::{Schema, SchemaGenerator, json_schema};
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::Value;
 
 pub use check::{validate, validate_at};
@@ -33,6 +34,13 @@ pub fn structural(definition: &CustomResourceDefinition, version: &str) -> Optio
         .find(|v| v.name == version)?;
     let schema = version.schema.as_ref()?.open_api_v3_schema.as_ref()?;
     serde_json::to_value(schema).ok()
+}
+
+/// Returns the schema of a request body that is not an object of a kind, for [`unknown_fields`].
+#[must_use]
+pub fn of_body<T: JsonSchema>() -> Value {
+    let settings = SchemaSettings::openapi3().with(|own| own.inline_subschemas = true);
+    settings.into_generator().into_root_schema_for::<T>().into()
 }
 
 /// Returns the schema of an object with arbitrary fields.

@@ -8,6 +8,8 @@ pub mod base64;
 
 mod warnings;
 
+mod demand;
+
 mod revocation;
 
 mod task;
@@ -181,6 +183,8 @@ impl SemanticValidator {
         if weight.value.as_f64().is_some_and(|weight| weight <= 0.0) {
             self.invalid(&weight, "must be greater than 0");
         }
+        self.tolerations(spec);
+        self.task_demand(&spec.field("frameworkDemand"));
         let quota = spec.field("quota");
         let (guarantees, limits) = (quota.field("guarantees"), quota.field("limits"));
         let guaranteed = self.resources(&guarantees);
@@ -200,9 +204,8 @@ impl SemanticValidator {
         if self.duration(&timeout) == Some(Span::default()) {
             self.invalid(&timeout, "must be a positive duration, e.g. \"30s\"");
         }
-        for name in ["minimum", "total"] {
-            self.resources(&spec.field("demand").field(name));
-        }
+        self.tolerations(spec);
+        self.demand(spec);
     }
 
     fn group(&mut self, root: &ValueAtPath<'_>, spec: &ValueAtPath<'_>) {

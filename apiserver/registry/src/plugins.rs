@@ -12,6 +12,8 @@ pub(crate) mod escalation;
 
 pub(crate) mod feasibility;
 
+pub(crate) mod framework;
+
 pub mod host_permissions;
 
 pub(crate) mod limit_range;

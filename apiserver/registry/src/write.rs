@@ -1,6 +1,6 @@
 //! One write as the verbs see it: the request, and its context apart from the stored objects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use crate::event_fields::EventFields;
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::TaskFields;
+pub use crate::verbs::accept::gang::LaunchedGang;
 
 /// Finalizer that makes the garbage collector strip owner references first.
 pub(crate) const ORPHAN: &str = "orphan";
@@ -150,6 +151,8 @@ pub struct WriteContext<'a> {
     pub ids: IdSequence,
     /// Number of tasks and groups that this request has queued so far.
     pub queued_count: i64,
+    /// The gangs of the tasks that this request has launched so far, each with one of its offers.
+    pub launched_gangs: BTreeMap<LaunchedGang, String>,
     /// The attribute names of all agents, read at most once. `None` if there are too many agents.
     pub agent_attributes: OnceLock<Option<BTreeSet<String>>>,
     /// The served resources.
@@ -180,6 +183,7 @@ impl<'a> WriteContext<'a> {
             now,
             ids: IdSequence::new(seed),
             queued_count: 0,
+            launched_gangs: BTreeMap::new(),
             agent_attributes: OnceLock::new(),
             registry,
             is_redefined: false,

@@ -13,6 +13,8 @@ mod definitions;
 
 mod derived;
 
+mod accept_checks;
+
 mod apply;
 
 mod changes;
@@ -34,6 +36,8 @@ mod naming;
 mod offers;
 
 mod pod_blocks;
+
+mod pod_frameworks;
 
 mod pods;
 

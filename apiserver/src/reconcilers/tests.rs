@@ -38,6 +38,14 @@ pub(crate) fn spawn_quota_reconciler(engine: &ApiEngine) -> JoinHandle<()> {
     spawn_reconciler(engine, Box::new(quotas::QuotaReconciler::default()))
 }
 
+/// Moves Pods between frameworks as a leader does, until the task is aborted.
+pub(crate) fn spawn_pod_framework_reconciler(engine: &ApiEngine) -> JoinHandle<()> {
+    spawn_reconciler(
+        engine,
+        Box::new(pod_frameworks::PodFrameworkReconciler::default()),
+    )
+}
+
 fn spawn_reconciler(engine: &ApiEngine, one: Box<dyn StoreReconciler>) -> JoinHandle<()> {
     let reconcilers = StoreReconcilers::with_reconcilers(engine.clone(), vec![one]);
     tokio::spawn(async move { reconcilers.run().await })

@@ -10,6 +10,7 @@ mod users;
 
 mod storage;
 
+pub(super) use self::typed::without_empty;
 use super::env::variable_name;
 use super::{SemanticValidator, ValueAtPath};
 use crate::duration::Span;

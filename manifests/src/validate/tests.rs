@@ -104,7 +104,7 @@ fn each_rule_has_its_error_message() {
         ),
         (
             "Framework",
-            json!({"spec": {"demand": {"total": {"cpus": "-1"}}}}),
+            json!({"spec": {"scheduler": "External", "demand": {"total": {"cpus": "-1"}}}}),
             "spec.demand.total.cpus: Invalid value: \"-1\": \"-1\" is negative; the minimum is 0",
         ),
         (

@@ -33,11 +33,13 @@ fn resource_lists<'a>(kind: &str, spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>
     match kind {
         "ResourcePool" => {
             let quota = spec.field("quota");
-            vec![quota.field("guarantees"), quota.field("limits")]
+            let size = spec.field("frameworkDemand").field("size");
+            vec![quota.field("guarantees"), quota.field("limits"), size]
         }
         "Framework" => {
             let demand = spec.field("demand");
-            vec![demand.field("minimum"), demand.field("total")]
+            let size = demand.field("tasks").field("size");
+            vec![demand.field("minimum"), demand.field("total"), size]
         }
         "Task" => of_task(spec),
         "TaskGroup" => {

@@ -46,7 +46,7 @@ pub(super) const POD: ResourceStrategy = ResourceStrategy {
 pub const PROCESS_RUNTIME: &str = "process";
 
 /// The `schedulerName` that stands for Stoa's own scheduler.
-const DEFAULT_SCHEDULER: &str = "default-scheduler";
+pub(crate) const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
 /// The values of `preemptionPolicy`, the default first.
 pub(crate) const PREEMPTION_POLICIES: [&str; 2] = ["PreemptLowerPriority", "Never"];

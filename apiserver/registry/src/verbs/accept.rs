@@ -6,6 +6,12 @@ pub(crate) mod binding;
 
 pub(crate) mod placement;
 
+pub(crate) mod gang;
+
+mod agent;
+
+mod body;
+
 mod conversion;
 
 mod fit;
@@ -15,14 +21,14 @@ use std::sync::Arc;
 
 use bind::{AcceptedOffers, StoredOffer};
 use manifests::codec;
-use manifests::kinds::{Acceptance, AcceptedTask, GROUP, Refusal};
-use objects::body::{ParsedBody, deserialize};
+use manifests::kinds::{Acceptance, AcceptedTask, GROUP};
+use objects::body::ParsedBody;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata, object};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use self::agent::OfferedAgent;
 use self::mesos_origin::MesosOrigin;
 use super::paired::claim_binding::bind_claims;
 use super::{PlannedResult, create, versions};
@@ -33,19 +39,21 @@ use crate::write::{ObjectWrite, WriteAction, WriteContext};
 /// Binds the tasks in the body to the offer's agent.
 ///
 /// # Errors
-/// 404 or 409 if offers or tasks have changed; 422 if tasks do not fit, with one cause for each.
+/// 400 for an invalid body; 404 or 409 if offers, tasks or the agent have changed; 422 if tasks do not
+/// fit or the agent does not suit them, with one cause for each.
 pub(crate) fn accept(
     staged: &mut StagedTxn,
     write: &ObjectWrite,
     context: &mut WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     let offer = StoredOffer::decode(versions::existing(staged, write, context)?)?;
-    let mut acceptance: Acceptance = body(&write.input.value)?;
-    let additional = additional_offers(staged, write, &acceptance, context)?;
     let tasks = context
         .registry
         .by_plural(GROUP, "tasks")
         .ok_or_else(StatusError::no_such_resource)?;
+    let (mut acceptance, mut warnings) = body::acceptance(write, &tasks)?;
+    let additional = additional_offers(staged, write, &acceptance, context)?;
+    let namespace = write.namespace.as_deref();
     let acceptor = acceptance
         .framework
         .as_ref()
@@ -60,31 +68,51 @@ pub(crate) fn accept(
     let mut found = Vec::with_capacity(acceptance.tasks.len());
     for (n, wanted) in acceptance.tasks.iter_mut().enumerate() {
         let named = launch.candidate(staged, wanted, context);
-        found.push(named.map_err(|failure| failure.with_path_prefix(&format!("tasks[{n}]")))?);
+        let (task, own) = named.map_err(|it| it.with_path_prefix(&format!("tasks[{n}]")))?;
+        warnings.extend(own.iter().map(|text| format!("tasks[{n}]: {text}")));
+        found.push(task);
     }
     let converted = conversion::apply(staged, write, &offer, &additional, &acceptance)
         .map_err(|cause| bind_failure(write, bind::BindError::Invalid(vec![cause])))?;
     conversion::record_operations(staged, write, acceptor, &acceptance.operations);
     let accepted = AcceptedOffers {
         converted,
+        agent: OfferedAgent::read(staged, &offer.spec, (namespace, acceptor)),
         offer: &offer,
         additional: &additional,
         acceptor,
     };
     let is_running = |executor: &str| launch.is_running(staged, executor);
-    let bound = bind::bind(&accepted, found, &is_running, &acceptance, context.now)
+    let mut bound = bind::bind(&accepted, found, &is_running, &acceptance, context.now)
         .map_err(|refusal| bind_failure(write, refusal))?;
+    warnings.append(&mut bound.warnings);
+    store(staged, write, context, bound)?;
+    Ok(PlannedResult::stored(write, 200, write.key(), warnings))
+}
+
+/// Stages the bound tasks, their claims and the accepted offers.
+fn store(
+    staged: &mut StagedTxn,
+    write: &ObjectWrite,
+    context: &mut WriteContext<'_>,
+    bound: bind::BindResult,
+) -> Result<(), StatusError> {
     let namespace = write.namespace.as_deref();
     for mut task in bound.tasks {
         bind_claims(staged, context, &mut task)?;
-        let key = keys::for_object(&tasks, namespace, metadata::text(&task, "name"));
+        let key = keys::object(GROUP, "tasks", namespace, metadata::text(&task, "name"));
         staged.put(&key, task);
     }
     for offer in bound.offers {
         let key = keys::for_object(&write.resource, namespace, metadata::text(&offer, "name"));
         staged.put(&key, offer);
     }
-    Ok(PlannedResult::stored(write, 200, write.key(), Vec::new()))
+    let gangs = bound
+        .gangs
+        .into_iter()
+        .map(|gang| (gang, write.name.clone()));
+    context.launched_gangs.extend(gangs);
+    Ok(())
 }
 
 /// Reads the additional offers that are accepted together with the one in the URL.
@@ -118,21 +146,13 @@ pub(crate) fn decline(
     context: &WriteContext<'_>,
 ) -> Result<PlannedResult, StatusError> {
     let offer = StoredOffer::decode(versions::existing(staged, write, context)?)?;
-    let refusal: Refusal = body(&write.input.value)?;
+    let (refusal, warnings) = body::refusal(write)?;
     bind::check_open(&offer, context.now).map_err(|refusal| bind_failure(write, refusal))?;
     let seconds = bind::refuse_seconds(refusal.refuse_seconds);
     let declined = offer.with_status(json!({"phase": "Declined", "refuseSeconds": seconds}));
     let key = write.key();
     staged.put(&key, declined);
-    Ok(PlannedResult::stored(write, 200, key, Vec::new()))
-}
-
-fn body<T: DeserializeOwned + Default>(value: &Value) -> Result<T, StatusError> {
-    if value.is_null() {
-        Ok(T::default())
-    } else {
-        deserialize(value, "the body")
-    }
+    Ok(PlannedResult::stored(write, 200, key, warnings))
 }
 
 /// The context for resolving the tasks of an accept call.
@@ -155,14 +175,21 @@ impl AcceptContext<'_> {
         task.is_some_and(|task| fit::is_executor(&task, self.agent, self.acceptor))
     }
 
-    /// Returns the task to bind: a pending one or a new one. New tasks are staged immediately, so
-    /// that a taken or duplicate name is detected.
+    /// Returns the task to bind, a pending one or a new one, and warnings. New tasks are staged
+    /// immediately, so that a taken or duplicate name is detected.
     fn candidate(
         &self,
         staged: &mut StagedTxn,
         wanted: &mut AcceptedTask,
         context: &mut WriteContext<'_>,
-    ) -> Result<Value, StatusError> {
+    ) -> Result<(Value, Vec<String>), StatusError> {
+        let is_new = wanted.spec.is_some() || wanted.metadata.is_some();
+        if is_new && (wanted.name.is_some() || wanted.resource_version.is_some()) {
+            let text = "name and resourceVersion select a pending task; a new one has only metadata \
+                        and spec";
+            let causes = vec![StatusCause::forbidden("name", text)];
+            return Err(StatusError::invalid(GROUP, "Task", "", causes));
+        }
         let Some(name) = &wanted.name else {
             return self.new_task(staged, wanted, context);
         };
@@ -177,7 +204,7 @@ impl AcceptContext<'_> {
             Some(version) if version != metadata::text(&task, "resourceVersion") => {
                 Err(StatusError::modified(&self.tasks.group_resource(), name))
             }
-            Some(_) | None => Ok((*task).clone()),
+            Some(_) | None => Ok(((*task).clone(), Vec::new())),
         }
     }
 
@@ -186,7 +213,7 @@ impl AcceptContext<'_> {
         staged: &mut StagedTxn,
         wanted: &mut AcceptedTask,
         context: &mut WriteContext<'_>,
-    ) -> Result<Value, StatusError> {
+    ) -> Result<(Value, Vec<String>), StatusError> {
         // Launching a new task needs the permission to create tasks.
         let namespace = self.write.namespace.as_deref();
         context.may_create(self.tasks, namespace, "")?;
@@ -204,12 +231,12 @@ impl AcceptContext<'_> {
         context.field_manager.tracked &= self.mesos.owner.is_none();
         let prepared = create::prepare(staged, &creation, context);
         context.field_manager = manager;
-        let (task, _) = prepared?;
+        let (task, warnings) = prepared?;
         let key = create::store(staged, &creation, task, context)?;
         let planned = staged
             .read(&key)
             .ok_or_else(|| StatusError::internal("a planned task is missing"))?;
-        Ok((*planned).clone())
+        Ok(((*planned).clone(), warnings))
     }
 
     /// Moves the new task's metadata and spec into the body that creates it.

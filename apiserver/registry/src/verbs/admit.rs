@@ -24,9 +24,9 @@ use super::{update, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
-    AdmissionAttributes, agent, author, dangling, decodable, escalation, limit_range, login,
-    naming, pod, policy_status, pool, pool_access, resource_quota, security, service, spec_change,
-    storage, workload,
+    AdmissionAttributes, agent, author, dangling, decodable, escalation, framework, limit_range,
+    login, naming, pod, policy_status, pool, pool_access, resource_quota, security, service,
+    spec_change, storage, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -98,6 +98,7 @@ const CHAIN: &[AdmissionStep] = &[
     (&[id_of::<Namespace>()], All, pool_access::check_namespace),
     (POOL_USERS, All, pool_access::check_use),
     (&[RESERVATIONS], All, pool_access::check_reservation_sources),
+    (&[FRAMEWORKS], Object, framework::check_tolerations),
     (&[TASKS], Object, pod::protect_task),
     (&[AGENTS], Object, agent::check_agent),
     (&[VOLUMES], All, agent::check_volume),

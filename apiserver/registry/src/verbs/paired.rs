@@ -2,7 +2,9 @@
 //! PersistentVolume. Every plan that writes one of them is completed here with the write of the other,
 //! so both change in one transaction and no controller stands between them.
 
-pub(crate) mod pod;
+pub mod pod;
+
+pub mod pod_framework;
 
 pub mod pod_block;
 
@@ -41,13 +43,16 @@ type RemovedObjects = BTreeMap<Bytes, Arc<Value>>;
 ///
 /// # Errors
 /// 403 if a new Pod may not use its pool, 409 if a Task has its name, 422 for a label of a Node that
-/// its agent reports.
+/// its agent reports, or for a gang that is launched in part.
 pub fn complete(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
     mut results: Vec<PlannedResult>,
 ) -> Result<Vec<PlannedResult>, StatusError> {
     pod_block::check_writes(staged)?;
+    for (gang, offer) in &context.launched_gangs {
+        gang.check(staged, offer)?;
+    }
     // In the order of the writes, which is the order in which new Pods are queued.
     let (mut pairs, mut seen) = (Vec::new(), BTreeSet::new());
     for (key, object) in staged.writes() {

@@ -35,27 +35,33 @@ pub fn decode(
     (kinds::strategy(resource.id()).default_by_name)(&mut object);
     unknown.extend(prune_and_default(resource, &mut object));
     resource.to_stored(&mut object);
-    let problems = problems(&unknown, &input.duplicates);
-    match validation {
-        FieldValidation::Strict if !problems.is_empty() => Err(StatusError::strict_decoding(
-            &resource.kind,
-            &resource.version,
-            &problems,
-        )),
-        FieldValidation::Warn => Ok((object, problems)),
-        FieldValidation::Strict | FieldValidation::Ignore => Ok((object, Vec::new())),
-    }
+    let kind = (&*resource.kind, &*resource.version);
+    let warnings = report_fields(kind, &unknown, &input.duplicates, validation)?;
+    Ok((object, warnings))
 }
 
-fn problems(unknown: &[String], duplicates: &[String]) -> Vec<String> {
+/// Returns the warnings for the unknown and duplicate fields of a body of this kind and version.
+///
+/// # Errors
+/// 400 instead, with Strict.
+pub(super) fn report_fields(
+    (kind, version): (&str, &str),
+    unknown: &[String],
+    duplicates: &[String],
+    validation: FieldValidation,
+) -> Result<Vec<String>, StatusError> {
     let unknown = unknown.iter().map(|path| format!("unknown field {path:?}"));
-    unknown
-        .chain(
-            duplicates
-                .iter()
-                .map(|path| format!("duplicate field {path:?}")),
-        )
-        .collect()
+    let duplicates = duplicates
+        .iter()
+        .map(|path| format!("duplicate field {path:?}"));
+    let problems: Vec<String> = unknown.chain(duplicates).collect();
+    match validation {
+        FieldValidation::Strict if !problems.is_empty() => {
+            Err(StatusError::strict_decoding(kind, version, &problems))
+        }
+        FieldValidation::Warn => Ok(problems),
+        FieldValidation::Strict | FieldValidation::Ignore => Ok(Vec::new()),
+    }
 }
 
 /// Checks that apiVersion and kind are those of the URL, and fills in missing ones.

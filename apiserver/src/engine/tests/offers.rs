@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::rig::{EngineFixture, task};
 
-fn offer(name: &str) -> Value {
+pub(super) fn offer(name: &str) -> Value {
     json!({
         "apiVersion": "stoa.dev/v1", "kind": "Offer", "metadata": {"name": name},
         "spec": {"framework": "f", "pool": "p", "agent": "a1", "resources": {"cpus": "1", "mem": "1Gi"},

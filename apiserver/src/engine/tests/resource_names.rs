@@ -3,11 +3,7 @@
 use serde_json::{Value, json};
 
 use super::pods::pod;
-use super::rig::{EngineFixture, task};
-
-fn named(name: &str, spec: Value) -> Value {
-    json!({"metadata": {"name": name}, "spec": spec})
-}
+use super::rig::{EngineFixture, named, task};
 
 fn gpu_pod(name: &str, count: u32) -> Value {
     let mut object = pod(name);

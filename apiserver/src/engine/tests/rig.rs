@@ -85,6 +85,10 @@ pub(super) fn task(name: &str) -> Value {
     })
 }
 
+pub(super) fn named(name: &str, spec: Value) -> Value {
+    json!({"metadata": {"name": name}, "spec": spec})
+}
+
 pub(crate) fn config_map(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"v": value}})
 }
@@ -340,6 +344,20 @@ impl EngineFixture {
         }
     }
 
+    /// Binds a user to a new `Role` or `ClusterRole` with these rules.
+    pub(super) async fn grant(&self, user: &str, kind: &str, rules: Value) {
+        let singular = kind.to_lowercase();
+        let role = json!({"metadata": {"name": user}, "rules": rules});
+        self.create(&format!("{singular}s"), role).await.unwrap();
+        let binding = json!({
+            "metadata": {"name": user}, "roleRef": {"kind": kind, "name": user},
+            "subjects": [{"kind": "User", "name": user}],
+        });
+        self.create(&format!("{singular}bindings"), binding)
+            .await
+            .unwrap();
+    }
+
     /// POST of `offers/NAME/accept` or `decline`.
     pub(super) async fn respond_to_offer(
         &self,
@@ -382,7 +400,7 @@ impl EngineFixture {
     }
 }
 
-fn value(reply: EngineReply) -> (Value, Vec<String>) {
+pub(super) fn value(reply: EngineReply) -> (Value, Vec<String>) {
     match reply {
         EngineReply::Object {
             object, warnings, ..

@@ -147,7 +147,8 @@ fn without_empty_fields(fields: &mut dyn Iterator<Item = (&String, &Value)>) -> 
     Value::Object(fields.filter_map(copy).collect())
 }
 
-fn without_empty(value: &Value) -> Value {
+/// Like [`without_empty_fields`], for any value.
+pub(in crate::validate) fn without_empty(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(without_empty).collect(),
         Value::Object(fields) => without_empty_fields(&mut fields.iter()),

@@ -52,6 +52,8 @@ pub(crate) fn updated_task_spec(pod: &Pod, old: &TaskSpec) -> TaskSpec {
     }
     if let (Some(new), Some(old)) = (&mut spec.pod, &old.pod) {
         new.runtime_handler.clone_from(&old.runtime_handler);
+        let gate = |own| task::gate(own, &spec.framework);
+        new.gated = pod.spec.as_ref().and_then(gate).is_some();
     }
     spec
 }

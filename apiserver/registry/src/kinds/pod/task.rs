@@ -50,7 +50,7 @@ pub(crate) struct PodAnnotations {
 }
 
 impl PodAnnotations {
-    const POOL: &str = "stoa.dev/pool";
+    pub(crate) const POOL: &str = "stoa.dev/pool";
     const BID: &str = "stoa.dev/bid";
     const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
     const URIS: &str = "stoa.dev/uris";
@@ -261,16 +261,23 @@ fn task_container(
     container
 }
 
-/// Returns what keeps the scheduler from placing the Pod yet, if anything does.
+/// Returns what keeps the scheduler from placing the Pod yet, if anything does. `framework` is that
+/// of its Task.
 #[must_use]
-pub(crate) fn gate(spec: &PodSpec) -> Option<String> {
+pub(crate) fn gate(spec: &PodSpec, framework: &str) -> Option<String> {
     if let Some(gates) = &spec.scheduling_gates {
         let names: Vec<&str> = gates.iter().map(|gate| &*gate.name).collect();
         return Some(format!("it has the scheduling gates {}", names.join(", ")));
     }
+    let scheduler = other_scheduler(spec).filter(|name| *name != framework)?;
+    Some(format!("it waits for the scheduler {scheduler} to bind it"))
+}
+
+/// Returns the scheduler that is to choose the Pod's node, unless that is Stoa's own.
+#[must_use]
+pub(crate) fn other_scheduler(spec: &PodSpec) -> Option<&str> {
     let scheduler = spec.scheduler_name.as_deref()?;
-    (spec.node_name.is_none() && scheduler != DEFAULT_SCHEDULER)
-        .then(|| format!("it waits for the scheduler {scheduler} to bind it"))
+    (spec.node_name.is_none() && scheduler != DEFAULT_SCHEDULER).then_some(scheduler)
 }
 
 fn task_volumes(pod: &Pod, spec: &PodSpec) -> Vec<Volume> {
@@ -308,7 +315,7 @@ fn settings(pod: &Pod, spec: &PodSpec) -> PodSettings {
         uid: pod.metadata.uid.clone().unwrap_or_default(),
         restart_policy: convert::<RestartPolicy>(&spec.restart_policy),
         service_account_name: spec.service_account_name.clone().unwrap_or_default(),
-        gated: gate(spec).is_some(),
+        gated: gate(spec, "").is_some(),
         never_preempts: spec.preemption_policy.as_deref() == Some("Never"),
         runtime_handler: None,
         selinux_labels: labels.any(|own| *own != SELinuxOptions::default()),

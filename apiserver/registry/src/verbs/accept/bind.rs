@@ -14,8 +14,11 @@ use objects::metadata;
 use objects::status::{StatusCause, StatusError};
 use serde_json::{Value, json};
 
+use super::agent::{self, OfferedAgent};
 use super::fit;
+use super::gang::LaunchedGang;
 use super::placement::{TaskPlacement, status_before};
+use crate::kinds::pod::task::PodAnnotations;
 
 /// The default `refuse_seconds` of the offer filter, as in Mesos.
 const REFUSE_SECONDS_DEFAULT: f64 = 5.0;
@@ -57,7 +60,7 @@ fn decoded<T>(result: serde_json::Result<T>) -> Result<T, StatusError> {
 }
 
 /// The offers that a framework accepts.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct AcceptedOffers<'a> {
     /// The offer that the request is about.
     pub offer: &'a StoredOffer,
@@ -65,6 +68,8 @@ pub(crate) struct AcceptedOffers<'a> {
     pub additional: &'a [StoredOffer],
     /// The framework that accepts.
     pub acceptor: &'a str,
+    /// The offers' agent, unless it has been deleted. The controllers then mark its tasks as lost.
+    pub agent: Option<OfferedAgent>,
     /// What Reservations and Volumes take from the offers.
     pub converted: super::conversion::ConvertedResources,
 }
@@ -77,6 +82,10 @@ pub(crate) struct BindResult {
     pub offers: Vec<Value>,
     /// The tasks in state Staging, in the order of the request.
     pub tasks: Vec<Value>,
+    /// The gangs of those tasks.
+    pub gangs: BTreeSet<LaunchedGang>,
+    /// For the client.
+    pub warnings: Vec<String>,
 }
 
 /// Why nothing is bound.
@@ -115,7 +124,7 @@ impl TaskToBind {
 /// Binds the tasks to the offer's agent. `is_running` says whether an executor runs there already.
 ///
 /// # Errors
-/// An offer is not open, a task is not pending, or the tasks do not fit.
+/// An offer is not open, a task is not pending, or the tasks do not fit or suit the agent.
 pub(crate) fn bind(
     accepted: &AcceptedOffers<'_>,
     tasks: Vec<Value>,
@@ -135,7 +144,10 @@ pub(crate) fn bind(
     let mut causes = Vec::new();
     let offered_resources = fit::offered_total(accepted, &mut causes);
     check_acceptor(accepted, &mut causes);
-    check_tasks(accepted.acceptor, &tasks, &mut causes);
+    check_tasks(accepted, &tasks, &mut causes);
+    if let Some(agent) = &accepted.agent {
+        causes.extend(agent.check(&tasks, now)?);
+    }
     let converted = &accepted.converted;
     let available = offered_resources
         .checked_add(&converted.freed)
@@ -146,6 +158,11 @@ pub(crate) fn bind(
         return Err(BindError::Invalid(causes));
     }
     let offers = mark_accepted(accepted, &offered_resources, &tasks, acceptance);
+    let namespace = metadata::text(&accepted.offer.object, "namespace");
+    let gangs = tasks
+        .iter()
+        .filter_map(|it| LaunchedGang::of(namespace, &it.spec));
+    let (gangs, warnings) = (gangs.collect(), agent::unchecked_rules(&tasks));
     let (offered, unreserved) = (&accepted.offer.spec, BTreeMap::new());
     let mut wanted = acceptance.tasks.iter();
     let tasks = tasks.into_iter().zip(&taken).map(|(task, allocation)| {
@@ -161,8 +178,12 @@ pub(crate) fn bind(
         };
         placement.bind(task.task, &task.spec, &task.before, now)
     });
-    let tasks = tasks.collect();
-    Ok(BindResult { offers, tasks })
+    Ok(BindResult {
+        offers,
+        tasks: tasks.collect(),
+        gangs,
+        warnings,
+    })
 }
 
 impl BindError {
@@ -251,6 +272,9 @@ pub(super) fn check_pending(
     if metadata::is_deleting(task) || spec.killed {
         return stale("is being killed or deleted".to_owned());
     }
+    if spec.pod.as_ref().is_some_and(|pod| pod.gated) {
+        return stale("runs a Pod that has scheduling gates or waits for a binding".to_owned());
+    }
     let now_ms = u64::try_from(now.as_millisecond()).unwrap_or(0);
     match &before.not_before {
         // A backoff longer than the task's policy allows comes from a wrong clock, and is ignored.
@@ -281,13 +305,20 @@ fn check_acceptor(accepted: &AcceptedOffers<'_>, causes: &mut Vec<StatusCause>) 
     }
 }
 
-fn check_tasks(framework: &str, tasks: &[TaskToBind], causes: &mut Vec<StatusCause>) {
+fn check_tasks(accepted: &AcceptedOffers<'_>, tasks: &[TaskToBind], causes: &mut Vec<StatusCause>) {
+    let (framework, pool) = (accepted.acceptor, &accepted.offer.spec.pool);
     let mut uids = BTreeSet::new();
     for (n, TaskToBind { task, spec, .. }) in tasks.iter().enumerate() {
         if spec.framework != framework {
             let text = format!("the offer is for framework {framework:?}");
             let path = format!("tasks[{n}].spec.framework");
             causes.push(StatusCause::invalid(path, &json!(spec.framework), &text));
+        }
+        let named = &task["metadata"]["annotations"][PodAnnotations::POOL];
+        if spec.pod.is_some() && named.as_str().is_some_and(|named| named != pool) {
+            let path = format!("tasks[{n}].metadata.annotations[{}]", PodAnnotations::POOL);
+            let text = format!("the offer is for pool {pool:?}");
+            causes.push(StatusCause::invalid(path, named, &text));
         }
         if !uids.insert(metadata::text(task, "uid")) {
             let text = format!("Duplicate value: {:?}", metadata::text(task, "name"));
@@ -315,6 +346,7 @@ mod tests {
     fn accept(offer: &Value, tasks: Vec<Value>) -> Result<BindResult, BindError> {
         let accepted = AcceptedOffers {
             converted: Default::default(),
+            agent: None,
             offer: &StoredOffer::decode(Arc::new(offer.clone())).unwrap(),
             additional: &[],
             acceptor: "f",

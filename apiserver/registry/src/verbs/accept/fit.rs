@@ -179,6 +179,7 @@ mod tests {
     fn accept(additional: &[StoredOffer], tasks: Vec<Value>) -> Result<Vec<Value>, Vec<String>> {
         let accepted = AcceptedOffers {
             converted: Default::default(),
+            agent: None,
             offer: &stored(offer("o", "a1", "1-2")),
             additional,
             acceptor: "f",
@@ -270,6 +271,7 @@ mod tests {
         let accept = |tasks: Vec<Value>| {
             let accepted = AcceptedOffers {
                 converted: Default::default(),
+                agent: None,
                 offer: &stored(offer("o", "a1", "100-110")),
                 additional: &[],
                 acceptor: "f",

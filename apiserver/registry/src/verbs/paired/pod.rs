@@ -2,33 +2,32 @@
 //! the Task.
 
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::{Binding, Pod};
+use k8s_openapi::api::core::v1::{Binding, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
-use manifests::kinds::{
-    Agent, Framework, FrameworkSpec, GROUP, ResourcePool, ResourcePoolSpec, Task, TaskSpec,
-    TaskStatus,
-};
+use manifests::kinds::{Agent, GROUP, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
 use manifests::{codec, names};
-use mesos::names::DEFAULT_POOL;
 use objects::keys;
 use objects::status::{GroupResource, StatusError};
 use serde_json::Value;
 
-use super::{RemovedObjects, new_metadata, put, remove};
+use super::{RemovedObjects, new_metadata, pod_framework, put, remove};
 use crate::draft::{self, DraftObject};
 use crate::kinds::ObjectChange;
 use crate::kinds::pod::pair::{read_task, task_key, updated_task_spec};
-use crate::kinds::pod::status;
-use crate::kinds::pod::task::{self, PodAnnotations};
-use crate::plugins::{pod, pool_access, workload};
+use crate::kinds::pod::{DEFAULT_SCHEDULER, status, task};
+use crate::plugins::{pod, workload};
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::is_pod_task;
 use crate::verbs::{PlannedResult, eviction, validation, versions};
 use crate::write::{ObjectWrite, WriteContext};
 
-/// Brings the Pod and the Task with this name into step, after a plan has written either.
-pub(super) fn sync(
+/// Brings the Pod and the Task with this name into step, after a plan has written either, or after
+/// the Framework that the Pod names has changed.
+///
+/// # Errors
+/// 403 if the Pod may not use its pool, 409 if a Task has its name.
+pub fn sync(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
     (namespace, name): (&str, &str),
@@ -62,7 +61,8 @@ pub(super) fn sync(
             true,
         ),
     };
-    if start_eviction(&mut pod, &task, context) || staged.is_written(&pod_key) {
+    let is_reassigned = !is_new && reassign(staged, context, &pod, &mut task)?;
+    if start_eviction(&mut pod, &task, context) || is_reassigned || staged.is_written(&pod_key) {
         if !is_new {
             update_spec(&mut task, &pod);
         }
@@ -96,6 +96,39 @@ pub(super) fn sync(
         remove(staged, &task_key, removed);
     }
     Ok(())
+}
+
+/// Moves the pending Task of a Pod that names a scheduler to another framework, if that scheduler's
+/// Framework has appeared or gone, or if a binding has named the Pod's node. Returns true if it did.
+fn reassign(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    pod: &Pod,
+    task: &mut Task,
+) -> Result<bool, StatusError> {
+    let is_pending = task.spec.agent.is_none() && pod.metadata.deletion_timestamp.is_none();
+    let names_scheduler = |spec: &&PodSpec| {
+        let name = spec.scheduler_name.as_deref();
+        name.is_some_and(|name| name != DEFAULT_SCHEDULER)
+    };
+    let Some(spec) = pod
+        .spec
+        .as_ref()
+        .filter(names_scheduler)
+        .filter(|_| is_pending)
+    else {
+        return Ok(false);
+    };
+    let is_external = spec.scheduler_name.as_ref() == Some(&task.spec.framework);
+    match pod_framework::choose(staged, context, pod) {
+        Ok(name) if is_external != (spec.scheduler_name.as_ref() == Some(&name)) => {
+            task.spec.framework = name;
+            Ok(true)
+        }
+        Err(failure) if is_external && spec.node_name.is_some() => Err(failure),
+        // A Pod keeps its pool, and waits for its framework if it may use no other.
+        Ok(_) | Err(_) => Ok(false),
+    }
 }
 
 /// Derives the Pod's status. Disruption budgets count ready Tasks, so the Task is ready only if the
@@ -163,7 +196,11 @@ fn update_task(task: &mut Task, pod: &Pod) {
     task.metadata
         .annotations
         .clone_from(&pod.metadata.annotations);
-    let gate = pod.spec.as_ref().and_then(task::gate);
+    let spec = pod.spec.as_ref();
+    let gate = spec.and_then(|spec| task::gate(spec, &task.spec.framework));
+    if let Some(settings) = &mut task.spec.pod {
+        settings.gated = gate.is_some();
+    }
     let run = task.status.as_mut();
     if let Some(run) = run.filter(|run| run.state == TaskState::Pending) {
         run.reason = gate.as_ref().map(|_| "SchedulingGated".to_owned());
@@ -201,16 +238,7 @@ fn new_task(
         }
     };
     spec.killed |= pod.status.as_ref().is_some_and(status::has_ended);
-    let pool = PodAnnotations::of(pod)
-        .pool
-        .or_else(|| pool_access::default_pool(staged, namespace));
-    let framework = ensure_framework(
-        staged,
-        context,
-        namespace,
-        pool.as_deref().unwrap_or(DEFAULT_POOL),
-    );
-    spec.framework = framework.map_err(|text| StatusError::forbidden(&pods, name, &text))?;
+    spec.framework = pod_framework::choose(staged, context, pod)?;
     let queued_at = context.now + SignedDuration::from_micros(context.queued_count);
     context.queued_count += 1;
     Ok(Task {
@@ -221,56 +249,6 @@ fn new_task(
             ..TaskStatus::default()
         }),
     })
-}
-
-/// Returns the name of the Framework under which a namespace's Pods wait for a pool. Creates it, and
-/// the default pool, when the first Pod needs them.
-fn ensure_framework(
-    staged: &mut StagedTxn,
-    context: &mut WriteContext<'_>,
-    namespace: &str,
-    pool: &str,
-) -> Result<String, String> {
-    // The status of both changes all the time, so their existence does not guard the commit.
-    let exists = |staged: &StagedTxn, key| {
-        staged.is_written(key) || staged.view().revision_of(key).is_some()
-    };
-    let name = format!("pods.{pool}");
-    let key = keys::object(GROUP, "frameworks", Some(namespace), &name);
-    if !exists(staged, &key) {
-        pool_access::check_pool(staged, namespace, pool)?;
-        let spec = FrameworkSpec {
-            pool: pool.to_owned(),
-            ..FrameworkSpec::default()
-        };
-        let metadata = new_metadata(context, Some(namespace), &name);
-        put(
-            staged,
-            &key,
-            &Framework {
-                metadata,
-                spec,
-                status: None,
-            },
-        );
-    }
-    let key = keys::object(GROUP, "resourcepools", None, pool);
-    if pool == DEFAULT_POOL && !exists(staged, &key) {
-        let (metadata, spec) = (
-            new_metadata(context, None, pool),
-            ResourcePoolSpec::defaults_for(pool),
-        );
-        put(
-            staged,
-            &key,
-            &ResourcePool {
-                metadata,
-                spec,
-                status: None,
-            },
-        );
-    }
-    Ok(name)
 }
 
 /// `POST .../pods/NAME/binding`: names the node of a Pod. The allocator places it there once the node

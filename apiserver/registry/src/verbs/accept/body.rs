@@ -1,0 +1,61 @@
+//! Decodes the bodies of `accept` and `decline`, with the field validation of any other write.
+
+use std::sync::LazyLock;
+
+use manifests::kinds::{Acceptance, Refusal, VERSION};
+use manifests::schema;
+use objects::body::deserialize;
+use objects::registry::ResourceDescriptor;
+use objects::status::StatusError;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::verbs::validation::report_fields;
+use crate::write::ObjectWrite;
+
+/// Returns the acceptance, and warnings. `tasks` is the resource of the new tasks.
+///
+/// # Errors
+/// 400 if the body does not decode, or (with Strict) has unknown fields.
+pub(super) fn acceptance(
+    write: &ObjectWrite,
+    tasks: &ResourceDescriptor,
+) -> Result<(Acceptance, Vec<String>), StatusError> {
+    static SCHEMA: LazyLock<Value> = LazyLock::new(schema::of_body::<Acceptance>);
+    let body = &write.input.value;
+    let mut unknown = schema::unknown_fields(&SCHEMA, body);
+    for (n, entry) in body["tasks"].as_array().into_iter().flatten().enumerate() {
+        let found = tasks.schema().map(|own| schema::unknown_fields(own, entry));
+        let of_task = found.into_iter().flatten();
+        let of_task =
+            of_task.filter(|path| path.starts_with("spec.") || path.starts_with("metadata."));
+        unknown.extend(of_task.map(|path| format!("tasks[{n}].{path}")));
+    }
+    decode(write, "OfferAcceptance", &unknown)
+}
+
+/// Like [`acceptance`], for the body of `decline`.
+pub(super) fn refusal(write: &ObjectWrite) -> Result<(Refusal, Vec<String>), StatusError> {
+    static SCHEMA: LazyLock<Value> = LazyLock::new(schema::of_body::<Refusal>);
+    let unknown = schema::unknown_fields(&SCHEMA, &write.input.value);
+    decode(write, "OfferRefusal", &unknown)
+}
+
+fn decode<T: DeserializeOwned + Default>(
+    write: &ObjectWrite,
+    kind: &str,
+    unknown: &[String],
+) -> Result<(T, Vec<String>), StatusError> {
+    let input = &write.input;
+    let body = match input.value.is_null() {
+        true => T::default(),
+        false => deserialize(&input.value, "the body")?,
+    };
+    let warnings = report_fields(
+        (kind, VERSION),
+        unknown,
+        &input.duplicates,
+        write.validation,
+    )?;
+    Ok((body, warnings))
+}

@@ -1,0 +1,99 @@
+//! Chooses the Framework of a Pod's Task: the external one that the Pod names in `schedulerName`, or
+//! else the built-in one of its pool.
+
+use k8s_openapi::api::core::v1::Pod;
+use manifests::kinds::pool::DEFAULT_POOL;
+use manifests::kinds::{
+    Framework, FrameworkSpec, GROUP, ResourcePool, ResourcePoolSpec, Scheduler,
+};
+use objects::keys;
+use objects::status::{GroupResource, StatusError};
+
+use super::{new_metadata, put};
+use crate::kinds::pod::task::{PodAnnotations, other_scheduler};
+use crate::plugins::pool_access;
+use crate::staged_txn::StagedTxn;
+use crate::write::WriteContext;
+
+/// Returns true if the framework can launch Pods. Mesos's API launches only new tasks.
+#[must_use]
+pub fn launches_pods(framework: &Framework) -> bool {
+    framework.spec.scheduler == Scheduler::External && framework.spec.mesos.is_none()
+}
+
+/// Returns the name of the Framework for a Pod that is not bound yet.
+///
+/// # Errors
+/// 403 if the Pod needs a built-in framework, and its namespace may not use the pool.
+pub(super) fn choose(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    pod: &Pod,
+) -> Result<String, StatusError> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    if let Some(name) = pod.spec.as_ref().and_then(other_scheduler) {
+        let key = keys::object(GROUP, "frameworks", Some(namespace), name);
+        if staged.peek(&key).is_some_and(|own| launches_pods(&own)) {
+            return Ok(name.to_owned());
+        }
+        // A framework that appears later takes only the Pods that are stored by then.
+        staged.read_encoded(&key);
+    }
+    let pool = PodAnnotations::of(pod).pool;
+    let pool = pool.or_else(|| pool_access::default_pool(staged, namespace));
+    let pool = pool.as_deref().unwrap_or(DEFAULT_POOL);
+    ensure_builtin(staged, context, namespace, pool).map_err(|text| {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        StatusError::forbidden(&GroupResource::new("", "pods"), name, &text)
+    })
+}
+
+/// Returns the name of the Framework under which a namespace's Pods wait for a pool. Creates it, and
+/// the default pool, when the first Pod needs them.
+fn ensure_builtin(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    namespace: &str,
+    pool: &str,
+) -> Result<String, String> {
+    // The status of both changes all the time, so their existence does not guard the commit.
+    let exists = |staged: &StagedTxn, key| {
+        staged.is_written(key) || staged.view().revision_of(key).is_some()
+    };
+    let name = format!("pods.{pool}");
+    let key = keys::object(GROUP, "frameworks", Some(namespace), &name);
+    if !exists(staged, &key) {
+        pool_access::check_pool(staged, namespace, pool)?;
+        let spec = FrameworkSpec {
+            pool: pool.to_owned(),
+            ..FrameworkSpec::default()
+        };
+        let metadata = new_metadata(context, Some(namespace), &name);
+        put(
+            staged,
+            &key,
+            &Framework {
+                metadata,
+                spec,
+                status: None,
+            },
+        );
+    }
+    let key = keys::object(GROUP, "resourcepools", None, pool);
+    if pool == DEFAULT_POOL && !exists(staged, &key) {
+        let (metadata, spec) = (
+            new_metadata(context, None, pool),
+            ResourcePoolSpec::defaults_for(pool),
+        );
+        put(
+            staged,
+            &key,
+            &ResourcePool {
+                metadata,
+                spec,
+                status: None,
+            },
+        );
+    }
+    Ok(name)
+}
