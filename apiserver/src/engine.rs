@@ -16,6 +16,8 @@ pub(crate) mod data_keys;
 
 pub(crate) mod field_indexes;
 
+mod non_pod_tasks;
+
 pub(crate) mod quota_locks;
 
 pub(crate) mod service_backends;
@@ -154,6 +156,7 @@ impl ApiEngine {
     /// A client error, or a server-side failure.
     pub(crate) async fn call(&self, call: ResourceCall) -> Result<EngineReply, StatusError> {
         let mut reply = self.dispatch(&call).await?;
+        self.mention_non_pod_tasks(&call, &mut reply);
         if let (EngineReply::Object { warnings, .. }, Some(text)) =
             (&mut reply, &call.resource.deprecation)
         {

@@ -27,6 +27,8 @@ pub struct ListPage {
     pub continue_: Option<String>,
     /// The number of remaining objects. Unknown when a selector is used.
     pub remaining: Option<u64>,
+    /// For the client.
+    pub warnings: Vec<String>,
 }
 
 /// The consistency that a read requires.
@@ -249,6 +251,7 @@ pub fn list(
         revision,
         continue_: Some(continue_token(Some(revision), &start, counted)),
         remaining,
+        warnings: Vec::new(),
     }
 }
 

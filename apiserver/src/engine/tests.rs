@@ -33,6 +33,8 @@ mod mutations;
 
 mod naming;
 
+mod non_pod_tasks;
+
 mod offers;
 
 mod pod_blocks;

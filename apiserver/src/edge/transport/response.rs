@@ -141,13 +141,13 @@ pub(crate) fn reply(
         ) => (code, render::object(resource, &object), warnings),
         (EngineReply::List(list), Representation::Table) => {
             let table = table::list(resource, &list, include, ambient::now());
-            (200, order::to_json_line(&table), Vec::new())
+            (200, order::to_json_line(&table), list.warnings)
         }
         (EngineReply::List(list), Representation::Partial) => {
-            (200, render::partial_list(&list), Vec::new())
+            (200, render::partial_list(&list), list.warnings)
         }
         (EngineReply::List(list), Representation::Full | Representation::Discovery) => {
-            (200, render::list(resource, &list), Vec::new())
+            (200, render::list(resource, &list), list.warnings)
         }
         (EngineReply::Status { code, status }, _) => {
             (code, order::to_json_line(&status), Vec::new())
@@ -186,6 +186,7 @@ pub(crate) fn streamed(
     limit: Duration,
 ) -> Response {
     let compressed = gzip && render::size(&list) >= compress::BYTES_MIN;
+    let warnings = list.warnings.clone();
     let chunks = render::ListChunks::new(resource, list);
     let body = if compressed {
         deadline_body::body(compress::gzip(chunks), limit)
@@ -199,7 +200,7 @@ pub(crate) fn streamed(
     }
     let by_encoding = HeaderValue::from_static("Accept-Encoding");
     headers.insert(header::VARY, by_encoding);
-    add_warnings(&mut response, resource.deprecation.iter());
+    add_warnings(&mut response, warnings.iter().chain(&resource.deprecation));
     response
 }
 
