@@ -117,7 +117,7 @@ impl ApiEngine {
 }
 
 fn advice(node: &str) -> String {
-    format!("kubectl neither counts nor drains such tasks; `stoa drain {node}` evicts them")
+    format!("kubectl neither counts nor drains such tasks; drain them with `stoa drain {node}`")
 }
 
 /// Returns the node whose Pods of all namespaces the request lists. An informer's list has a

@@ -64,7 +64,7 @@ async fn only_a_user_who_may_list_all_tasks_gets_their_number() {
     let ended = json!({"status": {"state": "Finished"}});
     write_task(&fixture, "ended", ("patch", "status"), ended).await;
     let expected = "node a1 also runs 2 tasks that are not Pods and request cpus 1. kubectl neither \
-                    counts nor drains such tasks; `stoa drain a1` evicts them";
+                    counts nor drains such tasks; drain them with `stoa drain a1`";
     assert_eq!(mentions(&fixture, "a1").await, [expected; 3]);
     assert_eq!(mentions(&fixture, "a2").await, [""; 3]);
 

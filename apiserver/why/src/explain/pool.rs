@@ -2,7 +2,7 @@
 
 use manifests::entitlement::{WeightedPool, entitlements};
 use manifests::kinds::{Agent, QueuePolicy, ResourcePool, ResourcePoolStatus};
-use manifests::resources::{Ratio, ResourceList, Resources};
+use manifests::resources::{Ratio, ResourceList, Resources, canonical};
 
 use super::first_names;
 
@@ -36,7 +36,13 @@ pub(crate) fn usage_line(pool: &ResourcePool) -> String {
         ("guaranteed", quota.map(|quota| &quota.guarantees)),
     ] {
         if let Some(list) = list.filter(|list| !list.is_empty()) {
-            line.push_str(&format!(", {what} {}", format_resources(list)));
+            let entries = list
+                .iter()
+                .map(|(name, amount)| (canonical(name), amount.clone()));
+            line.push_str(&format!(
+                ", {what} {}",
+                format_resources(&entries.collect())
+            ));
         }
     }
     line
