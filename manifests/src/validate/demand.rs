@@ -62,7 +62,11 @@ impl SemanticValidator {
     pub(super) fn task_demand(&mut self, demand: &ValueAtPath<'_>) {
         let size = demand.field("size");
         let amounts = self.resources(&size);
-        if size.value.is_object() && amounts.is_some_and(|own| own.without_ports().is_zero()) {
+        self.forbid_ports(
+            &size,
+            "no ports are held for a task before its offer; leave them out",
+        );
+        if size.value.is_object() && amounts.is_some_and(|own| own.is_zero()) {
             let reason = "what one task needs, e.g. {cpus: \"2\", mem: 4Gi}";
             self.errors.push(FieldError::required(size.path, reason));
         }

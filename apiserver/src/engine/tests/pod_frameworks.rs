@@ -139,6 +139,11 @@ async fn tolerations_and_demand_are_validated() {
     for (plural, spec, expected) in [
         (
             "frameworks",
+            demand(json!({"tasks": {"size": {"ports": "80"}}})),
+            "size.ports: Forbidden",
+        ),
+        (
+            "frameworks",
             json!({"pool": "p", "tolerations": keyless}),
             "spec.tolerations[0].operator",
         ),
