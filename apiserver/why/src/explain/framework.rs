@@ -60,7 +60,10 @@ impl FrameworkOffers {
         let closed_pools = self.offered("True").and_then(|one| one.message.clone());
         lines.extend(closed_pools);
         lines.extend(self.disconnection());
-        lines.extend(self.gpu_note());
+        // The allocator names the capability only while it is in the way of a waiting task.
+        if !lines.iter().any(|line| line.contains(GPU_CAPABILITY)) {
+            lines.extend(self.gpu_note());
+        }
         lines.extend(self.outstanding());
         lines.extend(self.demand().and_then(backoff));
         lines
@@ -69,10 +72,9 @@ impl FrameworkOffers {
     /// Returns the [obstacles](Self::obstacles), the demand, the last offers and the false conditions.
     pub(crate) fn describe(&self) -> Vec<String> {
         let mut lines = self.obstacles();
-        if let Some(demand) = self.demand() {
-            lines.push(format!("demand: {}", format_demand(demand)));
-            lines.extend(demand.last_offers.iter().rev().map(format_past_offer));
-        }
+        let demand = self.demand().cloned().unwrap_or_default();
+        lines.push(format!("demand: {}", format_demand(&demand)));
+        lines.extend(demand.last_offers.iter().rev().map(format_past_offer));
         let is_notable =
             |one: &&Condition| one.kind != OFFERED && (one.kind != "Ready" || one.status != "True");
         let others = self.conditions().filter(is_notable);
@@ -172,7 +174,7 @@ fn has_gpus(agent: &Agent) -> bool {
 
 fn format_demand(demand: &DemandStatus) -> String {
     if demand.size.is_empty() {
-        return "none".to_owned();
+        return "no task waits for an offer".to_owned();
     }
     let source = demand.source.map_or("", |source| match source {
         DemandSource::Pending => "; the size is that of its pending tasks",
@@ -184,7 +186,7 @@ fn format_demand(demand: &DemandStatus) -> String {
         DemandSource::Share => {
             "; the size is a guess: what its pool's guarantee or fair share leaves"
         }
-        DemandSource::Agent => "; the size is a guess: a whole agent, as it declined its share",
+        DemandSource::Agent => "; the size is a guess, for which no task is preempted: it has launched nothing that shows it",
     });
     let (tasks, size) = (count(demand.count as usize, "task"), &demand.size);
     format!(
