@@ -6,7 +6,7 @@ use super::PairKind;
 use super::placement::{AgentBarrier, WINDOW_END_S, tolerate};
 use super::scenario::{OCCUPIER, PairScenario, WAITER};
 use super::workload::PairWorkload;
-use crate::allocator::promises::cluster::{PromiseResult, ensure};
+use crate::allocator::promises::cluster::{GRACE_S, PromiseResult, ensure};
 
 /// The parent of both workloads' pools.
 const PARENT: &str = "team";
@@ -140,7 +140,9 @@ fn choose_obstacles(
         let competes = barriers == [Maintenance] && shortage.is_some_and(|it| it != OwnLimit);
         // Nobody can know that a limit is less than a size that was never declared.
         let is_unknown = shortage == Some(OwnLimit) && waiter.is_undeclared();
-        if is_blocked && !competes && !is_unknown {
+        // No guarantee is kept on an agent that its pool cannot use, so a Reservation may take it.
+        let is_reservable = barriers == [Taint] && !Taint.applies_to(waiter);
+        if is_blocked && !competes && !is_unknown && !is_reservable {
             return (barriers.to_vec(), shortage);
         }
     }
@@ -175,9 +177,10 @@ fn end_maintenance(scenario: &mut PairScenario) -> PromiseResult {
     if scenario.rng.one_in(2) {
         return scenario.patch_agent("n0", &json!({ "maintenance": [] }));
     }
-    scenario
-        .cluster
-        .set_clock(scenario.cluster.now_s + WINDOW_END_S);
+    // The controllers must see the window start.
+    scenario.skip(WINDOW_END_S / 2);
+    scenario.pass(GRACE_S)?;
+    scenario.skip(WINDOW_END_S / 2);
     Ok(())
 }
 

@@ -109,9 +109,7 @@ pub(super) fn nothing_starves(scenario: &mut PairScenario) -> PromiseResult {
         expected_s,
         ..occupier
     })?;
-    scenario
-        .cluster
-        .set_clock(scenario.cluster.now_s + RUN_S / 2);
+    scenario.skip(RUN_S / 2);
     scenario.get_mut(OCCUPIER).count = 3;
     scenario.expect_running(OCCUPIER, 2, scenario.latency_s())?;
     scenario.maybe_add_idle_framework()?;

@@ -8,9 +8,12 @@ use crate::allocator::promises::cluster::{PromiseCluster, PromiseResult, resourc
 
 impl PairWorkload {
     /// Creates the Framework that the workload's tasks name, unless it exists.
-    pub(super) fn register(&self, cluster: &mut PromiseCluster) -> PromiseResult {
-        if let Some(scheduler) = &self.scheduler {
-            return scheduler.register(self, cluster);
+    pub(super) fn register(&mut self, cluster: &mut PromiseCluster) -> PromiseResult {
+        if let Some(mut scheduler) = self.scheduler.take() {
+            scheduler.demand = scheduler.demand(self);
+            let registered = scheduler.register(self, cluster);
+            self.scheduler = Some(scheduler);
+            return registered;
         }
         if self.kind == PairKind::Reservation || !cluster.get("frameworks", self.pool).is_null() {
             return Ok(());

@@ -138,9 +138,7 @@ pub(super) fn rules_are_honoured(scenario: &mut PairScenario) -> PromiseResult {
         AgentBarrier::Taint => tolerate(scenario)?,
         AgentBarrier::Cordon => scenario.patch_agent("n1", &json!({ "unschedulable": false }))?,
         AgentBarrier::Maintenance | AgentBarrier::UpcomingMaintenance => {
-            scenario
-                .cluster
-                .set_clock(scenario.cluster.now_s + WINDOW_END_S);
+            scenario.skip(WINDOW_END_S);
         }
     }
     scenario.expect_running(WAITER, 1, scenario.latency_s())

@@ -59,9 +59,19 @@ pub(super) fn takes_least_important(scenario: &mut PairScenario) -> PromiseResul
         } else {
             0
         };
+        // Any other demand could take the revocable task first.
+        if let Some(scheduler) = occupier
+            .scheduler
+            .as_mut()
+            .filter(|_| kind == PairKind::Mesos)
+        {
+            scheduler.suppresses = true;
+        }
         scenario.start(occupier)?;
     }
-    scenario.maybe_add_idle_framework()?;
+    if kind != PairKind::Mesos {
+        scenario.maybe_add_idle_framework()?;
+    }
     submit_preemptor(scenario, 2)?;
     scenario.expect_running(WAITER, 1, scenario.latency_s())?;
     scenario.pass(1)?;
@@ -85,7 +95,11 @@ pub(super) fn comes_to_an_end(scenario: &mut PairScenario) -> PromiseResult {
     }
     let sizes = [(); 2].map(|()| scenario.rng.one_of(&[2, 2, 4]));
     let occupier = scenario.occupier(sizes[0], 4 / sizes[0]);
-    scenario.submit(occupier)?;
+    let is_revocable = occupier.kind.is_framework() && scenario.rng.one_in(4);
+    scenario.submit(PairWorkload {
+        is_revocable,
+        ..occupier
+    })?;
     scenario.pass(scenario.workloads[OCCUPIER].delay_s())?;
     let mut waiter = scenario.waiter(sizes[1], 4 / sizes[1]);
     let declines = waiter.kind.is_framework() && scenario.rng.one_in(2);

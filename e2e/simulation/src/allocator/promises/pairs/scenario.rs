@@ -167,7 +167,7 @@ impl PairScenario {
     }
 
     /// Adds a workload, and its pool if that does not exist.
-    pub(super) fn submit(&mut self, workload: PairWorkload) -> PromiseResult {
+    pub(super) fn submit(&mut self, mut workload: PairWorkload) -> PromiseResult {
         let PairWorkload {
             name,
             kind,
@@ -186,7 +186,12 @@ impl PairScenario {
             .as_ref()
             .map(|it| format!("; demand {style:?}, {}", it.describe()));
         self.cluster.log(&format!(
-            "{kind:?} {name} in pool {pool} wants {count} of {size:?}, priority {priority}{}",
+            "{kind:?} {name} in pool {pool} wants {count} of {size:?}, priority {priority}{}{}",
+            if workload.is_revocable {
+                ", revocable"
+            } else {
+                ""
+            },
             habits.unwrap_or_default()
         ));
         workload.register(&mut self.cluster)?;
@@ -250,6 +255,11 @@ impl PairScenario {
         ensure(evicted <= cpus, || {
             format!("{evicted} CPUs of {name} were evicted, where {cpus} would do")
         })
+    }
+
+    /// Advances the clock without running anything.
+    pub(super) fn skip(&mut self, seconds: u64) {
+        self.cluster.set_clock(self.cluster.now_s + seconds);
     }
 
     pub(super) fn pass(&mut self, seconds: u64) -> PromiseResult {

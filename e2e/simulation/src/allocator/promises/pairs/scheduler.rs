@@ -84,7 +84,7 @@ impl SimScheduler {
         workload: &PairWorkload,
         cluster: &mut PromiseCluster,
     ) -> PromiseResult {
-        let spec = json!({ "pool": workload.pool, "scheduler": "External", "demand": self.demand(workload) });
+        let spec = json!({ "pool": workload.pool, "scheduler": "External", "demand": self.demand });
         let mut framework = json!({ "metadata": { "name": workload.name }, "spec": spec });
         if workload.style == DemandStyle::Pool {
             let spec = json!({ "frameworkDemand": { "size": resource_list(workload.size) } });
@@ -131,7 +131,7 @@ impl SimScheduler {
             self.respond(workload, cluster, offers)?;
         }
         let demand = self.demand(workload);
-        if self.demand != demand && !self.demand.is_null() {
+        if self.demand != demand {
             cluster.log(&format!("{} sets its demand to {demand}", workload.name));
             cluster.patch(
                 "frameworks",
@@ -143,7 +143,8 @@ impl SimScheduler {
         Ok(())
     }
 
-    fn demand(&self, workload: &PairWorkload) -> Value {
+    /// Returns its `spec.demand`.
+    pub(super) fn demand(&self, workload: &PairWorkload) -> Value {
         let lacks = (workload.missing().len() + pending(workload, None).len()) as u64;
         let suppressed = self.suppresses && lacks == 0;
         let revives = self.demand["suppressed"] == true && !suppressed;
