@@ -7,7 +7,7 @@
 //! Every write is fenced by the current leader's epoch, and the next leader can rebuild all
 //! in-memory state from list requests.
 //!
-//! Start reading at `core.rs`, then `reconcile.rs`, `offers/round.rs`, `offers/entry.rs`,
+//! Start reading at `core.rs`, then `reconcile.rs`, `offers/round.rs`, `tracked_offers.rs`,
 //! `placement.rs`. `docs/develop/adding-a-kind.md` shows how to add a controller for a new kind.
 //! Everything outside `edge/` is pure: it takes events and `now`, and returns effects.
 //!
@@ -42,6 +42,8 @@ mod fairness;
 mod placement;
 
 mod soft_holds;
+
+mod tracked_offers;
 
 mod demand;
 

@@ -5,19 +5,19 @@
 //! Invariant after every step: on each agent, task charges, offer charges and reservations together
 //! never exceed the agent's capacity. `sim/audit.rs` verifies this from the objects.
 //!
-//! Read `round.rs` first, then `pending_bindings.rs` for built-in frameworks, and `entry.rs` and
-//! `lifecycle.rs` for external ones.
+//! Read `round.rs` first, then `pending_bindings.rs` for built-in frameworks, and `lifecycle.rs`
+//! for external ones.
 
 mod binding;
 mod draft;
-mod entry;
+
 mod externals;
 mod filters;
 mod gang;
 mod grant;
 mod lifecycle;
 mod observe;
-mod offer_index;
+
 mod pending_bindings;
 mod placeholders;
 mod round;
@@ -29,10 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::resources::Resources;
 
-pub(crate) use entry::{OfferState, TrackedOffer};
 pub(crate) use filters::DeclineFilters;
-pub(crate) use grant::{is_within_demand, offerable_size};
-pub(crate) use offer_index::OfferIndex;
+
 pub(crate) use pending_bindings::PendingBindings;
 
 use self::externals::ExternalOfferState;
@@ -41,6 +39,7 @@ use crate::fairness::Shares;
 use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};
 use crate::model::{ObjectKey, ReservedParts};
 use crate::soft_holds::{GuaranteeHolds, StarvationHolds};
+use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
 /// The allocator's in-memory state. A new leader rebuilds it from list requests.
 #[derive(Debug, Default)]

@@ -8,9 +8,9 @@ use manifests::resources::Resources;
 
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::offers::TrackedOffer;
 use crate::ops;
 use crate::select::shape_allows;
+use crate::tracked_offers::TrackedOffer;
 
 /// Number of declined offers that are remembered.
 const DECLINED_MAX: usize = 8;
@@ -264,7 +264,7 @@ impl OfferHistory {
     }
 
     /// Returns until when the framework is not taken to want this task, because it has declined
-    /// resources that would fit it. `is_stated` says that it has asked for the task.
+    /// resources that would fit it. `is_stated` says that it has said that it wants the task.
     pub(super) fn paused_until_ms(
         &self,
         cache: &ObjectCache,

@@ -22,7 +22,7 @@ use crate::ledger::self_and_ancestors;
 use crate::model::{
     CachedFramework, CachedPool, CachedTask, DeclaredTasks, ObjectName, sum_scalars,
 };
-use crate::offers::{is_within_demand, offerable_size};
+use crate::tracked_offers::size::{is_within_demand, offerable_size};
 
 /// Maximum number of placeholders of one framework.
 const PLACEHOLDERS_MAX: u32 = 64;
@@ -190,7 +190,7 @@ impl Inference<'_> {
             if self.is_paused(&task, false) {
                 return None;
             }
-            // Its answer to the offer will show whether it wants more.
+            // Its response to the offer will show whether it wants more.
             if self.take_from_offers(&task) || !self.may_be_offered(&task) {
                 tasks.clear();
             }
@@ -245,7 +245,7 @@ impl Inference<'_> {
         sum_scalars(self.offers.iter().map(|(_, resources)| resources))
     }
 
-    /// Whether `demand.total` leaves room for an offer that fits the task.
+    /// Whether `demand.total` allows an offer that fits the task.
     fn may_be_offered(&self, task: &CachedTask) -> bool {
         is_within_demand(self.view.offers, self.framework, &task.shape.resources)
     }

@@ -11,9 +11,9 @@ use crate::fairness::{FairShares, Shares};
 use crate::ledger::Ledger;
 use crate::model::{Cacheable, CachedMeta, CachedTask, ObjectKey};
 use crate::object_cache::{ObjectCache, ObjectDelta};
-use crate::offers::OfferIndex;
 use crate::preempt::Preemptor;
 use crate::queue::SchedulingQueue;
+use crate::tracked_offers::OfferIndex;
 
 /// The state that an update of the demands reads and changes.
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use manifests::condition::Condition;
 use manifests::kinds::Scheduler;
 use serde_json::Value;
 
+use crate::demand::Demands;
 use crate::ledger::Ledger;
 use crate::model::{CachedFramework, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::offers::DeclineFilters;
 use crate::ops;
 use crate::placement::may_offer;
-use crate::reconcile::ReconcileContext;
 
 /// Type of the condition.
 const OFFERED: &str = "Offered";
@@ -24,11 +24,13 @@ const LONG_FILTER_MS: u64 = 10_000;
 /// `None` for a built-in framework, whose tasks carry their own explanations.
 #[must_use]
 pub(crate) fn offered_condition(
-    cluster: &ReconcileContext<'_>,
+    cache: &ObjectCache,
+    ledger: &Ledger,
+    filters: &DeclineFilters,
+    demands: &Demands,
     framework: &CachedFramework,
     now_ms: u64,
 ) -> Option<Condition> {
-    let (cache, ledger, filters) = (cluster.cache, &*cluster.ledger, cluster.filters);
     if framework.scheduler != Scheduler::External {
         return None;
     }
@@ -37,7 +39,7 @@ pub(crate) fn offered_condition(
         .or_else(|| {
             Some((
                 "Waiting",
-                cluster.demands.explanation(&framework.key)?.summary.clone(),
+                demands.explanation(&framework.key)?.summary.clone(),
             ))
         })
         .or_else(|| all_declined(cache, ledger, filters, framework, now_ms));

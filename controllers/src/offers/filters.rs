@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::resources::Resources;
 
 use crate::model::{ObjectKey, ObjectName};
-
-/// The framework, pool and agent that a filter applies to.
-pub(crate) type FilterKey = (ObjectKey, ObjectName, ObjectName);
+use crate::tracked_offers::FilterKey;
 
 /// The active decline filters.
 #[derive(Debug, Default)]

@@ -4,11 +4,12 @@
 use manifests::resources::Resources;
 
 use super::binding::{BindFailure, PlacementCause};
-use super::grant::{cap_to_total, is_within_demand, slice_ports};
+use super::grant::slice_ports;
 use super::round::{AllocationRound, OfferRecipient};
 use crate::demand::is_guess;
 use crate::model::{CachedFramework, ObjectKey, ObjectName, ReservedParts};
 use crate::queue::SchedulingUnit;
+use crate::tracked_offers::size::{cap_to_total, is_within_demand};
 
 /// For this long, an offer that was made for a placeholder is not rescinded for other tasks.
 const PROTECTED_MS: u64 = 30_000;

@@ -294,7 +294,7 @@ fn a_task_is_not_placed_where_maintenance_starts_before_it_ends() {
         (120, Some(9_999), true),
     ] {
         let stays = expected_s.map(|seconds: u64| seconds * 1_000);
-        let refused = maintenance_conflict(agent, stays, now_s * 1_000);
+        let refused = maintenance_conflict(&agent.maintenance, stays, now_s * 1_000);
         assert_eq!(
             refused.is_none(),
             may,

@@ -12,8 +12,8 @@ use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold};
 use crate::object_cache::ObjectCache;
-use crate::offers::TrackedOffer;
 use crate::queue::SchedulingUnit;
+use crate::tracked_offers::TrackedOffer;
 
 /// Maximum time to wait for the victims to terminate. A victim may use its full grace period, but
 /// after this long its agent is probably broken, and another agent should be tried.

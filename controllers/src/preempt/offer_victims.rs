@@ -7,7 +7,7 @@
 //! | of any framework | the unit would otherwise evict a task; or it is unused and capacity is held for the unit |
 //!
 //! An offer that was made for a placeholder is protected: it counts as a task that is about to
-//! start, and the unit waits for the answer. Only a guarantee or a critical Pod overrides that.
+//! start, and the unit waits for the response. Only a guarantee or a critical Pod overrides that.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +21,11 @@ use crate::budgets::DisruptionBudgets;
 use crate::fairness::{Contender, Precedence, Shares};
 use crate::ledger::is_within;
 use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName, sum_scalars};
-use crate::offers::{OfferState, TrackedOffer};
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::SchedulingUnit;
+use crate::tracked_offers::{OfferState, TrackedOffer};
 
-/// An offer that has not been answered for this long is *unused*.
+/// An offer that has had no response for this long is *unused*.
 const UNUSED_MS: u64 = 5_000;
 
 /// Maximum number of offers that one search considers for each task of the unit, and in total.
@@ -40,7 +40,7 @@ const SPARED_MAX: usize = 16;
 pub(super) enum SearchResult {
     /// The unit fits after this plan.
     Plan(PreemptionPlan),
-    /// The unit fits already, or may once terminating tasks are gone and offers are answered.
+    /// The unit fits already, or may once terminating tasks are gone and offers have ended.
     FitsSoon,
     /// No eligible set of victims makes the unit fit.
     Failed(NoVictims),

@@ -19,9 +19,9 @@ use crate::fairness::Shares;
 use crate::ledger::{AgentAccount, Ledger, is_within};
 use crate::model::{CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
-use crate::offers::TrackedOffer;
 use crate::placement::{ColocatedRequest, HoldBypass};
 use crate::queue::SchedulingUnit;
+use crate::tracked_offers::TrackedOffer;
 
 /// Tasks to evict together, and why.
 type Victim<'a> = (VictimGroup<'a>, EvictionCause);

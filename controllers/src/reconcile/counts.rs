@@ -239,7 +239,16 @@ impl CountsReconciler {
         let mut conditions = framework.status.conditions.clone();
         let mut changed =
             condition::set(&mut conditions, ready_condition(cache, framework, now_ms));
-        let offered = check_offered.then(|| offered_condition(cluster, framework, now_ms));
+        let offered = check_offered.then(|| {
+            offered_condition(
+                cache,
+                cluster.ledger,
+                cluster.filters,
+                cluster.demands,
+                framework,
+                now_ms,
+            )
+        });
         if let Some(offered) = offered.flatten() {
             changed |= condition::set(&mut conditions, offered);
         }

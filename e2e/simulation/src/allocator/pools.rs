@@ -95,7 +95,7 @@ pub(super) fn framework(from: &mut CommandFields<'_>) -> Result<Value, ScenarioP
             "revived": from.number("revived", 0)?,
             "total": from.amounts("total")?,
             "tasks": task_demand(from, "wants")?,
-            "requested": task_demand(from, "asks")?,
+            "requested": task_demand(from, "requests")?,
             "poolMinimums": minimums,
         },
     }))

@@ -8,7 +8,7 @@
 //! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
 //! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | writes a framework |
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
-//! | `framework NAME external wants=cpus:2 asks=cpus:2 count=3 minimum=cpus:2 tolerates=gpu` | declared or requested tasks, the minimum offer for its first pool, and a toleration. A pool takes `wants` and `tolerates` too |
+//! | `framework NAME external wants=cpus:2 requests=cpus:2 count=3 minimum=cpus:2 tolerates=gpu` | declared or requested tasks, the minimum offer for its first pool, and a toleration. A pool takes `wants` and `tolerates` too |
 //! | `connect NAME server=s1`, `disconnect NAME`, `end NAME` | a Mesos framework connects, disconnects or is torn down |
 //! | `renew SERVER` | a server renews the Lease for its streams |
 //! | `task NAME framework= cpus= count= priority= bid= lasts=30s constraint=rack:r1 restart= replace=30s` | writes tasks; `replace` is how long they wait for an unreachable agent, or `never` |

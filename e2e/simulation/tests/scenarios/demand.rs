@@ -57,7 +57,7 @@ fn a_framework_that_declines_what_was_freed_backs_off_also_under_a_new_leader() 
 
 #[test]
 fn declared_and_requested_tasks_reclaim_no_more_than_their_count() {
-    for demand in ["wants", "asks"] {
+    for demand in ["wants", "requests"] {
         check(
             &format!(
                 "{BORROWED}

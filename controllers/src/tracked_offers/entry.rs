@@ -6,10 +6,12 @@ use manifests::kinds::{Conversion, Launched};
 use manifests::lifecycle::TaskState;
 use manifests::resources::Resources;
 
-use super::filters::FilterKey;
 use crate::ledger::ChargeTarget;
 use crate::model::{ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
+
+/// The framework, pool and agent that a decline filter applies to.
+pub(crate) type FilterKey = (ObjectKey, ObjectName, ObjectName);
 
 /// The allocator's view of an offer's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +96,7 @@ enum LaunchedTaskState {
 
 impl TrackedOffer {
     /// Creates an empty offer in the `Proposed` state.
-    pub(super) fn new(key: ObjectKey, target: ChargeTarget, pool: ObjectName) -> Self {
+    pub(crate) fn new(key: ObjectKey, target: ChargeTarget, pool: ObjectName) -> Self {
         Self {
             key,
             uid: String::new(),
@@ -212,7 +214,7 @@ impl TrackedOffer {
     }
 
     /// Adds to the reserved part.
-    pub(super) fn add_reserved(&mut self, more: &ReservedParts) {
+    pub(crate) fn add_reserved(&mut self, more: &ReservedParts) {
         for (key, part) in more {
             let known = self.reserved.entry(key.clone()).or_default();
             *known = known.saturating_add(part);

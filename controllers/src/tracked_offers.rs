@@ -1,0 +1,9 @@
+//! The allocator's record of its offers. `offers.rs` makes and ends them. Preemption and the demands
+//! of frameworks only read them.
+
+mod entry;
+mod index;
+pub(crate) mod size;
+
+pub(crate) use entry::{FilterKey, OfferState, TrackedOffer};
+pub(crate) use index::OfferIndex;
