@@ -55,6 +55,7 @@ pub struct ControllerCore {
     pub queue: SchedulingQueue,
     preemptor: Preemptor,
     explainer: Explainer,
+    placeholder_explainer: Explainer,
     restore_gate: RestoreGate,
     reconcilers: Vec<Box<dyn Reconciler>>,
     outbox: WriteOutbox,
@@ -82,6 +83,7 @@ impl ControllerCore {
             queue: SchedulingQueue::default(),
             preemptor: Preemptor::default(),
             explainer: Explainer::default(),
+            placeholder_explainer: Explainer::for_placeholders(),
             restore_gate: RestoreGate::new(settings.agent_timeout_ms),
             reconcilers: reconcile::all(settings.agent_timeout_ms),
             outbox: WriteOutbox::default(),
@@ -158,21 +160,10 @@ impl ControllerCore {
             self.allocator.freed = true;
         }
         self.restore_gate.update(&self.cache, now_ms);
-        self.explainer.set_suspended(self.restore_gate.obstacle());
+
         self.allocate(now_ms);
         let mut step = self.run_reconcilers(now_ms);
-        let (writes, records) = self.explainer.run_pass(
-            &self.cache,
-            &self.allocator,
-            &self.preemptor,
-            &self.queue,
-            now_ms,
-        );
-        self.push(writes);
-        self.record_events(records, now_ms);
-        for (owner, explanation) in self.explainer.take_placeholder_explanations() {
-            self.allocator.demands.set_explanation(&owner, &explanation);
-        }
+        self.explain(now_ms);
         let writes = self.recorder.flush(&self.cache, now_ms);
         self.push(writes);
         step.effects.extend(self.outbox.flush());
@@ -184,6 +175,25 @@ impl ControllerCore {
         ];
         step.wake_ms = wake_ms.into_iter().flatten().min();
         step
+    }
+
+    fn explain(&mut self, now_ms: u64) {
+        let [(writes, records), _] =
+            [&mut self.explainer, &mut self.placeholder_explainer].map(|explainer| {
+                explainer.set_suspended(self.restore_gate.obstacle());
+                explainer.run_pass(
+                    &self.cache,
+                    &self.allocator,
+                    &self.preemptor,
+                    &self.queue,
+                    now_ms,
+                )
+            });
+        self.push(writes);
+        self.record_events(records, now_ms);
+        for (owner, explanation) in self.placeholder_explainer.take_placeholder_explanations() {
+            self.allocator.demands.set_explanation(&owner, &explanation);
+        }
     }
 
     /// Whether an allocation round may run. False while the restore gate is closed, or while
@@ -234,6 +244,7 @@ impl ControllerCore {
             self.queue.next_ms(),
             self.allocator.next_ms(),
             self.explainer.next_ms(&self.queue),
+            self.placeholder_explainer.next_ms(&self.queue),
             self.recorder.next_ms(),
             self.restore_gate.until_ms(),
         ];

@@ -19,7 +19,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use manifests::explain::Explanation;
-use manifests::kinds::{DemandSource, DemandStatus, Scheduler};
+use manifests::kinds::{DemandSource, DemandStatus, PastOffer, Scheduler};
+use manifests::resources::Resources;
 
 pub(crate) use history::OfferHistory;
 pub(crate) use placeholders::DemandContext;
@@ -33,7 +34,7 @@ use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
 const PASS_INTERVAL_MS: u64 = 250;
 
 /// Maximum number of demands updated per pass. The rest are updated in later passes.
-const DEMANDS_MAX: usize = 64;
+const DEMANDS_MAX: usize = 32;
 
 /// The demands of all external frameworks and unbound reservations, by *owner*: the key of the
 /// framework, or of the reservation's placeholder framework.
@@ -170,7 +171,26 @@ impl Demands {
         self.entries.get(owner)?.explanation.as_ref()
     }
 
-    /// Returns the `status.demand` of an external framework.
+    /// Returns the framework's latest offers that have ended, oldest first.
+    #[must_use]
+    pub(crate) fn last_offers(&self, framework: &ObjectKey) -> Vec<PastOffer> {
+        self.entries
+            .get(framework)
+            .map(|own| own.history.last_offers())
+            .unwrap_or_default()
+    }
+
+    /// Returns the size of the next task of a framework that waits and has stated it.
+    #[must_use]
+    pub(crate) fn stated_size(&self, framework: &ObjectKey) -> Option<&Resources> {
+        let demand = self
+            .entries
+            .get(framework)
+            .filter(|own| own.history.is_stated)?;
+        Some(&demand.placeholders.first()?.shape.resources)
+    }
+
+    /// Returns the `status.demand` of an external framework, without its last offers.
     #[must_use]
     pub(crate) fn status(&self, framework: &ObjectKey, now_ms: u64) -> Option<DemandStatus> {
         let demand = self.entries.get(framework)?;

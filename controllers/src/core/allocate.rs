@@ -57,6 +57,7 @@ impl ControllerCore {
         // Holds and failed searches are not in the cache.
         if self.preemptor.take_new_failure() || self.allocator.starvation.take_changed() {
             self.explainer.invalidate();
+            self.placeholder_explainer.invalidate();
         }
     }
 
@@ -109,7 +110,8 @@ impl ControllerCore {
         };
         for delta in demands.update(&mut context) {
             *dirty = true;
-            self.explainer.observe(&CacheChange::Task(delta), now_ms);
+            self.placeholder_explainer
+                .observe(&CacheChange::Task(delta), now_ms);
         }
     }
 }

@@ -21,6 +21,11 @@ impl ControllerCore {
         self.allocator.demands.observe(change, &self.cache, now_ms);
         self.preemptor.observe(change);
         self.explainer.observe(change, now_ms);
+        if matches!(change, CacheChange::Task(_)) {
+            self.placeholder_explainer.invalidate();
+        } else {
+            self.placeholder_explainer.observe(change, now_ms);
+        }
         for reconciler in &mut self.reconcilers {
             reconciler.observe(change, &self.cache, now_ms);
         }

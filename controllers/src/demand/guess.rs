@@ -14,7 +14,7 @@ use crate::preempt::may_preempt;
 const AGENTS_MAX: usize = 256;
 
 /// Number of suitable agents that are compared.
-const SUITABLE_MAX: usize = 16;
+const SUITABLE_MAX: usize = 8;
 
 /// Number of the framework's pools that are considered.
 const POOLS_MAX: usize = 4;

@@ -301,8 +301,8 @@ impl OfferHistory {
         self.backoff_until_ms
     }
 
-    /// Returns the part of `status.demand` that describes the past.
-    pub(super) fn status(&self, now_ms: u64) -> DemandStatus {
+    /// Returns the latest offers that have ended, oldest first.
+    pub(super) fn last_offers(&self) -> Vec<PastOffer> {
         let offers = self
             .last_offers
             .iter()
@@ -312,8 +312,12 @@ impl OfferHistory {
                 resources: resources.to_list(),
                 outcome: *outcome,
             });
+        offers.collect()
+    }
+
+    /// Returns the part of `status.demand` that describes the backoff.
+    pub(super) fn status(&self, now_ms: u64) -> DemandStatus {
         DemandStatus {
-            last_offers: offers.collect(),
             wasted: self.wasted,
             backoff_until: (now_ms < self.backoff_until_ms)
                 .then(|| ops::condition_time(self.backoff_until_ms)),

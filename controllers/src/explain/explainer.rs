@@ -35,6 +35,9 @@ const STEPS_MAX: usize = 2_000;
 /// 3 s and uses 0.1 s of CPU time.
 const AGENTS_MAX: usize = 4_000;
 
+/// The same for placeholders.
+const PLACEHOLDER_AGENTS_MAX: usize = 500;
+
 /// A task that is pending for this long gets an Event. Most waits for free capacity are shorter.
 const EVENT_DELAY_MS: u64 = 3_000;
 
@@ -72,8 +75,8 @@ pub(crate) struct Explainer {
     scan: Option<(ClassKey, AgentScan)>,
     /// Tasks with an explanation write in flight.
     in_flight: BTreeSet<ObjectKey>,
-    /// New explanations of the first placeholder of a framework or reservation, by owner.
-    for_placeholders: Vec<(ObjectKey, Arc<Explanation>)>,
+    /// For the explainer of placeholders: the new explanations of each owner's first class.
+    for_placeholders: Option<Vec<(ObjectKey, Arc<Explanation>)>>,
     /// Why all placement is currently suspended, if it is.
     suspended: Option<Explanation>,
     /// Number of changes so far that may have affected an explanation.
@@ -98,6 +101,16 @@ pub(super) struct ExplainContext<'a> {
 }
 
 impl Explainer {
+    /// Returns an explainer for placeholders. They have their own, so that thousands of waiting
+    /// frameworks do not delay the explanation of a task.
+    #[must_use]
+    pub(crate) fn for_placeholders() -> Self {
+        Self {
+            for_placeholders: Some(Vec::new()),
+            ..Self::default()
+        }
+    }
+
     /// Returns the time of the next pass, or `None` if no task is pending or all explanations are
     /// current.
     #[must_use]
@@ -133,7 +146,10 @@ impl Explainer {
 
     /// Returns the new explanations of placeholders, by owner. The owners' reconcilers write them.
     pub(crate) fn take_placeholder_explanations(&mut self) -> Vec<(ObjectKey, Arc<Explanation>)> {
-        std::mem::take(&mut self.for_placeholders)
+        self.for_placeholders
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     /// Invalidates all explanations, after a change that the cache does not show.
@@ -167,8 +183,7 @@ impl Explainer {
                 class_key: None,
                 at_ms: None,
                 // If the task already has an explanation, a previous leader has recorded the Event.
-                event_recorded: task.explanation_hash.is_some()
-                    || task.key.placeholder_owner().is_some(),
+                event_recorded: task.explanation_hash.is_some() || self.for_placeholders.is_some(),
             };
             self.tasks.insert(task.key.clone(), wait);
             self.schedule_visit(&task.key, now_ms + INITIAL_DELAY_MS);
@@ -311,7 +326,11 @@ impl Explainer {
 
     /// Recomputes the explanations that are due, within the budget of one pass.
     fn recompute(&mut self, view: ExplainContext<'_>) {
-        let mut budget = AGENTS_MAX;
+        let mut budget = if self.for_placeholders.is_some() {
+            PLACEHOLDER_AGENTS_MAX
+        } else {
+            AGENTS_MAX
+        };
         for _ in 0..STEPS_MAX {
             let next = self.scan.take().or_else(|| self.start_scan(view));
             let Some((class_key, mut scan)) = next else {
@@ -382,13 +401,14 @@ impl Explainer {
         self.classes
             .update(class_key, explanation, self.changes, view.now_ms, next_ms);
         let (framework, class) = &**class_key;
-        let first = view.queue.first_unit(view.cache, framework);
-        if first.is_some_and(|unit| {
-            unit.class == *class && unit.tasks[0].key.placeholder_owner().is_some()
-        }) && let Some(shared) = self.classes.explanation(class_key)
+        if let Some(found) = &mut self.for_placeholders
+            && view
+                .queue
+                .first_unit(view.cache, framework)
+                .is_some_and(|unit| unit.class == *class)
+            && let Some(shared) = self.classes.explanation(class_key)
         {
-            self.for_placeholders
-                .push((framework.clone(), Arc::clone(&shared.text)));
+            found.push((framework.clone(), Arc::clone(&shared.text)));
         }
     }
 }

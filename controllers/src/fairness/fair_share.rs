@@ -3,61 +3,45 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use manifests::resources::Resources;
+use manifests::entitlement::{WeightedPool, entitlements};
+use manifests::resources::{CPUS, Resources};
 
-use super::node::PoolNode;
+use super::Shares;
 use super::sum::to_milli;
-use super::{Shares, parent_of};
 use crate::model::ObjectName;
 
-/// The sum of the weights of the children that hold resources, by parent. It is computed on first
-/// use, since that visits every pool.
+/// Each pool's fraction of the cluster. It is computed on first use, since that visits every pool.
 #[derive(Debug, Default)]
-pub(crate) struct FairShares(OnceCell<BTreeMap<ObjectName, u128>>);
-
-/// The weight of a pool's own frameworks among its children, and of a name without a pool.
-const DEFAULT_WEIGHT: u128 = 1_000;
-
-fn weight(node: &PoolNode) -> u128 {
-    node.pool
-        .as_ref()
-        .map_or(DEFAULT_WEIGHT, |pool| pool.weight_milli.into())
-}
+pub(crate) struct FairShares(OnceCell<BTreeMap<ObjectName, f64>>);
 
 impl FairShares {
-    /// Returns what the pool would get if it and all pools that hold resources wanted everything.
+    /// Returns what the pool would get if it and all pools that hold CPUs wanted everything.
     #[must_use]
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a fraction of an amount"
+    )]
     pub(crate) fn of(&self, shares: &Shares, pool: &str) -> Resources {
-        let sums = self.0.get_or_init(|| weights_by_parent(shares));
-        shares
-            .self_and_ancestors(pool)
-            .fold(shares.total().clone(), |part, node| {
-                let others = parent_of(&node.name)
-                    .and_then(|parent| sums.get(parent))
-                    .copied();
-                let own = weight(node);
-                let all = others.unwrap_or(0) + if node.subtree.is_empty() { own } else { 0 };
-                let parts = part
-                    .scalars()
-                    .map(|(name, amount)| (name, to_milli(amount.as_u128() * own / all.max(own))));
-                Resources::new(parts)
-            })
+        let fraction = self.0.get_or_init(|| fractions(shares)).get(pool);
+        let part = |all: i64| to_milli((all as f64 * fraction.unwrap_or(&0.0)).round() as u128);
+        Resources::new(
+            shares
+                .total()
+                .scalars()
+                .map(|(name, all)| (name, part(all.get()))),
+        )
     }
 }
 
-fn weights_by_parent(shares: &Shares) -> BTreeMap<ObjectName, u128> {
-    let mut sums = BTreeMap::new();
-    for node in shares
-        .pools
-        .values()
-        .filter(|node| !node.subtree.is_empty())
-    {
-        if let Some(parent) = parent_of(&node.name) {
-            *sums.entry(parent.into()).or_default() += weight(node);
-        }
-        if !node.direct.is_empty() {
-            *sums.entry(node.name.clone()).or_default() += DEFAULT_WEIGHT;
-        }
-    }
-    sums
+fn fractions(shares: &Shares) -> BTreeMap<ObjectName, f64> {
+    let nodes = shares.pools.values().filter(|node| !node.name.is_empty());
+    let pools = nodes.map(|node| WeightedPool {
+        name: &node.name,
+        weight: node.pool.as_ref().map_or(1_000, |pool| pool.weight_milli) as f64 / 1_000.0,
+        tasks: to_milli(node.subtree.get(CPUS)).get(),
+    });
+    let pools: Vec<WeightedPool<'_>> = pools.collect();
+    let names = pools.iter().map(|pool| ObjectName::from(pool.name));
+    names.zip(entitlements(&pools)).collect()
 }

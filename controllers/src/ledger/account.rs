@@ -329,7 +329,7 @@ impl AgentAccount {
 
     /// Returns an upper bound on the free scalars in any one source (a reservation, or the
     /// unreserved resources).
-    pub(super) fn free_upper_bound(&self) -> Cow<'_, Resources> {
+    pub(crate) fn free_upper_bound(&self) -> Cow<'_, Resources> {
         if self.holds.is_empty() {
             Cow::Borrowed(&self.free)
         } else {

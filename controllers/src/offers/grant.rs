@@ -153,7 +153,16 @@ impl AllocationRound<'_> {
                 amount.set_ports(slice_ports(&agent.allocatable, &free));
             }
             let amount = amount.saturating_add(&base);
-            if !self.is_declined(to, &agent.name, &amount) {
+            // Memory without CPUs would only add to the share of a framework that waits for both.
+            let lacks = |name: &str| {
+                amount.get(name).is_zero()
+                    && self
+                        .allocator
+                        .demands
+                        .stated_size(&to.framework.key)
+                        .is_some_and(|size| !size.get(name).is_zero())
+            };
+            if !lacks("cpus") && !lacks("mem") && !self.is_declined(to, &agent.name, &amount) {
                 let key = self.ensure_draft(to, &target);
                 self.extend_draft(&key, &amount, &reserved);
                 return true;

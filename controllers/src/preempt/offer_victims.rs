@@ -9,6 +9,7 @@
 //! An offer that was made for a placeholder is protected: it counts as a task that is about to
 //! start, and the unit waits for the response. Only a guarantee or a critical Pod overrides that.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use manifests::kinds::Scheduler;
@@ -20,7 +21,7 @@ use super::victim_search::{Leaving, NoVictims, PreemptionPlan, VictimSearch};
 use crate::budgets::DisruptionBudgets;
 use crate::fairness::{Contender, Precedence, Shares};
 use crate::ledger::is_within;
-use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName, sum_scalars};
+use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName};
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::SchedulingUnit;
 use crate::tracked_offers::{OfferState, TrackedOffer};
@@ -31,6 +32,9 @@ const UNUSED_MS: u64 = 5_000;
 /// Maximum number of offers that one search considers for each task of the unit, and in total.
 const OFFERS_PER_TASK: usize = 16;
 const OFFERS_MAX: usize = 256;
+
+/// Number of other frameworks' offers that are examined for an external framework.
+const OLDEST_MAX: usize = 32;
 
 /// Maximum number of offers of which a plan is checked to need each.
 const SPARED_MAX: usize = 16;
@@ -75,7 +79,7 @@ pub(super) struct UnitSearch<'s, 'a> {
 impl<'a> UnitSearch<'_, 'a> {
     /// Looks for offers alone that make the unit fit.
     pub(super) fn rescind(&mut self) -> Option<PreemptionPlan> {
-        let offers = self.offers(OfferCost::Free);
+        let offers = self.free_offers();
         let plan = self
             .attempt(&offers, false)
             .ok()
@@ -96,8 +100,27 @@ impl<'a> UnitSearch<'_, 'a> {
         if !may_evict {
             return SearchResult::Failed(NoVictims::NotEnabled);
         }
-        let all = self.offers(OfferCost::Protected);
-        let (plan, cost) = match self.attempt(&all, true) {
+        // Other frameworks' offers are examined only if there are tasks to evict. Its own may keep the
+        // unit from fitting within a guarantee.
+        let mut all = self
+            .costed(
+                self.context
+                    .offers
+                    .for_framework(&self.framework.key)
+                    .take(OFFERS_PER_TASK),
+                |_| true,
+            )
+            .collect::<Vec<_>>();
+        let mut found = self.attempt(&all, true);
+        let has_victims = found.as_ref().map_or_else(
+            |reason| !matches!(reason, NoVictims::NotEnabled | NoVictims::NoneEligible),
+            |plan| !plan.victims.is_empty(),
+        );
+        if has_victims && !self.context.offers.is_empty() {
+            all = self.all_offers();
+            found = self.attempt(&all, true);
+        }
+        let (plan, cost) = match found {
             Ok(plan) => self.spare_offers(all.clone(), plan, true),
             Err(reason) => return SearchResult::Failed(reason),
         };
@@ -197,84 +220,119 @@ impl<'a> UnitSearch<'_, 'a> {
         (plan, cost.unwrap_or(OfferCost::Free))
     }
 
-    /// Returns the offers up to this cost that may be in the unit's way.
-    fn offers(&self, max: OfferCost) -> Vec<OfferVictim<'a>> {
+    /// Returns the open offers that cost nothing, and that may be all that is in the unit's way.
+    fn free_offers(&self) -> Vec<OfferVictim<'a>> {
+        let (offers, is_in_way) = (self.context.offers, self.is_in_way(true));
+        let is_open = |offer: &TrackedOffer| offer.phase == OfferState::Open && is_in_way(offer);
+        let is_free = |(cost, _): &OfferVictim<'a>| *cost == OfferCost::Free;
+        let count = OFFERS_MAX.min(OFFERS_PER_TASK * self.unit.tasks.len());
+        if !self.is_external() {
+            return self
+                .costed(offers.iter(), is_open)
+                .filter(is_free)
+                .take(count)
+                .collect();
+        }
+        // Thousands of frameworks may wait, so each examines only its own offers and the oldest.
+        let own = offers
+            .for_framework(&self.framework.key)
+            .take(OFFERS_PER_TASK);
+        let others = offers
+            .by_expiry()
+            .filter(|offer| offer.target.framework != self.framework.key);
+        let is_guaranteed = self.is_guaranteed();
+        let some = own
+            .chain(others.take(OLDEST_MAX))
+            .filter(|offer| is_guaranteed || self.is_unused(offer));
+        self.costed(some, is_open)
+            .filter(is_free)
+            .take(count)
+            .collect()
+    }
+
+    /// Returns the offers that may be in the unit's way. If there are too many, those that suffice
+    /// without an eviction come first.
+    fn all_offers(&self) -> Vec<OfferVictim<'a>> {
+        let mut seen = BTreeSet::new();
+        let [enough, others] = [true, false]
+            .map(|alone| self.costed(self.context.offers.iter(), self.is_in_way(alone)));
+        enough
+            .chain(others)
+            .filter(|(_, offer)| seen.insert(&offer.key))
+            .take(OFFERS_MAX)
+            .collect()
+    }
+
+    /// Returns the selected offers that are to be had, with their costs.
+    fn costed(
+        &self,
+        offers: impl Iterator<Item = &'a TrackedOffer>,
+        selects: impl Fn(&TrackedOffer) -> bool,
+    ) -> impl Iterator<Item = OfferVictim<'a>> {
+        let PreemptionContext { shares, queue, .. } = &*self.context;
+        let unit = LazyCell::new(|| {
+            let own = queue.contender(shares, &self.framework.key, &self.pool.name, self.unit);
+            (own, self.unit.total(), self.is_guaranteed())
+        });
+        let charged = offers.filter(move |offer| {
+            offer.is_current_term && !offer.charged.is_zero() && selects(offer)
+        });
+        charged.filter_map(move |offer| Some((self.cost(offer, &unit.0, &unit.1, unit.2)?, offer)))
+    }
+
+    /// Returns whether an offer counts against a limit or guarantee that blocks the unit, or is of
+    /// a suitable agent. With `alone`, that agent must have enough that is free or offered.
+    fn is_in_way(&self, alone: bool) -> impl Fn(&TrackedOffer) -> bool {
         let PreemptionContext {
+            cache,
             shares,
-            queue,
             ledger,
             offers,
             ..
         } = &*self.context;
-        let members = (!offers.is_empty()).then(|| self.unit.members(ledger.total()));
-        let Some(members) = members.flatten() else {
-            return Vec::new();
-        };
-        let (total, pool) = (self.unit.total(), &self.pool.name);
-        let own = queue.contender(shares, &self.framework.key, pool, self.unit);
-        let limits = shares.limit_excess(pool, &total);
-        let is_relevant = |offer: &TrackedOffer| {
-            // Without evictions, the agent must have enough that is free or offered.
-            let may_fit = |member: &ColocatedRequest<'_>| {
-                self.may_fit(&offer.target.agent, member, max == OfferCost::Free)
+        let unit = LazyCell::new(|| {
+            let mut members = self.unit.members(ledger.total()).unwrap_or_default();
+            members.dedup_by(|a, b| a.is_like(b));
+            (
+                members,
+                shares.limit_excess(&self.pool.name, &self.unit.total()),
+            )
+        });
+        move |offer| {
+            let ((members, limits), name) = (&*unit, &offer.target.agent);
+            let account = ledger.account(name);
+            let has_enough = |member: &ColocatedRequest<'_>| {
+                member.resources.scalars().all(|(resource, wanted)| {
+                    let offered: u128 = offers
+                        .on_agent(name)
+                        .map(|other| other.charged.get(resource).as_u128())
+                        .sum();
+                    wanted.as_u128() <= offered + account.free_upper_bound().get(resource).as_u128()
+                })
             };
-            let mut kinds = members
-                .chunk_by(ColocatedRequest::is_like)
-                .filter_map(<[_]>::first);
+            let suits = |member: &ColocatedRequest<'_>| {
+                let request = member.placement(cache, self.pool, HoldBypass::NONE);
+                cache
+                    .agents
+                    .get(name)
+                    .is_some_and(|agent| check_suitability(agent, account, &request).is_ok())
+            };
             limits
                 .iter()
                 .any(|(level, _)| is_within(&offer.pool, level))
-                || max > OfferCost::Free && shares.has_unmet_guarantees()
-                || kinds.any(may_fit)
-        };
-        let count = if max == OfferCost::Free {
-            OFFERS_PER_TASK * members.len()
-        } else {
-            OFFERS_MAX
-        };
-        let is_guaranteed = !shares.covering_pools(pool, &total).is_empty();
-        let waits = max == OfferCost::Free && self.is_external() && !is_guaranteed;
-        let charged = offers
-            .iter()
-            .filter(|offer| offer.is_current_term && !offer.charged.is_zero());
-        let relevant =
-            charged.filter(|offer| (!waits || self.is_unused(offer)) && is_relevant(offer));
-        let costed = relevant
-            .filter_map(|offer| Some((self.cost(offer, &own, &total, is_guaranteed)?, offer)));
-        // One that is being rescinded for another unit is not rescinded again.
-        let open = costed.filter(|(cost, offer)| {
-            *cost <= max && (max > OfferCost::Free || offer.phase == OfferState::Open)
-        });
-        open.take(count.min(OFFERS_MAX)).collect()
+                || !alone && shares.has_unmet_guarantees()
+                || members
+                    .iter()
+                    .any(|member| (!alone || has_enough(member)) && suits(member))
+        }
     }
 
-    fn may_fit(
-        &self,
-        name: &ObjectName,
-        member: &ColocatedRequest<'_>,
-        must_be_unused: bool,
-    ) -> bool {
-        let PreemptionContext {
-            cache,
-            ledger,
-            offers,
-            ..
-        } = &*self.context;
-        let account = ledger.account(name);
-        let has_enough = || {
-            let offered = sum_scalars(offers.on_agent(name).map(|offer| &offer.charged));
-            sum_scalars([&offered, &account.uncharged()])
-                .contains(&member.resources.without_ports())
-        };
-        (!must_be_unused || has_enough())
-            && cache.agents.get(name).is_some_and(|agent| {
-                check_suitability(
-                    agent,
-                    account,
-                    &member.placement(cache, self.pool, HoldBypass::NONE),
-                )
-                .is_ok()
-            })
+    fn is_guaranteed(&self) -> bool {
+        !self
+            .context
+            .shares
+            .covering_pools(&self.pool.name, &self.unit.total())
+            .is_empty()
     }
 
     fn is_external(&self) -> bool {

@@ -38,6 +38,9 @@ const USAGE_INTERVAL_MS: u64 = 60_000;
 /// Minimum interval between writes that only update the last offers of a framework.
 const LAST_OFFERS_INTERVAL_MS: u64 = 10_000;
 
+/// Maximum number of such writes per pass.
+const LAST_OFFERS_WRITES_MAX: usize = 10;
+
 /// An object whose status may be outdated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum StatusTarget {
@@ -144,7 +147,7 @@ impl Reconciler for CountsReconciler {
             self.work_queue
                 .mark(StatusTarget::Framework(framework.clone()));
         }
-        let unmet = UnmetGuarantees::default();
+        let (unmet, mut offer_writes) = (UnmetGuarantees::default(), LAST_OFFERS_WRITES_MAX);
         for (visited, mark) in self.work_queue.take_due(now_ms).into_iter().enumerate() {
             if visited >= OBJECTS_MAX {
                 self.mark(mark);
@@ -153,7 +156,8 @@ impl Reconciler for CountsReconciler {
             let write = match &mark {
                 StatusTarget::Framework(key) => cache.frameworks.get(key).and_then(|of| {
                     let offered = to_check.remove(key);
-                    self.framework_status_write(&cluster, of, offered, now_ms)
+                    let demand = demand_status(&cluster, of, &mut offer_writes, now_ms);
+                    self.framework_status_write(&cluster, of, offered, demand.as_ref(), now_ms)
                 }),
                 StatusTarget::Pool(name) => {
                     let pool = cache.pools.get(name);
@@ -232,6 +236,7 @@ impl CountsReconciler {
         cluster: &ReconcileContext<'_>,
         framework: &CachedFramework,
         check_offered: bool,
+        demand: Option<&DemandStatus>,
         now_ms: u64,
     ) -> Option<ReconcileWrite> {
         let counts = self.task_counts.framework(&framework.key);
@@ -263,8 +268,7 @@ impl CountsReconciler {
             "waitingSince": since,
             "used": merge_patch(&framework.status.used, &used),
         });
-        let demand = demand_status(cluster, framework, now_ms);
-        if demand != framework.status.demand {
+        if demand != framework.status.demand.as_ref() {
             status["demand"] = merge_patch(&framework.status.demand, &demand);
         }
         if changed {
@@ -280,7 +284,7 @@ impl CountsReconciler {
         let same = counts == counted
             && since == framework.status.waiting_since
             && used == framework.status.used
-            && demand == framework.status.demand;
+            && demand == framework.status.demand.as_ref();
         (!same).then(|| ReconcileWrite::status(framework, &status))
     }
 
@@ -327,28 +331,26 @@ impl CountsReconciler {
     }
 }
 
-/// Returns the framework's new `status.demand`. Offers alone change it only every few seconds.
+/// Returns the framework's new `status.demand`. Offers alone change it only every few seconds, and
+/// only while `offer_writes` are left.
 fn demand_status(
     cluster: &ReconcileContext<'_>,
     framework: &CachedFramework,
+    offer_writes: &mut usize,
     now_ms: u64,
 ) -> Option<DemandStatus> {
-    let demand = cluster.demands.status(&framework.key, now_ms)?;
+    let mut demand = cluster.demands.status(&framework.key, now_ms)?;
     let stored = framework.status.demand.clone().unwrap_or_default();
     let recent = ops::timestamp(now_ms.saturating_sub(LAST_OFFERS_INTERVAL_MS));
     let is_recent = stored
         .last_offers
         .last()
         .is_some_and(|last| last.at.0 > recent);
-    let same_offers = DemandStatus {
-        last_offers: stored.last_offers.clone(),
-        ..demand.clone()
-    };
-    let demand = if is_recent && same_offers == stored {
-        stored
-    } else {
-        demand
-    };
+    demand.last_offers.clone_from(&stored.last_offers);
+    if demand != stored || !is_recent && *offer_writes > 0 {
+        demand.last_offers = cluster.demands.last_offers(&framework.key);
+        *offer_writes = offer_writes.saturating_sub(usize::from(demand != stored));
+    }
     // A new leader takes a missing status to mean that no request has been served.
     (demand != DemandStatus::default() || framework.demand.requested.is_some()).then_some(demand)
 }

@@ -47,6 +47,13 @@ impl OfferIndex {
         self.entries.values()
     }
 
+    /// Returns the offers that have not expired, those that expire first at the front.
+    pub(crate) fn by_expiry(&self) -> impl Iterator<Item = &TrackedOffer> {
+        self.expiries
+            .iter()
+            .filter_map(|(_, key)| self.entries.get(key))
+    }
+
     /// Whether there are no offers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
