@@ -38,7 +38,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(3);
 const RECLAIM_TIME_MAX: Duration = Duration::from_secs(GRACE_PERIOD.as_secs() + 5);
 
 /// How long the shares may take to settle before they are measured.
-const WARM_UP_MAX: Duration = Duration::from_secs(45);
+const WARM_UP_MAX: Duration = Duration::from_secs(90);
 
 /// The idle application runs for a fifth of the duration, but at least for several offer cycles.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(30);
@@ -58,6 +58,8 @@ struct SharingRun<'a> {
     client: Client,
     /// The number of Jobs so far. `None` until the queue starts.
     jobs_created: Option<u64>,
+    /// The number of samples in which no Job waited, and so the Jobs' pool may have wanted less.
+    empty_queue_samples: u32,
 }
 
 /// Runs the campaign. The shares are measured for `duration`, and the leader is killed halfway.
@@ -72,16 +74,19 @@ pub async fn run(spark: &Spark, duration: Duration, keep: bool) -> TestResult<Me
         up: &up,
         client: up.client().await?,
         jobs_created: None,
+        empty_queue_samples: 0,
     };
     workloads::create(&run.client).await?;
 
+    let pods = run.wait_for_deployment().await?;
     let idle = run.start_spark("idle").await?;
-    let evictions = run.check_evictions((duration / 5).max(IDLE_TIME_MIN));
+    let evictions = run.check_evictions(pods, (duration / 5).max(IDLE_TIME_MIN));
     report
         .check("an idle Spark causes no repeated evictions", evictions)
         .await;
     idle.stop(TIMEOUT).await?;
 
+    run.wait_for_deployment().await?;
     let busy = run.start_spark("busy").await?;
     report
         .check("the lent guarantee returns", run.check_guarantee())
@@ -124,6 +129,10 @@ impl SharingRun<'_> {
             objects::list_tasks(&self.client).await
         })
         .await?;
+        let is_waiting_job = |task: &Task| {
+            objects::state(task) == TaskState::Pending && task.name_any().starts_with("batch")
+        };
+        self.empty_queue_samples += u32::from(!tasks.iter().any(is_waiting_job));
         tasks.retain(|task| objects::state(task).is_active());
         Ok(tasks)
     }
@@ -146,12 +155,16 @@ impl SharingRun<'_> {
         }
     }
 
-    /// Starts an application once the Deployment has all CPUs, and waits until it has subscribed.
-    /// Nobody declares its demand.
-    async fn start_spark(&mut self, mode: &str) -> TestResult<ExternalJob> {
+    /// Waits until the Deployment has all CPUs, and returns the names of its Pods.
+    async fn wait_for_deployment(&mut self) -> TestResult<BTreeSet<String>> {
         let is_full = |tasks: &[Task]| running_pods(tasks).len() == CLUSTER_CPUS as usize;
         let filled = self.sample_until(TIMEOUT, is_full).await?;
         filled.map_err(|cpus| TestError::new(format!("the Deployment lacks CPUs: {cpus:?}")))?;
+        Ok(running_pods(&self.sample().await?))
+    }
+
+    /// Starts an application and waits until it has subscribed. Nobody declares its demand.
+    async fn start_spark(&self, mode: &str) -> TestResult<ExternalJob> {
         let java = "extraJavaOptions=-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
         let mut command = self.spark.submit_command(self.up, mode, true);
         for setting in [
@@ -177,8 +190,13 @@ impl SharingRun<'_> {
     }
 
     /// The guarantee may be reclaimed once, because only then can the application decline it.
-    async fn check_evictions(&mut self, duration: Duration) -> TestResult<String> {
-        let (start, mut seen, mut evicted_s) = (Instant::now(), BTreeSet::new(), Vec::new());
+    /// `seen` has the Pods from before it subscribed, because evictions start at once.
+    async fn check_evictions(
+        &mut self,
+        mut seen: BTreeSet<String>,
+        duration: Duration,
+    ) -> TestResult<String> {
+        let (start, mut evicted_s) = (Instant::now(), Vec::new());
         while start.elapsed() < duration {
             let tasks = self.sample().await?;
             let running = running_pods(&tasks);
@@ -225,6 +243,7 @@ impl SharingRun<'_> {
         samples: &mut Vec<(PoolCpus, f64)>,
     ) -> TestResult<String> {
         let (mut last, mut progress, mut leader) = (Instant::now(), Vec::new(), None);
+        self.empty_queue_samples = 0;
         for end in [last + duration / 2, last + duration] {
             while last < end {
                 let cpus = pool_cpus(&self.sample().await?);
@@ -239,12 +258,15 @@ impl SharingRun<'_> {
         }
         let (before, all) = (progress[0], progress[1]);
         let found = format!(
-            "{} Spark jobs and {} Jobs before {} was killed, {} and {} after",
+            "{} Spark jobs and {} Jobs before {} was killed, {} and {} after; \
+             no Job waited in {} of {} samples",
             before.0,
             before.1,
             leader.unwrap_or_default(),
             all.0 - before.0,
             all.1 - before.1,
+            self.empty_queue_samples,
+            samples.len(),
         );
         verdict(all.0 > before.0 && all.1 > before.1, found)
     }

@@ -9,7 +9,7 @@ use crate::{TestResult, connect};
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 
 /// The number of unfinished Jobs. Each needs half a CPU, so some wait even if they have all CPUs.
-const QUEUE_LENGTH: usize = 26;
+const QUEUE_LENGTH: usize = 36;
 
 /// Creates the pools, and a Deployment that wants all CPUs. Its Pods use their whole grace period.
 pub(super) async fn create(client: &Client) -> TestResult<()> {
@@ -39,7 +39,9 @@ pub(super) async fn create(client: &Client) -> TestResult<()> {
 /// Adds Jobs of 5 to 15 seconds until the queue is full. `created` counts the attempts.
 pub(super) async fn fill_queue(client: &Client, created: &mut u64) -> TestResult<()> {
     let jobs = connect::get_json(client, JOBS).await?;
-    for _ in jobs["items"].as_array().map_or(0, Vec::len)..QUEUE_LENGTH {
+    let jobs = jobs["items"].as_array().into_iter().flatten();
+    let unfinished = jobs.filter(|job| job["status"]["conditions"][0].is_null());
+    for _ in unfinished.count()..QUEUE_LENGTH {
         *created += 1;
         let script = format!("exec sleep {}", 5 + *created % 11);
         let mut template = pod_template("batch", "500m", &script);
