@@ -12,6 +12,7 @@ mod guess;
 mod history;
 mod infer;
 mod placeholders;
+mod reservable;
 mod reservation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +25,14 @@ use manifests::resources::Resources;
 
 pub(crate) use history::OfferHistory;
 pub(crate) use placeholders::DemandContext;
+pub(crate) use reservable::{leaves_guarantees, reserved_on};
 pub(crate) use reservation::{reservation_hold, reservation_owner};
 
 use self::reservation::ReservationWait;
+use crate::fairness::{FairShares, NextRequest};
 use crate::model::{CachedFramework, CachedTask, ObjectKey};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
+use crate::tracked_offers::TrackedOffer;
 
 /// Minimum interval between passes over all demands.
 const PASS_INTERVAL_MS: u64 = 250;
@@ -36,13 +40,20 @@ const PASS_INTERVAL_MS: u64 = 250;
 /// Maximum number of demands updated per pass. The rest are updated in later passes.
 const DEMANDS_MAX: usize = 32;
 
+/// Maximum number of outdated frameworks that are updated at once, before or after a round.
+const OUTDATED_MAX: usize = 4;
+
 /// The demands of all external frameworks and unbound reservations, by *owner*: the key of the
 /// framework, or of the reservation's placeholder framework.
 #[derive(Debug, Default)]
 pub(crate) struct Demands {
-    entries: BTreeMap<ObjectKey, Demand>,
-    /// Owners whose placeholders must be updated before anything more is preempted for them.
+    entries: BTreeMap<ObjectKey, OwnerDemand>,
+    /// Frameworks whose placeholders are outdated. Nothing is preempted for them meanwhile.
+    outdated: BTreeSet<ObjectKey>,
+    /// Reservations that have changed.
     urgent: BTreeSet<ObjectKey>,
+    /// Computed at most once for each sweep.
+    fair_shares: FairShares,
     /// Owners whose status is outdated.
     changed: BTreeSet<ObjectKey>,
     /// Whether anything has changed since the last sweep over all demands began.
@@ -56,7 +67,7 @@ pub(crate) struct Demands {
 
 /// The demand of one framework or reservation.
 #[derive(Debug, Default)]
-struct Demand {
+struct OwnerDemand {
     history: OfferHistory,
     reservation: ReservationWait,
     /// The placeholders in the queue.
@@ -67,13 +78,15 @@ struct Demand {
     sequence: u64,
     /// How the size of a framework's placeholders is known.
     source: Option<DemandSource>,
+    /// The first placeholder, as a request in the DRF order.
+    request: Option<Arc<NextRequest>>,
     /// Why the first placeholder waits.
     explanation: Option<Explanation>,
 }
 
 /// Whether the framework has neither said what it wants, nor shown it by launching a task.
 #[must_use]
-pub(crate) fn is_guess(source: DemandSource) -> bool {
+fn is_guess(source: DemandSource) -> bool {
     matches!(source, DemandSource::Share | DemandSource::Agent)
 }
 
@@ -94,6 +107,9 @@ impl Demands {
                 }
                 self.urgent.insert(owner);
             }
+            CacheChange::Pool(ObjectDelta { old: None, .. }) => {
+                self.fair_shares = FairShares::default()
+            }
             CacheChange::Offer(_) | CacheChange::Agent(_) | CacheChange::Pool(_) => {}
             _ if change.alters_pool_access() => {}
             _ => return,
@@ -108,13 +124,15 @@ impl Demands {
                 .filter(|own| own.scheduler == Scheduler::External)
         });
         let Some(new) = new else {
-            self.urgent
+            self.outdated
                 .extend(self.entries.contains_key(key).then(|| key.clone()));
             return;
         };
         let history = &mut self.entries.entry(key.clone()).or_default().history;
         history.observe_framework(old, new, now_ms);
-        self.mark(key);
+        if old.is_none_or(|old| !new.is_served_like(old)) && self.source(key).is_some() {
+            self.outdated.insert(key.clone());
+        }
     }
 
     fn observe_task(&mut self, delta: &ObjectDelta<CachedTask>, cache: &ObjectCache) {
@@ -128,25 +146,55 @@ impl Demands {
         }
     }
 
-    /// Marks the owner's placeholders as outdated, if it has any.
-    fn mark(&mut self, owner: &ObjectKey) {
-        if self.source(owner).is_some() {
-            self.urgent.insert(owner.clone());
-        }
+    /// Returns the frameworks whose placeholders are outdated.
+    pub(crate) fn outdated(&self) -> &BTreeSet<ObjectKey> {
+        &self.outdated
     }
 
     /// Returns the history of an external framework, to record something in it.
     pub(crate) fn history(&mut self, framework: &ObjectKey) -> Option<&mut OfferHistory> {
         let demand = self.entries.get_mut(framework)?;
         if demand.source.is_some() {
-            self.urgent.insert(framework.clone());
+            self.outdated.insert(framework.clone());
         }
         Some(&mut demand.history)
     }
 
-    /// Notes that the framework has a new offer, which may fit some of its placeholders.
-    pub(crate) fn on_offer(&mut self, framework: &ObjectKey) {
-        self.mark(framework);
+    /// Notes that the framework has a new offer. Returns whether that is its turn: it waits, the offer
+    /// may fit its next task, and it has not just declined as much.
+    pub(crate) fn on_offer(&mut self, offer: &TrackedOffer) -> bool {
+        let framework = &offer.target.framework;
+        let Some((demand, next)) = self
+            .entries
+            .get(framework)
+            .and_then(|own| Some((own, own.placeholders.first()?)))
+        else {
+            return false;
+        };
+        self.outdated.insert(framework.clone());
+        let resources = offer.resources.without_ports();
+        (next.is_guess || resources.contains(&next.shape.resources))
+            && !demand.history.has_seen(&resources, offer.created_ms)
+    }
+
+    /// Returns the external frameworks that wait, in order, each with the request of its first placeholder and whether
+    /// the size of that is a guess.
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (&ObjectKey, &Arc<NextRequest>, bool)> {
+        self.entries
+            .iter()
+            .filter_map(|(owner, own)| Some((owner, own.request.as_ref()?, is_guess(own.source?))))
+    }
+
+    /// Whether the framework has let its last offer expire, and is not taken to want anything that it
+    /// is entitled to.
+    #[must_use]
+    pub(crate) fn is_hoarding(&self, framework: &ObjectKey) -> bool {
+        self.entries.get(framework).is_some_and(|own| {
+            own.history.expiries > 0
+                && own
+                    .source
+                    .is_none_or(|source| source == DemandSource::Agent)
+        })
     }
 
     /// Returns how the size of the framework's placeholders is known, or `None` if it has none.
@@ -180,14 +228,11 @@ impl Demands {
             .unwrap_or_default()
     }
 
-    /// Returns the size of the next task of a framework that waits and has stated it.
+    /// Returns the size of the next task of a framework that waits, unless that is a guess.
     #[must_use]
-    pub(crate) fn stated_size(&self, framework: &ObjectKey) -> Option<&Resources> {
-        let demand = self
-            .entries
-            .get(framework)
-            .filter(|own| own.history.is_stated)?;
-        Some(&demand.placeholders.first()?.shape.resources)
+    pub(crate) fn known_size(&self, framework: &ObjectKey) -> Option<&Resources> {
+        let next = self.entries.get(framework)?.placeholders.first()?;
+        (!next.is_guess).then_some(&next.shape.resources)
     }
 
     /// Returns the `status.demand` of an external framework, without its last offers.
@@ -223,15 +268,19 @@ impl Demands {
             .min()
     }
 
-    /// Returns the owners to update now: the urgent ones, and the next part of the sweep.
+    /// Returns the owners to update now: those that have changed, and the next part of the sweep.
     fn take_due(&mut self, now_ms: u64) -> BTreeSet<ObjectKey> {
         let mut due = std::mem::take(&mut self.urgent);
+        due.extend(std::iter::from_fn(|| self.outdated.pop_first()).take(OUTDATED_MAX));
+        self.is_stale |= !self.outdated.is_empty();
         self.is_stale |= self.timer_ms.take_if(|at_ms| *at_ms <= now_ms).is_some();
         if now_ms < self.next_pass_ms || !self.is_stale && self.cursor.is_none() {
             return due;
         }
         self.next_pass_ms = now_ms + PASS_INTERVAL_MS;
-        self.is_stale &= self.cursor.is_some();
+        if self.cursor.is_none() {
+            (self.is_stale, self.fair_shares) = (false, FairShares::default());
+        }
         let after = self.cursor.take().map_or(Bound::Unbounded, Bound::Excluded);
         let owners = self
             .entries
@@ -239,6 +288,8 @@ impl Demands {
             .take(DEMANDS_MAX);
         let owners: Vec<ObjectKey> = owners.map(|(owner, _)| owner.clone()).collect();
         self.cursor = owners.get(DEMANDS_MAX - 1).cloned();
+        self.outdated
+            .retain(|owner| owners.binary_search(owner).is_err());
         due.extend(owners);
         due
     }

@@ -61,6 +61,10 @@ pub struct Shares {
     basis: ShareBasis,
     /// Number of pools that are below their guarantee in any resource.
     unmet: usize,
+    /// Whether a nomination has ended since the last round.
+    has_released_nomination: bool,
+    /// The unused reserved resources of each pool, as of the last round.
+    reserved: BTreeMap<ObjectName, Resources>,
     /// The current time, up to which past usage is accrued.
     now_ms: u64,
 }
@@ -253,28 +257,37 @@ impl Shares {
         self.outdated.extend(active.map(|node| node.name.clone()));
     }
 
-    /// Whether the framework is in the pool's DRF order with such a request.
-    pub(crate) fn is_active(
+    /// Returns the request with which the framework is in the pool's DRF order.
+    pub(crate) fn request_of(
         &self,
         framework: &ObjectKey,
         pool: &ObjectName,
-        next: &NextRequest,
-    ) -> bool {
-        let entry = self.frameworks.get(framework);
-        let known = entry.and_then(|entry| entry.active_pools.get(pool));
-        known.is_some_and(|known| known.is_like(next))
+    ) -> Option<&NextRequest> {
+        Some(self.frameworks.get(framework)?.active_pools.get(pool)?)
     }
 
-    /// Adds the framework to the pool's DRF order, or updates what it requests next.
+    /// Like [`Self::set_request`], unless only the age of the request differs.
     pub(crate) fn activate(
         &mut self,
         framework: &ObjectKey,
         pool: &ObjectName,
         next: Arc<NextRequest>,
     ) {
-        if self.is_active(framework, pool, &next) {
-            return;
+        if !self
+            .request_of(framework, pool)
+            .is_some_and(|known| known.is_like(&next))
+        {
+            self.set_request(framework, pool, next);
         }
+    }
+
+    /// Adds the framework to the pool's DRF order, or updates what it requests next.
+    pub(crate) fn set_request(
+        &mut self,
+        framework: &ObjectKey,
+        pool: &ObjectName,
+        next: Arc<NextRequest>,
+    ) {
         let entry = self.frameworks.entry(framework.clone()).or_default();
         let node = self.pools.get_mut(pool);
         entry.accrue(

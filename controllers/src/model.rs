@@ -20,7 +20,7 @@ use std::fmt::Debug;
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
-pub(crate) use amount::sum_scalars;
+pub(crate) use amount::{sum_scalars, with_cpus};
 pub use framework::CachedFramework;
 pub(crate) use framework::{DeclaredTasks, OfferRequirements};
 pub(crate) use interned_map::InternedMap;

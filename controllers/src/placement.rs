@@ -196,22 +196,7 @@ pub(crate) fn check_fit(
     request: &PlacementRequest<'_>,
     now_ms: u64,
 ) -> Result<ResourceSource, PlacementObstacle> {
-    if !agent.is_ready() {
-        return Err(PlacementObstacle::NotReady);
-    }
-    let is_exempt = account.is_only_cordoned && request.ignores_cordon(agent);
-    if !account.is_open() && !is_exempt {
-        let pressed = agent.has_disk_pressure();
-        return Err(if pressed {
-            PlacementObstacle::DiskPressure
-        } else {
-            PlacementObstacle::Closed
-        });
-    }
-    check_suitability(agent, account, request)?;
-    if let Some(when) = maintenance_conflict(&agent.maintenance, request.expected_ms, now_ms) {
-        return Err(PlacementObstacle::Maintenance(when));
-    }
+    check_agent(agent, account, request, now_ms)?;
     let taken = account.ports_in_use(&request.ports.fixed);
     if !taken.is_empty() {
         return Err(PlacementObstacle::PortTaken(taken));
@@ -234,6 +219,35 @@ pub(crate) fn check_fit(
             .map_err(PlacementObstacle::InterTaskAffinity)?;
     }
     Ok(source)
+}
+
+/// Checks whether the request would fit on the agent now if the agent were empty.
+///
+/// # Errors
+/// Returns the first obstacle.
+pub(crate) fn check_agent(
+    agent: &CachedAgent,
+    account: &AgentAccount,
+    request: &PlacementRequest<'_>,
+    now_ms: u64,
+) -> Result<(), PlacementObstacle> {
+    if !agent.is_ready() {
+        return Err(PlacementObstacle::NotReady);
+    }
+    let is_exempt = account.is_only_cordoned && request.ignores_cordon(agent);
+    if !account.is_open() && !is_exempt {
+        let pressed = agent.has_disk_pressure();
+        return Err(if pressed {
+            PlacementObstacle::DiskPressure
+        } else {
+            PlacementObstacle::Closed
+        });
+    }
+    check_suitability(agent, account, request)?;
+    if let Some(when) = maintenance_conflict(&agent.maintenance, request.expected_ms, now_ms) {
+        return Err(PlacementObstacle::Maintenance(when));
+    }
+    Ok(())
 }
 
 /// Checks whether the request would fit on the agent if the agent were open and empty.
@@ -261,6 +275,13 @@ pub(crate) fn check_suitability(
     check_agent_properties(agent, request)?;
     if !request.fits(account.total()) {
         return Err(PlacementObstacle::TooLarge);
+    }
+    let mut rules = request
+        .shapes
+        .iter()
+        .filter_map(|shape| shape.rules.as_deref());
+    if rules.any(|rules| rules.takes_guarantees) {
+        return Err(PlacementObstacle::TakesGuarantees);
     }
     Ok(())
 }

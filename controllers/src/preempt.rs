@@ -16,7 +16,7 @@ mod successors;
 mod victim_policy;
 mod victim_search;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use victim_policy::{borrowed_by, may_preempt};
 pub(crate) use victim_search::NoVictims;
@@ -49,6 +49,9 @@ const SEARCHES_MAX: usize = 16;
 /// Maximum number of victims being evicted at once. It is enough to free a rack, but small enough
 /// that a wrongly set priority can still be corrected.
 const VICTIMS_MAX: usize = 128;
+
+/// Maximum number of sizes that are tried for a placeholder whose size is a guess.
+const GUESSES_MAX: usize = 6;
 
 /// A nomination whose victims have terminated, so that the pending scheduling unit can now be
 /// placed.
@@ -98,6 +101,8 @@ pub(crate) struct PreemptionContext<'a> {
     pub starvation: &'a StarvationHolds,
     pub offers: &'a OfferIndex,
     pub queue: &'a SchedulingQueue,
+    /// The frameworks whose placeholders may no longer be wanted.
+    pub outdated: &'a BTreeSet<ObjectKey>,
     pub now_ms: u64,
 }
 
@@ -140,12 +145,15 @@ impl Preemptor {
         }
         self.next_pass_ms = context.now_ms + PASS_INTERVAL_MS;
         self.due_ms = None;
-        let withdrawn = self
-            .nominations
-            .extract_if(.., |_, nomination| !nomination.is_wanted(cache));
-        withdrawn.for_each(|(hold, nomination)| {
-            nomination.release(&hold, context.ledger, context.shares)
+        let withdrawn = self.nominations.extract_if(.., |_, nomination| {
+            !nomination.is_wanted(cache, context.ledger, context.now_ms)
         });
+        withdrawn
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|(hold, nomination)| {
+                nomination.release(&hold, context.ledger, context.shares)
+            });
         let is_open_to_all = cache.has_revocable() || !context.offers.is_empty();
         if !is_open_to_all
             && !cache.has_any_pending_critical()
@@ -176,7 +184,11 @@ impl Preemptor {
             .chain(earlier)
             .filter_map(|key| cache.queued_framework(key))
         {
-            if is_served(framework) && !self.preempt_for_framework(context, &mut pass, framework) {
+            if context.outdated.contains(&framework.key) {
+                self.wake_at(self.next_pass_ms);
+            } else if is_served(framework)
+                && !self.preempt_for_framework(context, &mut pass, framework)
+            {
                 self.resume_at = Some(framework.key.clone());
                 self.wake_at(self.next_pass_ms);
                 break;
@@ -214,7 +226,21 @@ impl Preemptor {
                 if pass.searches >= SEARCHES_MAX || self.victims().count() >= VICTIMS_MAX {
                     return false;
                 }
-                match self.search(context, pass, framework, &unit, |search| search.run()) {
+                let (mut unit, mut found) = (unit, SearchResult::Failed(NoVictims::NotEnough));
+                // If too little may be evicted for a guess, a smaller offer may still be of use.
+                for smaller in
+                    std::iter::successors(Some(unit.clone()), SchedulingUnit::smaller_guess)
+                        .take(GUESSES_MAX)
+                {
+                    (found, unit) = (
+                        self.search(context, pass, framework, &smaller, |search| search.run()),
+                        smaller,
+                    );
+                    if !matches!(found, SearchResult::Failed(NoVictims::NotEnough)) {
+                        break;
+                    }
+                }
+                match found {
                     SearchResult::Plan(plan) => {
                         if self.failure_of(&id) != Some(&NoVictims::DidNotFit) {
                             self.failed.remove(&id);

@@ -23,7 +23,15 @@ use crate::event_fields::EventFields;
 use crate::ids::IdSequence;
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::TaskFields;
-pub use crate::verbs::accept::gang::LaunchedGang;
+
+/// A TaskGroup or a gang of Pods, of which an accept launches a task.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LaunchedGang {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    /// For a gang of Pods, its size.
+    pub(crate) pod_count: Option<usize>,
+}
 
 /// Finalizer that makes the garbage collector strip owner references first.
 pub(crate) const ORPHAN: &str = "orphan";

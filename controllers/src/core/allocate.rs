@@ -75,9 +75,11 @@ impl ControllerCore {
             shares,
             starvation,
             offers,
+            demands,
             ..
         } = &mut self.allocator;
         let context = PreemptionContext {
+            outdated: demands.outdated(),
             cache: &self.cache,
             ledger,
             shares,

@@ -6,7 +6,7 @@ use manifests::resources::{CPUS, MEM, Milli, Resources};
 
 use super::placeholders::DemandView;
 use crate::ledger::{is_within, self_and_ancestors};
-use crate::model::{CachedFramework, CachedPool, sum_scalars};
+use crate::model::{CachedFramework, CachedPool, sum_scalars, with_cpus};
 use crate::placement::may_offer;
 use crate::preempt::may_preempt;
 
@@ -34,19 +34,24 @@ pub(super) fn size(
         let agent = largest_agent(view, framework, pool, evicts);
         let mut size = match is_share {
             true => share(view, pool, offered, &agent)?,
-            false => scaled(&agent, agent.get(CPUS)),
+            false => with_cpus(&agent, agent.get(CPUS)),
         };
         let headroom = view
             .shares
             .clamp_to_limits(view.ledger, &pool.name, None, &size);
-        let caps = [
-            Some(sum_scalars([&headroom, offered])),
-            framework.demand.requirements.total.clone(),
-        ];
-        for cap in caps.iter().flatten() {
-            for (name, max) in cap.scalars() {
-                size.set(name, size.get(name).min(max));
-            }
+        let levels = self_and_ancestors(&pool.name).filter_map(|level| view.cache.pools.get(level));
+        let limits = levels
+            .flat_map(|level| &level.limits)
+            .filter_map(|(name, limit)| Some((name.as_str(), Milli::new(*limit)?)));
+        let (headroom, total) = (
+            sum_scalars([&headroom, offered]),
+            framework.demand.requirements.total.iter(),
+        );
+        for (name, max) in limits
+            .chain(headroom.scalars())
+            .chain(total.flat_map(Resources::scalars))
+        {
+            size.set(name, size.get(name).min(max));
         }
         Some(size)
     })
@@ -70,23 +75,23 @@ fn share(
     let guaranteed = levels.find_map(|level| {
         let left = unused(&level.name, &level.guarantees);
         let is_used_up = |name| !level.guarantees.get(name).is_zero() && left.get(name).is_zero();
-        (!left.is_zero() && !is_used_up(CPUS) && !is_used_up(MEM)).then_some(left)
+        let is_usable = !left.is_zero() && !is_used_up(CPUS) && !is_used_up(MEM);
+        // A task needs memory, whether or not that is guaranteed.
+        is_usable.then(|| match left.get(MEM).is_zero() {
+            true => Resources::max(&left, &with_cpus(agent, left.get(CPUS))),
+            false => left,
+        })
     });
     guaranteed.or_else(|| {
         let left = unused(&pool.name, &view.fair_shares.of(view.shares, &pool.name));
         // The rest of a CPU would take one more task from another pool than its share allows.
         let cpus =
             Milli::new(left.get(CPUS).get() / 1_000 * 1_000).filter(|cpus| !cpus.is_zero())?;
-        Some(Resources::min(&scaled(agent, cpus), &left))
+        Some(Resources::min(
+            &with_cpus(agent, cpus),
+            &with_cpus(&left, left.get(CPUS)),
+        ))
     })
-}
-
-/// Returns these CPUs, and the same fraction of the agent's memory in whole mebibytes.
-fn scaled(agent: &Resources, cpus: Milli) -> Resources {
-    const MEBIBYTE: u128 = 1_000 << 20;
-    let mem = (agent.get(MEM).as_u128() * cpus.as_u128()).checked_div(agent.get(CPUS).as_u128());
-    let mem = mem.and_then(|mem| Milli::new(i64::try_from(mem / MEBIBYTE * MEBIBYTE).ok()?));
-    Resources::new([(CPUS, cpus), (MEM, mem.unwrap_or_default())])
 }
 
 /// Returns the most that a suitable agent could have free for the pool. Unless tasks may be
@@ -108,16 +113,20 @@ fn largest_agent(
             {
                 return None;
             }
-            let reserved = account
-                .holds()
-                .values()
-                .filter(|held| !held.pool.is_empty() && !is_within(&pool.name, &held.pool));
+            let reserved = account.holds().iter().filter(|(key, held)| {
+                let expires = view
+                    .cache
+                    .reservations
+                    .get(*key)
+                    .is_some_and(|own| own.expires_ms.is_some());
+                !held.pool.is_empty() && !is_within(&pool.name, &held.pool) && !expires
+            });
             let staying = view.cache.tasks_on(name).filter(|task| {
                 task.reservation.is_none()
                     && (task.shape.is_critical() || task.is_service && !evicts)
             });
             let taken = reserved
-                .map(|held| &held.resources)
+                .map(|(_, held)| &held.resources)
                 .chain(staying.map(|task| task.charged_resources()));
             Some(
                 account

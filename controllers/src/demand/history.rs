@@ -3,11 +3,13 @@
 
 use std::collections::VecDeque;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::feasibility::maintenance_conflict;
 use manifests::kinds::{DemandSource, DemandStatus, OfferOutcome, PastOffer};
 use manifests::resources::Resources;
 
 use crate::model::{CachedFramework, CachedTask, ObjectKey, ObjectName, sum_scalars};
-use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::object_cache::{ObjectCache, ObjectDelta, VictimRank};
 use crate::ops;
 use crate::select::shape_allows;
 use crate::tracked_offers::TrackedOffer;
@@ -19,7 +21,7 @@ const DECLINED_MAX: usize = 8;
 const LAST_OFFERS_MAX: usize = 3;
 
 /// After a decline, a framework is not taken to want what fitted in the offer for this long. The
-/// pause doubles whenever it wastes capacity.
+/// pause doubles whenever it wastes capacity, or lets an offer expire.
 const PAUSE_MS: u64 = 60_000;
 const PAUSE_MAX_MS: u64 = 3_600_000;
 
@@ -44,6 +46,8 @@ pub(crate) struct OfferHistory {
     /// Whether its last demand was stated, and not inferred.
     pub(super) is_stated: bool,
     declined: VecDeque<Declined>,
+    /// How many offers in a row it has let expire.
+    pub(super) expiries: u32,
     wasted: u32,
     wasted_at_ms: Option<u64>,
     backoff_until_ms: u64,
@@ -57,6 +61,7 @@ struct Launch {
     /// Its scalars. `None` if it was pending before: such a framework shows its demand that way.
     size: Option<Resources>,
     executor: Option<ObjectKey>,
+    is_revocable: bool,
 }
 
 /// Resources that a framework was offered and did not use.
@@ -108,17 +113,25 @@ impl OfferHistory {
         if is_revived || is_requested || old.demand.tasks != new.demand.tasks {
             self.end_pauses();
             self.is_revived |= is_revived;
-            let stated_ms = grow(STATED_MS, 2, self.wasted.saturating_sub(1), BACKOFF_MAX_MS);
-            let since_ms = self.wasted_at_ms.unwrap_or(now_ms);
-            self.backoff_until_ms = self.backoff_until_ms.min(since_ms + stated_ms);
+            self.expiries = 0;
+            self.shorten_backoff(now_ms);
         }
+    }
+
+    /// Reduces the backoff to that of a framework which has said that it wants more.
+    pub(super) fn shorten_backoff(&mut self, now_ms: u64) {
+        let stated_ms = grow(STATED_MS, 2, self.wasted.saturating_sub(1), BACKOFF_MAX_MS);
+        let since_ms = self.wasted_at_ms.unwrap_or(now_ms);
+        self.backoff_until_ms = self.backoff_until_ms.min(since_ms + stated_ms);
+    }
+
+    fn pause_ms(&self, first_ms: u64) -> u64 {
+        grow(first_ms, 2, self.wasted.max(self.expiries), PAUSE_MAX_MS)
     }
 
     /// Continues from the status that an earlier leader wrote.
     fn restore(&mut self, stored: &DemandStatus) {
-        let ms = |time: &k8s_openapi::apimachinery::pkg::apis::meta::v1::Time| {
-            u64::try_from(time.0.as_millisecond()).unwrap_or(0)
-        };
+        let ms = |time: &Time| u64::try_from(time.0.as_millisecond()).unwrap_or(0);
         self.wasted = stored.wasted;
         self.backoff_until_ms = stored.backoff_until.as_ref().map_or(0, ms);
         let is_open = stored.source == Some(DemandSource::Requested);
@@ -161,6 +174,7 @@ impl OfferHistory {
             {
                 self.last_launch = Some(Launch {
                     started_ms: task.started_ms,
+                    is_revocable: !VictimRank::from_task(task).non_revocable,
                     size: (!was_pending).then(|| task.charged_resources().without_ports()),
                     executor: task.executor.as_ref().map(|name| task.key.sibling(name)),
                 });
@@ -171,6 +185,23 @@ impl OfferHistory {
     /// Whether the framework has launched a task, as far as this leader knows.
     pub(super) fn has_launched(&self) -> bool {
         self.last_launch.is_some()
+    }
+
+    /// Whether the task that it launched last was revocable.
+    pub(super) fn launches_revocable(&self) -> bool {
+        self.last_launch
+            .as_ref()
+            .is_some_and(|last| last.is_revocable)
+    }
+
+    /// Whether the framework has lately declined an offer that contains these resources.
+    pub(super) fn has_seen(&self, resources: &Resources, now_ms: u64) -> bool {
+        let pause_ms = self.pause_ms(PAUSE_MS);
+        self.declined.iter().any(|one| {
+            one.paused_at_ms
+                .is_some_and(|at_ms| now_ms < at_ms + pause_ms)
+                && one.resources.contains(resources)
+        })
     }
 
     /// Returns the size of the task that it launched last, with its executor.
@@ -200,6 +231,11 @@ impl OfferHistory {
         let (agent, resources) = (offer.target.agent.clone(), offer.resources.without_ports());
         self.last_offers
             .push_back((now_ms, agent, resources, outcome));
+        self.expiries = match outcome {
+            OfferOutcome::Expired => self.expiries.saturating_add(1),
+            OfferOutcome::Rescinded => self.expiries,
+            OfferOutcome::Accepted | OfferOutcome::Declined => 0,
+        };
         // The offers of one preemption count once.
         let counts = offer.was_freed
             && self
@@ -271,8 +307,7 @@ impl OfferHistory {
         task: &CachedTask,
         is_stated: bool,
     ) -> u64 {
-        let first_ms = if is_stated { STATED_MS } else { PAUSE_MS };
-        let pause_ms = grow(first_ms, 2, self.wasted, PAUSE_MAX_MS);
+        let pause_ms = self.pause_ms(if is_stated { STATED_MS } else { PAUSE_MS });
         let ends = self.fitting(cache, task).map(|one| {
             let at_ms = one
                 .paused_at_ms
@@ -291,9 +326,14 @@ impl OfferHistory {
     }
 
     fn fitting(&self, cache: &ObjectCache, task: &CachedTask) -> impl Iterator<Item = &Declined> {
-        self.declined
-            .iter()
-            .filter(|one| fits(cache, task, &one.agent, &one.resources))
+        self.declined.iter().filter(|one| {
+            fits(
+                cache,
+                task,
+                (&one.agent, &one.resources),
+                one.filter_until_ms,
+            )
+        })
     }
 
     /// Returns until when no task is preempted for the framework.
@@ -326,16 +366,16 @@ impl OfferHistory {
     }
 }
 
-/// Whether the task could be launched with these resources of the agent.
+/// Whether the task could be launched at that time with these resources of the agent.
 pub(super) fn fits(
     cache: &ObjectCache,
     task: &CachedTask,
-    agent: &str,
-    resources: &Resources,
+    (agent, resources): (&str, &Resources),
+    now_ms: u64,
 ) -> bool {
     resources.contains(&task.shape.resources.without_ports())
-        && cache
-            .agents
-            .get(agent)
-            .is_none_or(|agent| shape_allows(&task.shape, agent))
+        && cache.agents.get(agent).is_none_or(|agent| {
+            shape_allows(&task.shape, agent)
+                && maintenance_conflict(&agent.maintenance, task.expected_ms, now_ms).is_none()
+        })
 }

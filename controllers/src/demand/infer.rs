@@ -17,11 +17,12 @@ use manifests::resources::Resources;
 
 use super::history::{OfferHistory, fits};
 use super::placeholders::{DemandView, Wanted, template};
-use super::{Demand, guess, is_guess};
+use super::{OwnerDemand, guess, is_guess};
 use crate::ledger::self_and_ancestors;
 use crate::model::{
     CachedFramework, CachedPool, CachedTask, DeclaredTasks, ObjectName, sum_scalars,
 };
+use crate::preempt::may_preempt;
 use crate::tracked_offers::size::{is_within_demand, offerable_size};
 
 /// Maximum number of placeholders of one framework.
@@ -50,7 +51,7 @@ pub(super) struct Inference<'a> {
 pub(super) fn wanted(
     view: &DemandView<'_>,
     framework: &CachedFramework,
-    demand: &mut Demand,
+    demand: &mut OwnerDemand,
     nominated: &[Arc<CachedTask>],
 ) -> Wanted {
     let pools = framework
@@ -62,9 +63,15 @@ pub(super) fn wanted(
     };
     let history = &mut demand.history;
     if let Some(requested) = framework.demand.requested.as_ref()
-        && history.has_declined(view.cache, &sized(framework, pool, &requested.size))
+        && history.has_declined(
+            view.cache,
+            &template(offerable_size(framework, &pool.name, &requested.size)),
+        )
     {
         history.requested_left = 0;
+    }
+    if !history.is_stated && view.queue.delegated(&framework.key).next().is_some() {
+        history.shorten_backoff(view.now_ms);
     }
     let offers = view
         .offers
@@ -84,7 +91,7 @@ pub(super) fn wanted(
     let stated = inference.stated();
     let is_stated = stated.is_some();
     let frozen = demand.source.zip(nominated.first());
-    let found = stated.or_else(|| inference.inferred(frozen, nominated.len()));
+    let found = stated.or_else(|| inference.inferred(frozen, nominated.len(), demand.source));
     let may_preempt = !inference.is_before(inference.history.backoff_until_ms());
     let Inference {
         timer_ms,
@@ -100,11 +107,6 @@ pub(super) fn wanted(
         is_offered,
         timer_ms,
     }
-}
-
-/// Returns a task of this size, enlarged to the smallest offer that the framework takes.
-fn sized(framework: &CachedFramework, pool: &CachedPool, size: &Resources) -> Arc<CachedTask> {
-    Arc::new(template(offerable_size(framework, &pool.name, size)))
 }
 
 /// The source of a demand, and its tasks.
@@ -161,13 +163,23 @@ impl Inference<'_> {
         &mut self,
         frozen: Option<(DemandSource, &Arc<CachedTask>)>,
         nominated: usize,
+        last: Option<DemandSource>,
     ) -> Option<Found> {
         let may_guess = !self.history.has_launched() || self.history.is_revived;
-        let sources = [
+        let mut sources = [
             DemandSource::Launched,
             DemandSource::Share,
             DemandSource::Agent,
         ];
+        // Going back to the smaller guess gives up the wait for an agent. Only evictions are worth that.
+        let may_evict = self.history.backoff_until_ms() <= self.view.now_ms
+            && self
+                .pools
+                .iter()
+                .any(|pool| may_preempt(self.view.cache, &pool.name));
+        if last == Some(DemandSource::Agent) && !may_evict {
+            sources.swap(1, 2);
+        }
         let mut sources = sources
             .into_iter()
             .filter(|source| may_guess || !is_guess(*source));
@@ -202,12 +214,18 @@ impl Inference<'_> {
     /// Returns `count` tasks of this size. Without a count, returns as many as fit within a
     /// guarantee, or a number that grows with the running tasks.
     fn repeat(&self, size: &Resources, count: Option<u32>) -> Vec<Arc<CachedTask>> {
-        let task = sized(self.framework, self.pools[0], size);
+        let mut task = template(offerable_size(self.framework, &self.pools[0].name, size));
+        if self.history.launches_revocable() {
+            Arc::make_mut(&mut task.shape)
+                .rules
+                .get_or_insert_default()
+                .revocable = true;
+        }
         let count = count.unwrap_or_else(|| {
             let growth = (self.history.running / RUNNING_PER_WANTED).max(1);
             growth.max(self.count_within_guarantee(&task.shape.resources))
         });
-        vec![task; count.min(PLACEHOLDERS_MAX) as usize]
+        std::iter::repeat_n(Arc::new(task), count.min(PLACEHOLDERS_MAX) as usize).collect()
     }
 
     fn count_within_guarantee(&self, size: &Resources) -> u32 {
@@ -253,7 +271,8 @@ impl Inference<'_> {
     /// Subtracts the task from the first offer that fits it. Returns false if none does.
     fn take_from_offers(&mut self, task: &CachedTask) -> bool {
         let mut offers = self.offers.iter_mut();
-        let found = offers.find(|(agent, left)| fits(self.view.cache, task, agent, left));
+        let found = offers
+            .find(|(agent, left)| fits(self.view.cache, task, (agent, left), self.view.now_ms));
         let Some((_, left)) = found else {
             return false;
         };

@@ -1,12 +1,12 @@
 //! Makes the placeholders in the queue match what their owners want.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use manifests::kinds::{self, DemandSource, Scheduler};
 use manifests::resources::Resources;
 use smol_str::format_smolstr;
 
-use super::{Demand, Demands, infer, is_guess, reservation};
+use super::{Demands, OwnerDemand, infer, is_guess, reservation};
 use crate::fairness::{FairShares, Shares};
 use crate::ledger::Ledger;
 use crate::model::{Cacheable, CachedMeta, CachedTask, ObjectKey};
@@ -62,6 +62,7 @@ impl Wanted {
         let found = self.tasks.iter().position(|task| {
             task.shape.is_equivalent(&placeholder.shape)
                 && task.priority == placeholder.priority
+                && self.source.is_some_and(is_guess) == placeholder.is_guess
                 && self.never_preempts(task) == placeholder.never_preempts
         });
         found.map(|at| self.tasks.remove(at)).is_some()
@@ -70,7 +71,9 @@ impl Wanted {
 
 /// Returns a pending task that requests these resources and has no other requirements.
 pub(super) fn template(resources: Resources) -> CachedTask {
-    let mut task = CachedTask::parse(kinds::Task::new("", kinds::TaskSpec::default()), 0);
+    static EMPTY: LazyLock<CachedTask> =
+        LazyLock::new(|| CachedTask::parse(kinds::Task::new("", kinds::TaskSpec::default()), 0));
+    let mut task = EMPTY.clone();
     let shape = Arc::make_mut(&mut task.shape);
     (shape.resources, shape.required_abilities) = (resources, Default::default());
     task
@@ -96,16 +99,18 @@ impl Demands {
         &mut self,
         context: &mut DemandContext<'_>,
     ) -> Vec<ObjectDelta<CachedTask>> {
-        let (mut deltas, fair_shares) = (Vec::new(), FairShares::default());
+        let mut deltas = Vec::new();
         for owner in self.take_due(context.now_ms) {
             let Some(demand) = self.entries.get_mut(&owner) else {
                 continue;
             };
             let wanted = match owner.placeholder_owner() {
-                Some((_, name)) => demand.for_reservation(context, &fair_shares, &owner, name),
-                None => {
-                    demand.for_framework(&context.view(&fair_shares), context.preemptor, &owner)
-                }
+                Some((_, name)) => demand.for_reservation(context, &self.fair_shares, &owner, name),
+                None => demand.for_framework(
+                    &context.view(&self.fair_shares),
+                    context.preemptor,
+                    &owner,
+                ),
             };
             let (is_gone, known) = (wanted.is_none(), (deltas.len(), demand.source));
             let wanted = wanted.unwrap_or_default();
@@ -131,7 +136,7 @@ impl Demands {
     }
 }
 
-impl Demand {
+impl OwnerDemand {
     /// Returns `None` if the framework is gone or no longer external.
     fn for_framework(
         &mut self,
@@ -189,6 +194,18 @@ impl Demand {
         Some(self.reservation.wanted(&context.view(fair_shares), found))
     }
 
+    /// Returns when the wait began. As with a queue of tasks, it goes on while the framework uses
+    /// what it gets. It begins again with a new guess.
+    fn update_wait(&mut self, wanted: &Wanted, now_ms: u64) -> u64 {
+        let is_waiting = wanted.is_offered || !wanted.tasks.is_empty();
+        let guess = wanted.source.filter(|source| is_guess(*source));
+        let known = self
+            .since
+            .filter(|(_, known)| guess.is_none() || guess == *known);
+        self.since = is_waiting.then(|| known.unwrap_or((now_ms, guess)));
+        self.since.map_or(now_ms, |(since_ms, _)| since_ms)
+    }
+
     /// Keeps the placeholders that are still wanted, the nominated ones first, and adds the rest.
     fn replace_placeholders(
         &mut self,
@@ -200,22 +217,14 @@ impl Demand {
         let DemandContext {
             cache,
             queue,
+            shares,
             preemptor,
             now_ms,
             ..
         } = context;
         let known = deltas.len();
         let is_queued = |task: &CachedTask| queue.position(&task.key).is_some();
-        // As with a queue of tasks, the wait goes on while the framework uses what it gets.
-        let is_waiting = wanted.is_offered || !wanted.tasks.is_empty();
-        let guess = wanted.source.filter(|source| is_guess(*source));
-        self.since
-            .take_if(|(_, known)| !is_waiting || guess.is_some() && guess != *known);
-        let since_ms = if is_waiting {
-            self.since.get_or_insert((*now_ms, guess)).0
-        } else {
-            *now_ms
-        };
+        let since_ms = self.update_wait(&wanted, *now_ms);
         self.placeholders
             .sort_by_key(|task| !preemptor.is_nominated(&task.key));
         for old in self
@@ -249,6 +258,7 @@ impl Demand {
                 framework: owner.clone(),
                 queued_us: i64::try_from(created_ms.saturating_mul(1_000)).unwrap_or(i64::MAX),
                 never_preempts: wanted.never_preempts(like),
+                is_guess: wanted.source.is_some_and(is_guess),
                 group: None,
                 pod: None,
                 explanation_hash: None,
@@ -268,5 +278,10 @@ impl Demand {
         }
         self.source = wanted.source.filter(|_| !self.placeholders.is_empty());
         self.explanation.take_if(|_| self.placeholders.is_empty());
+        if deltas.len() > known {
+            self.request = queue
+                .first_unit(cache, owner)
+                .map(|unit| queue.next_request(shares, &unit));
+        }
     }
 }

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::Toleration;
 use manifests::kinds::{self, Constraint, ConstraintOperator};
 use manifests::resources::Resources;
 
-use super::Demands;
 use super::placeholders::{DemandView, Wanted, template};
+use super::{Demands, leaves_guarantees, reserved_on};
 use crate::ledger::{Ledger, is_within, self_and_ancestors};
 use crate::model::{
     Cacheable, CachedFramework, CachedReservation, ObjectKey, ObjectName, ReservationHold,
@@ -170,7 +170,16 @@ impl ReservationWait {
             return Wanted::default();
         };
         let mut task = template(size);
-        Arc::make_mut(&mut task.shape).constraints = constraints;
+        let shape = Arc::make_mut(&mut task.shape);
+        shape.constraints = constraints;
+        let more = reserved_on(
+            view.ledger,
+            reservation,
+            self.target.as_deref().unwrap_or_default(),
+        );
+        if !leaves_guarantees(view.cache, view.ledger, pool, &more) {
+            shape.rules.get_or_insert_default().takes_guarantees = true;
+        }
         task.meta.created_ms = reservation.meta.created_ms;
         Wanted {
             tasks: vec![Arc::new(task)],

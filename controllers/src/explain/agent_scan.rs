@@ -111,7 +111,7 @@ impl ClosestAgent {
             | Obstacle::Infeasible(Infeasibility::NetworkUnavailable(_))
             | Obstacle::Closed
             | Obstacle::Maintenance(_) => AgentRemedy::Opening,
-            Obstacle::TooLarge => AgentRemedy::Size,
+            Obstacle::TooLarge | Obstacle::TakesGuarantees => AgentRemedy::Size,
             Obstacle::GroupElsewhere
             | Obstacle::Infeasible(_)
             | Obstacle::MissingVolume(_)
@@ -121,6 +121,14 @@ impl ClosestAgent {
         };
         let has = if remedy >= AgentRemedy::Size {
             account.total().clone()
+        } else if remedy == AgentRemedy::Opening {
+            let usable = account
+                .holds()
+                .iter()
+                .filter(|(_, held)| request.may_use_hold(&held.pool));
+            usable.fold(account.free(&None).into_owned(), |most, (key, _)| {
+                Resources::max(&most, &account.free(&Some(key.clone())))
+            })
         } else {
             account.uncharged()
         };

@@ -35,6 +35,7 @@ pub(super) fn describe_obstacle(
         PlacementObstacle::Infeasible(Infeasibility::NetworkUnavailable(_)) => {
             (Cause::AgentNotReady, text_of())
         }
+        PlacementObstacle::TakesGuarantees => (Cause::Guaranteed, text_of()),
         PlacementObstacle::Maintenance(_) => (Cause::Cordoned, text_of()),
         PlacementObstacle::GroupElsewhere => (
             Cause::Group,
@@ -111,6 +112,8 @@ fn describe_hold(
     let pool = describe_pool(cache, namespace, pool);
     if hold.name.starts_with("promise-successor-") {
         "keeps the capacity of a deleted Pod for its replacement, for a few seconds".to_owned()
+    } else if is_nomination(hold) && hold.name.contains('/') {
+        "holds capacity for a reservation that was served first".to_owned()
     } else if is_nomination(hold) {
         "holds capacity for a task that is preempting others".to_owned()
     } else if hold.namespace.is_empty() {

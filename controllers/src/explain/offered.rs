@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::demand::Demands;
 use crate::ledger::Ledger;
-use crate::model::{CachedFramework, ObjectName};
+use crate::model::{CachedFramework, ObjectName, OfferRequirements};
 use crate::object_cache::ObjectCache;
 use crate::offers::DeclineFilters;
 use crate::ops;
@@ -68,6 +68,22 @@ fn obstacle(framework: &CachedFramework) -> Option<ReasonAndMessage> {
     if !framework.can_receive_offers() {
         let text = "its scheduler is not connected";
         return Some(("Disconnected", text.to_owned()));
+    }
+    let OfferRequirements { minimum, total, .. } = &framework.demand.requirements;
+    let mut sizes = framework
+        .demand
+        .tasks
+        .iter()
+        .map(|tasks| &tasks.size)
+        .chain([minimum]);
+    if let Some(total) = total
+        && let Some(size) =
+            sizes.find(|size| total.scalars().any(|(name, max)| size.get(name) > max))
+    {
+        let text = format!(
+            "`spec.demand.total` ({total}) allows no offer of the size that it needs ({size})"
+        );
+        return Some(("TotalTooSmall", text));
     }
     framework.demand.suppressed.then(|| {
         let text = "it has suppressed offers (`spec.demand.suppressed`)";

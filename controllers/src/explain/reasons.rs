@@ -256,6 +256,11 @@ fn explain_result(
         {
             waits_for.push_str(", and a higher limit of its pool");
             explanation.refusals.append(&mut limited.refusals);
+        } else if let Some(mut limited) = explain_limit(view, &request, &total, true)
+            && let Some((waits_for, limit)) = explanation.waits_for.as_mut().zip(limited.waits_for)
+        {
+            waits_for.push_str(&format!("; then {limit}"));
+            explanation.refusals.append(&mut limited.refusals);
         }
         return explanation;
     }
@@ -266,14 +271,22 @@ fn explain_result(
                 .flatten()
         })
         .or_else(|| exceeds_unguaranteed(view, &request, &total));
-    if let Some(hopeless) = hopeless {
+    let is_closed = remedy == Some(AgentRemedy::Opening);
+    if let Some(mut hopeless) = hopeless {
+        if let Some((waits_for, agents)) = hopeless
+            .waits_for
+            .as_mut()
+            .zip(explanation.waits_for.filter(|_| is_closed))
+        {
+            waits_for.push_str(&format!("; then {agents}"));
+        }
         return hopeless;
     }
     let lead = explanation.refusals.first().map(|refused| refused.cause);
     if lead == Some(Cause::Insufficient) {
         notes::add_offers(view, &request, &mut explanation);
     }
-    let limited = explain_limit(view, &request, &total, fits);
+    let limited = explain_limit(view, &request, &total, fits || is_closed);
     let is_limit_alone = fits && limited.is_some();
     if let Some(mut limited) = limited {
         if let (false, Some(limit), Some(agents)) =
@@ -286,12 +299,7 @@ fn explain_result(
     }
     let all_end = lead == Some(Cause::Insufficient) || is_gang && !is_limit_alone;
     if (lead != Some(Cause::Guaranteed) || is_limit_alone)
-        && guarantees_may_block(
-            view,
-            &request,
-            &total,
-            all_end && remedy != Some(AgentRemedy::Opening),
-        )
+        && guarantees_may_block(view, &request, &total, all_end && !is_closed)
         && let Some(waits_for) = &mut explanation.waits_for
     {
         waits_for.push_str("; then possibly the guarantees of other pools to be lowered or lent");

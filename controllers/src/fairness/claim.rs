@@ -23,6 +23,14 @@ pub(crate) struct NextRequest {
 }
 
 impl NextRequest {
+    /// Returns this request with the age of the other.
+    pub(crate) fn as_old_as(&self, other: &Self) -> Self {
+        Self {
+            queued: other.queued,
+            ..self.clone()
+        }
+    }
+
     /// Whether the two requests differ at most in their age.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.amount == other.amount && self.contested == other.contested

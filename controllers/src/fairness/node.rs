@@ -1,6 +1,7 @@
 //! `PoolNode`: one node of the pool tree, with its allocation, its active frameworks and children,
 //! and the totals it propagates to its parent.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -22,7 +23,9 @@ pub(super) struct PoolNode {
     pub(super) subtree: ExactSum,
     /// What preemption holds for pending tasks of the pool and its descendants.
     pub(super) nominated: ExactSum,
-    /// The past values of `subtree`.
+    /// What Reservations hold for the pool and its descendants, and no task uses.
+    pub(super) reserved: ExactSum,
+    /// The past values of `subtree` and `reserved` together.
     pub(super) usage: DecayedUsage,
     /// The past values of `direct`.
     direct_usage: DecayedUsage,
@@ -66,6 +69,7 @@ impl PoolNode {
             direct: ExactSum::default(),
             subtree: ExactSum::default(),
             nominated: ExactSum::default(),
+            reserved: ExactSum::default(),
             usage: DecayedUsage::default(),
             direct_usage: DecayedUsage::default(),
             children: 0,
@@ -106,7 +110,8 @@ impl PoolNode {
     /// Brings the past usage up to the present. Call it before the allocation changes.
     pub(super) fn accrue(&mut self, now_ms: u64) {
         let half_life_ms = self.half_life_ms();
-        self.usage.accrue(&self.subtree, half_life_ms, now_ms);
+        self.usage
+            .accrue(&held(&self.subtree, &self.reserved), half_life_ms, now_ms);
         if self.children > 0 {
             self.direct_usage.accrue(&self.direct, half_life_ms, now_ms);
         }
@@ -226,6 +231,15 @@ impl PoolNode {
             next,
         }
     }
+}
+
+/// Returns what counts towards past usage.
+pub(super) fn held<'a>(allocated: &'a ExactSum, reserved: &ExactSum) -> Cow<'a, ExactSum> {
+    let mut sum = Cow::Borrowed(allocated);
+    if !reserved.is_empty() {
+        sum.to_mut().add_sum(reserved);
+    }
+    sum
 }
 
 impl ChildTotals {

@@ -95,6 +95,27 @@ impl Shares {
         levels.collect()
     }
 
+    /// Makes the past usage of each pool count what is reserved for it and unused, from now on.
+    pub(crate) fn update_reserved(&mut self, ledger: &Ledger) {
+        if self.reserved.iter().eq(ledger.all_unused_reserved()) {
+            return;
+        }
+        let all = ledger
+            .all_unused_reserved()
+            .map(|(pool, unused)| (pool.clone(), unused.clone()));
+        let before = std::mem::replace(&mut self.reserved, all.collect());
+        for pool in before.keys().chain(self.reserved.keys()) {
+            if let Some(node) = self.pools.get_mut(pool) {
+                node.accrue(self.now_ms);
+                node.reserved = self
+                    .reserved
+                    .get(pool)
+                    .map(ExactSum::from_resources)
+                    .unwrap_or_default();
+            }
+        }
+    }
+
     /// Adds resources that preemption holds for a pending task of the pool, or removes them.
     pub(crate) fn nominate(&mut self, pool: &str, amount: &Resources, is_add: bool) {
         let amount = ExactSum::from_resources(amount);
@@ -104,6 +125,12 @@ impl Shares {
             }
         }
         self.propagate(pool);
+        self.has_released_nomination |= !is_add;
+    }
+
+    /// Whether a nomination has ended since the last call, and so left more under the limits.
+    pub(crate) fn take_released_nomination(&mut self) -> bool {
+        std::mem::take(&mut self.has_released_nomination)
     }
 
     /// Whether the limits have headroom for all that is nominated, in the resources of `amount`.

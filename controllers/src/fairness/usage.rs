@@ -7,6 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use manifests::kinds::pool::{AverageUsage, PastUsage};
 
 use super::Shares;
+use super::node::held;
 use super::order::ShareBasis;
 use super::sum::ExactSum;
 use crate::model::{CachedPool, ObjectName};
@@ -91,7 +92,11 @@ impl Shares {
     pub(crate) fn past_usage(&self, pool: &str) -> Option<PastUsage> {
         let node = self.pools.get(pool)?;
         let mut usage = node.usage.clone();
-        usage.accrue(&node.subtree, node.half_life_ms(), self.now_ms);
+        usage.accrue(
+            &held(&node.subtree, &node.reserved),
+            node.half_life_ms(),
+            self.now_ms,
+        );
         let resources = usage.averages.iter().map(|(name, average)| AverageUsage {
             name: name.to_string(),
             average: average / 1_000.0,

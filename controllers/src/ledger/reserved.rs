@@ -39,6 +39,14 @@ impl UnusedReservations {
 }
 
 impl Ledger {
+    /// Returns [`Self::unused_reserved`] of each pool that has any, by name.
+    pub(crate) fn all_unused_reserved(&self) -> impl Iterator<Item = (&ObjectName, &Resources)> {
+        self.reserved
+            .0
+            .iter()
+            .map(|(pool, sum)| (pool, sum.saturated()))
+    }
+
     /// Returns the unused scalars that Reservations hold for the pool and its descendants, or
     /// `None` if there are none.
     #[must_use]

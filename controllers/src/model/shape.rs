@@ -61,6 +61,8 @@ pub struct PlacementRules {
     pub revocable: bool,
     /// Whether the task is a critical Pod, which may preempt the tasks of every pool.
     pub critical: bool,
+    /// For the placeholder of a reservation: whether it would take what other pools are guaranteed.
+    pub takes_guarantees: bool,
     /// The Volumes that the task mounts.
     pub volumes: Vec<super::ObjectKey>,
     /// What the task's claims require now. The cache updates it when they change.

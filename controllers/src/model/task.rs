@@ -33,6 +33,8 @@ pub struct CachedTask {
     pub priority: i32,
     /// Whether the task waits instead of preempting.
     pub never_preempts: bool,
+    /// Whether this is a placeholder whose size is a guess, so that a smaller one may do.
+    pub is_guess: bool,
     /// The price that the task bids for its resources.
     pub bid: f64,
     /// Expected duration of a run, if specified.

@@ -85,11 +85,12 @@ impl Allocator {
         parts.collect()
     }
 
-    /// Returns the write that creates the offer.
+    /// Returns the write that creates the offer. `is_contested` says that others waited too.
     pub(super) fn publish(
         &mut self,
         cache: &ObjectCache,
         key: &ObjectKey,
+        is_contested: bool,
         now_ms: u64,
     ) -> Option<QueuedWrite> {
         let offer = self.offers.get(key)?;
@@ -121,7 +122,7 @@ impl Allocator {
         entry.volumes = volumes.map(|one| key.sibling(&one.name)).collect();
         entry.shared_with = sharers;
         entry.is_draft = false;
-        self.demands.on_offer(&entry.target.framework);
+        entry.is_protected |= self.demands.on_offer(entry) && is_contested;
         Some(QueuedWrite {
             tag: WriteTag::CreateOffer(key.clone()),
             lane: WriteLane::Offer,

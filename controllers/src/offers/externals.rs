@@ -2,6 +2,7 @@
 //! anything to offer a framework, later rounds check only the agents that have freed capacity
 //! since. Reviving offers makes all agents eligible again.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -113,11 +114,18 @@ impl AllocationRound<'_> {
         if external_state.offerable.is_empty() {
             return;
         }
-        let (stamp, next) = (
+        let (stamp, unknown) = (
             allocator.ledger.stamp(),
             Shares::offer_request(allocator.ledger.free()),
         );
+        let mut requests = allocator.demands.requests().peekable();
         for key in &allocator.externals {
+            while requests.next_if(|(owner, ..)| *owner < key).is_some() {}
+            let next = match requests.next_if(|(owner, ..)| *owner == key) {
+                Some((_, request, true)) => Cow::Owned(Arc::new(unknown.as_old_as(request))),
+                Some((_, request, false)) => Cow::Borrowed(request),
+                None => Cow::Borrowed(&unknown),
+            };
             let Some(framework) = cache.frameworks.get(key) else {
                 continue;
             };
@@ -126,7 +134,7 @@ impl AllocationRound<'_> {
             }
             for pool in framework.unsuppressed_pools() {
                 // An active framework stays active, and `fill` checks it when it is served.
-                if allocator.shares.is_active(key, pool, &next) {
+                if allocator.shares.request_of(key, pool) == Some(&**next) {
                     self.has_externals = true;
                     continue;
                 }
@@ -136,7 +144,7 @@ impl AllocationRound<'_> {
                 if cache.usable_pool(framework, pool).is_some()
                     && checked_stamp.is_none_or(|checked_stamp| *checked_stamp < stamp)
                 {
-                    allocator.shares.activate(key, pool, Arc::clone(&next));
+                    allocator.shares.set_request(key, pool, Arc::clone(&next));
                     self.has_externals = true;
                 }
             }

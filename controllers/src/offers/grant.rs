@@ -159,7 +159,7 @@ impl AllocationRound<'_> {
                     && self
                         .allocator
                         .demands
-                        .stated_size(&to.framework.key)
+                        .known_size(&to.framework.key)
                         .is_some_and(|size| !size.get(name).is_zero())
             };
             if !lacks("cpus") && !lacks("mem") && !self.is_declined(to, &agent.name, &amount) {

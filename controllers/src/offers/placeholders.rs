@@ -6,13 +6,11 @@ use manifests::resources::Resources;
 use super::binding::{BindFailure, PlacementCause};
 use super::grant::slice_ports;
 use super::round::{AllocationRound, OfferRecipient};
-use crate::demand::is_guess;
+
 use crate::model::{CachedFramework, ObjectKey, ObjectName, ReservedParts};
 use crate::queue::SchedulingUnit;
-use crate::tracked_offers::size::{cap_to_total, is_within_demand};
 
-/// For this long, an offer that was made for a placeholder is not rescinded for other tasks.
-const PROTECTED_MS: u64 = 30_000;
+use crate::tracked_offers::size::{cap_to_total, is_offerable, is_within_demand};
 
 impl AllocationRound<'_> {
     /// Offers the framework what its next placeholder needs, on the agent that suits it best.
@@ -24,15 +22,14 @@ impl AllocationRound<'_> {
         is_contested: bool,
     ) -> bool {
         let key = &to.framework.key;
-        let Some(source) = self.allocator.demands.source(key) else {
-            return false;
-        };
         let unit = match self.allocator.starvation.unit_of(key) {
-            _ if self.unplaced.contains(&to.client_key()) => None,
             Some(starved) => Some(starved.unit.clone()),
-            None if is_contested && !is_guess(source) => self.queue.first_unit(self.cache, key),
+            None if is_contested && self.allocator.demands.known_size(key).is_some() => {
+                self.queue.first_unit(self.cache, key)
+            }
             None => None,
         };
+        let unit = unit.filter(|_| !self.unplaced.contains(&to.client_key()));
         unit.is_some_and(|unit| {
             let is_placed = self
                 .place_in_order(&to.framework, &to.pool, &unit, None)
@@ -87,11 +84,9 @@ impl AllocationRound<'_> {
         amount.set_ports(slice_ports(account.total(), &account.free(&None)));
         let was_freed = cause == PlacementCause::Preemption
             || allocator.starvation.unit_of(&framework.key).is_some();
-        let is_guessed = allocator
-            .demands
-            .source(&framework.key)
-            .is_some_and(is_guess);
+        let is_guessed = unit.tasks.iter().any(|task| task.is_guess);
         if !is_within_demand(&allocator.offers, framework, &amount)
+            || !is_offerable(&amount, framework.demand.requirements.minimums(pool))
             || cause == PlacementCause::Order && self.is_declined(&to, &target.agent, &amount)
         {
             return Err(BindFailure::Capacity);
@@ -99,7 +94,7 @@ impl AllocationRound<'_> {
         let key = self.ensure_draft(&to, &target);
         self.extend_draft(&key, &amount, &reserved);
         if let Some(offer) = self.allocator.offers.get_mut(&key) {
-            offer.protected_until_ms = self.now_ms + PROTECTED_MS;
+            offer.is_protected = true;
             offer.was_freed |= was_freed;
         }
         self.guessed.extend(is_guessed.then_some((key, to)));

@@ -86,6 +86,7 @@ impl Allocator {
         now_ms: u64,
     ) -> Vec<QueuedWrite> {
         self.shares.set_total(self.ledger.total());
+        self.shares.update_reserved(&self.ledger);
         queue.set_total(self.ledger.total());
         self.guarantee_holds
             .update(cache, &self.shares, &mut self.ledger, now_ms);
@@ -94,7 +95,7 @@ impl Allocator {
             .starvation
             .update(cache, &self.shares, queue, &mut self.ledger, now_ms);
         // So does a nomination.
-        self.freed |= !ready.is_empty();
+        self.freed |= self.shares.take_released_nomination();
         // More free capacity on any agent may satisfy the guarantees that blocked other pools.
         if self.freed
             || self.shares.has_unmet_guarantees() && !self.free.contains(self.ledger.free())
@@ -106,6 +107,8 @@ impl Allocator {
             queue.unblock(true);
         }
         self.dirty = false;
+        let is_contested =
+            queue.frameworks().nth(1).is_some() || !cache.placeholders.frameworks.is_empty();
         let budget =
             TASKS_MAX.min(PENDING_BINDINGS_MAX.saturating_sub(self.pending_bindings.len()));
         let mut round = AllocationRound {
@@ -140,7 +143,7 @@ impl Allocator {
         writes.extend(
             created_offers
                 .iter()
-                .filter_map(|key| self.publish(cache, key, now_ms)),
+                .filter_map(|key| self.publish(cache, key, is_contested, now_ms)),
         );
         writes
     }
@@ -150,17 +153,9 @@ impl AllocationRound<'_> {
     /// Allocates in DRF order until nothing more fits.
     fn fill(&mut self) {
         let waiting: Vec<ObjectKey> = self.queue.active_frameworks().cloned().collect();
-        let mut builtin = 0_usize;
-        for key in &waiting {
-            if let Some((_, pool)) = self.builtin_framework(key) {
-                builtin += usize::from(self.activate_builtin(key, &pool));
-            } else {
-                // The built-in scheduler cannot serve this framework. A framework or pool change
-                // requeues it.
-                self.queue.deactivate(key);
-            }
-        }
+        let mut builtin = self.activate_builtins(&waiting);
         self.activate_externals();
+        let mut hoarders = Vec::new();
         while let Some((key, pool)) = self.allocator.shares.next() {
             let framework = self.cache.queued_framework(&key);
             // The framework may have left the pool since it was activated.
@@ -189,6 +184,14 @@ impl AllocationRound<'_> {
                 Some(_) if builtin == 0 && self.allocator.external_state.offerable.is_empty() => {
                     break;
                 }
+
+                Some(framework) if self.is_served_last(&key) => {
+                    hoarders.push(OfferRecipient {
+                        framework,
+                        pool: pool.clone(),
+                    });
+                    false
+                }
                 Some(framework) => {
                     let to = OfferRecipient {
                         framework,
@@ -203,8 +206,37 @@ impl AllocationRound<'_> {
             }
         }
         if self.budget == 0 {
-            self.deactivate_builtins(&waiting);
+            return self.deactivate_builtins(&waiting);
         }
+        while !hoarders.is_empty() {
+            hoarders.retain(|to| self.grant(to, false));
+        }
+    }
+
+    /// Whether the external framework gets only what nothing else waits for. With their empty
+    /// shares, frameworks that let offers expire would pass the free capacity around forever.
+    fn is_served_last(&self, key: &ObjectKey) -> bool {
+        let Allocator {
+            demands,
+            starvation,
+            ..
+        } = &*self.allocator;
+        !self.queue.is_empty() && demands.is_hoarding(key) && starvation.unit_of(key).is_none()
+    }
+
+    /// Enters these frameworks in the DRF order. Returns how many have a unit that is not blocked.
+    fn activate_builtins(&mut self, waiting: &[ObjectKey]) -> usize {
+        let mut count = 0;
+        for key in waiting {
+            if let Some((_, pool)) = self.builtin_framework(key) {
+                count += usize::from(self.activate_builtin(key, &pool));
+            } else {
+                // The built-in scheduler cannot serve this framework. A framework or pool change
+                // requeues it.
+                self.queue.deactivate(key);
+            }
+        }
+        count
     }
 
     /// Enters the framework in the DRF order with its next unit. Returns false if it has none that
@@ -275,10 +307,8 @@ impl AllocationRound<'_> {
                 self.queue.position(&task.key),
                 Some(QueuePosition::Queued { .. })
             );
-            self.cache
-                .queued_task(&task.key)
-                .filter(|_| is_queued)
-                .cloned()
+            // A placeholder never changes, and may have been nominated with a smaller size.
+            is_queued.then(|| Arc::clone(self.cache.tasks.get(&task.key).unwrap_or(task)))
         };
         // All tasks must still be pending, or the freed capacity no longer matches the request.
         let tasks: Option<Vec<Arc<CachedTask>>> = nomination.unit.tasks.iter().map(waits).collect();

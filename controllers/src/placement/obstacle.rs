@@ -33,6 +33,8 @@ pub(crate) enum PlacementObstacle {
     Maintenance(String),
     /// The request exceeds the agent's total capacity.
     TooLarge,
+    /// A reservation would take what other pools are guaranteed.
+    TakesGuarantees,
     /// These static ports are in use by another task or an offer.
     PortTaken(Ranges),
     /// A reservation holds the resources for another pool.
@@ -67,6 +69,10 @@ impl PlacementObstacle {
                 "cannot reach the volume of the claim {name}; see `stoa why pvc/{name}`"
             )),
             Self::MissingCsiDriver(driver) => Some(format!("has no CSI plugin {driver}")),
+            Self::TakesGuarantees => Some(
+                "cannot be reserved while the guarantees of other pools need it, lent or not"
+                    .to_owned(),
+            ),
             Self::Maintenance(when) => Some(when.clone()),
             Self::InterTaskAffinity(violation) => Some(violation.to_string()),
             Self::NotReady

@@ -12,6 +12,7 @@ use crate::fairness::Shares;
 use crate::ledger::Ledger;
 use crate::model::{CachedTask, ObjectKey, ObjectName, ReservationHold};
 use crate::object_cache::ObjectCache;
+use crate::placement::{ColocatedRequest, HoldBypass, check_agent};
 use crate::queue::SchedulingUnit;
 use crate::tracked_offers::TrackedOffer;
 
@@ -108,11 +109,22 @@ impl Nomination {
         self.until_ms
     }
 
-    /// Whether all tasks of the unit are still pending, with the same request.
-    pub(super) fn is_wanted(&self, cache: &ObjectCache) -> bool {
+    /// Whether all tasks of the unit are still pending with the same request, and their agents can
+    /// still take them.
+    pub(super) fn is_wanted(&self, cache: &ObjectCache, ledger: &Ledger, now_ms: u64) -> bool {
+        let is_usable = |task: &Arc<CachedTask>| {
+            let agent = cache.agents.get(self.target.agents.get(&task.key)?)?;
+            let member = ColocatedRequest::new(vec![task], None)?;
+            let request =
+                member.placement(cache, cache.pools.get(&self.target.pool)?, HoldBypass::NONE);
+            check_agent(agent, ledger.account(&agent.name), &request, now_ms).ok()
+        };
         self.target.unit.tasks.iter().all(|task| {
             let now = cache.queued_task(&task.key);
-            now.is_some_and(|now| now.is_pending() && now.shape.id == task.shape.id)
+            now.is_some_and(|now| {
+                now.is_pending()
+                    && (now.shape.id, &now.framework) == (task.shape.id, &task.framework)
+            }) && is_usable(task).is_some()
         })
     }
 

@@ -2,11 +2,11 @@
 //!
 //! | an offer is rescinded for a unit | if |
 //! |---|---|
-//! | of a framework that is served later | always; for an external framework's placeholder, once it is unused |
-//! | of the unit's own framework | it is unused and too small, so that it is merged into a larger one |
-//! | of any framework | the unit would otherwise evict a task; or it is unused and capacity is held for the unit |
+//! | of a framework that is served later | the unit is not an external framework's, or is within a guarantee |
+//! | of any other framework | the unit would otherwise evict a task; or the offer is unused, and the unit's size is known or capacity is held for it |
+//! | of the unit's own framework | it is too small, and is unused or capacity is held for the unit. It is merged into a larger one |
 //!
-//! An offer that was made for a placeholder is protected: it counts as a task that is about to
+//! An offer to a framework that waited may be protected: it counts as a task that is about to
 //! start, and the unit waits for the response. Only a guarantee or a critical Pod overrides that.
 
 use std::cell::LazyCell;
@@ -22,12 +22,16 @@ use crate::budgets::DisruptionBudgets;
 use crate::fairness::{Contender, Precedence, Shares};
 use crate::ledger::is_within;
 use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName};
+use crate::object_cache::VictimRank;
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::SchedulingUnit;
 use crate::tracked_offers::{OfferState, TrackedOffer};
 
 /// An offer that has had no response for this long is *unused*.
 const UNUSED_MS: u64 = 5_000;
+
+/// How long an offer is protected.
+const PROTECTED_MS: u64 = 30_000;
 
 /// Maximum number of offers that one search considers for each task of the unit, and in total.
 const OFFERS_PER_TASK: usize = 16;
@@ -241,9 +245,14 @@ impl<'a> UnitSearch<'_, 'a> {
             .by_expiry()
             .filter(|offer| offer.target.framework != self.framework.key);
         let is_guaranteed = self.is_guaranteed();
+        let takes_others = is_guaranteed || self.is_starved() || !self.is_guess();
         let some = own
-            .chain(others.take(OLDEST_MAX))
-            .filter(|offer| is_guaranteed || self.is_unused(offer));
+            .chain(others.take(if takes_others { OLDEST_MAX } else { 0 }))
+            .filter(|offer| {
+                is_guaranteed
+                    || self.is_unused(offer)
+                    || offer.target.framework == self.framework.key
+            });
         self.costed(some, is_open)
             .filter(is_free)
             .take(count)
@@ -327,16 +336,32 @@ impl<'a> UnitSearch<'_, 'a> {
         }
     }
 
+    /// A revocable task does not count, since it could be evicted for the same offer again.
     fn is_guaranteed(&self) -> bool {
-        !self
-            .context
-            .shares
-            .covering_pools(&self.pool.name, &self.unit.total())
-            .is_empty()
+        self.unit
+            .tasks
+            .iter()
+            .all(|task| VictimRank::from_task(task).non_revocable)
+            && !self
+                .context
+                .shares
+                .covering_pools(&self.pool.name, &self.unit.total())
+                .is_empty()
     }
 
     fn is_external(&self) -> bool {
         self.framework.scheduler == Scheduler::External
+    }
+
+    fn is_starved(&self) -> bool {
+        self.context
+            .starvation
+            .unit_of(&self.framework.key)
+            .is_some()
+    }
+
+    fn is_guess(&self) -> bool {
+        self.unit.tasks.iter().any(|task| task.is_guess)
     }
 
     fn is_unused(&self, offer: &TrackedOffer) -> bool {
@@ -355,7 +380,6 @@ impl<'a> UnitSearch<'_, 'a> {
             cache,
             shares,
             ledger,
-            starvation,
             now_ms,
             ..
         } = &*self.context;
@@ -370,10 +394,10 @@ impl<'a> UnitSearch<'_, 'a> {
         if offer.must_rescind || self.unit.is_critical() {
             return Some(OfferCost::Free);
         }
-        if *now_ms < offer.protected_until_ms {
+        if offer.is_protected && !is_own && *now_ms < offer.created_ms + PROTECTED_MS {
             let is_owed =
                 is_within_guarantee(cache, shares, &offer.pool, &own.pool, &offer.charged);
-            return (!is_owed).then_some(if is_guaranteed && !is_own {
+            return (!is_owed).then_some(if is_guaranteed {
                 OfferCost::Free
             } else {
                 OfferCost::Protected
@@ -384,12 +408,13 @@ impl<'a> UnitSearch<'_, 'a> {
             pool: offer.pool.clone(),
             next: Shares::offer_request(ledger.free()),
         };
+        let is_starved = self.is_starved();
         let is_free = match shares.precedence(own, &theirs).filter(|_| !is_own) {
             Some(Precedence::Guarantee) => true,
-            Some(_) => !self.is_external() || self.is_unused(offer),
-            None => {
-                self.is_unused(offer) && (is_own || starvation.unit_of(&own.framework).is_some())
-            }
+            Some(_) if !self.is_external() => true,
+            None if is_own => is_starved || self.is_unused(offer),
+            // A framework that may want nothing takes no offer from one that may be slow.
+            Some(_) | None => self.is_unused(offer) && (is_starved || !self.is_guess()),
         };
         Some(if is_free {
             OfferCost::Free

@@ -28,7 +28,7 @@ use super::candidate::VictimGroup;
 use crate::evict::EvictionCause;
 use crate::fairness::Shares;
 use crate::ledger::{is_within, self_and_ancestors};
-use crate::model::{CachedPool, ObjectName, RequeueCause, sum_scalars};
+use crate::model::{CachedPool, ObjectKey, ObjectName, RequeueCause, sum_scalars};
 use crate::object_cache::{ObjectCache, VictimRank};
 use crate::queue::SchedulingUnit;
 
@@ -61,6 +61,8 @@ pub(super) struct VictimPolicy<'a> {
     /// Whether the unit may preempt down to fair shares.
     for_share: bool,
     pub(super) is_critical: bool,
+    /// For a placeholder: its framework, which can stop its own tasks.
+    spared: Option<ObjectKey>,
 }
 
 /// Whether the pool's settings can ever cause preemption.
@@ -143,8 +145,13 @@ impl<'a> VictimPolicy<'a> {
                 .iter()
                 .any(|task| task.requeued_by == Some(cause))
         };
+        let placeholder = unit
+            .tasks
+            .first()
+            .filter(|task| task.key.placeholder_owner().is_some());
         Self {
             is_critical: unit.is_critical(),
+            spared: placeholder.map(|task| task.framework.clone()),
             cache,
             shares,
             pool,
@@ -198,6 +205,13 @@ impl<'a> VictimPolicy<'a> {
         shortage: &Resources,
         lost: &LostByPool<'_>,
     ) -> Option<EvictionCause> {
+        if group
+            .tasks
+            .iter()
+            .any(|task| self.spared.as_ref() == Some(&task.framework))
+        {
+            return None;
+        }
         if !group.cost.rank.non_revocable {
             return Some(EvictionCause::Preempted);
         }

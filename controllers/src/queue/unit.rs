@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use manifests::resources::Resources;
+use manifests::resources::{CPUS, Milli, Resources};
 
 use super::TaskClass;
-use crate::model::{CachedTask, ObjectName, sum_scalars};
+use crate::model::{CachedTask, ObjectName, sum_scalars, with_cpus};
 use crate::placement::ColocatedRequest;
 
 /// The unit of scheduling: one task, or all tasks of a gang.
@@ -32,6 +32,19 @@ impl SchedulingUnit {
             colocated: false,
             pinned_agent: None,
         }
+    }
+
+    /// For a placeholder whose size is a guess, returns the unit with a quarter less, in whole CPUs.
+    #[must_use]
+    pub(crate) fn smaller_guess(&self) -> Option<Self> {
+        let mut task = CachedTask::clone(self.tasks.first().filter(|task| task.is_guess)?);
+        let size = &mut Arc::make_mut(&mut task.shape).resources;
+        let cpus =
+            Milli::from_units(size.get(CPUS).get() * 3 / 4_000).filter(|cpus| !cpus.is_zero())?;
+        for (name, amount) in with_cpus(size, cpus).scalars() {
+            size.set(name, amount);
+        }
+        Some(Self::single(&self.class, &Arc::new(task)))
     }
 
     /// Whether all tasks are critical Pods.

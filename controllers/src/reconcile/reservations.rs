@@ -64,7 +64,8 @@ impl Reconciler for ReservationReconciler {
             self.evictions.observe(delta);
         }
         let is_limited = matches!(change, CacheChange::Pool(delta)
-            if delta.old.as_ref().map(|pool| &pool.limits) != delta.new.as_ref().map(|pool| &pool.limits));
+            if delta.old.as_ref().map(|pool| (&pool.limits, &pool.guarantees))
+                != delta.new.as_ref().map(|pool| (&pool.limits, &pool.guarantees)));
         if is_limited
             || change.alters_pool_access()
             || matches!(change, CacheChange::Reservation(_) | CacheChange::Agent(_))

@@ -1,4 +1,4 @@
-//! Forecasts when and where a waiting task or gang will fit, as running tasks end.
+//! Forecasts when and where a waiting task or gang will fit, as tasks end and reservations expire.
 //!
 //! A task ends after its `expectedDuration`, or else its `maxRunTime`. A task with neither is
 //! assumed to run as long again as it has run so far. Such an estimate serves to choose agents, but
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use manifests::resources::Resources;
 
 use crate::fairness::Shares;
-use crate::ledger::{Ledger, is_within};
+use crate::ledger::{AgentAccount, Ledger, is_within};
 use crate::model::{CachedPool, CachedTask, ObjectKey, ObjectName, sum_scalars};
 use crate::object_cache::ObjectCache;
 use crate::placement::{
@@ -133,7 +133,14 @@ impl<'a> ForecastInput<'a> {
                 )
             })
         });
-        let mut running: Vec<(StartEstimate, usize, &Resources)> = running.collect();
+        let expiring = empty.iter().enumerate().flat_map(|(at, slot)| {
+            let holds = self.holds_of_others(self.ledger.account(slot.agent));
+            holds.filter_map(move |(held, expires_ms)| {
+                Some((StartEstimate::At(expires_ms?), at, held))
+            })
+        });
+        let mut running: Vec<(StartEstimate, usize, &Resources)> =
+            running.chain(expiring).collect();
         running.sort_by_key(|(end, ..)| end.ms());
         *work += empty.len() + running.len();
         let pack_after = |ended: usize| {
@@ -188,13 +195,12 @@ impl<'a> ForecastInput<'a> {
         if !account.is_open() || account.excluding_reservation(pool).is_some() {
             return None;
         }
-        let others = account
-            .holds()
-            .values()
-            .filter(|held| !held.pool.is_empty() && !is_within(pool, &held.pool));
+        let permanent = self
+            .holds_of_others(account)
+            .filter(|(_, expires_ms)| expires_ms.is_none());
         let capacity = account
             .total()
-            .saturating_sub(&sum_scalars(others.map(|held| &held.resources)));
+            .saturating_sub(&sum_scalars(permanent.map(|(held, _)| held)));
         let capacity = self.bypass.leave(account, pool, &capacity);
         PackingSlot::new(name, capacity, self.members, |member| {
             check_suitability(
@@ -203,6 +209,30 @@ impl<'a> ForecastInput<'a> {
                 &member.placement(self.cache, self.pool, self.bypass),
             )
             .is_ok()
+        })
+    }
+
+    /// Returns the reserved resources that the unit may not use, each with its expiry time.
+    fn holds_of_others(
+        &self,
+        account: &'a AgentAccount,
+    ) -> impl Iterator<Item = (&'a Resources, Option<u64>)> {
+        let is_reservation = self
+            .members
+            .iter()
+            .flat_map(|member| &member.tasks)
+            .any(|task| task.framework.placeholder_owner().is_some());
+        let others = account.holds().iter().filter(move |(_, held)| {
+            !held.pool.is_empty() && (is_reservation || !is_within(&self.pool.name, &held.pool))
+        });
+        others.map(|(key, held)| {
+            (
+                &held.resources,
+                self.cache
+                    .reservations
+                    .get(key)
+                    .and_then(|own| own.expires_ms),
+            )
         })
     }
 

@@ -280,8 +280,8 @@ impl StarvationHolds {
     /// Returns the bypass for offers to an external framework.
     pub(crate) fn offer_bypass(&self, shares: &Shares, to: &Contender) -> HoldBypass {
         let later = self.units.iter().filter(|starved| {
-            starved.contender.framework == to.framework
-                || goes_before(shares, to, Ratio::ZERO, starved)
+            starved.contender.framework != to.framework
+                && goes_before(shares, to, Ratio::ZERO, starved)
         });
         HoldBypass {
             starved: later

@@ -62,8 +62,8 @@ pub struct TrackedOffer {
     pub is_current_term: bool,
     /// When the offer was made.
     pub created_ms: u64,
-    /// Until then the offer counts as a task that is about to start, because it was made for one.
-    pub protected_until_ms: u64,
+    /// Whether it was made for a waiting task, ahead of others. At first it then counts as that task.
+    pub is_protected: bool,
     /// Whether tasks were preempted or capacity was held for the offer.
     pub was_freed: bool,
     /// When the decline filter on the rest of the accepted offer expires.
@@ -114,7 +114,7 @@ impl TrackedOffer {
             is_draft: false,
             is_current_term: true,
             created_ms: 0,
-            protected_until_ms: 0,
+            is_protected: false,
             was_freed: false,
             filter_until_ms: 0,
             expires_ms: 0,

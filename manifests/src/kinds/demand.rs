@@ -59,7 +59,8 @@ pub enum DemandSource {
     Launched,
     /// A guess: what its pool's guarantee or fair share leaves, up to one agent.
     Share,
-    /// A guess, after it declined its share: a whole agent. No task is preempted for it.
+    /// A guess, if it has declined its share or has none left: all that can become free on one agent.
+    /// No task is preempted for it.
     Agent,
 }
 

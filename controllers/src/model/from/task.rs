@@ -147,6 +147,7 @@ impl Cacheable for CachedTask {
             is_service: is_service(&spec),
             pod: spec.pod.as_deref().map(pod_settings),
             never_preempts: spec.pod.as_ref().is_some_and(|pod| pod.never_preempts),
+            is_guess: false,
             executor: executor(&key, &spec),
             requeued_by: requeue_cause(&status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)

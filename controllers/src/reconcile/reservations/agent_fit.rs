@@ -40,6 +40,8 @@ pub(super) enum ReservationObstacle {
     TooSmall(ResourceShortfall),
     /// The agent has too little free capacity.
     Insufficient(ResourceShortfall),
+    /// The rest of the cluster would not cover the guarantees of other pools.
+    Guaranteed,
     /// The free capacity is kept for a guarantee or a starved task.
     Held,
     /// The parent reservation is not on the agent.
@@ -65,6 +67,7 @@ impl ReservationObstacle {
             Self::ForeignTask(_) => "still run tasks of other pools",
             Self::TooSmall(_) => "are too small",
             Self::Insufficient(_) => "have too little free capacity",
+            Self::Guaranteed => "are needed for the guarantees of other pools",
             Self::Held => "keep their free capacity for a guarantee or a waiting task",
             Self::ParentAbsent(_) => "are not held by the parent reservation",
             Self::ParentExhausted(..) => "have too little left in the parent reservation",
@@ -93,6 +96,7 @@ impl ReservationObstacle {
             Self::ForeignTask(task) => format!("still runs {}", task.describe("task", namespace)),
             Self::TooSmall(s) => format!("needs {} {}, {} in total", s.need, s.resource, s.have),
             Self::Insufficient(short) => short.to_string(),
+            Self::Guaranteed => "is needed for the guarantees of other pools".to_owned(),
             Self::Held => "keeps its free capacity for a guarantee or a waiting task".to_owned(),
             Self::ParentAbsent(parent) => format!("is not held by {}", reservation(parent)),
             Self::ParentExhausted(parent, s) => format!(

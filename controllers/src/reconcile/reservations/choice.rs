@@ -1,15 +1,18 @@
 //! Chooses the agents for a reservation.
 
+use std::sync::Arc;
+
 use manifests::explain::Explanation;
 use manifests::kinds::ReservationStatus;
+use manifests::resources::Resources;
 
 use super::agent_fit::{self, ReservationObstacle, ReservationShortfall};
 use super::headroom::ReservationHeadroom;
 use super::nested::ReservationOrigin;
 use super::report::build_status;
-use crate::demand::reservation_owner;
+use crate::demand::{leaves_guarantees, reservation_owner, reserved_on};
 use crate::ledger::{Ledger, is_within};
-use crate::model::{CachedReservation, ObjectName};
+use crate::model::{CachedAgent, CachedReservation, ObjectName};
 use crate::object_cache::ObjectCache;
 use crate::reconcile::ReconcileContext;
 
@@ -64,7 +67,18 @@ pub(super) fn compute_status(
     });
     let mut headroom = ReservationHeadroom::new(cluster, reservation);
     choice.enforce_limits(&mut headroom);
-    for agent in cache.agents.iter() {
+    // Nested reservations and those of the Mesos API take resources that their pool has already.
+    let is_new = reservation.parent.is_none() && reservation.mesos.is_empty();
+    let mut added = Resources::default();
+    let mut check_guarantees = |agent: &str| {
+        let more = added.saturating_add(&reserved_on(ledger, reservation, agent));
+        if is_new && !leaves_guarantees(cache, ledger, &reservation.pool, &more) {
+            return Err(ReservationObstacle::Guaranteed);
+        }
+        added = more;
+        Ok(())
+    };
+    for agent in candidates(cache, reservation) {
         if choice.agents.len() >= reservation.count {
             break;
         }
@@ -77,6 +91,7 @@ pub(super) fn compute_status(
             continue;
         }
         match agent_fit::check_candidate(cache, ledger, reservation, &origin, agent)
+            .and_then(|()| check_guarantees(&agent.name))
             .and_then(|()| headroom.admit(&agent.name))
         {
             Ok(()) => choice.agents.push(agent.name.to_string()),
@@ -92,6 +107,27 @@ pub(super) fn compute_status(
         choice.choose_by_eviction(cache, ledger, reservation, &mut headroom);
     }
     build_status(reservation, &choice, now_ms)
+}
+
+/// Returns all agents, those with a taint that the pool does not tolerate last. Only tasks with
+/// tolerations of their own could use a reservation there.
+fn candidates<'a>(
+    cache: &'a ObjectCache,
+    reservation: &CachedReservation,
+) -> impl Iterator<Item = &'a Arc<CachedAgent>> {
+    let tolerations = cache
+        .pools
+        .get(&reservation.pool)
+        .map_or(&[][..], |pool| &pool.tolerations);
+    [true, false].into_iter().flat_map(move |is_tolerated| {
+        cache.agents.iter().filter(move |agent| {
+            agent
+                .properties()
+                .check_taints(&[tolerations], true)
+                .is_ok()
+                == is_tolerated
+        })
+    })
 }
 
 /// Returns false for a pool that the namespace may not use, whose existence is not its concern.

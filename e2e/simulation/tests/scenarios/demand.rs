@@ -185,7 +185,7 @@ fn the_tolerations_of_a_pool_place_its_tasks_and_keep_them_running() {
 }
 
 #[test]
-fn a_mesos_framework_is_told_that_it_lacks_the_gpu_capability() {
+fn the_status_of_a_mesos_framework_names_the_missing_gpu_capability() {
     check(
         "pool p
          agent n1 cpus=4 gpus=1
@@ -238,14 +238,65 @@ fn capacity_is_held_for_an_exclusive_reservation() {
 }
 
 #[test]
-fn a_reservation_does_not_take_a_guarantee_that_is_not_lent() {
+fn a_reservation_takes_no_guarantee_of_another_pool() {
+    for lend in ["", "lend"] {
+        check(
+            &format!(
+                "agent n1 cpus=4
+                 pool a guarantees=cpus:3 {lend}
+                 pool b
+                 reservation r pool=b cpus=2
+                 pass 3000
+                 show status kind=reservations name=r fields=phase,waiting.refusals.0.cause
+                 pool a guarantees=cpus:2 {lend}
+                 pass 1000
+                 show status kind=reservations name=r fields=phase"
+            ),
+            r#""Pending" "Guaranteed"
+               "Bound""#,
+        );
+    }
+}
+
+#[test]
+fn a_reservation_prefers_an_agent_that_its_pool_tolerates() {
     check(
-        "agent n1 cpus=4
-         pool a guarantees=cpus:3
-         pool b
-         reservation r pool=b cpus=2
-         pass 3000
-         show status kind=reservations name=r fields=phase,waiting.refusals.0.cause",
-        r#""Pending" "Guaranteed""#,
+        "pool p
+         agent n1 cpus=4 taint=x
+         agent n2 cpus=4
+         reservation r pool=p cpus=2
+         show status kind=reservations name=r fields=agents",
+        r#"["n2"]"#,
+    );
+}
+
+#[test]
+fn a_pending_task_ends_the_long_backoff_after_a_guess() {
+    check(
+        &format!(
+            "{BORROWED}
+             framework e pool=a external
+             pass 2000
+             killed t-1
+             killed t-2
+             decline n1
+             pass 1
+             task x framework=e cpus=1
+             pass 15000
+             show status kind=frameworks name=e fields=demand.waiting.summary"
+        ),
+        r#""preempting task default/t-1""#,
+    );
+}
+
+#[test]
+fn a_total_below_the_size_of_a_task_is_reported() {
+    check(
+        "pool p
+         agent n1 cpus=4
+         framework e pool=p external wants=cpus:2 total=cpus:1
+         pass 2000
+         show status kind=frameworks name=e fields=conditions.1.reason",
+        r#""TotalTooSmall""#,
     );
 }

@@ -88,6 +88,52 @@ fn small_offers_of_a_framework_are_merged_for_its_declared_task() {
 }
 
 #[test]
+fn frameworks_that_let_offers_expire_do_not_starve_one_with_a_larger_share() {
+    check(
+        "pool spark
+         pool idle
+         agent n1 cpus=4
+         framework f pool=spark
+         task t framework=f cpus=2
+         pass 1
+         framework h1 pool=idle external timeout=10s
+         framework h2 pool=idle external timeout=10s
+         framework h3 pool=idle external timeout=10s
+         pass 1
+         framework new pool=spark external timeout=1h
+         pass 45000
+         show offers",
+        "new on n1: cpus 2 Open",
+    );
+}
+
+#[test]
+fn a_task_preempts_elsewhere_when_its_nominated_agent_becomes_unusable() {
+    for change in ["cordoned", "taint=x"] {
+        check(
+            &format!(
+                "pool p preempts
+                 agent n1 cpus=2
+                 framework f pool=p
+                 task low framework=f cpus=2
+                 pass 1
+                 agent n2 cpus=2
+                 task mid framework=f cpus=2 priority=5
+                 pass 1
+                 task high framework=f cpus=2 priority=9
+                 pass 1000
+                 show status kind=tasks name=mid fields=eviction.reason
+                 agent n1 cpus=2 {change}
+                 pass 1000
+                 show status kind=tasks name=mid fields=eviction.reason"
+            ),
+            r#"null
+               "Preempted""#,
+        );
+    }
+}
+
+#[test]
 fn a_task_that_waits_for_an_offer_names_it() {
     check(
         "pool p
@@ -100,8 +146,11 @@ fn a_task_that_waits_for_an_offer_names_it() {
          pass 1
          task second framework=f cpus=1
          pass 2000
-         show why",
-        "second: the only agent cannot take it now: needs 1 cpus, 0 free; offered and not yet used: cpus 3 on n1 to framework default/e",
+         show why
+         pass 5000
+         show shares",
+        "second: the only agent cannot take it now: needs 1 cpus, 0 free; offered and not yet used: cpus 3 on n1 to framework default/e
+         f 2",
     );
 }
 

@@ -1,6 +1,8 @@
 //! The promises of fair sharing, on a thousand random clusters. `stoa-e2e allocation --promises`
 //! runs the full campaign.
 
+use simulation::allocator::promises::{PromiseCase, PromiseReport};
+
 /// The number of seeds, unless `STOA_PROMISE_SEEDS` is set.
 const SEEDS: u64 = 1_000;
 
@@ -37,4 +39,14 @@ fn why_names_every_obstacle() {
         14139, 15091, 15413, 16561, 18563,
     ];
     check_all(seeds.into_iter());
+}
+
+/// A sample of a campaign that has every promise and every pair, though not every combination.
+#[test]
+fn promises_hold_between_all_kinds_of_workload() {
+    let mut report = PromiseReport::default();
+    for case in (0..1_400).step_by(7).map(PromiseCase::new) {
+        report.record(case, case.run().violation);
+    }
+    assert_eq!(report.first_failure(), None, "{report}");
 }

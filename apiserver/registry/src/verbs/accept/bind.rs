@@ -16,9 +16,10 @@ use serde_json::{Value, json};
 
 use super::agent::{self, OfferedAgent};
 use super::fit;
-use super::gang::LaunchedGang;
+
 use super::placement::{TaskPlacement, status_before};
 use crate::kinds::pod::task::PodAnnotations;
+use crate::write::LaunchedGang;
 
 /// The default `refuse_seconds` of the offer filter, as in Mesos.
 const REFUSE_SECONDS_DEFAULT: f64 = 5.0;

@@ -13,15 +13,7 @@ use crate::staged_txn::StagedTxn;
 
 /// What a framework does to launch a whole gang.
 const ADVICE: &str = "launch them in one accept, or in one transaction of several accepts";
-
-/// A TaskGroup or a gang of Pods, of which an accept launches a task.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LaunchedGang {
-    namespace: String,
-    name: String,
-    /// For a gang of Pods, its size.
-    pod_count: Option<usize>,
-}
+use crate::write::LaunchedGang;
 
 /// A task of a gang, after the request.
 struct GangMemberState {

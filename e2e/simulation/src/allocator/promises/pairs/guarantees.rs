@@ -17,7 +17,10 @@ fn borrow(scenario: &mut PairScenario, occupier: PairWorkload) -> PromiseResult 
 /// A waiter within its guarantee runs within the grace period. Until then its pool reports that the
 /// guarantee is not met.
 pub(super) fn comes_back(scenario: &mut PairScenario) -> PromiseResult {
-    let agents = scenario.rng.between(1, 2);
+    // A guarantee names no agent, so a Reservation may hold the one that a daemon needs.
+    let is_tied = scenario.pair.waiter == PairKind::DaemonSet
+        && scenario.pair.occupier == PairKind::Reservation;
+    let agents = scenario.rng.between(1, if is_tied { 1 } else { 2 });
     scenario.add_agents(agents, 4)?;
     let (guarantee, cpus) = scenario.rng.one_of(&[(2, 2), (4, 2), (4, 4)]);
     scenario.set_guarantee(OWN, guarantee, true)?;

@@ -57,6 +57,8 @@ pub(super) struct SeenOffer {
     since_s: u64,
     agent: String,
     resources: Resources,
+    /// Whether it announces a maintenance window.
+    has_window: bool,
 }
 
 impl SimScheduler {
@@ -182,6 +184,7 @@ impl SimScheduler {
                     since_s: cluster.now_s,
                     agent,
                     resources,
+                    has_window: !spec["maintenance"].is_null(),
                 }
             };
             self.offers.insert(name, seen);
@@ -210,7 +213,11 @@ impl SimScheduler {
         let parts = offers.iter().map(|name| &self.offers[name].resources);
         let mut left = parts.fold(Resources::default(), |sum, part| sum.saturating_add(part));
         let (mut pending, mut tasks) = (pending(workload, Some(cluster)).into_iter(), Vec::new());
-        while !self.declines && left.contains(&size) {
+        // The server rejects a task that is expected to run into a maintenance window.
+        let is_too_long = self.offers[&offers[0]].has_window
+            && workload.has_pending_tasks()
+            && workload.expected_s.is_some();
+        while !self.declines && !is_too_long && left.contains(&size) {
             if let Some(name) = pending.next() {
                 tasks.push(json!({ "name": name }));
             } else if let Some(index) = workload.missing().first() {
