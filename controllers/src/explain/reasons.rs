@@ -264,12 +264,13 @@ fn explain_result(
         }
         return explanation;
     }
+    let too_large = || {
+        let mut found = is_gang.then(|| exceeds_cluster(view, &request, &total))??;
+        add_unsuitable_agents(&mut found, &explanation.refusals);
+        Some(found)
+    };
     let hopeless = exceeds_limit(view.cache, &request.pool, &request.unit)
-        .or_else(|| {
-            is_gang
-                .then(|| exceeds_cluster(view, &request, &total))
-                .flatten()
-        })
+        .or_else(too_large)
         .or_else(|| exceeds_unguaranteed(view, &request, &total));
     let is_closed = remedy == Some(AgentRemedy::Opening);
     if let Some(mut hopeless) = hopeless {
@@ -308,6 +309,20 @@ fn explain_result(
         notes::add(view, class, &request, &mut explanation, work);
     }
     explanation
+}
+
+/// Adds to the explanation of a gang that is too large the agents that its tasks may not use.
+fn add_unsuitable_agents(explanation: &mut Explanation, refusals: &[Refused]) {
+    let unsuitable = refusals
+        .iter()
+        .filter(|refused| refused.cause == Cause::Constraint);
+    if let Some(first) = unsuitable.clone().next() {
+        let agents = notes::list(first.examples.clone());
+        explanation
+            .summary
+            .push_str(&format!("; it cannot use {agents}: {}", first.detail));
+    }
+    explanation.refusals.extend(unsuitable.cloned());
 }
 
 /// Summarises the scan.

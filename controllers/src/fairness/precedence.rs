@@ -1,4 +1,4 @@
-//! Queries of the DRF order across the pool tree: who is served next, and who is ahead of whom.
+//! The DRF order across the pool tree: who is in it, who is served next, and who is ahead of whom.
 
 use std::sync::Arc;
 
@@ -20,6 +20,75 @@ pub(crate) struct Contender {
 }
 
 impl Shares {
+    /// Returns the request with which the framework is in the pool's DRF order.
+    pub(crate) fn request_of(
+        &self,
+        framework: &ObjectKey,
+        pool: &ObjectName,
+    ) -> Option<&NextRequest> {
+        Some(self.frameworks.get(framework)?.active_pools.get(pool)?)
+    }
+
+    /// Like [`Self::set_request`], unless only the age of the request differs.
+    pub(crate) fn activate(
+        &mut self,
+        framework: &ObjectKey,
+        pool: &ObjectName,
+        next: Arc<NextRequest>,
+    ) {
+        if !self
+            .request_of(framework, pool)
+            .is_some_and(|known| known.is_like(&next))
+        {
+            self.set_request(framework, pool, next);
+        }
+    }
+
+    /// Adds the framework to the pool's DRF order, or updates what it requests next.
+    pub(crate) fn set_request(
+        &mut self,
+        framework: &ObjectKey,
+        pool: &ObjectName,
+        next: Arc<NextRequest>,
+    ) {
+        let entry = self.frameworks.entry(framework.clone()).or_default();
+        let node = self.pools.get_mut(pool);
+        entry.accrue(
+            node.as_ref().and_then(|node| node.half_life_ms()),
+            self.now_ms,
+        );
+        let claim = Some(entry.claim(pool, &next, &self.basis));
+        entry.active_pools.insert(pool.clone(), next);
+        self.outdated.insert(pool.clone());
+        if let Some(node) = node {
+            node.frameworks.set(framework, claim, &self.basis);
+        } else {
+            self.ensure_node(pool);
+            self.rerank(framework, pool);
+        }
+    }
+
+    /// Removes the framework from the pool's DRF order, because it has no demand or cannot get
+    /// more.
+    pub(crate) fn deactivate(&mut self, framework: &ObjectKey, pool: &ObjectName) {
+        let Some(entry) = self.frameworks.get_mut(framework) else {
+            return;
+        };
+        if entry.active_pools.remove(pool).is_none() {
+            return;
+        }
+        if entry.is_idle() {
+            self.frameworks.remove(framework);
+        }
+        if let Some(node) = self.pools.get_mut(pool) {
+            node.frameworks.set(framework, None, &self.basis);
+            self.outdated.insert(pool.clone());
+            if node.is_idle() {
+                self.propagate(pool);
+            }
+        }
+    }
+
     /// Returns the framework to serve next, and its pool. The result stays the same until that
     /// framework is charged, deactivated or activated with another request.
     pub(crate) fn next(&mut self) -> Option<(ObjectKey, ObjectName)> {

@@ -133,6 +133,10 @@ impl AllocationRound<'_> {
             };
             if let Some((total, wanted)) = total.as_ref().zip(wanted) {
                 amount = cap_to_demand(total, wanted, &amount);
+                let has_minimum = |minimum| amount.saturating_add(&base).contains(minimum);
+                if !minimums.iter().any(has_minimum) {
+                    continue;
+                }
             }
             if slice {
                 let minimum = minimums

@@ -68,7 +68,9 @@ impl Nomination {
                 pool: plan.pool,
                 unit,
                 agents: plan.agents,
-                has_victims: !plan.victims.is_empty(),
+                // An earlier leader may have evicted the tasks that it waits for.
+                has_victims: !plan.victims.is_empty()
+                    || plan.awaited.iter().any(|task| task.is_evicting()),
             },
             needed: plan.needed,
             victims: plan

@@ -300,3 +300,35 @@ fn a_total_below_the_size_of_a_task_is_reported() {
         r#""TotalTooSmall""#,
     );
 }
+
+#[test]
+fn a_total_below_the_minimum_gives_no_smaller_offer() {
+    check(
+        "pool p
+         agent n1 cpus=4
+         framework e pool=p external minimum=cpus:2 total=cpus:1
+         show offers
+         framework e pool=p external minimum=cpus:2 total=cpus:3
+         show offers",
+        "e on n1: cpus 3 Open",
+    );
+}
+
+#[test]
+fn a_new_leader_counts_the_evictions_of_the_last_as_wasted() {
+    check(
+        &format!(
+            "{BORROWED}
+             framework e pool=a external
+             pass 2000
+             leader 2
+             pass 1000
+             killed t-1
+             killed t-2
+             decline n1
+             pass 2000
+             show status kind=frameworks name=e fields=demand.wasted"
+        ),
+        "1",
+    );
+}

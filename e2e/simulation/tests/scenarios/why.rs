@@ -163,3 +163,17 @@ fn a_group_larger_than_the_cluster_shows_the_sum() {
          g-2: it can never start: the 2 tasks of its group need 6 cpus at the same time, and all agents together have 4",
     );
 }
+
+#[test]
+fn a_gang_that_does_not_fit_names_the_agents_that_it_cannot_use() {
+    check(
+        "pool p
+         agent n1 cpus=2
+         agent n2 cpus=2 taint=x
+         framework f pool=p
+         group g framework=f size=3 cpus=1
+         pass 2000
+         show status kind=tasks name=g-1 fields=waiting.summary",
+        r#""it can never start: the 3 tasks of its group do not fit on the agents together, even when those are empty; it cannot use n2: has the taint x:NoSchedule, which it does not tolerate""#,
+    );
+}
