@@ -177,8 +177,8 @@ impl Demands {
             && !demand.history.has_seen(&resources, offer.created_ms)
     }
 
-    /// Returns the external frameworks that wait, in order, each with the request of its first placeholder and whether
-    /// the size of that is a guess.
+    /// Returns the external frameworks that wait, in order, each with the request of its first
+    /// placeholder and whether the size of that is a guess.
     pub(crate) fn requests(&self) -> impl Iterator<Item = (&ObjectKey, &Arc<NextRequest>, bool)> {
         self.entries
             .iter()

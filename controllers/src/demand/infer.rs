@@ -171,7 +171,8 @@ impl Inference<'_> {
             DemandSource::Share,
             DemandSource::Agent,
         ];
-        // Going back to the smaller guess gives up the wait for an agent. Only evictions are worth that.
+        // Going back to the smaller guess gives up the wait for an agent. Only evictions are worth
+        // that.
         let may_evict = self.history.backoff_until_ms() <= self.view.now_ms
             && self
                 .pools

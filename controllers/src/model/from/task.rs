@@ -99,6 +99,15 @@ fn executor(key: &ObjectKey, spec: &kinds::TaskSpec) -> Option<ObjectName> {
     name.map(Into::into)
 }
 
+/// No Framework has a `/` in its name, but the placeholder of a reservation does, and no task may join
+/// its queue.
+fn framework_key(task: &ObjectKey, name: &str) -> ObjectKey {
+    match name.contains('/') {
+        true => task.sibling(&name.replace('/', "%2F")),
+        false => task.sibling(name),
+    }
+}
+
 fn is_service(spec: &kinds::TaskSpec) -> bool {
     let pod = spec.pod.as_ref();
     pod.map_or(spec.restart_policy, |pod| pod.restart_policy) == RestartPolicy::Always
@@ -159,7 +168,7 @@ impl Cacheable for CachedTask {
             retry_base_attempt: lifecycle::retry_count_start(&status),
             capped_backoff_end_ms: lifecycle::overlong_backoff(&spec, &status, now_ms),
             meta: meta(&kind.metadata),
-            framework: key.sibling(&spec.framework),
+            framework: framework_key(&key, &spec.framework),
             shape,
             claims: claim_references(spec.volumes),
             new_volume_disk: Default::default(),

@@ -332,3 +332,17 @@ fn a_new_leader_counts_the_evictions_of_the_last_as_wasted() {
         "1",
     );
 }
+
+#[test]
+fn a_task_cannot_name_the_placeholder_of_a_reservation_as_its_framework() {
+    check(
+        "pool p
+         agent n1 cpus=4
+         reservation r pool=p cpus=8
+         pass 1000
+         task t framework=reservation/r cpus=1
+         pass 2000
+         show why",
+        "t: framework reservation%2Fr does not exist",
+    );
+}
