@@ -18,6 +18,8 @@ mod victim_search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use manifests::kinds::Scheduler;
+
 pub(crate) use victim_policy::{borrowed_by, may_preempt};
 pub(crate) use victim_search::NoVictims;
 
@@ -33,7 +35,7 @@ use crate::soft_holds::StarvationHolds;
 use crate::tracked_offers::OfferIndex;
 use backoff::{BACKOFF_MS, FailedSearch};
 use nomination::{Nomination, NominationState};
-use offer_victims::{SearchResult, UnitSearch};
+use offer_victims::{SearchResult, UnitSearch, next_unused_ms};
 use successors::SuccessorHold;
 use victim_policy::enables_preemption;
 use victim_search::{Leaving, PreemptionPlan};
@@ -254,9 +256,13 @@ impl Preemptor {
                         break;
                     }
                     SearchResult::Failed(reason) => {
-                        let until_ms = self.back_off(id, fingerprint, reason, now_ms);
+                        self.back_off(id.clone(), fingerprint, reason, now_ms);
                         if offers_ms > 0 {
-                            self.wake_at(until_ms);
+                            let is_builtin = framework.scheduler == Scheduler::Builtin;
+                            self.retry_by(
+                                &id,
+                                next_unused_ms(context.offers, now_ms).filter(|_| is_builtin),
+                            );
                         }
                         break;
                     }

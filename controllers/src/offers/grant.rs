@@ -166,7 +166,12 @@ impl AllocationRound<'_> {
                         .known_size(&to.framework.key)
                         .is_some_and(|size| !size.get(name).is_zero())
             };
-            if !lacks("cpus") && !lacks("mem") && !self.is_declined(to, &agent.name, &amount) {
+            if lacks("cpus") || lacks("mem") {
+                self.allocator
+                    .external_state
+                    .withheld
+                    .insert(to.client_key());
+            } else if !self.is_declined(to, &agent.name, &amount) {
                 let key = self.ensure_draft(to, &target);
                 self.extend_draft(&key, &amount, &reserved);
                 return true;

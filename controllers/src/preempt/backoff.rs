@@ -56,14 +56,14 @@ impl Preemptor {
         self.back_off(id, [0; 4], NoVictims::DidNotFit, now_ms);
     }
 
-    /// Records a failed search. Returns when the backoff ends.
+    /// Records a failed search.
     pub(super) fn back_off(
         &mut self,
         id: (ObjectKey, TaskClass),
         fingerprint: [u64; 4],
         reason: NoVictims,
         now_ms: u64,
-    ) -> u64 {
+    ) {
         // Finding that a unit may not preempt at all costs no search.
         let last = self
             .failed
@@ -83,7 +83,15 @@ impl Preemptor {
             reason,
         };
         self.failed.insert(id, failed_search);
-        now_ms + backoff_ms
+    }
+
+    /// Searches again for the class when its backoff ends, or at `at_ms` if that is earlier.
+    pub(super) fn retry_by(&mut self, id: &(ObjectKey, TaskClass), at_ms: Option<u64>) {
+        if let Some(last) = self.failed.get_mut(id) {
+            let until_ms = at_ms.map_or(last.until_ms, |at_ms| at_ms.min(last.until_ms));
+            last.until_ms = until_ms;
+            self.wake_at(until_ms);
+        }
     }
 
     /// Whether the class backs off because its last nomination was in vain.

@@ -25,7 +25,7 @@ use crate::model::{CachedFramework, CachedPool, ObjectKey, ObjectName};
 use crate::object_cache::VictimRank;
 use crate::placement::{ColocatedRequest, HoldBypass, check_suitability};
 use crate::queue::SchedulingUnit;
-use crate::tracked_offers::{OfferState, TrackedOffer};
+use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
 /// An offer that has had no response for this long is *unused*.
 const UNUSED_MS: u64 = 5_000;
@@ -42,6 +42,15 @@ const OLDEST_MAX: usize = 32;
 
 /// Maximum number of offers of which a plan is checked to need each.
 const SPARED_MAX: usize = 16;
+
+/// Returns when the next of the oldest offers becomes unused.
+pub(super) fn next_unused_ms(offers: &OfferIndex, now_ms: u64) -> Option<u64> {
+    let times = offers
+        .by_expiry()
+        .take(OLDEST_MAX)
+        .map(|offer| offer.created_ms + UNUSED_MS);
+    times.filter(|at_ms| now_ms < *at_ms).min()
+}
 
 /// The result of a search for one unit.
 #[derive(Debug)]

@@ -45,7 +45,11 @@ fn why_names_every_obstacle() {
 #[test]
 fn promises_hold_between_all_kinds_of_workload() {
     let mut report = PromiseReport::default();
-    for case in (0..1_400).step_by(7).map(PromiseCase::new) {
+    // Each of these seeds has found a fault that the sample does not.
+    let rare = [
+        563, 610, 612, 718, 748, 753, 1_473, 4_689, 6_702, 9_680, 14_233, 17_281,
+    ];
+    for case in (0..1_400).step_by(7).chain(rare).map(PromiseCase::new) {
         report.record(case, case.run().violation);
     }
     assert_eq!(report.first_failure(), None, "{report}");

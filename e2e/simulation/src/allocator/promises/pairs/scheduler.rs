@@ -16,6 +16,9 @@ use crate::allocator::server::parse_resources;
 /// The default time after which an offer expires.
 pub(super) const OFFER_TIMEOUT_S: u64 = 30;
 
+/// The time after which an offer is rescinded for whatever waits.
+const UNUSED_S: u64 = 5;
+
 /// The default time for which declined resources are not offered again.
 pub(super) const REFUSE_S: u64 = 5;
 
@@ -72,11 +75,11 @@ impl SimScheduler {
         format!("responds in {} s{}", self.delay_s, habits.concat())
     }
 
-    /// Returns when it responds to its offers, and when they expire.
+    /// Returns when it responds to its offers, when they may be rescinded, and when they expire.
     pub(super) fn due_s(&self) -> impl Iterator<Item = u64> {
         let offers = self.offers.values();
         offers.flat_map(|offer| {
-            [self.delay_s, OFFER_TIMEOUT_S].map(|after_s| offer.since_s + after_s)
+            [self.delay_s, UNUSED_S, OFFER_TIMEOUT_S].map(|after_s| offer.since_s + after_s)
         })
     }
 
