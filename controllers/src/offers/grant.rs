@@ -157,16 +157,7 @@ impl AllocationRound<'_> {
                 amount.set_ports(slice_ports(&agent.allocatable, &free));
             }
             let amount = amount.saturating_add(&base);
-            // Memory without CPUs would only add to the share of a framework that waits for both.
-            let lacks = |name: &str| {
-                amount.get(name).is_zero()
-                    && self
-                        .allocator
-                        .demands
-                        .known_size(&to.framework.key)
-                        .is_some_and(|size| !size.get(name).is_zero())
-            };
-            if lacks("cpus") || lacks("mem") {
+            if self.lacks_for_next_task(to, &amount) {
                 self.allocator
                     .external_state
                     .withheld
@@ -178,6 +169,15 @@ impl AllocationRound<'_> {
             }
         }
         false
+    }
+
+    /// Whether the framework's next task needs CPUs or memory of which `amount` has none. Such an
+    /// offer would only add to its share.
+    fn lacks_for_next_task(&self, to: &OfferRecipient, amount: &Resources) -> bool {
+        let size = || self.allocator.demands.known_size(&to.framework.key);
+        ["cpus", "mem"].iter().any(|name| {
+            amount.get(name).is_zero() && size().is_some_and(|size| !size.get(name).is_zero())
+        })
     }
 
     /// Returns the resource sources that the pool may use on the agent: the pool's reservations,
