@@ -105,7 +105,7 @@ fn row(
     now: Timestamp,
 ) -> Value {
     let since = |then: Timestamp| human_duration(now.as_second() - then.as_second());
-    let mut cells = cells(resource, &object, &since);
+    let mut cells = cells(resource, &object, &since, Some(now));
     for (column, cell) in resource.columns.iter().zip(&mut cells[1..]) {
         if let Some(time) = cell.as_str().filter(|_| column.type_ == "date") {
             *cell = age(time, now).into();
@@ -126,23 +126,34 @@ fn row(
     json!({"cells": cells, "object": shown})
 }
 
-/// The name and the other cells of an object. Those of a date column are times, not ages.
+/// The name and the other cells of an object. Those of a date column are times, not ages. Without
+/// `now`, the health is not computed.
 pub(crate) fn cells(
     resource: &ResourceDescriptor,
     object: &Value,
     since: AgeFormatter<'_>,
+    now: Option<Timestamp>,
 ) -> Vec<Value> {
     let name = object.pointer("/metadata/name").cloned();
     let mut computed = (kinds::strategy(resource.id()).cells)(object, since).into_iter();
     let others = resource.columns.iter();
-    let others = others.map(|column| cell(column, object, &mut computed));
+    let others = others.map(|column| cell(column, object, &mut computed, now));
     std::iter::once(name.unwrap_or_default())
         .chain(others)
         .collect()
 }
 
-fn cell(column: &Column, object: &Value, computed: &mut impl Iterator<Item = Value>) -> Value {
+fn cell(
+    column: &Column,
+    object: &Value,
+    computed: &mut impl Iterator<Item = Value>,
+    now: Option<Timestamp>,
+) -> Value {
     match &column.source {
+        ColumnSource::Health => {
+            let health = now.and_then(|now| health::of_object(object, now));
+            health.map(|health| health.to_string()).into()
+        }
         ColumnSource::Strategy => computed.next().unwrap_or_default(),
         ColumnSource::First(paths) => {
             let mut found = paths.iter().filter_map(|path| path.first(object));

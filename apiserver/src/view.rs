@@ -184,7 +184,7 @@ impl ViewPage {
 pub(crate) fn row(resource: &ResourceDescriptor, item: &KvItem, now: Timestamp) -> Value {
     let mut object = object::decode(item);
     let age = |then: Timestamp| duration::human_duration(now.as_second() - then.as_second());
-    let mut cells = table::cells(resource, &object, &age);
+    let mut cells = table::cells(resource, &object, &age, Some(now));
     for cell in &mut cells {
         if let Value::String(text) = cell
             && let Some((end, _)) = text.char_indices().nth(CELL_CHARS_MAX)

@@ -50,7 +50,7 @@ pub(crate) enum CliCommand {
     Get(get::Args),
     /// Show details of an object: spec, status, conditions, why it is pending, and events
     Describe(describe::Args),
-    /// Explain the state of an object, e.g. why a task is pending
+    /// List what is wrong, or explain the state of an object, e.g. why a task is pending
     Why(why::Args),
     /// Open the web console, with a link that signs you in
     Console(console::Args),

@@ -1,5 +1,6 @@
 //! Streaming endpoints of the agent: exec (`exec.rs`), attach (`attach.rs`) and port-forward
-//! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`).
+//! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`) and listening
+//! sockets (`sockets.rs`).
 //!
 //! Exec, attach and port-forward use Kubernetes' streaming protocols over a WebSocket, and the
 //! server only proxies that WebSocket. They therefore work with kubectl, and a slow client applies
@@ -10,6 +11,7 @@ pub(crate) mod direct;
 mod exec;
 mod forward;
 mod query;
+mod sockets;
 mod spdy;
 mod terminal;
 mod tunnel;
@@ -90,6 +92,7 @@ struct StreamingClient {
 pub(crate) fn router(data_dir: Arc<AgentDataDir>, supervisor: &[String]) -> Router {
     Router::new()
         .route("/v1/tasks/{uid}/{attempt}/{what}", get(handle_stream))
+        .route("/v1/tasks/{uid}/{attempt}/sockets", get(sockets::handle))
         .route("/v1/usage", get(usage::handle))
         .with_state(StreamingState::new(data_dir, supervisor))
 }

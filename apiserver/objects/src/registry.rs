@@ -136,6 +136,8 @@ pub enum ColumnSource {
     Duration(JsonPathExpr),
     /// The next of the cells that the kind's strategy computes.
     Strategy,
+    /// The object's health.
+    Health,
     /// The entries of a ResourceQuota, each as `name: used/hard`.
     Usage {
         /// If true, shows only the `limits.*` entries, otherwise only the other entries.

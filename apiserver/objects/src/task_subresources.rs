@@ -1,4 +1,5 @@
-//! The task subresources that the task's agent serves: `log`, `exec`, `attach` and `portforward`.
+//! The task subresources that the task's agent serves: `log`, `sockets`, `exec`, `attach` and
+//! `portforward`.
 //!
 //! A new one needs an entry here and a route with the same name in the agent's HTTP server. The
 //! default roles that grant it are in `apiserver/src/bootstrap/roles.rs`.
@@ -15,20 +16,27 @@ pub struct StreamSubresource {
 }
 
 /// All subresources with a streamed response.
-pub const STREAM_SUBRESOURCES: &[StreamSubresource] = &[StreamSubresource {
-    name: "log",
-    verb: "get",
-    parameters: &[
-        "follow",
-        "tailLines",
-        "sinceSeconds",
-        "sinceTime",
-        "limitBytes",
-        "stream",
-        "container",
-        "timestamps",
-    ],
-}];
+pub const STREAM_SUBRESOURCES: &[StreamSubresource] = &[
+    StreamSubresource {
+        name: "log",
+        verb: "get",
+        parameters: &[
+            "follow",
+            "tailLines",
+            "sinceSeconds",
+            "sinceTime",
+            "limitBytes",
+            "stream",
+            "container",
+            "timestamps",
+        ],
+    },
+    StreamSubresource {
+        name: "sockets",
+        verb: "get",
+        parameters: &[],
+    },
+];
 
 /// Subresources that open a WebSocket session with a running task. Each requires the verb `create`,
 /// whatever the request's method.

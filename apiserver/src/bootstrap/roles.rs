@@ -222,6 +222,8 @@ fn system_roles() -> [Value; 5] {
                 rule(&["stoa.dev"], &["transactions"], &["create"]),
                 // So is each section of the overview.
                 rule(&["stoa.dev"], &["overview"], &["list", "watch"]),
+                // So is each list that the problems are computed from.
+                rule(&["stoa.dev"], &["problems"], &["list"]),
             ],
         ),
         role(
@@ -235,9 +237,9 @@ fn system_roles() -> [Value; 5] {
     ]
 }
 
-/// Stoa's namespaced resources, with their status subresources and task logs.
+/// Stoa's namespaced resources, with their status subresources, and the logs and sockets of tasks.
 fn viewable_resources() -> Vec<String> {
-    let mut viewed = vec!["tasks/log".to_owned(), "usage".to_owned()];
+    let mut viewed = Vec::from(["tasks/log", "tasks/sockets", "usage"].map(str::to_owned));
     for (_, plural) in namespaced_kinds() {
         viewed.extend([format!("{plural}/status"), plural]);
     }
@@ -421,7 +423,10 @@ mod tests {
             assert!(edited.contains(kind), "{edited}");
         }
         assert!(viewed.contains("offers offers/status "), "{viewed}");
-        assert!(viewed.contains("tasks tasks/log tasks/status"), "{viewed}");
+        assert!(
+            viewed.contains("tasks tasks/log tasks/sockets tasks/status"),
+            "{viewed}"
+        );
         for kind in ["offers", "agents", "resourcepools", "revocations"] {
             assert!(!edited.contains(kind), "{edited}");
         }

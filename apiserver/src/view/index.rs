@@ -31,10 +31,12 @@ pub(crate) struct ViewIndex {
 
 impl ViewIndex {
     pub(crate) fn new(resource: Arc<ResourceDescriptor>, query: ViewQuery) -> Self {
-        let is_copied = |column: &Column| matches!(column.source, ColumnSource::First(_));
+        let is_literal = |column: &Column| {
+            matches!(column.source, ColumnSource::First(_) | ColumnSource::Health)
+        };
         let is_unescaped = |c: char| matches!(c, ' '..='~') && c != '"' && c != '\\';
         Self {
-            is_search_literal: resource.columns.iter().all(is_copied)
+            is_search_literal: resource.columns.iter().all(is_literal)
                 && query.search.chars().all(is_unescaped),
             resource,
             query,
@@ -85,11 +87,18 @@ impl ViewIndex {
         match query.sort {
             ViewSort::Namespace => {}
             ViewSort::Name => order::push_text(&mut rank, name.as_bytes()),
+            ViewSort::Column(at)
+                if self.resource.columns.get(at)?.source == ColumnSource::Health =>
+            {
+                // The worst comes first. As for ages, the time is a fixed one.
+                let health = health::of_object(&object, Timestamp::MAX);
+                rank.push(health.map_or(u8::MAX, |health| u8::MAX - health.level as u8));
+            }
             ViewSort::Column(at) => {
                 // A rank must not depend on the present time, so ages count from a fixed one.
                 let age =
                     |then: Timestamp| format!("{}s", Timestamp::MAX.as_second() - then.as_second());
-                let cells = table::cells(&self.resource, &object, &age);
+                let cells = table::cells(&self.resource, &object, &age, None);
                 order::push_cell(
                     &mut rank,
                     self.resource.columns.get(at)?,
@@ -106,9 +115,9 @@ impl ViewIndex {
         text.to_lowercase().contains(&self.query.search)
     }
 
-    /// Times and ages are not searched, because what the user sees of them changes by itself.
+    /// Times, ages and health are not searched, because what the user sees of them changes by itself.
     fn is_found_in_cells(&self, object: &Value) -> bool {
-        let cells = table::cells(&self.resource, object, &|_| String::new());
+        let cells = table::cells(&self.resource, object, &|_| String::new(), None);
         let mut cells = self.resource.columns.iter().zip(cells.iter().skip(1));
         cells.any(|(column, cell)| match cell {
             Value::String(text) => column.type_ != "date" && self.is_found_in(text),

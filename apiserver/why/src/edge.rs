@@ -7,3 +7,5 @@ pub(crate) mod diagnose;
 mod related;
 
 pub(crate) mod object;
+
+pub(crate) mod problems;

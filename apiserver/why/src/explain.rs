@@ -8,14 +8,18 @@ pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
 pub mod deletion;
 pub(crate) mod framework;
+pub(crate) mod log;
 pub(crate) mod pod;
 pub mod pool;
 pub(crate) mod queue;
+pub(crate) mod reachability;
 pub(crate) mod reservation;
 pub mod service;
 pub(crate) mod storage;
 pub mod workload;
 
+use health::Health;
+use jiff::Timestamp;
 use manifests::explain::{Cause, Explanation, Refused};
 use manifests::kinds::{RestartPolicy, Task, TaskStatus};
 use manifests::lifecycle::{TaskState, is_outdated, should_retry};
@@ -82,6 +86,45 @@ pub fn task(task: &Task) -> Vec<String> {
             .map(|limit| format!("not enforced: {limit}")),
     );
     lines
+}
+
+/// Returns what the state of a task with this problem does not say.
+pub(crate) fn health_notes(task: &Task, health: &Health, now: Timestamp) -> Vec<String> {
+    let Some(status) = task.status.as_ref().filter(|_| health.is_problem()) else {
+        return Vec::new();
+    };
+    let restarts = status
+        .containers
+        .iter()
+        .filter_map(|one| pod::restart_note(one, now));
+    let mut lines: Vec<_> = restarts.collect();
+    if task.spec.pod.is_some() {
+        return lines;
+    }
+    if status.state == TaskState::Running {
+        lines.extend(status.containers.iter().filter_map(pod::container_problem));
+        let ready = status.conditions.iter().filter(|one| one.kind == "Ready");
+        lines.extend(ready.filter_map(|one| one.message.as_deref().map(pod::one_line)));
+    }
+    if status.healthy == Some(false) {
+        let failures = status.health_failures.unwrap_or(1);
+        lines.push(format!(
+            "its Mesos health check fails; consecutive failures: {failures}"
+        ));
+    }
+    if status.state == TaskState::Pending && status.attempt > 0 {
+        lines.extend(status.message.as_deref().map(pod::one_line));
+    }
+    lines
+}
+
+/// Formats `, but is failing (CrashLoopBackOff)`, to follow a state that looks healthy.
+pub(crate) fn health_suffix(health: &Health) -> String {
+    let level = format!("{:?}", health.level).to_lowercase();
+    match health.is_problem() {
+        true => format!(", but is {level} ({})", health.reason),
+        false => String::new(),
+    }
 }
 
 fn headline(task: &Task, status: &TaskStatus) -> String {

@@ -1,12 +1,12 @@
-//! Explains the state of an object: the subresource `why`, and the CLI's text about tasks and
-//! workloads.
+//! Explains the state of an object: the subresource `why`, the list of problems, and the CLI's text
+//! about tasks and workloads.
 //!
 //! It never writes, and reads only through a `kube::Client`, so an explanation shows nothing that
 //! the client's user may not read.
 //!
 //! Start reading at `edge/object.rs`. `edge/` reads the objects, and `explain/` writes the lines.
 //!
-//! Tests: `explain/`, `workload.rs` and `response.rs` have table tests. `cli/tests` and
+//! Tests: `explain/`, `problems.rs` and `response.rs` have table tests. `cli/tests` and
 //! `e2e/tests/cluster/why.rs` use a real server.
 #![cfg_attr(
     test,
@@ -17,15 +17,19 @@ pub mod url;
 
 mod outline;
 
-pub mod workload;
+pub use health::workload;
 
 pub mod explain;
 
 mod response;
 
+mod problems;
+
 mod edge;
 
 pub use edge::diagnose::Diagnosis;
 pub use edge::object::explain_object;
+pub use edge::problems::list_problems;
 pub use edge::read::get;
+pub use problems::{Problem, ProblemList};
 pub use response::{Why, WhyReference};

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::url::path_segment;
 
 /// The kinds that explanations name as `KIND/NAME`: group, singular and plural. All are `v1`.
-const NAMED_KINDS: [(&str, &str, &str); 16] = [
+const NAMED_KINDS: [(&str, &str, &str); 19] = [
     ("", "pod", "pods"),
     ("", "pv", "persistentvolumes"),
     ("", "pvc", "persistentvolumeclaims"),
@@ -20,7 +20,10 @@ const NAMED_KINDS: [(&str, &str, &str); 16] = [
     ("apps", "deployment", "deployments"),
     ("apps", "replicaset", "replicasets"),
     ("apps", "statefulset", "statefulsets"),
+    ("batch", "cronjob", "cronjobs"),
     ("batch", "job", "jobs"),
+    ("networking.k8s.io", "ingress", "ingresses"),
+    ("networking.k8s.io", "networkpolicy", "networkpolicies"),
     ("storage.k8s.io", "storageclass", "storageclasses"),
     (GROUP, "agent", "agents"),
     (GROUP, "framework", "frameworks"),

@@ -1,20 +1,30 @@
-//! `stoa why`: prints the subresource `why` of each object.
+//! `stoa why`: prints the subresource `why` of each object, or the list of problems.
 
+use futures::future::join_all;
 use manifests::codec;
-use why::Why;
+use why::explain::count;
+use why::{ProblemList, Why};
 
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
-use crate::exit::{CliError, CliResult};
+use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::{ambient, output, target};
+
+/// The kinds in which a name without a kind is looked up.
+const SEARCHED_KINDS: &str = "deployments,statefulsets,daemonsets,cronjobs,jobs,services,ingresses,\
+    pods,tasks,taskgroups,persistentvolumeclaims,frameworks,agents,resourcepools";
 
 /// Flags of `why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND/NAME..., e.g. task/count-words
-    #[arg(required = true, value_name = "KIND/NAME")]
+    /// KIND/NAME..., e.g. task/count-words; a NAME of any kind; or a KIND, to list its problems
+    /// [default: list all problems]
+    #[arg(value_name = "KIND/NAME")]
     words: Vec<String>,
+    /// List the problems of all namespaces
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -22,15 +32,149 @@ pub(crate) struct Args {
 /// Runs `why`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.or(outer).cluster().await?;
+    let namespace = (!args.all_namespaces).then_some(cluster.namespace.as_str());
+    let print = |lines: Vec<String>| lines.iter().try_for_each(|line| output::line(line));
+    let Some(first) = args.words.first() else {
+        let list = fetch_problems(&cluster, namespace, None).await?;
+        return print(render_problems(&list, namespace));
+    };
     let kinds = Kinds::discover(&cluster).await?;
-    for (kind, name) in target::parse_named(&kinds, &args.words)? {
-        let why = explain(&cluster, &kind, &name).await?;
-        output::line(&why.summary)?;
-        for line in &why.lines {
-            output::line(&format!("  {line}"))?;
-        }
+    if let ([_], Ok(kind)) = (&args.words[..], kinds.resolve(first)) {
+        let plural = if kind.plural == "nodes" {
+            "agents"
+        } else {
+            &kind.plural
+        };
+        let namespace = namespace.filter(|_| kind.namespaced);
+        let list = fetch_problems(&cluster, namespace, Some(plural)).await?;
+        return print(render_problems(&list, namespace));
+    }
+    if args.all_namespaces {
+        return Err(
+            CliError::usage("an object cannot be explained in all namespaces")
+                .hint("use -n NAMESPACE, or leave out the name"),
+        );
+    }
+    let targets = match &args.words[..] {
+        [name] if !name.contains('/') => find_by_name(&cluster, &kinds, name).await?,
+        words => target::parse_named(&kinds, words)?,
+    };
+    for (kind, name) in targets {
+        print(render(&explain(&cluster, &kind, &name).await?, "", ""))?;
     }
     Ok(())
+}
+
+/// Returns the problems of a namespace, or of all that the user may read. `resource` is the plural of
+/// the only kind that is wanted.
+pub(crate) async fn fetch_problems(
+    cluster: &ClusterConnection,
+    namespace: Option<&str>,
+    resource: Option<&str>,
+) -> CliResult<ProblemList> {
+    let query = [
+        ("namespace", namespace.unwrap_or_default()),
+        ("resource", resource.unwrap_or_default()),
+    ];
+    match why::get(
+        cluster.client(),
+        &with_query("/apis/stoa.dev/v1/problems", &query),
+    )
+    .await
+    {
+        // As in `explain`, the server may be an older one.
+        Err(error) if matches!(error.code(), Some(403..=405)) => {
+            Box::pin(why::list_problems(
+                cluster.client(),
+                namespace,
+                resource,
+                ambient::now(),
+            ))
+            .await
+        }
+        list => list,
+    }
+    .map_err(|error| cluster.to_cli_error(error))
+}
+
+/// Returns the lines that show the problems of this namespace, or of all.
+pub(crate) fn render_problems(list: &ProblemList, namespace: Option<&str>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for problem in &list.items {
+        let place = match namespace.is_none() && !problem.namespace.is_empty() {
+            true => format!(" in namespace {}", problem.namespace),
+            false => String::new(),
+        };
+        lines.extend(render(
+            &problem.why,
+            &format!("[{:?}] ", problem.level),
+            &place,
+        ));
+    }
+    if list.items.is_empty() {
+        let place = namespace.map(|name| format!(" in namespace {name}"));
+        lines.push(format!("No problems found{}.", place.unwrap_or_default()));
+    }
+    if list.omitted > 0 {
+        lines.push(format!(
+            "Not shown: {}.",
+            count(list.omitted, "more problem")
+        ));
+    }
+    if list.progressing > 0 {
+        lines.push(format!(
+            "Starting or stopping: {}.",
+            count(list.progressing, "task")
+        ));
+    }
+    lines.extend(
+        list.unchecked
+            .iter()
+            .map(|what| format!("Not checked: {what}.")),
+    );
+    lines
+}
+
+fn render(why: &Why, prefix: &str, suffix: &str) -> Vec<String> {
+    let details = why.lines.iter().map(|line| format!("  {line}"));
+    [format!("{prefix}{}{suffix}", why.summary)]
+        .into_iter()
+        .chain(details)
+        .collect()
+}
+
+/// Returns the objects with this name, without the Task of a Pod.
+async fn find_by_name(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    name: &str,
+) -> CliResult<Vec<(DiscoveredKind, String)>> {
+    let searched: Vec<_> = SEARCHED_KINDS
+        .split(',')
+        .filter_map(|plural| kinds.resolve(plural).ok())
+        .collect();
+    let requests = searched
+        .iter()
+        .map(|kind| cluster.send(CliRequest::get(kind.object_path(&cluster.namespace, name))));
+    let mut found: Vec<(DiscoveredKind, String)> = Vec::new();
+    for (kind, response) in searched.iter().zip(join_all(requests).await) {
+        match response {
+            Ok(_) if kind.plural == "tasks" && found.iter().any(|(it, _)| it.plural == "pods") => {}
+            Ok(_) => found.push(((*kind).clone(), name.to_owned())),
+            Err(error) if matches!(error.code(), Some(403 | 404)) => {}
+            Err(error) => return Err(cluster.to_cli_error(error)),
+        }
+    }
+    if found.is_empty() {
+        let text = format!(
+            "found no kind, and no object in namespace {}, named {name:?}",
+            cluster.namespace
+        );
+        return Err(CliError::new(text)
+            .with_code(CliExitCode::NotFound)
+            .hint("use KIND/NAME, or run `stoa why` to list all problems"));
+    }
+    Ok(found)
 }
 
 async fn explain(cluster: &ClusterConnection, kind: &DiscoveredKind, name: &str) -> CliResult<Why> {
@@ -54,7 +198,6 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::exit::CliExitCode;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_server_without_the_subresource_is_explained_by_the_client() {
@@ -82,6 +225,8 @@ mod tests {
         assert_eq!(why.summary, "namespace/default is Active");
         let missing = explain(&cluster, kind, "none").await.unwrap_err();
         assert_eq!(missing.code(), CliExitCode::NotFound);
+        let list = fetch_problems(&cluster, None, None).await.unwrap();
+        assert_eq!(render_problems(&list, None), ["No problems found."]);
         shutdown.cancel();
         server.await.unwrap().unwrap();
     }

@@ -59,7 +59,10 @@ fn visible_columns<'a>(table: &'a Value, style: TableStyle<'_>) -> Vec<(usize, &
     let columns = table["columnDefinitions"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);
-    let visible = |column: &Value| style.wide || column["priority"].as_i64().unwrap_or(0) == 0;
+    // For the kinds of Kubernetes, kubectl shows the health only with `-o wide`.
+    let visible = |column: &Value| {
+        style.wide || column["priority"].as_i64().unwrap_or(0) == 0 || column["format"] == "health"
+    };
     columns
         .iter()
         .enumerate()

@@ -1,5 +1,5 @@
-//! Computes the subresources `why` and `whatif` for the API server, which links neither the crate
-//! `why` nor the controllers.
+//! Computes `why`, `whatif` and `problems` for the API server, which links neither the crate `why`
+//! nor the controllers.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +53,14 @@ impl ExplanationSource for ServerExplanations {
                     let why =
                         why::explain_object(&client, &path, singular.as_deref(), ambient::now());
                     Ok(json!(Box::pin(why).await.map_err(to_status)?))
+                }
+                ExplanationRequest::Problems {
+                    namespace,
+                    resource,
+                } => {
+                    let (namespace, resource) = (namespace.as_deref(), resource.as_deref());
+                    let list = why::list_problems(&client, namespace, resource, ambient::now());
+                    Ok(json!(Box::pin(list).await.map_err(to_status)?))
                 }
                 ExplanationRequest::WhatIf { pool, weight } => {
                     let change = WeightChange::new(&pool, &weight);

@@ -161,9 +161,15 @@ impl<'a> DaemonSetSync<'a> {
             self.delete_ended(&mut batch, node, backoff);
         }
         let mut plan = batch.plan;
-        let (old, status) = (
+        let (old, mut status) = (
             self.set.status.clone().unwrap_or_default(),
             self.status(&nodes),
+        );
+        replicas::report_pod_health(
+            &mut plan,
+            &mut status.conditions,
+            &self.pods,
+            self.context.now,
         );
         // Only a plan without other writes does this, so that a rejection of it stops nothing else.
         if plan.is_empty() && old == status && self.context.failure.is_none() {

@@ -190,7 +190,7 @@ impl ReplicatedPods<'_> {
         }
 
         let count = |test: &dyn Fn(&Pod) -> bool| active.iter().filter(|pod| test(pod)).count();
-        let status = ReplicaSetStatus {
+        let mut status = ReplicaSetStatus {
             observed_generation: owner.meta().generation,
             replicas: nonzero(active.len() + created).unwrap_or(0),
             fully_labeled_replicas: nonzero(count(&|pod| self.is_fully_labeled(pod)) + created),
@@ -203,6 +203,7 @@ impl ReplicatedPods<'_> {
         };
         let mut plan = batch.plan;
         availability.requeue(&mut plan, &active);
+        replicas::report_pod_health(&mut plan, &mut status.conditions, &active, context.now);
         replicas::write_status(&mut plan, owner, &self.status, &status);
         plan
     }

@@ -2,6 +2,7 @@
 //! availability, and writing a status.
 
 mod backoff;
+mod pod_health;
 #[cfg(test)]
 pub(crate) mod testing;
 
@@ -19,6 +20,7 @@ use crate::plan::WritePlan;
 use crate::{ownership, pods};
 
 pub(crate) use backoff::ReplacementBackoff;
+pub(crate) use pod_health::report_pod_health;
 
 /// Decides whether Pods are available: ready for at least `minReadySeconds`.
 #[derive(Clone, Copy, Debug)]
@@ -164,6 +166,7 @@ pub(crate) fn affects_owner(change: &ObjectVersions<Pod>) -> bool {
             pod.is_terminating(),
             pods::is_finished(pod),
             pods::ready_since(pod),
+            pod_health::written_problem(pod),
         );
         (state, pod.labels(), pod.controller())
     })

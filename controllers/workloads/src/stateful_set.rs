@@ -189,14 +189,15 @@ impl<'a> StatefulSetSync<'a> {
             self.update_next(&mut batch);
         }
         let mut plan = batch.plan;
-        let (old, status) = (self.set.status.clone().unwrap_or_default(), self.status());
+        let (old, mut status) = (self.set.status.clone().unwrap_or_default(), self.status());
+        let all: Vec<_> = self.pods.values().copied().collect();
+        replicas::report_pod_health(&mut plan, &mut status.conditions, &all, self.context.now);
         // Only a plan without other writes does this, so that a rejection of it stops nothing else.
         if plan.is_empty() && old == status && self.context.failure.is_none() {
             self.restore_labels(&mut plan);
             self.prune(&mut plan);
         }
-        self.availability
-            .requeue(&mut plan, &self.pods.values().copied().collect::<Vec<_>>());
+        self.availability.requeue(&mut plan, &all);
         replicas::write_status(&mut plan, self.set, &old, &status);
         plan
     }

@@ -84,6 +84,11 @@ async fn check_why(cluster: &TestCluster, client: &Client) -> TestResult<()> {
         column(&why["references"], "resource"),
         ["agents", "frameworks", "resourcepools"]
     );
+    let problems = connect::get_json(client, "/apis/stoa.dev/v1/problems").await?;
+    assert!(
+        column(&problems["items"], "reason").contains(&"Unschedulable"),
+        "{problems}"
+    );
     let node = connect::get_json(client, "/api/v1/nodes/a1/why").await?;
     assert_eq!(node["summary"], "agent/a1 is Ready");
     Ok(())
@@ -103,6 +108,20 @@ async fn check_permissions(client: &Client) -> TestResult<()> {
     let namespace = get("/api/v1/namespaces/default/why").await?.json();
     assert_eq!(namespace["summary"], "namespace/default is Active");
     assert_eq!(get(&format!("{TASKS}/b-2/why")).await?.status, 403);
+    // Three tasks wait, but she may list none.
+    let problems = get("/apis/stoa.dev/v1/problems").await?.json();
+    assert_eq!(problems["items"], json!([]));
+    assert!(
+        problems["unchecked"].to_string().contains("tasks"),
+        "{problems}"
+    );
+    assert_eq!(
+        get("/apis/stoa.dev/v1/problems?namespace=default")
+            .await?
+            .status,
+        403
+    );
+    assert_eq!(get(&format!("{TASKS}/b-0/sockets")).await?.status, 403);
     let preview = get(&format!("{POOL}/whatif?weight=2")).await?;
     let text = preview.text();
     assert_eq!(preview.status, 403);
@@ -122,6 +141,12 @@ async fn check_bad_requests(client: &Client) -> TestResult<()> {
         ("DELETE", format!("{TASKS}/b-1/why"), 405),
         ("GET", format!("{TASKS}/b-1/whatif?weight=2"), 404),
         ("GET", format!("{POOL}-none/whatif?weight=2"), 404),
+        ("GET", "/apis/stoa.dev/v1/problems?limit=1".to_owned(), 400),
+        (
+            "GET",
+            "/apis/stoa.dev/v1/problems?resource=secrets".to_owned(),
+            400,
+        ),
         ("GET", format!("{POOL}/whatif"), 400),
         ("GET", format!("{POOL}/whatif?weight=NaN"), 400),
         ("GET", format!("{POOL}/whatif?weight=2&priority=1"), 400),

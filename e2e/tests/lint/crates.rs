@@ -9,6 +9,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-manifests", &[]),
     ("stoa-proto-codec", &[]),
     ("stoa-cron", &[]),
+    ("stoa-health", &["stoa-manifests"]),
     ("stoa-csi", &[]),
     ("stoa-mesos", &["stoa-manifests", "stoa-proto-codec"]),
     ("stoa-libmesos", &[]),
@@ -43,6 +44,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     (
         "stoa-apiserver",
         &[
+            "stoa-health",
             "stoa-usage-history",
             "stoa-manifests",
             "stoa-store",
@@ -67,7 +69,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
     ("stoa-controllers", &["stoa-manifests", "stoa-client"]),
     (
         "stoa-workloads",
-        &["stoa-manifests", "stoa-cron", "stoa-client"],
+        &["stoa-manifests", "stoa-cron", "stoa-health", "stoa-client"],
     ),
     ("stoa-simulator", &["stoa-manifests", "stoa-controllers"]),
     (
@@ -117,7 +119,10 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-mesos-listener",
         ],
     ),
-    ("stoa-why", &["stoa-manifests", "stoa-cron", "stoa-client"]),
+    (
+        "stoa-why",
+        &["stoa-manifests", "stoa-cron", "stoa-health", "stoa-client"],
+    ),
     ("stoa-malloc", &[]),
     (
         "stoa",

@@ -103,23 +103,21 @@ async fn forward_input(
     }
 }
 
-/// Returns any running process of the run, since all of them share one network namespace.
-fn running_process(session: &StreamingSession) -> io::Result<Option<(i32, u64)>> {
+/// Returns the PID and start time of each running container. All share one network namespace.
+pub(super) fn running_processes(session: &StreamingSession) -> io::Result<Vec<(i32, u64)>> {
     let run = session.dir.spec()?.and_then(|spec| spec.container_spec);
     let others = run.into_iter().flat_map(|run| run.containers);
     let others = others.map(|container| container.spec.name);
-    for name in [session.process_name(None)?].into_iter().chain(others) {
-        if let Some(process) = session.process(&name)? {
-            return Ok(Some(process));
-        }
-    }
-    Ok(None)
+    let names = [session.process_name(None)?].into_iter().chain(others);
+    names
+        .filter_map(|name| session.process(&name).transpose())
+        .collect()
 }
 
 /// Connects to a loopback port in the run's network namespace.
 pub(super) async fn connect(session: &StreamingSession, port: u16) -> io::Result<TcpStream> {
     let gone = || io::Error::other("its process is not running");
-    let (pid, ticks) = running_process(session)?.ok_or_else(gone)?;
+    let (pid, ticks) = *running_processes(session)?.first().ok_or_else(gone)?;
     let network = File::open(format!("/proc/{pid}/ns/net"))?;
     // Check the process after opening its namespace, because another task's process may have reused
     // the PID.

@@ -308,6 +308,16 @@ fn wide(column: Column) -> Column {
     }
 }
 
+/// Returns the Health column. It is a kind's last, so that the others keep their positions. For the
+/// kinds of Kubernetes it is wide, so that kubectl prints the table that its users expect.
+pub(super) fn health_column() -> Column {
+    Column {
+        format: "health".to_owned(),
+        description: "The level of health, and the reason for a problem.".to_owned(),
+        ..column("Health", "string", ColumnSource::Health)
+    }
+}
+
 /// Returns the Age column, which is the last column of most kinds.
 #[must_use]
 pub fn age_column() -> Column {

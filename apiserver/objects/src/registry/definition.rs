@@ -82,7 +82,7 @@ fn descriptor(spec: &CrdSpec, version: &CrdVersionSpec) -> ResourceDescriptor {
         namespaced: spec.scope != "Cluster",
         subresources: subresources(spec, version),
         schema: version.schema.root.as_ref().map(LazySchema::from_value),
-        columns: columns(&version.additional_printer_columns),
+        columns: columns(spec, &version.additional_printer_columns),
         selectable: selectable.collect(),
         origin: ResourceOrigin::Definition,
         deprecation: version.deprecated.then(|| deprecation(spec, version)),
@@ -140,11 +140,13 @@ fn subresources(spec: &CrdSpec, version: &CrdVersionSpec) -> Subresources {
     }
 }
 
-fn columns(declared: &[CrdColumn]) -> Vec<Column> {
+fn columns(spec: &CrdSpec, declared: &[CrdColumn]) -> Vec<Column> {
     if declared.is_empty() {
         return vec![super::builtin::age_column()];
     }
-    declared.iter().map(column).collect()
+    let is_task = spec.group == GROUP && spec.names.kind == "Task";
+    let health = is_task.then(super::builtin::health_column);
+    declared.iter().map(column).chain(health).collect()
 }
 
 fn column(declared: &CrdColumn) -> Column {

@@ -127,7 +127,7 @@ fn get_request(uri: &str, headers: &HeaderMap) -> Result<Request<Body>, String> 
 /// Returns the proxied subresource for this path, if there is one.
 pub(crate) fn subresource(resource_path: &ResourcePath) -> Option<&'static StreamSubresource> {
     let name = resource_path.task_subresource()?;
-    task_subresources::stream_subresource(name)
+    task_subresources::stream_subresource(name).filter(|_| name == "log" || !resource_path.is_pod())
 }
 
 /// Forwards the request to the task's agent and streams its response.

@@ -1,5 +1,6 @@
-//! The subresources `why` of every object and `whatif` of a pool. Another crate computes them
-//! through a client that acts as the caller, so they show nothing that the caller may not read.
+//! The subresources `why` of every object and `whatif` of a pool, and the list of `problems`. Another
+//! crate computes them through a client that acts as the caller, so they show nothing that the caller
+//! may not read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +56,13 @@ pub enum ExplanationRequest {
         /// The singular name of its kind, if the kind is stored.
         singular: Option<String>,
     },
+    /// What needs attention.
+    Problems {
+        /// Without it, all namespaces in which the caller may list objects.
+        namespace: Option<String>,
+        /// Only the problems of the kind with this plural.
+        resource: Option<String>,
+    },
     /// The effect of a new weight.
     WhatIf {
         /// The pool's name.
@@ -104,7 +112,11 @@ pub(crate) fn serves(path: &ResourcePath) -> bool {
             (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, "resourcepools")
                 && path.namespace.is_none()
         }
-        Some(_) | None => false,
+        Some(_) => false,
+        None => {
+            (&*path.group, &*path.version, &*path.resource) == (GROUP, VERSION, "problems")
+                && (&path.namespace, &path.name) == (&None, &None)
+        }
     }
 }
 
@@ -119,6 +131,7 @@ pub(crate) async fn handle(
     let request = parse(context, &info, uri)?;
     let (limiter, advice) = match request {
         ExplanationRequest::Why { .. } => (&routes.why, "try again"),
+        ExplanationRequest::Problems { .. } => (&routes.why, "choose one namespace"),
         ExplanationRequest::WhatIf { .. } => (
             &routes.what_if,
             "run `stoa simulate --weight` on your own host instead",
@@ -156,13 +169,35 @@ fn parse(
     uri: &Uri,
 ) -> Result<ExplanationRequest, StatusError> {
     let RequestInfo { path, verb, .. } = info;
-    if *verb != "get" {
+    if *verb != if path.name.is_some() { "get" } else { "list" } {
         let resource = GroupResource::new(&path.group, &path.resource);
         return Err(StatusError::method_not_allowed(&resource, verb));
     }
     let mut params = info.params.clone();
     let others = std::mem::take(&mut params.others);
     let is_plain = params == Params::default();
+    if path.name.is_none() {
+        let is_known = |(key, _): &(String, String)| key == "namespace" || key == "resource";
+        if !is_plain || !others.iter().all(is_known) {
+            return Err(StatusError::bad_request(
+                "problems takes only the parameters namespace and resource",
+            ));
+        }
+        let given = |key| {
+            info.params
+                .other(key)
+                .filter(|it| !it.is_empty())
+                .map(str::to_owned)
+        };
+        let (namespace, resource) = (given("namespace"), given("resource"));
+        return match namespace.as_deref().and_then(manifests::names::dns_label) {
+            Some(problem) => Err(StatusError::bad_request(format!("namespace: {problem}"))),
+            None => Ok(ExplanationRequest::Problems {
+                namespace,
+                resource,
+            }),
+        };
+    }
     if path.subresource.as_deref() == Some("whatif") {
         return match others.as_slice() {
             [(key, weight)] if is_plain && key == "weight" => Ok(ExplanationRequest::WhatIf {

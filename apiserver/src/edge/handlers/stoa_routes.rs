@@ -40,7 +40,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 20] = [
+pub const CLUSTER_ROUTES: [&str; 21] = [
     "transactions",
     "join",
     "jointokens",
@@ -52,6 +52,7 @@ pub const CLUSTER_ROUTES: [&str; 20] = [
     "heartbeats",
     "members",
     "overview",
+    "problems",
     "datakeys",
     "agents/heartbeat",
     "agents/inventory",

@@ -23,7 +23,7 @@ use crate::scope::ReadScope;
 use crate::view::index::ViewIndex;
 use crate::view::{self, ViewPage, ViewRequest};
 
-/// How often a page is computed without a change, for the ages inside cells such as `2 (5m ago)`.
+/// How often a page is computed without a change, for health and for ages such as `2 (5m ago)`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns true if the request is for a view.
@@ -108,10 +108,9 @@ impl LiveSource for ViewSource {
         );
         let (wanted, scope) = (Arc::clone(&self.wanted), self.scope.clone());
         let is_aged = self.refreshed.elapsed() >= REFRESH_INTERVAL
-            && resource
-                .columns
-                .iter()
-                .any(|column| column.source == ColumnSource::Strategy);
+            && resource.columns.iter().any(|column| {
+                matches!(column.source, ColumnSource::Strategy | ColumnSource::Health)
+            });
         if is_aged {
             self.refreshed = Instant::now();
         }

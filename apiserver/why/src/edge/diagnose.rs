@@ -5,6 +5,7 @@
 
 mod network;
 mod owned;
+mod pods;
 mod storage;
 mod tasks;
 
@@ -12,7 +13,6 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -21,14 +21,12 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
 use manifests::codec;
-use manifests::kinds::{API_VERSION, Task};
-use manifests::lifecycle::TaskState;
+use manifests::kinds::API_VERSION;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::read::{self, ReadResult, error_text};
-use crate::explain::workload::{self, ObstacleDetails, PodsWithCause};
-use crate::explain::{self, autoscaler, cronjob, pod};
+use crate::explain::{self, autoscaler, cronjob, log, pod, workload};
 use crate::outline::ObjectOutline;
 use crate::url::{path_segment, with_query};
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView, is_controlled_by};
@@ -39,14 +37,8 @@ const CAUSES_MAX: usize = 5;
 /// Objects that are searched for the users of a claim, or for those of one owner. No selector finds them.
 const SEARCH_MAX: usize = 5_000;
 
-/// Lines of a failed container's log to show.
-const LOG_LINES: &str = "3";
-
-/// Characters of a log line to show.
-const LOG_LINE_MAX: usize = 200;
-
-/// A log comes from an agent, which may be unreachable.
-const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// Logs and sockets come from an agent, which may be unreachable.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the objects of one namespace that explain another.
 #[derive(Clone, Copy)]
@@ -55,16 +47,25 @@ pub struct Diagnosis<'a> {
     client: &'a Client,
     namespace: &'a str,
     missing: Option<&'a Mutex<BTreeSet<String>>>,
+    now: Timestamp,
 }
 
 impl<'a> Diagnosis<'a> {
-    /// Creates a reader with the permissions of the client's user.
+    /// Creates a reader with the permissions of the client's user. It does not know the time, so no
+    /// restart is recent.
     pub const fn new(client: &'a Client, namespace: &'a str) -> Self {
         Self {
             client,
             namespace,
             missing: None,
+            now: Timestamp::MAX,
         }
+    }
+
+    /// Sets the present time.
+    pub(super) const fn at(mut self, now: Timestamp) -> Self {
+        self.now = now;
+        self
     }
 
     /// Collects the API paths for which the server returns `NotFound`.
@@ -84,12 +85,13 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Explains an object, starting with a one-line summary. Returns `None` for other kinds.
-    pub async fn object(self, object: &Value, now: Timestamp) -> Option<Vec<String>> {
+    pub async fn object(mut self, object: &Value, now: Timestamp) -> Option<Vec<String>> {
+        self.now = now;
         if let Some(workload) = WorkloadView::read(object) {
             return Some(self.workload(&workload).await);
         }
         Some(match ObjectOutline::read(object).type_() {
-            ("batch/v1", "CronJob") => self.cronjob(&decode(object)?, now).await,
+            ("batch/v1", "CronJob") => self.cronjob(&decode(object)?).await,
             ("autoscaling/v2", "HorizontalPodAutoscaler") => {
                 self.autoscaler(&decode(object)?).await
             }
@@ -102,15 +104,18 @@ impl<'a> Diagnosis<'a> {
         })
     }
 
-    async fn workload(self, workload: &WorkloadView) -> Vec<String> {
+    pub(super) async fn workload(self, workload: &WorkloadView) -> Vec<String> {
         let mut lines = vec![format!("{} {}", workload.label(), workload.state())];
+        if workload.phase() == WorkloadPhase::Done {
+            lines[0] += &explain::health_suffix(&workload.health(self.now));
+        }
         lines.extend(self.causes(workload).await);
         lines
     }
 
     /// Returns what keeps a workload from reaching its spec.
     pub async fn causes(self, workload: &WorkloadView) -> Vec<String> {
-        if workload.phase() == WorkloadPhase::Done {
+        if workload.phase() == WorkloadPhase::Done && !workload.health(self.now).is_problem() {
             return workload::controller_notes(workload, Vec::new());
         }
         let (warnings, pods) = tokio::join!(self.warnings(&workload.metadata), self.pods(workload));
@@ -143,87 +148,8 @@ impl<'a> Diagnosis<'a> {
         Ok(pods)
     }
 
-    /// Returns one paragraph for each cause that keeps some of the Pods from being ready.
-    async fn pod_causes(self, pods: &[Pod]) -> Vec<String> {
-        let mut groups = workload::group_by_cause(pods);
-        let others = groups.split_off(groups.len().min(CAUSES_MAX));
-        let shown = join_all(groups.iter().map(|group| self.pod_cause(group))).await;
-        let mut lines = shown.concat();
-        if !others.is_empty() {
-            let pods = explain::count(others.iter().map(|group| group.count).sum(), "Pod");
-            lines.push(format!("and {pods} with other causes"));
-        }
-        lines
-    }
-
-    async fn pod_cause(self, group: &PodsWithCause<'_>) -> Vec<String> {
-        let (example, mut lines) = (group.example, vec![group.headline()]);
-        let name = example.metadata.name.as_deref().unwrap_or_default();
-        let mut warnings = self.warnings(&example.metadata).await;
-        // An event often repeats the container's message.
-        warnings.retain(|event| {
-            let message = event.message.as_deref().unwrap_or_default();
-            !group
-                .cause
-                .text
-                .contains(message.trim_start_matches("Error: "))
-        });
-        lines.extend(pod::notes(example, warnings));
-        let mut volumes = example
-            .spec
-            .iter()
-            .flat_map(|spec| spec.volumes.iter().flatten());
-        let has_claims =
-            volumes.any(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
-        match &group.cause.details {
-            ObstacleDetails::Events if !has_claims => {}
-            ObstacleDetails::Scheduler | ObstacleDetails::Events => {
-                if let Ok(Some(task)) = self.get::<Task>("apis/stoa.dev/v1", "tasks", name).await {
-                    let status = task
-                        .status
-                        .iter()
-                        .filter(|it| it.state == TaskState::Pending);
-                    let waiting = status.flat_map(|status| &status.waiting);
-                    lines.extend(waiting.flat_map(explain::details));
-                    lines.extend(
-                        Box::pin(self.external_wait(&task))
-                            .await
-                            .unwrap_or_default(),
-                    );
-                    lines.extend(Box::pin(self.blocking_claims(&task)).await);
-                }
-            }
-            ObstacleDetails::Log {
-                container,
-                previous,
-            } => {
-                let log = self.log_tail(name, container, *previous);
-                let log = tokio::time::timeout(LOG_TIMEOUT, log).await;
-                lines.extend(log.ok().flatten().into_iter().flatten());
-            }
-        }
-        nested(lines)
-    }
-
-    async fn log_tail(self, pod: &str, container: &str, previous: bool) -> Option<Vec<String>> {
-        let path = format!("{}/{}/log", self.path("api/v1", "pods"), path_segment(pod));
-        let previous = previous.to_string();
-        let pairs = [
-            ("container", container),
-            ("tailLines", LOG_LINES),
-            ("previous", &previous),
-        ];
-        let path = with_query(&path, &pairs);
-        let text = read::text(self.client, &path).await.ok()?;
-        let lines = text.lines().map(|line| {
-            let start: String = line.chars().take(LOG_LINE_MAX).collect();
-            format!("log: {}", pod::one_line(&start))
-        });
-        Some(lines.collect())
-    }
-
-    async fn cronjob(self, own: &CronJob, now: Timestamp) -> Vec<String> {
-        let mut lines = cronjob::describe(own, now);
+    async fn cronjob(self, own: &CronJob) -> Vec<String> {
+        let mut lines = cronjob::describe(own, self.now);
         let warnings = self.warnings(&own.metadata).await;
         lines.extend(pod::latest_warnings(warnings, |_| true));
         let owner = Vec::from_iter(own.metadata.uid.clone());
@@ -240,7 +166,7 @@ impl<'a> Diagnosis<'a> {
         let Some(kind) = decode::<PodOwnerKind>(&to.kind.as_str().into()) else {
             return autoscaler::describe(own, None);
         };
-        let path = kind.collection_path(self.namespace);
+        let path = kind.collection_path(path_segment(self.namespace));
         let path = format!("{path}/{}", path_segment(&to.name));
         let found = self.find_at::<Value>(&path).await;
         let is_missing = matches!(found, Ok(None));
@@ -271,8 +197,41 @@ impl<'a> Diagnosis<'a> {
         read::list(self.client, &path).await.unwrap_or_default()
     }
 
+    /// Returns the error in the log of a Pod or a Task. If the latest run has just begun and has
+    /// written nothing, the one before is read.
+    async fn log_excerpt(self, path: &str, container: &str, previous: bool) -> Vec<String> {
+        for previous in ["false", "true"].into_iter().skip(usize::from(previous)) {
+            let pairs = [
+                ("container", container),
+                ("tailLines", log::TAIL_LINES),
+                ("previous", previous),
+            ];
+            let Some(text) = self
+                .agent_text(&with_query(&format!("{path}/log"), &pairs))
+                .await
+            else {
+                break;
+            };
+            if !text.is_empty() {
+                return log::excerpt(&text);
+            }
+        }
+        Vec::new()
+    }
+
+    /// Returns the subresource `sockets` of a Task, or of the Task of a Pod.
+    async fn sockets(self, name: &str) -> Option<String> {
+        let task = read::stoa_object(Some(self.namespace), "tasks", name);
+        self.agent_text(&format!("{task}/sockets")).await
+    }
+
+    async fn agent_text(self, path: &str) -> Option<String> {
+        let text = tokio::time::timeout(AGENT_TIMEOUT, read::text(self.client, path));
+        text.await.ok()?.ok()
+    }
+
     async fn workloads(self, kind: PodOwnerKind) -> Vec<WorkloadView> {
-        let path = kind.collection_path(self.namespace);
+        let path = kind.collection_path(path_segment(self.namespace));
         read::list(self.client, &path).await.unwrap_or_default()
     }
 

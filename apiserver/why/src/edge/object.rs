@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::diagnose::Diagnosis;
 use super::read::{self, ReadResult};
 use super::related::RelatedObjects;
-use crate::explain::{self, deletion, pod, reservation};
+use crate::explain::{self, deletion, reservation, workload};
 use crate::outline::ObjectOutline;
 use crate::response::{Why, WhyReference};
 
@@ -50,7 +50,9 @@ pub async fn explain_object(
         None => (&requested, singular),
     };
     let (outline, missing) = (&ObjectOutline::read(object), Mutex::default());
-    let diagnosis = Diagnosis::new(client, namespace).recording_missing(&missing);
+    let diagnosis = Diagnosis::new(client, namespace)
+        .at(now)
+        .recording_missing(&missing);
     let mut lines = match outline.type_() {
         (API_VERSION, "Task") => explain_task(client, diagnosis, object).await?,
         (API_VERSION, "TaskGroup") => Box::pin(diagnosis.group(&decode(object)?)).await?,
@@ -84,10 +86,7 @@ pub async fn explain_object(
         (API_VERSION, "Agent") => related.explain_agent(&decode(object)?).await,
         _ => Vec::new(),
     });
-    if own.type_() == ("v1", "Pod") {
-        let own: Pod = decode(&requested)?;
-        lines.extend(pod::notes(&own, diagnosis.warnings(&own.metadata).await));
-    }
+    lines.extend(Box::pin(explain_pod(diagnosis, &requested, now)).await?);
     lines.extend(explain_deletion(client, object).await?);
     let named = named_in_fields(object, outline)?;
     // The status of a Reservation or Volume may name a pool that nothing has read yet.
@@ -195,6 +194,27 @@ async fn explain_task(
         lines.extend(replaced.and_then(|replaced| replaced.message));
     }
     Ok(lines)
+}
+
+/// For a Pod or its Task, returns what the Pod's events and log add.
+async fn explain_pod(
+    diagnosis: Diagnosis<'_>,
+    object: &Value,
+    now: Timestamp,
+) -> ReadResult<Vec<String>> {
+    let pod: Option<Pod> = match ObjectOutline::read(object).type_() {
+        ("v1", "Pod") => Some(decode(object)?),
+        (API_VERSION, "Task") => diagnosis.pod_of(&decode(object)?).await,
+        _ => None,
+    };
+    Ok(match pod {
+        Some(pod) => {
+            diagnosis
+                .pod_evidence(&pod, workload::obstacle(&pod, now).as_ref())
+                .await
+        }
+        None => Vec::new(),
+    })
 }
 
 /// Explains what blocks a deletion, including an unreachable agent that has to stop the task.

@@ -4,6 +4,7 @@ use client::edge::exchange;
 use client::{ApiRequestError, FailureStatus};
 use http::{Request, Response};
 use http_body_util::BodyExt;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::client::Body;
 use manifests::codec;
@@ -12,7 +13,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::url::path_segment;
+use crate::url::{path_segment, with_query};
+
+/// Objects per request of a long list.
+const PAGE_SIZE: &str = "1000";
 
 /// A few lines of a log have no size limit of their own.
 const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -55,13 +59,38 @@ pub(super) async fn find<K: DeserializeOwned>(
 /// Returns the items of a list. Skips those that fail to decode, such as objects from a newer
 /// release.
 pub(super) async fn list<K: DeserializeOwned>(client: &Client, path: &str) -> ReadResult<Vec<K>> {
-    #[derive(Deserialize)]
-    struct UndecodedList {
-        items: Vec<Box<RawValue>>,
+    Ok(get::<UndecodedList>(client, path).await?.decode().collect())
+}
+
+/// Passes each item of a list to `visit`, with one page in memory at a time.
+pub(super) async fn for_each<K: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    mut visit: impl FnMut(K),
+) -> ReadResult<()> {
+    let mut next = Some(String::new());
+    while let Some(token) = next {
+        let query = [("limit", PAGE_SIZE), ("continue", &token)];
+        let page: UndecodedList = get(client, &with_query(path, &query)).await?;
+        page.decode().for_each(&mut visit);
+        next = page.metadata.continue_.filter(|token| !token.is_empty());
     }
-    let items = get::<UndecodedList>(client, path).await?.items.into_iter();
-    let items = items.filter_map(|item| codec::from_str(item.get()).ok());
-    Ok(items.collect())
+    Ok(())
+}
+
+#[derive(Deserialize)]
+struct UndecodedList {
+    #[serde(default)]
+    metadata: ListMeta,
+    items: Vec<Box<RawValue>>,
+}
+
+impl UndecodedList {
+    fn decode<K: DeserializeOwned>(&self) -> impl Iterator<Item = K> {
+        self.items
+            .iter()
+            .filter_map(|item| codec::from_str(item.get()).ok())
+    }
 }
 
 /// Returns the text that arrives before the response ends, breaks or exceeds [`TEXT_BYTES_MAX`].

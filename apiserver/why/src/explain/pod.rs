@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Event, Pod};
 
-/// Returns the Pod's unfinished conditions and its finalizers. If it is not ready, adds the latest
-/// warning of each reason, which names the probe or hook that has failed.
-pub(crate) fn notes(pod: &Pod, warnings: Vec<Event>) -> Vec<String> {
+use super::count;
+
+/// Returns the Pod's unfinished conditions and its finalizers. Unless it is healthy, adds the latest
+/// warning of each reason that still applies, which names the probe or hook that has failed.
+pub(crate) fn notes(pod: &Pod, mut warnings: Vec<Event>, now: Timestamp) -> Vec<String> {
     let status = pod.status.clone().unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
-    let is_ready = conditions
-        .iter()
-        .any(|one| one.type_ == "Ready" && one.status == "True");
+    let is_healthy = health::of_pod(pod, now).level == health::HealthLevel::Healthy;
+    warnings.retain(|event| !is_resolved(pod, event, now));
     let open = conditions.into_iter().filter(|one| {
         one.type_.starts_with("PodResize")
             || one.reason.as_deref() == Some("ReadinessGatesNotReady")
@@ -29,7 +31,7 @@ pub(crate) fn notes(pod: &Pod, warnings: Vec<Event>) -> Vec<String> {
     // The lines about the Task and its containers already cover these two.
     let is_new = |reason: &str| !matches!(reason, "FailedScheduling" | "BackOff");
     lines.extend(latest_warnings(warnings, |reason| {
-        (!is_ready || reason == "ResizeError") && is_new(reason)
+        (!is_healthy || reason == "ResizeError") && is_new(reason)
     }));
     if let Some(deadline) = &pod.metadata.deletion_timestamp {
         lines.push(format!(
@@ -40,6 +42,128 @@ pub(crate) fn notes(pod: &Pod, warnings: Vec<Event>) -> Vec<String> {
         lines.extend(finalizers.map(|name| format!("waiting for the finalizer {name}")));
     }
     lines
+}
+
+/// Returns the statuses of the init containers, and then those of the others.
+pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| {
+        let init = status.init_container_statuses.iter().flatten();
+        init.chain(status.container_statuses.iter().flatten())
+    })
+}
+
+/// Returns true if the container's present run has ended with an error.
+pub(crate) fn has_failed(container: &ContainerStatus) -> bool {
+    let mut ends = container.state.iter().flat_map(|state| &state.terminated);
+    ends.any(|end| end.exit_code != 0)
+}
+
+/// Returns true if the container waits without an error of its own.
+pub(super) fn is_being_created(container: &ContainerStatus) -> bool {
+    matches!(
+        waiting_reason(container),
+        Some("ContainerCreating" | "PodInitializing")
+    )
+}
+
+pub(super) fn waiting_reason(container: &ContainerStatus) -> Option<&str> {
+    container
+        .state
+        .as_ref()?
+        .waiting
+        .as_ref()?
+        .reason
+        .as_deref()
+}
+
+/// Returns the end of the container's present run, or else that of the run before, if that is
+/// the reason for its state.
+pub(super) fn relevant_end(
+    container: &ContainerStatus,
+    now: Timestamp,
+) -> Option<&ContainerStateTerminated> {
+    let is_crashing = waiting_reason(container) == Some("CrashLoopBackOff")
+        || health::recent_restart(container, now).is_some();
+    let last = container.last_state.iter().filter(|_| is_crashing);
+    container
+        .state
+        .iter()
+        .chain(last)
+        .find_map(|state| state.terminated.as_ref())
+}
+
+/// Returns true if the Pod has got past what a warning reports.
+fn is_resolved(pod: &Pod, event: &Event, now: Timestamp) -> bool {
+    let is_blocked = |one| {
+        !is_being_created(one) && waiting_reason(one).is_some_and(|it| it != "CrashLoopBackOff")
+    };
+    match event.reason.as_deref().unwrap_or_default() {
+        "FailedMount" | "FailedAttachVolume" | "FailedCreatePodSandBox" => {
+            // A blocked container has the present message in its state.
+            !containers(pod).all(is_being_created)
+        }
+        "Failed" => !containers(pod).all(is_being_created) && !containers(pod).any(is_blocked),
+        "Unhealthy" | "FailedPostStartHook" => {
+            let start = |one: &ContainerStatus| match relevant_end(one, now) {
+                Some(end) => end
+                    .started_at
+                    .clone()
+                    .filter(|_| one.restart_count > 0 || !one.ready),
+                None => one
+                    .state
+                    .clone()?
+                    .running?
+                    .started_at
+                    .filter(|_| !one.ready),
+            };
+            let first = containers(pod).filter_map(start).min();
+            event.last_timestamp.is_some() && event.last_timestamp < first
+        }
+        _ => false,
+    }
+}
+
+/// Returns what the Pod's spec says about the end of a container.
+pub(crate) fn end_note(pod: &Pod, name: &str, now: Timestamp) -> Option<String> {
+    let end = relevant_end(containers(pod).find(|one| one.name == name)?, now)?;
+    let spec = pod.spec.as_ref()?;
+    let mut all = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    if end.reason.as_deref() == Some("OOMKilled") {
+        let limits = all
+            .find(|one| one.name == name)?
+            .resources
+            .as_ref()?
+            .limits
+            .as_ref()?;
+        return Some(format!(
+            "it needs more than its memory limit of {}",
+            limits.get("memory")?.0
+        ));
+    }
+    (end.exit_code == 0 && spec.restart_policy.as_deref() == Some("Always")).then(|| {
+        "restartPolicy Always restarts it even after a success: keep its program in the foreground, \
+         or use a Job"
+            .to_owned()
+    })
+}
+
+/// Returns a line about a container that is ready, but has restarted recently.
+pub(super) fn restart_note(container: &ContainerStatus, now: Timestamp) -> Option<String> {
+    container
+        .state
+        .as_ref()?
+        .running
+        .as_ref()
+        .filter(|_| container.ready)?;
+    let end = ending(relevant_end(container, now)?);
+    let times = count(container.restart_count.try_into().ok()?, "time");
+    Some(format!(
+        "container {} is running, but has restarted {times}; its previous run {end}",
+        container.name
+    ))
 }
 
 /// Returns a line for the latest warning of each reason that `is_shown` accepts.
@@ -109,8 +233,37 @@ mod tests {
             event("Unhealthy", "first", 1),
             event("BackOff", "again", 3)
         ]);
-        let lines = notes(&Pod::default(), serde_json::from_value(events).unwrap());
+        let lines = notes(
+            &Pod::default(),
+            serde_json::from_value(events).unwrap(),
+            Timestamp::MAX,
+        );
         assert_eq!(lines, ["last Unhealthy event: second line"]);
+    }
+
+    #[test]
+    fn a_warning_is_dropped_once_the_pod_has_got_past_it() {
+        let at = |second: u8| format!("2026-01-01T00:00:0{second}Z");
+        let waiting = |reason| json!({"waiting": {"reason": reason}});
+        let running = |second| json!({"running": {"startedAt": at(second)}});
+        for (reason, state, is_shown) in [
+            ("FailedMount", waiting("ContainerCreating"), true),
+            ("FailedMount", waiting("CrashLoopBackOff"), false),
+            ("Failed", waiting("ImagePullBackOff"), true),
+            ("Failed", running(5), false),
+            ("Unhealthy", running(4), true),
+            ("Unhealthy", running(6), false),
+        ] {
+            let pod = json!({"status": {"containerStatuses": [{"state": state}]}});
+            let events = json!([{"reason": reason, "message": "m", "lastTimestamp": at(5)}]);
+            let pod = serde_json::from_value(pod).unwrap();
+            let lines = notes(
+                &pod,
+                serde_json::from_value(events).unwrap(),
+                Timestamp::MAX,
+            );
+            assert_eq!(lines.len(), usize::from(is_shown), "{reason} {state}");
+        }
     }
 
     #[test]

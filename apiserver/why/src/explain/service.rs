@@ -5,10 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::count;
+
+/// The label of an EndpointSlice that names its Service.
+pub(crate) const NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// Returns the number of ready endpoints. One endpoint can be in several slices.
 pub(crate) fn ready_endpoints(slices: &[EndpointSlice]) -> usize {
@@ -22,6 +26,32 @@ pub(crate) fn ready_endpoints(slices: &[EndpointSlice]) -> usize {
         (&one.addresses, name)
     });
     distinct.collect::<BTreeSet<_>>().len()
+}
+
+/// Returns the reason if the selector finds nothing, or a port has no target in any endpoint.
+pub(crate) fn endpoint_problem(
+    service: &Service,
+    slices: &[EndpointSlice],
+) -> Option<&'static str> {
+    let spec = service
+        .spec
+        .as_ref()
+        .filter(|spec| spec.external_name.is_none())?;
+    spec.selector.as_ref().filter(|pairs| !pairs.is_empty())?;
+    let used = slices
+        .iter()
+        .filter(|slice| slice.endpoints.iter().flatten().next().is_some());
+    if used.clone().next().is_none() {
+        return Some("NoEndpoints");
+    }
+    let targets = used.flat_map(|slice| slice.ports.iter().flatten());
+    let names: BTreeSet<_> = targets
+        .map(|port| port.name.as_deref().unwrap_or_default())
+        .collect();
+    let mut ports = spec.ports.iter().flatten();
+    ports
+        .any(|port| !names.contains(port.name.as_deref().unwrap_or_default()))
+        .then_some("TargetPortMissing")
 }
 
 /// Returns a line such as `service/web at 10.96.0.5:80 has 3 ready endpoints`.
@@ -107,8 +137,9 @@ pub(crate) fn container_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort>
     containers.flat_map(|container| container.ports.iter().flatten())
 }
 
-/// Reports each target port that the selected Pods do not have.
-pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod]) -> Vec<String> {
+/// Reports each target port that the selected Pods do not have. A program may listen on a port that
+/// its Pod does not declare, so numbers are compared only if its sockets are not known.
+pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod], knows_sockets: bool) -> Vec<String> {
     let declared = pods.iter().flat_map(container_ports).map(|port| {
         let name = port.name.as_ref().map(|name| format!(" ({name})"));
         format!("{}{}", port.container_port, name.unwrap_or_default())
@@ -132,7 +163,7 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod]) -> Vec<String> {
                     format!("port {own} has the targetPort {name}, which is missing in {pods}; {have}")
                 })
             }
-            // A program may listen on a port that its Pod does not declare.
+            IntOrString::Int(_) if knows_sockets => None,
             IntOrString::Int(number) => {
                 let lacking = lacking(&|port| port.container_port == number);
                 (lacking == pods.len() && !declared.is_empty()).then(|| {
@@ -144,16 +175,34 @@ pub(crate) fn port_problems(spec: &ServiceSpec, pods: &[Pod]) -> Vec<String> {
     problems.collect()
 }
 
+/// Returns the backends of an Ingress that are Services.
+pub(crate) fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
+    let rules = ingress
+        .spec
+        .iter()
+        .flat_map(|spec| spec.rules.iter().flatten());
+    let paths = rules.flat_map(|rule| rule.http.iter().flat_map(|http| &http.paths));
+    let default = ingress.spec.iter().flat_map(|spec| &spec.default_backend);
+    let all = paths.map(|path| &path.backend).chain(default);
+    all.filter_map(|one| one.service.as_ref()).collect()
+}
+
+/// Reports a backend whose port the Service does not have.
+pub(crate) fn missing_port(backend: &IngressServiceBackend, service: &Service) -> Option<String> {
+    let wanted = backend.port.as_ref()?;
+    let mut ports = service.spec.as_ref()?.ports.as_ref()?.iter();
+    let is_there = ports.any(|port| {
+        Some(port.port) == wanted.number || (port.name.is_some() && port.name == wanted.name)
+    });
+    let port = wanted.number.map(|number| number.to_string());
+    let port = port.or(wanted.name.clone())?;
+    (!is_there).then(|| format!("service/{} has no port {port}", backend.name))
+}
+
 #[cfg(test)]
 mod tests {
-    use serde::de::DeserializeOwned;
-
     use super::*;
-    use crate::workload::fixtures::rows;
-
-    fn read<K: DeserializeOwned>(yaml: &str) -> K {
-        serde_json::from_value(manifests::decode::parse_value(yaml.as_bytes()).unwrap()).unwrap()
-    }
+    use crate::workload::fixtures::{read, rows};
 
     #[test]
     fn the_nearest_labels_show_the_typo() {
@@ -181,7 +230,7 @@ mod tests {
         for [target, port, expected] in rows(table) {
             let spec = read(&format!("ports: [{{port: 80, targetPort: {target}}}]"));
             let pod = read(&format!("spec: {{containers: [{{ports: [{port}]}}]}}"));
-            assert_eq!(port_problems(&spec, &[pod]).join("\n"), expected);
+            assert_eq!(port_problems(&spec, &[pod], false).join("\n"), expected);
         }
     }
 

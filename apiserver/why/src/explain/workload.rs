@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod, PodCondition};
 use manifests::condition::Condition;
 
-use super::pod::{container_problem, latest_warnings};
+use super::pod::{self, container_problem, latest_warnings};
 use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
 
 /// Pods that are not ready for the same cause.
@@ -23,7 +24,9 @@ pub(crate) struct PodsWithCause<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PodObstacle {
     /// Equal for Pods with the same cause.
-    key: String,
+    pub(crate) key: String,
+    /// True if Pods of different workloads can have this cause in common.
+    pub(crate) is_shared: bool,
     pub(crate) text: String,
     pub(crate) details: ObstacleDetails,
 }
@@ -50,10 +53,13 @@ impl PodsWithCause<'_> {
     }
 }
 
-/// Groups the Pods that are neither ready nor successful by cause, the most frequent first.
-pub(crate) fn group_by_cause(pods: &[Pod]) -> Vec<PodsWithCause<'_>> {
+/// Groups the Pods that are neither healthy nor successful by cause, the most frequent first.
+pub(crate) fn group_by_cause(pods: &[Pod], now: Timestamp) -> Vec<PodsWithCause<'_>> {
     let mut groups: BTreeMap<String, PodsWithCause<'_>> = BTreeMap::new();
-    for (example, cause) in pods.iter().filter_map(|pod| Some((pod, obstacle(pod)?))) {
+    for (example, cause) in pods
+        .iter()
+        .filter_map(|pod| Some((pod, obstacle(pod, now)?)))
+    {
         let group = groups.entry(cause.key.clone()).or_insert(PodsWithCause {
             count: 0,
             example,
@@ -76,11 +82,13 @@ pub fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
 }
 
-fn obstacle(pod: &Pod) -> Option<PodObstacle> {
+/// Returns `None` if the Pod is healthy or has succeeded.
+pub(crate) fn obstacle(pod: &Pod, now: Timestamp) -> Option<PodObstacle> {
     let status = pod.status.as_ref();
     let plain = |text: String, details| PodObstacle {
         // The scheduler's messages contain amounts, which differ from Pod to Pod.
         key: text.replace(|c: char| c.is_ascii_digit(), ""),
+        is_shared: true,
         text,
         details,
     };
@@ -89,7 +97,8 @@ fn obstacle(pod: &Pod) -> Option<PodObstacle> {
         let text = "is being deleted".to_owned();
         return Some(plain(text, ObstacleDetails::Events));
     }
-    if is_ready(pod) || phase == Some("Succeeded") {
+    if phase == Some("Succeeded") || health::of_pod(pod, now).level == health::HealthLevel::Healthy
+    {
         return None;
     }
     if let Some(status) = status.filter(|status| status.reason.is_some()) {
@@ -103,14 +112,16 @@ fn obstacle(pod: &Pod) -> Option<PodObstacle> {
         let text = format!("is not scheduled: {message}");
         return Some(plain(text, ObstacleDetails::Scheduler));
     }
-    let lists = status.into_iter().flat_map(|status| {
-        let init = status.init_container_statuses.iter().flatten();
-        init.chain(status.container_statuses.iter().flatten())
-    });
-    // A container that waits for the others to start is a symptom.
-    let of_containers = lists.filter_map(container_obstacle).min_by_key(|cause| {
-        cause.text.contains("PodInitializing") || cause.text.contains("ContainerCreating")
-    });
+    // A container that is not ready, or waits for the others to start, may be a symptom.
+    let rank = |one| {
+        (
+            pod::is_being_created(one),
+            pod::waiting_reason(one).is_none() && pod::relevant_end(one, now).is_none(),
+        )
+    };
+    let causes =
+        pod::containers(pod).filter_map(|one| Some((rank(one), container_obstacle(one, now)?)));
+    let of_containers = causes.min_by_key(|(rank, _)| *rank).map(|(_, cause)| cause);
     Some(of_containers.unwrap_or_else(|| {
         let ready = condition(pod, "Ready").cloned().unwrap_or_default();
         let text = format!("is not ready: {}", join(&ready.reason, &ready.message));
@@ -121,27 +132,40 @@ fn obstacle(pod: &Pod) -> Option<PodObstacle> {
     }))
 }
 
-fn container_obstacle(container: &ContainerStatus) -> Option<PodObstacle> {
-    let text = container_problem(container)?;
-    let state = container.state.clone().unwrap_or_default();
-    let waiting = state.waiting.and_then(|waiting| waiting.reason);
-    let last = container.last_state.clone().unwrap_or_default().terminated;
-    let previous = waiting.as_deref() == Some("CrashLoopBackOff");
-    let exit = state.terminated.or(last.filter(|_| previous));
-    let container_name = container.name.clone();
-    // A container alternates between an error and the backoff after it. Both have one cause.
-    let cause = match (&exit, waiting.as_deref()) {
-        (Some(exit), _) => format!("{} {:?}", exit.exit_code, exit.reason),
-        (None, Some("ErrImagePull" | "ImagePullBackOff")) => format!("pull {}", container.image),
-        (None, reason) => format!("{reason:?}"),
+fn container_obstacle(container: &ContainerStatus, now: Timestamp) -> Option<PodObstacle> {
+    let text = container_problem(container).or_else(|| pod::restart_note(container, now))?;
+    let (end, waiting) = (
+        pod::relevant_end(container, now),
+        pod::waiting_reason(container),
+    );
+    let name = container.name.clone();
+    // A container alternates between an error, the backoff and the next run. All have one cause.
+    let (key, is_shared) = match (waiting, end) {
+        (Some("ErrImagePull" | "ImagePullBackOff"), _) => {
+            (format!("pull {}", container.image), true)
+        }
+        (Some("CreateContainerConfigError"), _) => {
+            (text.replacen(&format!("container {name}"), "", 1), true)
+        }
+        (_, Some(end)) => (format!("{name} {} {:?}", end.exit_code, end.reason), false),
+        (reason, None) => (format!("{name} {reason:?}"), false),
+    };
+    let is_running = container
+        .state
+        .as_ref()
+        .is_some_and(|it| it.running.is_some());
+    let details = match !is_shared && (is_running || end.is_some()) {
+        true => ObstacleDetails::Log {
+            container: name,
+            previous: is_running && end.is_some(),
+        },
+        false => ObstacleDetails::Events,
     };
     Some(PodObstacle {
-        key: format!("{container_name} {cause}"),
+        key,
+        is_shared,
         text,
-        details: exit.map_or(ObstacleDetails::Events, |_| ObstacleDetails::Log {
-            container: container_name,
-            previous,
-        }),
+        details,
     })
 }
 
@@ -184,9 +208,19 @@ pub(crate) fn controller_notes(workload: &WorkloadView, warnings: Vec<Event>) ->
         })
         .collect();
     lines.extend(problems.iter().copied().map(condition_line));
+    let has_all_pods = match workload.kind {
+        PodOwnerKind::Job => workload.status.active > 0,
+        PodOwnerKind::Deployment
+        | PodOwnerKind::ReplicaSet
+        | PodOwnerKind::ReplicationController
+        | PodOwnerKind::StatefulSet
+        | PodOwnerKind::DaemonSet => workload.status.replicas >= workload.desired(),
+    };
     lines.extend(latest_warnings(warnings, |reason| {
-        let mut reported = problems.iter();
-        !reported.any(|one| one.reason.as_deref() == Some(reason))
+        let is_reported = problems
+            .iter()
+            .any(|one| one.reason.as_deref() == Some(reason));
+        !(is_reported || reason == "FailedCreate" && has_all_pods)
     }));
     lines
 }
@@ -250,7 +284,7 @@ mod tests {
             with_container(&json!({"running": {}}), &none),
         ];
         pods.extend((0..5_000).map(|free| unscheduled(&format!("needs 9 cpus, {free} free"))));
-        let groups = group_by_cause(&pods);
+        let groups = group_by_cause(&pods, Timestamp::MAX);
         let lines: Vec<_> = groups.iter().map(PodsWithCause::headline).collect();
         assert_eq!(
             lines,
@@ -264,7 +298,7 @@ mod tests {
         );
         let log = ObstacleDetails::Log {
             container: "c".to_owned(),
-            previous: true,
+            previous: false,
         };
         assert_eq!(groups[2].cause.details, log);
     }
@@ -275,6 +309,7 @@ mod tests {
             Deployment | | conditions: [{type: ReplicaFailure, status: "True", reason: FailedCreate, message: quota}] | ReplicaFailure=True: FailedCreate, quota
             StatefulSet | | | last FailedCreate event: exceeded quota
             StatefulSet | replicas: 0 | |
+            StatefulSet | | replicas: 1 |
             DaemonSet | | | no node meets its nodeSelector, affinity and tolerations
             Deployment | replicas: 0, paused: true | | changes of its template wait for `stoa rollout resume deployment/w`"#;
         for [kind, spec, status, expected] in rows(table) {

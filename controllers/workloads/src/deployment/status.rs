@@ -1,5 +1,6 @@
-//! The status of a Deployment: the sums over its ReplicaSets, and its three conditions.
+//! The status of a Deployment: the sums over its ReplicaSets, and its conditions.
 
+use health::{Health, PODS_HEALTHY};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{
     DeploymentCondition, DeploymentStatus, ReplicaSet, ReplicaSetStatus,
@@ -51,6 +52,7 @@ impl<'a> StatusWriter<'a> {
         };
         writer.set_available();
         writer.set_paused();
+        writer.copy_pod_health();
         if let Some(set) = current.filter(|_| writer.reason().is_none()) {
             writer.set_progressing(
                 "True",
@@ -212,6 +214,17 @@ impl<'a> StatusWriter<'a> {
                 self.set(REPLICA_FAILURE, &one.status, &reason, message);
             }
             None => self.remove(REPLICA_FAILURE),
+        }
+    }
+
+    fn copy_pod_health(&mut self) {
+        let statuses = self.sync.sets.iter().flat_map(|set| &set.status);
+        let all = statuses.flat_map(|it| &it.conditions).flatten();
+        let reported = all.filter(|one| one.type_ == PODS_HEALTHY);
+        let reported = reported.filter_map(|one| one.reason.clone().zip(one.message.clone()));
+        match reported.max_by_key(|(reason, _)| Health::problem(reason).level) {
+            Some((reason, message)) => self.set(PODS_HEALTHY, "False", &reason, message),
+            None => self.remove(PODS_HEALTHY),
         }
     }
 

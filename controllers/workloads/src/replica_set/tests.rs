@@ -59,6 +59,10 @@ fn the_status_counts_the_writes_of_its_plan() {
     let expected = json!({
         "observedGeneration": 1, "replicas": 4, "fullyLabeledReplicas": 4, "readyReplicas": 2,
         "availableReplicas": 1, "terminatingReplicas": 1,
+        "conditions": [{
+            "type": "PodsHealthy", "status": "False", "reason": "NotReady",
+            "message": "At least one Pod has this problem.", "lastTransitionTime": "2030-01-01T00:00:00Z",
+        }],
     });
     assert_eq!(status(&plan), expected);
     assert_eq!(plan.requeue_at, "2030-01-01T00:00:08Z".parse().ok());

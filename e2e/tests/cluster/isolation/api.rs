@@ -302,6 +302,7 @@ fn non_discovery_requests() -> Vec<IsolationRequest> {
     for namespace in [B, A, ""] {
         let path = format!("/apis/stoa.dev/v1/overview?namespace={namespace}");
         paths.extend([format!("{path}&watch=true&timeoutSeconds=2"), path]);
+        paths.push(format!("/apis/stoa.dev/v1/problems?namespace={namespace}"));
     }
     for route in routes {
         let places = [

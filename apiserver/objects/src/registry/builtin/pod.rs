@@ -5,7 +5,9 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use serde_json::json;
 
-use super::{age_column, base_descriptor, column, computed, path_column, typed, wide};
+use super::{
+    age_column, base_descriptor, column, computed, health_column, path_column, typed, wide,
+};
 use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{ColumnSource, ResourceDescriptor, Subresources};
 
@@ -93,7 +95,7 @@ fn pod() -> ResourceDescriptor {
             scale: None,
             extra: POD_SUBRESOURCES.into(),
         },
-        columns: columns.chain(more).collect(),
+        columns: columns.chain(more).chain([wide(health_column())]).collect(),
         selectable: POD_SELECTABLE.map(String::from).into(),
         generation: true,
         returns_deleted: true,

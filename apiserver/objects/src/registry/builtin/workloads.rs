@@ -8,7 +8,7 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::ReplicationController;
 use schemars::JsonSchema;
 
-use super::{age_column, base_descriptor, column, computed, schema_of, typed, wide};
+use super::{age_column, base_descriptor, column, computed, health_column, schema_of, typed, wide};
 use crate::registry::lazy_schema::LazySchema;
 use crate::registry::{Column, ColumnSource, ResourceDescriptor, ScalePaths, Subresources};
 
@@ -38,15 +38,23 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 8] {
         computed("Last Schedule"),
     ];
     [
-        counted(workload::<ReplicationController>(&["rc"], counts())),
+        with_health(counted(workload::<ReplicationController>(
+            &["rc"],
+            counts(),
+        ))),
         controller_revision(),
-        workload::<DaemonSet>(&["ds"], daemon_set),
-        scalable(workload::<Deployment>(&["deploy"], deployment)),
-        counted(workload::<ReplicaSet>(&["rs"], counts())),
-        stateful_set,
+        with_health(workload::<DaemonSet>(&["ds"], daemon_set)),
+        with_health(scalable(workload::<Deployment>(&["deploy"], deployment))),
+        with_health(counted(workload::<ReplicaSet>(&["rs"], counts()))),
+        with_health(stateful_set),
         workload::<CronJob>(&["cj"], cron_job),
-        job,
+        with_health(job),
     ]
+}
+
+fn with_health(mut resource: ResourceDescriptor) -> ResourceDescriptor {
+    resource.columns.push(wide(health_column()));
+    resource
 }
 
 pub(super) fn integer(name: &str) -> Column {

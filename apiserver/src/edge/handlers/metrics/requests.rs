@@ -25,12 +25,13 @@ const BUCKETS_S: [f64; 14] = [
 ];
 
 /// Resources that are served without a descriptor.
-const STOA_ENDPOINTS: [&str; 7] = [
+const STOA_ENDPOINTS: [&str; 8] = [
     "transactions",
     "join",
     "heartbeats",
     "members",
     "overview",
+    "problems",
     "datakeys",
     "usage",
 ];

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressServiceBackend};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::core::PartialObjectMeta;
 use manifests::kinds::Task;
 
 use super::{Diagnosis, nested};
 use crate::edge::read::{self, ReadResult, error_text};
+use crate::explain::reachability::{ReachabilityNote, SampleEndpoint};
 use crate::explain::{self, pod, service};
 use crate::url::path_segment;
 use crate::workload::PodOwnerKind;
@@ -20,23 +21,46 @@ const INGRESS_CONTROLLER: &str = "stoa.dev/ingress";
 impl Diagnosis<'_> {
     /// Returns the number of a Service's ready endpoints.
     pub async fn ready_endpoints(self, own: &Service) -> ReadResult<usize> {
+        Ok(service::ready_endpoints(&self.slices(own).await?))
+    }
+
+    async fn slices(self, own: &Service) -> ReadResult<Vec<EndpointSlice>> {
         let name = own.metadata.name.as_deref().unwrap_or_default();
-        let selector = format!("kubernetes.io/service-name={name}");
-        let slices =
-            self.list::<EndpointSlice>("apis/discovery.k8s.io/v1", "endpointslices", &selector);
-        Ok(service::ready_endpoints(&slices.await?))
+        let selector = format!("{}={name}", service::NAME_LABEL);
+        self.list("apis/discovery.k8s.io/v1", "endpointslices", &selector)
+            .await
+    }
+
+    /// Returns what keeps connections from an endpoint, and whether its sockets are known.
+    pub(in crate::edge) async fn reachability(
+        self,
+        endpoint: &SampleEndpoint,
+        policies: &[NetworkPolicy],
+    ) -> (Vec<ReachabilityNote>, bool) {
+        let sockets = self.sockets(&endpoint.name).await;
+        let mut notes = sockets
+            .as_ref()
+            .map_or(Vec::new(), |text| endpoint.socket_problems(text));
+        if !policies.is_empty()
+            && let Ok(Some(pod)) = self.get::<Pod>("api/v1", "pods", &endpoint.name).await
+        {
+            let peers = self.list("apis/stoa.dev/v1", "peersets", "").await;
+            notes.extend(endpoint.policy_notes(&pod, policies, &peers.unwrap_or_default()));
+        }
+        (notes, sockets.is_some())
     }
 
     /// Explains a Service, starting with a one-line summary.
     pub async fn service(self, own: &Service) -> Vec<String> {
         let spec = own.spec.clone().unwrap_or_default();
-        let ready = match self.ready_endpoints(own).await {
-            Ok(ready) => ready,
+        let slices = match self.slices(own).await {
+            Ok(slices) => slices,
             Err(error) => {
                 let error = error_text(&error);
                 return vec![format!("cannot list the Service's endpoints: {error}")];
             }
         };
+        let ready = service::ready_endpoints(&slices);
         let mut lines = vec![service::headline(own, ready)];
         if spec.external_name.is_some() {
             return lines;
@@ -55,13 +79,21 @@ impl Diagnosis<'_> {
             );
             return lines;
         };
+        let mut knows_sockets = false;
+        if let Some(endpoint) = SampleEndpoint::of(&slices) {
+            let policies = self.list("apis/networking.k8s.io/v1", "networkpolicies", "");
+            let policies = policies.await.unwrap_or_default();
+            let notes;
+            (notes, knows_sockets) = Box::pin(self.reachability(&endpoint, &policies)).await;
+            lines.extend(notes.into_iter().map(|note| note.text));
+        }
         let labels = service::format_labels(selector);
         match self.list::<Pod>("api/v1", "pods", &labels).await {
             Ok(pods) if pods.is_empty() && ready == 0 => {
                 lines.extend(self.unmatched(selector).await)
             }
             Ok(pods) => {
-                lines.extend(service::port_problems(&spec, &pods));
+                lines.extend(service::port_problems(&spec, &pods, knows_sockets));
                 lines.extend(self.pod_causes(&pods).await);
             }
             Err(error) => lines.push(format!("cannot list its Pods: {}", error_text(&error))),
@@ -100,7 +132,7 @@ impl Diagnosis<'_> {
         lines
     }
 
-    pub(super) async fn ingress(self, own: &Ingress) -> Vec<String> {
+    pub(in crate::edge) async fn ingress(self, own: &Ingress) -> Vec<String> {
         let mut lines = self.ingress_address(own).await;
         let warnings = self.warnings(&own.metadata).await;
         lines.extend(pod::latest_warnings(warnings, |_| true));
@@ -116,16 +148,13 @@ impl Diagnosis<'_> {
                 ));
             }
         }
-        let rules = spec.rules.iter().flatten();
-        let paths = rules.flat_map(|rule| rule.http.iter().flat_map(|http| &http.paths));
-        let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
-        let backends: Vec<_> = backends.filter_map(|one| one.service.as_ref()).collect();
+        let backends = service::backends(own);
         let names: BTreeSet<_> = backends.iter().map(|backend| &backend.name).collect();
         for name in names {
             match self.get::<Service>("api/v1", "services", name).await {
                 Ok(Some(found)) => {
                     let own = backends.iter().filter(|backend| backend.name == *name);
-                    let missing = own.filter_map(|backend| missing_port(backend, &found));
+                    let missing = own.filter_map(|backend| service::missing_port(backend, &found));
                     lines.extend(missing.collect::<BTreeSet<_>>());
                     lines.extend(nested(self.service(&found).await));
                 }
@@ -180,16 +209,4 @@ impl Diagnosis<'_> {
         };
         vec![format!("ingress/{name} has no address"), cause]
     }
-}
-
-/// Reports a backend whose port the Service does not have.
-fn missing_port(backend: &IngressServiceBackend, service: &Service) -> Option<String> {
-    let wanted = backend.port.as_ref()?;
-    let mut ports = service.spec.as_ref()?.ports.as_ref()?.iter();
-    let is_there = ports.any(|port| {
-        Some(port.port) == wanted.number || (port.name.is_some() && port.name == wanted.name)
-    });
-    let port = wanted.number.map(|number| number.to_string());
-    let port = port.or(wanted.name.clone())?;
-    (!is_there).then(|| format!("service/{} has no port {port}", backend.name))
 }

@@ -18,6 +18,22 @@ impl Diagnosis<'_> {
             lines[0] = format!("{} is pending: {}", explain::label(task), wait.remove(0));
             lines.extend(wait);
         }
+        let (health, state) = (health::of_task(task, self.now), explain::state(task));
+        if state == TaskState::Running {
+            lines[0] += &explain::health_suffix(&health);
+        }
+        lines.extend(explain::health_notes(task, &health, self.now));
+        if health.is_problem() && task.spec.pod.is_none() && health.reason != "Unschedulable" {
+            let name = task.metadata.name.as_deref().unwrap_or_default();
+            let path = read::stoa_object(Some(self.namespace), "tasks", name);
+            let mut containers = task.status.iter().flat_map(|status| &status.containers);
+            let failed = containers.find(|one| explain::pod::has_failed(one));
+            let previous = state == TaskState::Pending || health.reason == "Restarted";
+            lines.extend(
+                self.log_excerpt(&path, failed.map_or("", |one| &one.name), previous)
+                    .await,
+            );
+        }
         lines
     }
 

@@ -1,11 +1,12 @@
-//! One view of the kinds that own Pods, and how far such an object is from its spec. No I/O.
+//! One view of the kinds that own Pods, how far such an object is from its spec, and its health.
 
 pub mod fixtures;
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use manifests::codec;
 use manifests::condition::Condition;
 use manifests::selector::{format_selector, selector_of};
@@ -13,7 +14,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::url::path_segment;
+use crate::PODS_HEALTHY;
+use crate::level::{Health, HealthLevel};
 
 /// The kinds that run Pods from a template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -33,7 +35,8 @@ impl PodOwnerKind {
         format!("{self:?}").to_lowercase()
     }
 
-    const fn api_version(self) -> &'static str {
+    /// Returns the kind's `apiVersion`.
+    pub const fn api_version(self) -> &'static str {
         match self {
             Self::Deployment | Self::ReplicaSet | Self::StatefulSet | Self::DaemonSet => "apps/v1",
             Self::ReplicationController => "v1",
@@ -41,11 +44,12 @@ impl PodOwnerKind {
         }
     }
 
-    /// Returns the API path of the kind's objects in a namespace.
-    pub fn collection_path(self, namespace: &str) -> String {
+    /// Returns the API path of the kind's objects in a namespace. The caller percent-encodes a name
+    /// that may be invalid.
+    pub fn collection_path(self, namespace: impl std::fmt::Display) -> String {
         let version = self.api_version();
         let root = if version == "v1" { "api" } else { "apis" };
-        let (namespace, singular) = (path_segment(namespace), self.singular());
+        let singular = self.singular();
         format!("/{root}/{version}/namespaces/{namespace}/{singular}s")
     }
 }
@@ -71,11 +75,11 @@ pub struct WorkloadViewSpec {
     replicas: Option<i32>,
     completions: Option<i32>,
     pub paused: bool,
-    pub(crate) suspend: bool,
+    pub suspend: bool,
     selector: Option<EitherSelector>,
     pub template: PodTemplateSpec,
     update_strategy: UpdateStrategyView,
-    pub(crate) volume_claim_templates: Option<IgnoredAny>,
+    pub volume_claim_templates: Option<IgnoredAny>,
 }
 
 /// A ReplicationController has a plain map where the other kinds have a `LabelSelector`.
@@ -113,8 +117,10 @@ pub struct WorkloadViewStatus {
     pub available_replicas: i32,
     pub ready_replicas: i32,
     desired_number_scheduled: i32,
-    pub(crate) update_revision: String,
-    active: i32,
+    pub update_revision: String,
+    pub active: i32,
+    ready: i32,
+    start_time: Option<Time>,
     succeeded: i32,
     failed: i32,
     pub conditions: Vec<Condition>,
@@ -241,6 +247,45 @@ impl WorkloadView {
         }
     }
 
+    /// Returns its health, which is never better than that of its worst Pod.
+    pub fn health(&self, now: Timestamp) -> Health {
+        let conditions = self.status.conditions.iter();
+        let reported = conditions.filter(|one| {
+            matches!(
+                (&*one.kind, &*one.status),
+                ("ReplicaFailure", "True") | (PODS_HEALTHY, "False")
+            )
+        });
+        let problems = reported.chain(self.failure());
+        let problems =
+            problems.map(|one| Health::problem(one.reason.as_deref().unwrap_or(&one.kind)));
+        problems.fold(self.health_of_counts(now), Health::or_worse)
+    }
+
+    fn health_of_counts(&self, now: Timestamp) -> Health {
+        use PodOwnerKind::{DaemonSet, Deployment, Job};
+        let status = &self.status;
+        // A Deployment with the strategy Recreate has no Pods for a while.
+        let lacks_pods = self.kind != Deployment
+            && self.is_observed()
+            && status.replicas == status.available_replicas
+            && status.replicas < self.desired();
+        match (self.phase(), self.kind) {
+            (WorkloadPhase::Done, Job) => HealthLevel::Completed.into(),
+            (WorkloadPhase::Done, DaemonSet) if self.desired() == 0 => Health::problem("NoNodes"),
+            (WorkloadPhase::Done, _) if self.desired() > 0 => HealthLevel::Healthy.into(),
+            (WorkloadPhase::Done | WorkloadPhase::Stopped, _) => HealthLevel::Stopped.into(),
+            (_, Job) if status.failed > 0 && status.ready == 0 => Health::problem("PodsFailed"),
+            (_, Job) if status.ready == 0 && status.succeeded == 0 => {
+                Health::after_grace("NotReady", status.start_time.as_ref().map(|at| at.0), now)
+            }
+            (_, kind) if kind != Job && lacks_pods => Health::problem("PodsMissing"),
+            (WorkloadPhase::Progressing | WorkloadPhase::Failed, _) => {
+                HealthLevel::Progressing.into()
+            }
+        }
+    }
+
     /// Describes the state, to follow the label: `is rolled out: 3 of 3 replicas available`.
     pub fn state(&self) -> String {
         if !self.is_observed() {
@@ -292,7 +337,7 @@ pub fn is_controlled_by(object: &ObjectMeta, uids: &[String]) -> bool {
 }
 
 /// Returns true if an object has this owner, whether that is its controller or not.
-pub(crate) fn is_owned_by(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
+pub fn is_owned_by(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
     let mut references = object.owner_references.iter().flatten();
     references.any(|reference| Some(&reference.uid) == owner.uid.as_ref())
 }

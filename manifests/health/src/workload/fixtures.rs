@@ -1,7 +1,8 @@
-//! Builders for the table tests of this crate and of the CLI.
+//! Builders for the table tests of this crate, of `why` and of the CLI.
 #![allow(clippy::unwrap_used, reason = "only tests call these functions")]
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{PodOwnerKind, WorkloadView};
@@ -21,6 +22,11 @@ pub fn view(kind: &str, spec: &str, status: &str) -> WorkloadView {
         "metadata": {"name": "w", "namespace": "default", "uid": "u", "generation": 2},
     });
     WorkloadView::read(&object).unwrap()
+}
+
+/// Decodes YAML.
+pub fn read<K: DeserializeOwned>(yaml: &str) -> K {
+    serde_json::from_value(manifests::decode::parse_value(yaml.as_bytes()).unwrap()).unwrap()
 }
 
 /// Returns the rows of a table whose columns are separated by `|`.

@@ -37,6 +37,28 @@ fn the_state_follows_from_spec_and_status() {
 }
 
 #[test]
+fn a_workload_is_no_healthier_than_its_pods_and_its_rollout() {
+    let table = "
+        Deployment | | replicas: 1, updatedReplicas: 1, availableReplicas: 1 | Healthy
+        Deployment | | replicas: 1, updatedReplicas: 1, availableReplicas: 1, conditions: [{type: PodsHealthy, status: 'False', reason: CrashLoopBackOff}] | Failing:CrashLoopBackOff
+        Deployment | | replicas: 2, updatedReplicas: 1, availableReplicas: 1 | Progressing
+        Deployment | | replicas: 2, availableReplicas: 1, conditions: [{type: PodsHealthy, status: 'False', reason: NotReady}] | Degraded:NotReady
+        Deployment | | conditions: [{type: Progressing, status: 'False', reason: ProgressDeadlineExceeded}] | Failing:ProgressDeadlineExceeded
+        Deployment | | conditions: [{type: ReplicaFailure, status: 'True', reason: FailedCreate}] | Failing:FailedCreate
+        Deployment | replicas: 0 | | Stopped
+        StatefulSet | | | Degraded:PodsMissing
+        DaemonSet | | | Degraded:NoNodes
+        Job | | active: 1, startTime: '2020-01-01T00:00:00Z' | Degraded:NotReady
+        Job | | active: 1, ready: 1, failed: 1 | Progressing
+        Job | | failed: 1 | Degraded:PodsFailed
+        Job | | failed: 1, conditions: [{type: Complete, status: 'True'}] | Completed";
+    for [kind, spec, status, expected] in rows(table) {
+        let health = view(kind, spec, status).health(Timestamp::MAX);
+        assert_eq!(health.to_string(), expected, "{kind} {status}");
+    }
+}
+
+#[test]
 fn both_forms_of_selector_are_read() {
     let table = "
         ReplicationController | selector: {a: b, c: d} | a=b,c=d

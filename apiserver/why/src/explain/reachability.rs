@@ -1,0 +1,333 @@
+//! Explains why connections to a ready endpoint of a Service fail: nothing listens on its address
+//! and port, or NetworkPolicies drop them.
+
+use std::net::{IpAddr, SocketAddr};
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{
+    NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort,
+    NetworkPolicySpec,
+};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+use manifests::kinds::peer_set::{PeerQuery, PeerSet};
+use manifests::selector::{format_selector, matches_labels};
+
+use super::first_names;
+use super::service::container_ports;
+
+/// One ready endpoint, which stands for all.
+#[derive(Clone, Debug)]
+pub(crate) struct SampleEndpoint {
+    /// `pod` or `task`.
+    kind: String,
+    pub(crate) name: String,
+    address: IpAddr,
+    /// The protocol and number of each target port.
+    ports: Vec<(String, i32)>,
+}
+
+/// A line about the way to an endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReachabilityNote {
+    /// Set if no client can connect.
+    pub(crate) problem: Option<&'static str>,
+    pub(crate) text: String,
+}
+
+impl SampleEndpoint {
+    /// Returns the first ready endpoint that is a Pod or a Task.
+    pub(crate) fn of(slices: &[EndpointSlice]) -> Option<Self> {
+        slices.iter().find_map(|slice| {
+            let mut all = slice.endpoints.iter().flatten();
+            let one =
+                all.find(|one| one.conditions.as_ref().and_then(|it| it.ready) != Some(false))?;
+            let target = one.target_ref.as_ref()?;
+            let ports = slice.ports.iter().flatten();
+            Some(Self {
+                kind: target.kind.as_ref()?.to_lowercase(),
+                name: target.name.clone()?,
+                address: one.addresses.first()?.parse().ok()?,
+                ports: ports
+                    .filter_map(|port| port.protocol.clone().zip(port.port))
+                    .collect(),
+            })
+        })
+    }
+
+    /// Compares the target ports with the text of the subresource `sockets`.
+    pub(crate) fn socket_problems(&self, sockets: &str) -> Vec<ReachabilityNote> {
+        let label = format!("{}/{}", self.kind, self.name);
+        let known = self.ports.iter().filter(|(protocol, _)| protocol != "SCTP");
+        let problems = known.filter_map(|(protocol, port)| {
+            let all = listening(sockets, protocol);
+            let on_port: Vec<_> = all.iter().filter(|one| i32::from(one.port()) == *port).collect();
+            if on_port.iter().any(|one| one.ip().is_unspecified() || one.ip() == self.address) {
+                return None;
+            }
+            let (reason, text) = match on_port.first() {
+                Some(own) if own.ip().is_loopback() => ("LoopbackOnly", format!(
+                    "{label} listens only on the loopback address {own}, so it refuses the Service's connections; make it listen on 0.0.0.0:{port}"
+                )),
+                Some(_) | None => ("NotListening", format!(
+                    "{label} does not listen on the targetPort {port}/{protocol}; {}",
+                    describe_sockets(sockets, protocol)
+                )),
+            };
+            Some(ReachabilityNote { problem: Some(reason), text })
+        });
+        problems.collect()
+    }
+
+    /// Returns what the namespace's policies do to connections to the endpoint's Pod.
+    pub(crate) fn policy_notes(
+        &self,
+        pod: &Pod,
+        policies: &[NetworkPolicy],
+        peers: &[PeerSet],
+    ) -> Vec<ReachabilityNote> {
+        // Policies do not apply to the host's network.
+        if pod
+            .status
+            .as_ref()
+            .is_some_and(|it| it.pod_ip == it.host_ip)
+        {
+            return Vec::new();
+        }
+        let selects = |spec: &NetworkPolicySpec| {
+            matches_labels(&spec.pod_selector.clone().unwrap_or_default(), pod.labels())
+        };
+        let mut isolating = of_type(policies, "Ingress");
+        isolating.retain(|(_, spec)| selects(spec));
+        let egress = of_type(policies, "Egress");
+        let mut notes = Vec::new();
+        for (protocol, port) in &self.ports {
+            let target = (pod, protocol.as_str(), *port);
+            notes.extend(ingress_note(&isolating, peers, target));
+            notes.extend(egress_note(&egress, target, ""));
+        }
+        notes.extend(egress_note(
+            &egress,
+            (pod, "UDP", 53),
+            ", so they cannot look up its name",
+        ));
+        notes
+    }
+}
+
+/// The Pod that a connection is for, its protocol and its port.
+type ConnectionTarget<'a> = (&'a Pod, &'a str, i32);
+
+/// Policies, each with its name.
+type NamedPolicies<'a> = [(String, &'a NetworkPolicySpec)];
+
+fn listening(sockets: &str, protocol: &str) -> Vec<SocketAddr> {
+    let own = sockets
+        .lines()
+        .filter_map(|line| line.strip_prefix(protocol));
+    own.filter_map(|address| address.trim().parse().ok())
+        .collect()
+}
+
+/// Formats `it listens on 0.0.0.0:80`.
+pub(crate) fn describe_sockets(sockets: &str, protocol: &str) -> String {
+    let all: Vec<_> = listening(sockets, protocol)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    match all.is_empty() {
+        true => format!("it listens on no {protocol} port"),
+        false => format!("it listens on {}", first_names(&all)),
+    }
+}
+
+fn of_type<'a>(policies: &'a [NetworkPolicy], kind: &str) -> Vec<(String, &'a NetworkPolicySpec)> {
+    let all = policies
+        .iter()
+        .filter_map(|one| Some((one.name_any(), one.spec.as_ref()?)));
+    all.filter(|(_, spec)| spec.policy_types.iter().flatten().any(|one| one == kind))
+        .collect()
+}
+
+fn names(policies: &NamedPolicies<'_>) -> String {
+    let all: Vec<_> = policies
+        .iter()
+        .map(|(name, _)| format!("networkpolicy/{name}"))
+        .collect();
+    first_names(&all)
+}
+
+fn allows(
+    ports: Option<&[NetworkPolicyPort]>,
+    (pod, protocol, number): ConnectionTarget<'_>,
+) -> bool {
+    let ports = ports.unwrap_or_default();
+    let mut own = ports
+        .iter()
+        .filter(|one| one.protocol.as_deref().unwrap_or("TCP") == protocol);
+    ports.is_empty()
+        || own.any(|one| match &one.port {
+            None => true,
+            Some(IntOrString::Int(first)) => {
+                (*first..=one.end_port.unwrap_or(*first)).contains(&number)
+            }
+            Some(IntOrString::String(name)) => container_ports(pod)
+                .any(|it| it.name.as_ref() == Some(name) && it.container_port == number),
+        })
+}
+
+fn ingress_note(
+    policies: &NamedPolicies<'_>,
+    peer_sets: &[PeerSet],
+    target: ConnectionTarget<'_>,
+) -> Option<ReachabilityNote> {
+    let rules = policies
+        .iter()
+        .flat_map(|(name, spec)| spec.ingress.iter().flatten().map(move |rule| (name, rule)));
+    let open: Vec<_> = rules
+        .filter(|(_, rule)| allows(rule.ports.as_deref(), target))
+        .collect();
+    if policies.is_empty()
+        || open
+            .iter()
+            .any(|(_, rule)| PeerQuery::ingress(rule).peers.is_empty())
+    {
+        return None;
+    }
+    let peers = open.iter().flat_map(|(_, rule)| rule.from.iter().flatten());
+    let peers: Vec<_> = peers.map(format_peer).collect();
+    let is_blocked = open
+        .iter()
+        .all(|(name, rule)| admits_nobody(name, rule, peer_sets));
+    let effect = match (peers.is_empty(), is_blocked) {
+        (true, _) => String::new(),
+        (false, true) => format!(
+            ", except from {}, which matches no running Pod",
+            first_names(&peers)
+        ),
+        (false, false) => format!(", except from {}", first_names(&peers)),
+    };
+    let (_, protocol, port) = target;
+    Some(ReachabilityNote {
+        problem: is_blocked.then_some(if peers.is_empty() {
+            "BlockedByPolicy"
+        } else {
+            "NoAllowedClients"
+        }),
+        text: format!(
+            "connections to the targetPort {port}/{protocol} are blocked by {}{effect}",
+            names(policies)
+        ),
+    })
+}
+
+/// A PeerSet has no group for a query without addresses.
+fn admits_nobody(policy: &str, rule: &NetworkPolicyIngressRule, peer_sets: &[PeerSet]) -> bool {
+    let query = PeerQuery::ingress(rule);
+    let own = peer_sets
+        .iter()
+        .find(|set| set.metadata.name.as_deref() == Some(policy));
+    query.peers.iter().all(|peer| peer.ip_block.is_none())
+        && own.is_some_and(|set| {
+            set.spec
+                .groups
+                .iter()
+                .all(|group| group.query != query.key())
+        })
+}
+
+/// The clients are not known, so this reports only a port that no egress rule allows.
+fn egress_note(
+    policies: &NamedPolicies<'_>,
+    target: ConnectionTarget<'_>,
+    effect: &str,
+) -> Option<ReachabilityNote> {
+    let mut rules = policies
+        .iter()
+        .flat_map(|(_, spec)| spec.egress.iter().flatten());
+    let is_blocked =
+        !policies.is_empty() && !rules.any(|rule| allows(rule.ports.as_deref(), target));
+    let (_, protocol, port) = target;
+    is_blocked.then(|| ReachabilityNote {
+        problem: None,
+        text: format!(
+            "Pods selected by {} may not connect to port {port}/{protocol}{effect}",
+            names(policies)
+        ),
+    })
+}
+
+fn format_peer(peer: &NetworkPolicyPeer) -> String {
+    let part = |noun, selector| match format_selector(selector) {
+        labels if labels.is_empty() => format!("all {noun}"),
+        labels => format!("{noun} with {labels}"),
+    };
+    let pods = peer
+        .pod_selector
+        .as_ref()
+        .map_or("all Pods".to_owned(), |it| part("Pods", it));
+    match (&peer.ip_block, &peer.namespace_selector) {
+        (Some(block), _) => block.cidr.clone(),
+        (None, Some(selector)) => format!("{pods} in {}", part("namespaces", selector)),
+        (None, None) => format!("{pods} in this namespace"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::fixtures::{read, rows};
+
+    fn endpoint() -> SampleEndpoint {
+        let slice = "{ports: [{protocol: TCP, port: 80}], endpoints: [{addresses: [10.0.0.2], targetRef: {kind: Pod, name: p}}]}";
+        SampleEndpoint::of(&[read(slice)]).unwrap()
+    }
+
+    fn summary(notes: &[ReachabilityNote]) -> String {
+        let lines = notes
+            .iter()
+            .map(|one| format!("{} {}", one.problem.unwrap_or("-"), one.text));
+        lines.collect::<Vec<_>>().join("; ")
+    }
+
+    #[test]
+    fn the_target_port_is_compared_with_the_sockets() {
+        let table = "
+            TCP 0.0.0.0:80 |
+            TCP [::]:80 |
+            TCP 10.0.0.2:80 |
+            TCP [::1]:80 | LoopbackOnly pod/p listens only on the loopback address [::1]:80, so it refuses the Service's connections; make it listen on 0.0.0.0:80
+            TCP 0.0.0.0:8080 | NotListening pod/p does not listen on the targetPort 80/TCP; it listens on 0.0.0.0:8080
+            UDP 0.0.0.0:80 | NotListening pod/p does not listen on the targetPort 80/TCP; it listens on no TCP port";
+        for [sockets, expected] in rows(table) {
+            assert_eq!(summary(&endpoint().socket_problems(sockets)), expected);
+        }
+    }
+
+    #[test]
+    fn a_policy_is_named_if_it_limits_the_target_port() {
+        let blocked = "connections to the targetPort 80/TCP are blocked by networkpolicy/n";
+        let table = format!("
+            podSelector: {{matchLabels: {{app: other}}}} | Ingress |
+            ingress: [{{}}] | Ingress |
+            ingress: [{{ports: [{{port: http}}]}}] | Ingress |
+            ingress: [{{ports: [{{port: 70, endPort: 90}}]}}] | Ingress |
+            ingress: [] | Ingress | BlockedByPolicy {blocked}
+            ingress: [{{ports: [{{port: 81}}]}}] | Ingress | BlockedByPolicy {blocked}
+            ingress: [{{from: [{{ipBlock: {{cidr: 10.0.0.0/8}}}}]}}] | Ingress | - {blocked}, except from 10.0.0.0/8
+            ingress: [{{from: [{{podSelector: {{matchLabels: {{a: b}}}}}}]}}] | Ingress | NoAllowedClients {blocked}, except from Pods with a=b in this namespace, which matches no running Pod
+            egress: [{{ports: [{{port: 80}}]}}] | Egress | - Pods selected by networkpolicy/n may not connect to port 53/UDP, so they cannot look up its name");
+        let pod = read("spec: {containers: [{ports: [{name: http, containerPort: 80}]}]}");
+        for [spec, kind, expected] in rows(&table) {
+            let policy = read(&format!(
+                "{{metadata: {{name: n}}, spec: {{policyTypes: [{kind}], {spec}}}}}"
+            ));
+            let peers = read("{metadata: {name: n}, spec: {}}");
+            assert_eq!(
+                summary(&endpoint().policy_notes(&pod, &[policy], &[peers])),
+                expected
+            );
+        }
+    }
+}

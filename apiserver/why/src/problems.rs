@@ -1,0 +1,337 @@
+//! `ProblemList`: the objects that need attention, grouped by cause, worst first.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use health::{Health, HealthLevel};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kube::ResourceExt;
+use manifests::kinds::Task;
+use serde::{Deserialize, Serialize};
+
+use crate::explain::workload::{self, PodObstacle};
+use crate::explain::{self, service};
+use crate::response::Why;
+use crate::workload::{PodOwnerKind, WorkloadPhase, WorkloadView};
+
+/// A failed Task or Pod that no workload owns is listed for this long. Nothing marks it as resolved.
+const FAILURE_MEMORY: SignedDuration = SignedDuration::from_hours(24);
+
+/// The response of `GET /apis/stoa.dev/v1/problems`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "camelCase")]
+pub struct ProblemList {
+    pub(crate) api_version: String,
+    /// The worst first.
+    pub items: Vec<Problem>,
+    /// The number of further problems.
+    pub omitted: usize,
+    /// The number of Pods and Tasks that are starting or stopping, and have no problem so far.
+    pub progressing: usize,
+    /// What was not examined, and why.
+    pub unchecked: BTreeSet<String>,
+}
+
+/// Objects that are not healthy for one cause.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// `Degraded` or `Failing`.
+    pub level: HealthLevel,
+    /// The reason of their health.
+    pub reason: String,
+    /// Empty for agents.
+    pub namespace: String,
+    /// The number of objects with this cause.
+    pub count: usize,
+    /// Its summary has the reason, and the objects or their workloads.
+    pub why: Why,
+}
+
+/// The object that explains a group.
+#[derive(Debug)]
+pub(crate) enum ProblemExample {
+    Pod(Box<Pod>, PodObstacle),
+    Task(Box<Task>),
+    Workload(Box<WorkloadView>),
+    Service(Box<Service>),
+    Ingress(Box<Ingress>),
+    /// The explanation is already known.
+    Lines(Vec<String>),
+}
+
+/// A [`Problem`] before it is explained.
+#[derive(Debug)]
+pub(crate) struct ProblemGroup {
+    pub(crate) health: Health,
+    pub(crate) namespace: String,
+    pub(crate) count: usize,
+    /// The objects or their workloads, as `KIND/NAME`.
+    pub(crate) subjects: BTreeSet<String>,
+    pub(crate) example: ProblemExample,
+}
+
+/// Groups objects as they are read. It keeps all workloads, but only one Pod or Task for each cause.
+#[derive(Debug, Default)]
+pub(crate) struct ProblemGroups {
+    now: Timestamp,
+    /// The plural of the only kind whose problems are wanted.
+    resource: Option<String>,
+    /// By uid.
+    workloads: BTreeMap<String, WorkloadView>,
+    /// The uids of failed Jobs whose CronJob has finished a later one.
+    superseded: BTreeSet<String>,
+    /// The uids of the workloads whose Pods are in a group.
+    explained: BTreeSet<String>,
+    /// The namespace and name of each Pod and Task that is in a group.
+    unhealthy: BTreeSet<(String, String)>,
+    /// By namespace and cause.
+    groups: BTreeMap<(String, String), ProblemGroup>,
+    pub(crate) progressing: usize,
+}
+
+impl ProblemGroups {
+    pub(crate) fn new(
+        workloads: Vec<WorkloadView>,
+        resource: Option<&str>,
+        now: Timestamp,
+    ) -> Self {
+        let mut finished: Vec<_> = workloads
+            .iter()
+            .filter(|one| {
+                one.kind == PodOwnerKind::Job
+                    && matches!(one.phase(), WorkloadPhase::Done | WorkloadPhase::Failed)
+            })
+            .collect();
+        finished.sort_by_key(|job| Reverse(&job.metadata.creation_timestamp));
+        let mut seen = BTreeSet::new();
+        finished.retain(|job| {
+            controller(&job.metadata)
+                .is_some_and(|owner| owner.kind == "CronJob" && !seen.insert(&owner.uid))
+        });
+        let superseded = finished
+            .iter()
+            .filter_map(|job| job.metadata.uid.clone())
+            .collect();
+        let by_uid = workloads
+            .into_iter()
+            .filter_map(|one| Some((one.metadata.uid.clone()?, one)));
+        Self {
+            now,
+            resource: resource.map(str::to_owned),
+            superseded,
+            workloads: by_uid.collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns true unless only the problems of another kind are wanted.
+    pub(crate) fn wants(&self, plural: &str) -> bool {
+        self.resource.as_deref().is_none_or(|only| only == plural)
+    }
+
+    /// Returns the object's controller, and then that of each workload above it.
+    fn owners<'a>(&'a self, object: &'a ObjectMeta) -> impl Iterator<Item = &'a OwnerReference> {
+        let next = |owner: &&OwnerReference| controller(&self.workloads.get(&owner.uid)?.metadata);
+        // Owner references can form a cycle.
+        std::iter::successors(controller(object), next).take(2)
+    }
+
+    fn wants_owner(&self, object: &ObjectMeta) -> bool {
+        self.owners(object)
+            .any(|owner| self.wants(&format!("{}s", owner.kind.to_lowercase())))
+    }
+
+    fn is_recent(&self, end: Option<Timestamp>) -> bool {
+        end.is_none_or(|end| self.now.duration_since(end) < FAILURE_MEMORY)
+    }
+
+    pub(crate) fn add_pod(&mut self, pod: Pod) {
+        let is_wanted =
+            self.wants("pods") || self.wants("tasks") || self.wants_owner(&pod.metadata);
+        let mut health = health::of_pod(&pod, self.now);
+        self.progressing += usize::from(is_wanted && health.level == HealthLevel::Progressing);
+        if !health.is_problem() {
+            return;
+        }
+        let owner = self
+            .owners(&pod.metadata)
+            .filter_map(|one| self.workloads.get_key_value(&one.uid))
+            .last();
+        let status = pod.status.iter();
+        let has_failed = status
+            .clone()
+            .any(|it| it.phase.as_deref() == Some("Failed"));
+        let changes = status.flat_map(|it| it.conditions.iter().flatten());
+        let is_current = match owner {
+            _ if !has_failed => true,
+            // Other workloads have replaced the Pod.
+            Some((uid, job)) => {
+                job.kind == PodOwnerKind::Job
+                    && !self.superseded.contains(uid)
+                    && job.health(self.now).is_problem()
+            }
+            None => self.is_recent(
+                changes
+                    .filter_map(|one| Some(one.last_transition_time.as_ref()?.0))
+                    .max(),
+            ),
+        };
+        let Some(cause) = workload::obstacle(&pod, self.now).filter(|_| is_current) else {
+            return;
+        };
+        let subject = owner.map_or_else(|| format!("pod/{}", pod.name_any()), |(_, it)| it.label());
+        let key = match (cause.is_shared, owner) {
+            (true, _) => cause.key.clone(),
+            (false, Some(_)) => format!("{} {subject}", cause.key),
+            (false, None) => format!("{} {}", cause.key, without_digits(&subject)),
+        };
+        if owner.is_some_and(|(_, it)| it.failure().is_some()) {
+            health.level = HealthLevel::Failing;
+        }
+        self.explained.extend(owner.map(|(uid, _)| uid.clone()));
+        let namespace = pod.namespace().unwrap_or_default();
+        self.unhealthy.insert((namespace.clone(), pod.name_any()));
+        if is_wanted {
+            self.add(
+                (namespace, key),
+                subject,
+                health,
+                ProblemExample::Pod(Box::new(pod), cause),
+            );
+        }
+    }
+
+    /// Adds a Task, unless it is that of a Pod.
+    pub(crate) fn add_task(&mut self, task: Task) {
+        let Some(status) = task.status.as_ref().filter(|_| task.spec.pod.is_none()) else {
+            return;
+        };
+        let health = health::of_task(&task, self.now);
+        self.progressing +=
+            usize::from(self.wants("tasks") && health.level == HealthLevel::Progressing);
+        if !health.is_problem() || !self.is_recent(status.finished_at.as_ref().map(|at| at.0)) {
+            return;
+        }
+        let (namespace, subject) = (task.namespace().unwrap_or_default(), explain::label(&task));
+        // The names of Mesos tasks are often random. Other tasks with different names run different programs.
+        let is_shared = task.spec.mesos.is_some()
+            || matches!(&*health.reason, "Unschedulable" | "Pending" | "Unreachable");
+        let program = if is_shared {
+            String::new()
+        } else {
+            without_digits(&subject)
+        };
+        let key = format!(
+            "{} {:?} {program}",
+            health.reason,
+            explain::cause_key(&task)
+        );
+        self.unhealthy.insert((namespace.clone(), task.name_any()));
+        if self.wants("tasks") {
+            self.add(
+                (namespace, key),
+                subject,
+                health,
+                ProblemExample::Task(Box::new(task)),
+            );
+        }
+    }
+
+    /// Adds the workloads whose problem is not that of their Pods. Call it after adding the Pods.
+    pub(crate) fn add_workloads(&mut self) {
+        let own = self.workloads.iter().filter(|(uid, one)| {
+            let is_nested =
+                controller(&one.metadata).is_some_and(|it| self.workloads.contains_key(&it.uid));
+            let is_rejected = one
+                .status
+                .conditions
+                .iter()
+                .any(|it| it.kind == "ReplicaFailure");
+            (self.wants(&format!("{}s", one.kind.singular())) || self.wants_owner(&one.metadata))
+                && !is_nested
+                && !self.superseded.contains(*uid)
+                && (is_rejected || !self.explained.contains(*uid))
+                && one.health(self.now).is_problem()
+        });
+        for one in own.map(|(_, one)| one.clone()).collect::<Vec<_>>() {
+            let (key, health) = (
+                (one.namespace().to_owned(), one.label()),
+                one.health(self.now),
+            );
+            self.add(
+                key,
+                one.label(),
+                health,
+                ProblemExample::Workload(Box::new(one)),
+            );
+        }
+    }
+
+    /// Returns true if the Pod or Task is already in a group.
+    pub(crate) fn has_problem(&self, namespace: &str, name: &str) -> bool {
+        self.unhealthy
+            .contains(&(namespace.to_owned(), name.to_owned()))
+    }
+
+    /// Returns true if the Service selects the Pods of a workload that has none available.
+    pub(crate) fn waits_for_workload(&self, own: &Service) -> bool {
+        let selector = own.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        let mut selected = self
+            .workloads
+            .values()
+            .filter(|one| {
+                one.metadata.namespace == own.metadata.namespace
+                    && selector.is_some_and(|selector| service::selects(selector, one.pod_labels()))
+            })
+            .peekable();
+        selected.peek().is_some() && selected.all(|one| one.status.available_replicas == 0)
+    }
+
+    /// Adds an object to the group with this namespace and key.
+    pub(crate) fn add(
+        &mut self,
+        key: (String, String),
+        subject: String,
+        health: Health,
+        example: ProblemExample,
+    ) {
+        let namespace = key.0.clone();
+        let group = self.groups.entry(key).or_insert_with(|| ProblemGroup {
+            health: health.clone(),
+            namespace,
+            count: 0,
+            subjects: BTreeSet::new(),
+            example,
+        });
+        group.health = group.health.clone().or_worse(health);
+        group.count += 1;
+        group.subjects.insert(subject);
+    }
+
+    /// Returns the groups by level, and then by size. An agent's problem causes others, so it is first.
+    pub(crate) fn into_sorted(self) -> Vec<ProblemGroup> {
+        let mut all: Vec<_> = self.groups.into_values().collect();
+        let weight = |one: &ProblemGroup| (one.health.level, one.namespace.is_empty(), one.count);
+        all.sort_by(|a, b| {
+            weight(b)
+                .cmp(&weight(a))
+                .then_with(|| a.subjects.cmp(&b.subjects))
+        });
+        all
+    }
+}
+
+fn controller(object: &ObjectMeta) -> Option<&OwnerReference> {
+    let mut owners = object.owner_references.iter().flatten();
+    owners.find(|owner| owner.controller == Some(true))
+}
+
+fn without_digits(name: &str) -> String {
+    name.replace(|c: char| c.is_ascii_digit(), "")
+}
+
+#[cfg(test)]
+mod tests;

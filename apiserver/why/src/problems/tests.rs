@@ -1,0 +1,125 @@
+//! Which objects are listed, in which groups, and in which order.
+
+use super::*;
+use crate::workload::fixtures::read;
+
+const CRASH: &str =
+    "state: {waiting: {reason: CrashLoopBackOff}}, lastState: {terminated: {exitCode: 1}}";
+const NO_IMAGE: &str = "image: i, state: {waiting: {reason: ErrImagePull}}";
+const FAILED: &str = "conditions: [{type: Failed, status: 'True', reason: BackoffLimitExceeded}]";
+
+/// An object's name is also its uid. `owner` is `Kind/name`, or empty.
+fn metadata(name: &str, owner: &str, day: u8) -> String {
+    let owner = owner.split_once('/');
+    let owner = owner.map(|(kind, uid)| format!("{{kind: {kind}, uid: {uid}, controller: true}}"));
+    format!(
+        "metadata: {{name: {name}, uid: {name}, namespace: ns, creationTimestamp: '2026-01-0{day}T00:00:00Z', ownerReferences: [{}]}}",
+        owner.unwrap_or_default()
+    )
+}
+
+fn pod(name: &str, owner: &str, phase: &str, container: &str) -> Pod {
+    read(&format!(
+        "{{{}, status: {{phase: {phase}, conditions: [{{type: PodScheduled, status: 'True'}}], containerStatuses: [{{name: c, {container}}}]}}}}",
+        metadata(name, owner, 1)
+    ))
+}
+
+fn workloads() -> Vec<WorkloadView> {
+    let workloads = [
+        ("Deployment", "a", "", 1, ""),
+        ("ReplicaSet", "a-1", "Deployment/a", 1, ""),
+        ("StatefulSet", "b", "", 1, ""),
+        (
+            "Deployment",
+            "quota",
+            "",
+            1,
+            "conditions: [{type: ReplicaFailure, status: 'True', reason: FailedCreate}]",
+        ),
+        ("Job", "old", "CronJob/c", 1, FAILED),
+        (
+            "Job",
+            "new",
+            "CronJob/c",
+            2,
+            "conditions: [{type: Complete, status: 'True'}]",
+        ),
+    ];
+    let workloads = workloads.map(|(kind, name, owner, day, status)| {
+        read(&format!(
+            "{{kind: {kind}, {}, status: {{{status}}}}}",
+            metadata(name, owner, day)
+        ))
+    });
+    workloads.into()
+}
+
+fn listed(resource: Option<&str>) -> Vec<String> {
+    let now = "2026-01-09T00:00:00Z".parse().unwrap();
+    let mut groups = ProblemGroups::new(workloads(), resource, now);
+    let crashing = pod("a-1-x", "ReplicaSet/a-1", "Running", CRASH);
+    (0..3_000).for_each(|_| groups.add_pod(crashing.clone()));
+    for (name, owner, phase, container) in [
+        ("b-0", "StatefulSet/b", "Running", CRASH),
+        ("b-1", "StatefulSet/b", "Pending", NO_IMAGE),
+        ("bare", "", "Pending", NO_IMAGE),
+        (
+            "evicted",
+            "ReplicaSet/a-1",
+            "Failed",
+            "state: {terminated: {exitCode: 137}}",
+        ),
+        (
+            "old-x",
+            "Job/old",
+            "Failed",
+            "state: {terminated: {exitCode: 1}}",
+        ),
+        ("slow", "", "Running", "state: {running: {}}"),
+    ] {
+        groups.add_pod(pod(name, owner, phase, container));
+    }
+    for (name, day) in [("t1", 9), ("t2", 9), ("t3", 1)] {
+        let status = format!("state: Failed, finishedAt: '2026-01-0{day}T00:00:00.000000Z'");
+        groups.add_task(read(&format!(
+            "{{{}, spec: {{}}, status: {{{status}}}}}",
+            metadata(name, "", 1)
+        )));
+    }
+    groups.add_workloads();
+    let all = groups.into_sorted().into_iter();
+    all.map(|one| {
+        format!(
+            "{} {} {}",
+            one.health,
+            one.count,
+            Vec::from_iter(one.subjects).join(" ")
+        )
+    })
+    .collect()
+}
+
+#[test]
+fn present_problems_are_grouped_by_cause_and_the_worst_is_first() {
+    assert_eq!(
+        listed(None),
+        [
+            "Failing:CrashLoopBackOff 3000 deployment/a",
+            "Failing:ImagePullBackOff 2 pod/bare statefulset/b",
+            "Failing:Failed 2 task/t1 task/t2",
+            "Failing:FailedCreate 1 deployment/quota",
+            "Failing:CrashLoopBackOff 1 statefulset/b",
+            "Degraded:NotReady 1 pod/slow",
+        ]
+    );
+}
+
+#[test]
+fn a_kind_has_its_own_problems_and_those_of_its_pods() {
+    let expected = [
+        "Failing:CrashLoopBackOff 3000 deployment/a",
+        "Failing:FailedCreate 1 deployment/quota",
+    ];
+    assert_eq!(listed(Some("deployments")), expected);
+}

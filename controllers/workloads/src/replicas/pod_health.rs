@@ -1,0 +1,85 @@
+//! The condition `PodsHealthy`. The counts in a status cannot show a crash loop while its containers
+//! are up, or why a Pod is not ready.
+
+use health::{Health, PODS_HEALTHY};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use manifests::codec;
+use manifests::condition::{self, Condition};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::plan::WritePlan;
+use crate::pods;
+
+/// Sets or removes the condition, and requeues the plan's key for when time alone changes it.
+pub(crate) fn report_pod_health<C: Serialize + DeserializeOwned>(
+    plan: &mut WritePlan,
+    conditions: &mut Option<Vec<C>>,
+    all: &[&Pod],
+    now: Timestamp,
+) {
+    let active = all.iter().filter(|pod| pods::is_active(pod));
+    let worst = active
+        .map(|pod| health::of_pod(pod, now))
+        .reduce(Health::or_worse);
+    if let Some(at) = worst.as_ref().and_then(|health| health.until) {
+        plan.requeue(at);
+    }
+    // The conditions of ReplicaSets, StatefulSets and DaemonSets have the same JSON.
+    let mut own: Vec<Condition> = codec::from_value(&json!(conditions)).unwrap_or_default();
+    let is_changed = match worst.filter(Health::is_problem) {
+        Some(health) => condition::set(&mut own, unhealthy(health, now)),
+        None => own.extract_if(.., |one| one.kind == PODS_HEALTHY).count() > 0,
+    };
+    if is_changed {
+        *conditions = codec::from_value(&json!(own))
+            .ok()
+            .filter(|_| !own.is_empty());
+    }
+}
+
+fn unhealthy(health: Health, now: Timestamp) -> Condition {
+    Condition {
+        kind: PODS_HEALTHY.to_owned(),
+        status: "False".to_owned(),
+        reason: Some(health.reason),
+        message: Some("At least one Pod has this problem.".to_owned()),
+        last_transition_time: Some(Time(now)),
+    }
+}
+
+/// Returns the reason of a problem that a write has caused. The requeue finds those that time causes.
+pub(super) fn written_problem(pod: &Pod) -> String {
+    health::of_pod(pod, Timestamp::MIN).reason
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::apps::v1::ReplicaSetCondition;
+
+    use super::*;
+
+    #[test]
+    fn the_condition_outlasts_a_restart_and_is_then_removed() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let container = json!({
+            "restartCount": 2, "state": {"running": {"startedAt": at(10)}},
+            "lastState": {"terminated": {"exitCode": 1, "finishedAt": at(1)}},
+        });
+        let ready = json!({"type": "Ready", "status": "True"});
+        let pod = json!({"status": {"conditions": [ready], "containerStatuses": [container]}});
+        let pod: Pod = codec::from_value(&pod).unwrap();
+        let (mut plan, mut conditions) = (WritePlan::default(), None::<Vec<ReplicaSetCondition>>);
+        report_pod_health(&mut plan, &mut conditions, &[&pod], at(11));
+        let first = conditions.clone().unwrap();
+        assert_eq!(first[0].reason.as_deref(), Some("CrashLoopBackOff"));
+        assert_eq!(plan.requeue_at, Some(at(70)));
+        report_pod_health(&mut plan, &mut conditions, &[&pod], at(69));
+        assert_eq!(conditions, Some(first));
+        report_pod_health(&mut plan, &mut conditions, &[&pod], at(70));
+        assert_eq!(conditions, None);
+    }
+}

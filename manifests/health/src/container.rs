@@ -1,0 +1,69 @@
+//! The errors and recent restarts of one container.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus};
+
+use crate::level::Health;
+
+pub(crate) const CRASH_LOOP: &str = "CrashLoopBackOff";
+
+/// A restart is remembered for at least this long.
+pub(crate) const RESTART_MEMORY_MIN: SignedDuration = SignedDuration::from_mins(1);
+
+/// A container that has run for this long has its backoff reset, as in Kubernetes.
+pub(crate) const RESTART_MEMORY_MAX: SignedDuration = SignedDuration::from_mins(10);
+
+/// Returns the container's problem, unless that is only its readiness.
+pub(crate) fn problem(container: &ContainerStatus, now: Timestamp) -> Option<Health> {
+    let state = container.state.as_ref()?;
+    if let Some(end) = &state.terminated {
+        let reason = match container.restart_count {
+            0 => end.reason.as_deref().unwrap_or("Error"),
+            _ => crash_reason(end),
+        };
+        return (end.exit_code != 0).then(|| Health::problem(reason));
+    }
+    match state.waiting.as_ref().and_then(|it| it.reason.as_deref()) {
+        None | Some("ContainerCreating" | "PodInitializing") => recent_restart(container, now),
+        Some(CRASH_LOOP) => Some(Health::problem(
+            last_end(container).map_or(CRASH_LOOP, crash_reason),
+        )),
+        Some("ErrImagePull") => Some(Health::problem("ImagePullBackOff")),
+        Some(reason) => Some(Health::problem(reason)),
+    }
+}
+
+/// Returns a problem until a restarted container has run twice as long as it did before: at least
+/// one minute, and at most ten. From the second restart after a short run, it is a crash loop.
+#[must_use]
+pub fn recent_restart(container: &ContainerStatus, now: Timestamp) -> Option<Health> {
+    // A reboot of the host is not the container's failure.
+    let end = last_end(container)
+        .filter(|end| end.reason.as_deref() != Some("ContainerStatusUnknown"))?;
+    let ended = end.finished_at.as_ref()?.0;
+    let ran = ended.duration_since(end.started_at.as_ref().map_or(ended, |at| at.0));
+    let memory = ran
+        .saturating_mul(2)
+        .clamp(RESTART_MEMORY_MIN, RESTART_MEMORY_MAX);
+    let running = container.state.as_ref()?.running.as_ref();
+    let started = running.and_then(|it| it.started_at.as_ref());
+    let until = started.map_or(ended, |at| at.0).checked_add(memory).ok()?;
+    let is_loop = container.restart_count > 1 && ran < RESTART_MEMORY_MAX;
+    (now < until).then(|| Health {
+        until: Some(until),
+        ..Health::problem(if is_loop {
+            crash_reason(end)
+        } else {
+            "Restarted"
+        })
+    })
+}
+
+fn last_end(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    container.last_state.as_ref()?.terminated.as_ref()
+}
+
+fn crash_reason(end: &ContainerStateTerminated) -> &str {
+    let reason = end.reason.as_deref();
+    reason.filter(|it| *it == "OOMKilled").unwrap_or(CRASH_LOOP)
+}

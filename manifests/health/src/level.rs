@@ -1,0 +1,106 @@
+//! `Health`: a level, and the reason for a problem.
+
+use std::fmt;
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// How long something may take to become ready, or to stop, before that is a problem. It is two
+/// periods of a default readiness probe.
+const GRACE: SignedDuration = SignedDuration::from_secs(20);
+
+/// The levels of health, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum HealthLevel {
+    /// It runs, is ready, and has not restarted recently.
+    Healthy,
+    /// It has succeeded.
+    Completed,
+    /// It was killed, paused, suspended, gated or scaled to zero.
+    Stopped,
+    /// It is starting, rolling out or stopping, and nothing has gone wrong.
+    Progressing,
+    /// It waits, is not ready, or has restarted recently.
+    Degraded,
+    /// It has failed, or keeps failing.
+    Failing,
+}
+
+/// The health of one object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Health {
+    /// How well it is.
+    pub level: HealthLevel,
+    /// A CamelCase reason if it has a problem. Otherwise empty.
+    pub reason: String,
+    /// When the health changes, unless the object does so first.
+    pub until: Option<Timestamp>,
+}
+
+impl Health {
+    /// Returns a problem. The reason decides its level, so a workload has that of its worst Pod.
+    #[must_use]
+    pub fn problem(reason: &str) -> Self {
+        let level = match reason {
+            "DiskPressure" | "NoAllowedClients" | "NoNodes" | "NotReady" | "Pending"
+            | "PodsFailed" | "PodsMissing" | "Restarted" | "Terminating" | "Unschedulable" => {
+                HealthLevel::Degraded
+            }
+            _ => HealthLevel::Failing,
+        };
+        Self {
+            reason: reason.to_owned(),
+            ..level.into()
+        }
+    }
+
+    /// Returns true if it needs attention.
+    #[must_use]
+    pub fn is_problem(&self) -> bool {
+        self.level >= HealthLevel::Degraded
+    }
+
+    /// Returns `Progressing` for a short time after `since`, and then the problem.
+    pub(crate) fn after_grace(reason: &str, since: Option<Timestamp>, now: Timestamp) -> Self {
+        let until = since.and_then(|since| since.checked_add(GRACE).ok());
+        if until.is_some_and(|until| until <= now) {
+            return Self::problem(reason);
+        }
+        Self {
+            until,
+            ..HealthLevel::Progressing.into()
+        }
+    }
+
+    /// Returns the worse of the two, or `self` if their levels are equal. It is valid while both are.
+    #[must_use]
+    pub fn or_worse(self, other: Self) -> Self {
+        let until = self.until.into_iter().chain(other.until).min();
+        let worse = if other.level > self.level {
+            other
+        } else {
+            self
+        };
+        Self { until, ..worse }
+    }
+}
+
+impl From<HealthLevel> for Health {
+    fn from(level: HealthLevel) -> Self {
+        Self {
+            level,
+            reason: String::new(),
+            until: None,
+        }
+    }
+}
+
+/// Formats a table's cell: `Healthy` or `Failing:CrashLoopBackOff`.
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.reason.as_str() {
+            "" => write!(f, "{:?}", self.level),
+            reason => write!(f, "{:?}:{reason}", self.level),
+        }
+    }
+}
