@@ -70,6 +70,30 @@ adminTest("the overview leads to why a task waits, in the words of `stoa why`", 
   await heading(page, "waits.narrow").waitFor();
 });
 
+adminTest(
+  "a crash loop leads the overview, and is red in the list and on its page",
+  async (page) => {
+    const labels = { app: "crashes" };
+    const command = ["/bin/sh", "-c", "echo Error: no database; exit 1"];
+    const spec = { runtimeClassName: "process", containers: [{ name: "main", command }] };
+    await cluster.apply({
+      apiVersion: "apps/v1",
+      kind: "Deployment",
+      metadata: { name: "crashes" },
+      spec: { selector: { matchLabels: labels }, template: { metadata: { labels }, spec } },
+    });
+    const problems = region(page, "Needs attention");
+    await shows(problems, /Failing.*CrashLoopBackOff: deployment.crashes.*log: Error: no database/);
+    await link(problems, "deployment/crashes").click();
+    await shows(page.locator(".heading .badge.bad"), "Failing: CrashLoopBackOff");
+    await open(page, "#/deployments", "crashes");
+    await shows(row(page, "crashes").locator(".badge.bad"), "Failing: CrashLoopBackOff");
+    await cluster.stoa(["delete", "deployment/crashes"]);
+    await open(page, "#/", "Needs attention");
+    await link(problems, "deployment/crashes").waitFor({ state: "detached" });
+  },
+);
+
 adminTest("a pool's weight is previewed, and then changed", async (page) => {
   await open(page, "#/resourcepools/batch", "Apply weight");
   await page.getByRole("spinbutton", { name: "Weight" }).fill("3");

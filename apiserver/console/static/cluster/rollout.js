@@ -19,7 +19,7 @@ export const ROLLOUT_TYPES = ["deployments.apps", "statefulsets.apps", "daemonse
 
 /**
  * @param {ApiObject} workload
- * @returns {{state: string, detail: string, desired: number, updated: number, available: number}}
+ * @returns {{detail: string, desired: number, updated: number, available: number}}
  */
 export function rolloutProgress({ kind, metadata, spec, status = {} }) {
   const desired =
@@ -35,18 +35,17 @@ export function rolloutProgress({ kind, metadata, spec, status = {} }) {
   );
   const isObserved = status.observedGeneration >= (metadata.generation ?? 0);
   const old = existing - (wanted < desired ? desired : Math.min(updated, desired));
-  /** @type {[unknown, string, string][]} */
+  /** @type {[unknown, string][]} */
   const steps = [
-    [!isObserved, "Progressing", "The controller has not seen the latest change yet."],
-    [spec.paused, "Paused", "Changes of the template are not rolled out until it is resumed."],
-    [failure, "Failed", "The rollout exceeded its progress deadline."],
-    [updated < wanted, "Progressing", `${updated} of ${wanted} Pods have been updated.`],
-    [old > 0, "Progressing", `Waiting for ${count(old, "old Pod")} to terminate.`],
-    [available < desired, "Progressing", `${available} of ${desired} Pods are available.`],
+    [!isObserved, "The controller has not seen the latest change yet."],
+    [spec.paused, "Changes of the template are not rolled out until it is resumed."],
+    [failure, "The rollout exceeded its progress deadline."],
+    [updated < wanted, `${updated} of ${wanted} Pods have been updated.`],
+    [old > 0, `Waiting for ${count(old, "old Pod")} to terminate.`],
+    [available < desired, `${available} of ${desired} Pods are available.`],
   ];
-  const [, state = "Available", detail = "Successfully rolled out."] =
-    steps.find(([is]) => is) ?? [];
-  return { state, detail, desired, updated, available };
+  const [, detail = "All Pods are up to date."] = steps.find(([is]) => is) ?? [];
+  return { detail, desired, updated, available };
 }
 
 /**

@@ -6,6 +6,7 @@ import { percent } from "../format.js";
 import { icon } from "../icons.js";
 import { linkWith, objectLink } from "../router.js";
 import { badge, since } from "../widgets.js";
+import { healthBadge, isHealthColumn } from "./health.js";
 
 /** @typedef {import("../types/views.js").ViewRow} ViewRow */
 /** @typedef {{name: string, cell: (row: ViewRow) => import("../dom.js").Child}} ShownColumn */
@@ -62,6 +63,7 @@ export function objectRows(page, options) {
  * @returns {ShownColumn[]}
  */
 function shownColumns(definitions, { type, showsNamespace, isWide }) {
+  const healthAt = definitions.findIndex(isHealthColumn);
   const columns = definitions.flatMap((column, at) => {
     const { name, priority } = column;
     const isRepeated = definitions.findIndex((other) => other.name === name) < at;
@@ -69,15 +71,18 @@ function shownColumns(definitions, { type, showsNamespace, isWide }) {
     const isDetail =
       (priority > 0 && !ALWAYS_SHOWN.includes(`${type.kind} ${name}`)) ||
       (type.kind === "Event" && at === 0);
-    if (isRepeated || (isDetail && !isWide)) return [];
+    if (isRepeated || at === healthAt || (isDetail && !isWide)) return [];
     return {
       name,
       cell: (/** @type {ViewRow} */ row) =>
-        at === 0 ? nameCell(type, row) : cell(type, column, row, at),
+        at === 0 ? nameCell(type, row) : cell(type, column, row, at, healthAt >= 0),
     };
   });
+  const health = (/** @type {ViewRow} */ row) => healthBadge(asString(row.cells[healthAt]));
   const namespace = (/** @type {ViewRow} */ row) => text(row.object.metadata.namespace);
-  return showsNamespace ? columns.toSpliced(1, 0, { name: "Namespace", cell: namespace }) : columns;
+  if (showsNamespace) columns.splice(1, 0, { name: "Namespace", cell: namespace });
+  if (healthAt >= 0) columns.splice(1, 0, { name: "Health", cell: health });
+  return columns;
 }
 
 /**
@@ -112,8 +117,9 @@ function nameCell(type, { object: { metadata } }) {
  * @param {import("../types/views.js").ViewColumn} column
  * @param {ViewRow} row
  * @param {number} at
+ * @param {boolean} hasHealth if so, the health alone has a colour
  */
-function cell(type, column, { cells, object: { metadata } }, at) {
+function cell(type, column, { cells, object: { metadata } }, at, hasHealth) {
   const value = asString(cells[at]);
   const isUnset =
     value === "" || value === "<none>" || (column.name === "Cordoned" && value === "false");
@@ -126,7 +132,7 @@ function cell(type, column, { cells, object: { metadata } }, at) {
   if (type.id === "pods" && column.name === "Restarts") return Number.parseInt(value, 10);
   const isEvent = type.kind === "Event";
   if (/^(State|Status|Phase)$/.test(column.name) || (isEvent && column.name === "Type"))
-    return badge(value);
+    return hasHealth ? text(value) : badge(value);
   const linked = (/** @type {string} */ target, /** @type {string} */ name) =>
     h(
       "a",

@@ -1,5 +1,6 @@
 // The explanation of an object's state, as `stoa why` prints it, with links to what it names.
 
+import { poll } from "../api/poll.js";
 import { ApiError, get } from "../api.js";
 import { h, text, update } from "../dom.js";
 import { objectLink } from "../router.js";
@@ -7,15 +8,6 @@ import { errorState, loading } from "../widgets.js";
 
 /** @typedef {import("../types/why.js").Why} Why */
 /** @typedef {import("../types/why.js").WhyReference} WhyReference */
-
-/** The causes lie in other objects, which the page does not watch. */
-const INTERVAL_MS = 3000;
-
-/** The least time between two requests, however often the object changes. */
-const GAP_MS = 200;
-
-/** A slow explanation is requested less often: it takes at most a tenth of the time. */
-const IDLE_FACTOR = 9;
 
 /**
  * @param {{path: string}} options the object's API path
@@ -26,12 +18,7 @@ export function whyPanel({ path }, signal) {
   const panel = h("div", { class: "why" }, loading());
   /** @type {Why | null} */
   let why = null;
-  let [timer, notBefore, isLoading, isStale] = [0, 0, false, false];
-
-  async function load() {
-    if (document.hidden) return;
-    [isLoading, isStale] = [true, false];
-    const start = performance.now();
+  const refresh = poll(signal, async () => {
     let failure = null;
     try {
       why = await get(`${path}/why`, signal);
@@ -40,33 +27,17 @@ export function whyPanel({ path }, signal) {
       // Through an outage the last explanation is still useful, but not once the object is gone.
       if (error instanceof ApiError && [403, 404].includes(error.code)) why = null;
     }
-    if (signal.aborted) return;
-    update(panel, failure, why && explanation(why));
-    const end = performance.now();
-    notBefore = end + (failure ? GAP_MS : Math.max(GAP_MS, IDLE_FACTOR * (end - start)));
-    isLoading = false;
-    schedule(isStale ? 0 : INTERVAL_MS);
-  }
-
-  /** @param {number} delay */
-  function schedule(delay) {
-    clearTimeout(timer);
-    timer = setTimeout(load, Math.max(delay, notBefore - performance.now()));
-  }
-
-  function refresh() {
-    isStale = true;
-    if (!isLoading && !signal.aborted) schedule(0);
-  }
-
-  document.addEventListener("visibilitychange", refresh, { signal });
-  signal.addEventListener("abort", () => clearTimeout(timer));
-  refresh();
+    if (!signal.aborted) update(panel, failure, why && explanation(why));
+    return !failure;
+  });
   return Object.assign(panel, { refresh });
 }
 
-/** @param {Why} why */
-function explanation(why) {
+/**
+ * @param {Why} why
+ * @param {import("../dom.js").Child} [prefix] precedes the summary
+ */
+export function explanation(why, prefix) {
   const { references } = why;
   // A summary that is only KIND/NAME would repeat the page's title.
   const [summary = "", ...lines] = why.summary.includes(" ")
@@ -79,7 +50,7 @@ function explanation(why) {
     return h("li", { style }, linked(content, references));
   });
   return [
-    h("p", { class: "why-summary" }, linked(summary, references)),
+    h("p", { class: "why-summary" }, prefix, linked(summary, references)),
     items.length > 0 && h("ul", null, items),
   ];
 }

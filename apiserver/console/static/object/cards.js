@@ -62,7 +62,7 @@ export function containersCard({ group }, { spec, status }) {
     const label = state.running
       ? "Running"
       : ((state.waiting ?? state.terminated)?.reason ?? "Waiting");
-    return [...cells, badge(label), restartCount];
+    return [...cells, state.running ? badge(label, "neutral") : badge(label), restartCount];
   });
   const headings = ["Name", "Image", "Requests", ...(template ? [] : ["State", "Restarts"])];
   return rows.length > 0 && card("Containers", table("Containers", headings, rows));

@@ -10,15 +10,15 @@ import { badge, button, card, errorState, loading, meter, since, table } from ".
 
 /** @param {import("../types/objects.js").ApiObject} workload */
 export function rolloutCard(workload) {
-  const { state, detail, desired, updated, available } = rolloutProgress(workload);
+  const { detail, desired, updated, available } = rolloutProgress(workload);
   return card(
     "Rollout",
-    h("p", { class: "state", role: "status" }, badge(state), " ", detail),
+    h("p", { class: "state", role: "status" }, detail),
     h(
       "div",
       { class: "meters" },
       meter("Up to date", updated, desired, String),
-      meter("Available", available, desired, String, "ok"),
+      meter("Available", available, desired, String),
     ),
   );
 }

@@ -1,6 +1,6 @@
 // The state of an object, as its conditions and as the badges beside its name.
 
-import { ROLLOUT_TYPES, rolloutProgress } from "../cluster/rollout.js";
+import { healthBadge } from "../components/health.js";
 import { badge } from "../widgets.js";
 
 /** @typedef {import("../types/objects.js").ApiObject} ApiObject */
@@ -22,19 +22,23 @@ export function conditionsOf({ status }) {
 /**
  * @param {import("../cluster/discovery.js").ResourceType} type
  * @param {ApiObject} object
+ * @param {string | null} health if its kind has one, that alone has a colour
  */
-export function stateBadges(type, object) {
+export function stateBadges(type, object, health) {
   const { metadata, spec, status } = object;
   const states = [
-    ROLLOUT_TYPES.includes(type.id)
-      ? rolloutProgress(object).state
-      : (status?.state ?? status?.phase ?? conditionState(object)),
+    status?.state ?? status?.phase ?? (!health && conditionState(object)),
     ...(type.id === "pods" ? waitingReasons(status) : []),
     spec?.unschedulable && "Cordoned",
+    type.id === "deployments.apps" && spec.paused && "Paused",
     spec?.suspend && "Suspended",
     metadata.deletionTimestamp && "Terminating",
   ];
-  return [...new Set(states)].map((state) => typeof state === "string" && badge(state));
+  const own = [...new Set(states)].filter((state) => typeof state === "string");
+  return [
+    health && healthBadge(health),
+    own.map((state) => badge(state, health ? "neutral" : undefined)),
+  ];
 }
 
 /**

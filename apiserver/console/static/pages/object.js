@@ -4,6 +4,7 @@ import { actionBar } from "../actions/action_bar.js";
 import { ApiError } from "../api.js";
 import { shortName } from "../cluster/discovery.js";
 import { watchObject } from "../cluster/watch.js";
+import { followHealth } from "../components/health.js";
 import { h, text, update } from "../dom.js";
 import { restartable } from "../lifetime.js";
 import { stateBadges } from "../object/state.js";
@@ -30,8 +31,19 @@ export function objectPage({ type, namespace, name, scope }, signal) {
   const onObject = (/** @type {LiveObject} */ live) => {
     isFound = true;
     const objectSignal = nextObject();
-    live.follow(objectSignal, (object) => {
-      update(states, live.isDeleted ? null : stateBadges(type, object));
+    /** @type {string | null | undefined} */
+    let health;
+    const showState = () =>
+      update(
+        states,
+        !live.isDeleted && health !== undefined && stateBadges(type, live.object, health),
+      );
+    followHealth(live, objectSignal, (latest) => {
+      health = latest;
+      showState();
+    });
+    live.follow(objectSignal, () => {
+      showState();
       const deleted = `This ${type.kind} has been deleted. The page shows its last known state.`;
       update(notices, live.isDeleted && notice("warn", deleted));
     });

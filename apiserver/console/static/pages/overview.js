@@ -1,4 +1,4 @@
-// The overview: the whole cluster on one page, from one stream that the server sums up.
+// The overview: what needs attention, and the whole cluster, from one stream that the server sums up.
 
 import { stream } from "../api.js";
 import { h, text, update } from "../dom.js";
@@ -8,6 +8,7 @@ import { AgentMap } from "./overview/agent_map.js";
 import { AgentSet } from "./overview/agent_set.js";
 import { headline } from "./overview/headline.js";
 import { poolTree } from "./overview/pool_tree.js";
+import { problemsCard } from "./overview/problems.js";
 import { eventList, replicaTable, waitingList } from "./overview/sections.js";
 
 /** @typedef {import("../types/views.js").Overview} Overview */
@@ -59,7 +60,8 @@ export function overviewPage({ namespace }, signal) {
   });
   const cards = Object.values(sections).map(({ element }) => element);
   const grid = h("div", { class: "overview-grid" }, cards);
-  return h("div", { class: "stack overview" }, h("h1", null, "Overview"), problem, numbers, grid);
+  const parts = [problem, problemsCard(namespace, signal), numbers, grid];
+  return h("div", { class: "stack overview" }, h("h1", null, "Overview"), parts);
 }
 
 /**

@@ -31,7 +31,7 @@
  * @property {string} name
  * @property {"string" | "integer" | "number" | "boolean" | "date"} type The cells of a `date` column
  *   are RFC 3339 times, not ages.
- * @property {string} format
+ * @property {string} format `health` if its cells are a level of health, or `Level:Reason`.
  * @property {string} description
  * @property {number} priority Above 0 for the columns of `-o wide`.
  */

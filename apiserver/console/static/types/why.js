@@ -1,4 +1,4 @@
-// The responses of the subresources `why` and `whatif` (docs/reference/api.md).
+// The responses of the subresources `why` and `whatif`, and of `problems` (docs/reference/api.md).
 
 /**
  * `GET <object path>/why`, for any kind. It needs the permission to get the object.
@@ -18,6 +18,25 @@
  * @property {string} resource The plural, e.g. `pods`.
  * @property {string} [namespace]
  * @property {string} name
+ */
+
+/**
+ * `GET /apis/stoa.dev/v1/problems[?namespace=N][&resource=PLURAL]`.
+ * @typedef {object} ProblemList
+ * @property {Problem[]} items The worst first.
+ * @property {number} omitted The number of further problems.
+ * @property {number} progressing Pods and Tasks that are starting or stopping.
+ * @property {string[]} unchecked What was not examined, and why.
+ */
+
+/**
+ * Objects that are not healthy for one cause.
+ * @typedef {object} Problem
+ * @property {"Degraded" | "Failing"} level
+ * @property {string} reason
+ * @property {string} namespace Empty for agents.
+ * @property {number} count
+ * @property {Why} why Its summary has the reason, and the objects or their workloads.
  */
 
 /**

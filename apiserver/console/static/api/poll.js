@@ -1,0 +1,48 @@
+// Repeats a request for something that the server computes on demand, and that has no watch.
+
+/** The causes lie in other objects, which the page does not watch. */
+const INTERVAL_MS = 3000;
+
+/** The least time between two requests, however often the object changes. */
+const GAP_MS = 200;
+
+/** A slow request is sent less often: it takes at most a tenth of the time. */
+const IDLE_FACTOR = 9;
+
+/**
+ * Calls `load` now, and then repeatedly while the page is visible.
+ * @param {AbortSignal} signal
+ * @param {() => Promise<boolean>} load returns false if it has failed
+ * @returns {() => void} loads again as soon as possible
+ */
+export function poll(signal, load) {
+  let [timer, notBefore, isLoading, isStale] = [0, 0, false, false];
+
+  async function run() {
+    if (document.hidden) return;
+    [isLoading, isStale] = [true, false];
+    const start = performance.now();
+    const isLoaded = await load();
+    if (signal.aborted) return;
+    const end = performance.now();
+    notBefore = end + (isLoaded ? Math.max(GAP_MS, IDLE_FACTOR * (end - start)) : GAP_MS);
+    isLoading = false;
+    schedule(isStale ? 0 : INTERVAL_MS);
+  }
+
+  /** @param {number} delay */
+  function schedule(delay) {
+    clearTimeout(timer);
+    timer = setTimeout(run, Math.max(delay, notBefore - performance.now()));
+  }
+
+  function refresh() {
+    isStale = true;
+    if (!isLoading && !signal.aborted) schedule(0);
+  }
+
+  document.addEventListener("visibilitychange", refresh, { signal });
+  signal.addEventListener("abort", () => clearTimeout(timer));
+  refresh();
+  return refresh;
+}
