@@ -19,6 +19,7 @@ import sys
 import tempfile
 import threading
 import time
+import traceback
 
 STOA, ROOT = sys.argv[1], pathlib.Path(tempfile.mkdtemp(prefix="stoa-services-"))
 SERVER, CLIENT, NODES = "198.51.100.1", "198.51.100.100", {"a1": "198.51.100.11", "a2": "198.51.100.12"}
@@ -355,7 +356,9 @@ def test_tables_are_restored(pod):
     address = api("GET", f"{TASKS}/two")["status"]["address"]
     api("POST", "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies",
         {"metadata": {"name": "two"}, "spec": {"podSelector": {"matchLabels": {"name": "two"}}}})
-    table = until("the policy", lambda: re.search(r"stoa-policy-\w+", run("nft list tables")))[0]
+    # Only the table of a2 has the address. A listing can also show a table that a1 is just deleting.
+    pattern = rf"table ip (stoa-policy-\w+) {{\s*map ingress {{[^}}]*{re.escape(address)}"
+    table = until("the policy", lambda: re.search(pattern, run("nft list ruleset")))[1]
     for damage in [f"flush table ip {table}", f"flush map ip {table} ingress", "flush ruleset"]:
         run(f"nft {damage}")
         until(f"isolation after {damage}", lambda: is_dropped(pod, address, 8080))
@@ -390,7 +393,8 @@ def main():
 try:
     main()
 except BaseException:
-    subprocess.run(["sh", "-c", f"nft list ruleset | tail -n 400; tail -n 20 {ROOT}/*.log"])
+    traceback.print_exc(file=sys.stdout), sys.stdout.flush()  # The cause comes first, in case the output is cut.
+    subprocess.run(["sh", "-c", f"tail -n 20 {ROOT}/*.log; nft list ruleset | tail -n 400"])
     raise
 finally:
     for name in sorted(processes):

@@ -27,7 +27,7 @@ use super::problem::{NetworkProblem, RESYNC_INTERVAL};
 use super::reconcile::RepairPass;
 use super::socket::NetlinkSocket;
 use crate::link::Mac;
-use crate::nftables::batch::NftBatch;
+
 use crate::policy::{PolicyTable, PolicyTarget};
 
 /// How long a new run waits for the newest policies. After that, the known ones apply.
@@ -225,8 +225,7 @@ impl PolicyEnforcer {
 
     fn write(&self, wanted: &PolicyTable, before: Option<&PolicyTable>) -> io::Result<()> {
         let send = |batch: Vec<u8>| NetlinkSocket::netfilter()?.request(&batch).map(drop);
-        let written = match before.filter(|before| !before.is_empty()) {
-            _ if wanted.is_empty() => send(NftBatch::delete_table(&self.table)),
+        let written = match before.filter(|before| !before.is_empty() && !wanted.is_empty()) {
             Some(before) if send(wanted.update(&self.table, before)).is_ok() => Ok(()),
             Some(_) | None => send(wanted.replace(&self.table)),
         };

@@ -49,8 +49,11 @@ impl TrafficDirection {
 }
 
 impl PolicyTable {
-    /// Builds a batch that creates or replaces the table.
+    /// Builds a batch that creates or replaces the table, or deletes it if it isolates no run.
     pub(crate) fn replace(&self, table: &str) -> Vec<u8> {
+        if self.is_empty() {
+            return NftBatch::delete_table(table);
+        }
         let mut batch = NftBatch::replace(table);
         batch.add_chain(MARKER);
         for direction in [TrafficDirection::Ingress, TrafficDirection::Egress] {

@@ -88,3 +88,9 @@ fn selected_peers_are_denied_until_their_addresses_are_known() {
     let after = "Egress [10.0.0.128-10.0.0.255,10.192.4.2 6:53-53] [10.192.4.2 6:81-81]";
     assert_eq!(compile("a", &spec, vec![group]), [after]);
 }
+
+#[test]
+fn the_copy_of_a_table_that_isolates_nothing_creates_no_table() {
+    let deletion = crate::nftables::batch::NftBatch::delete_table("t");
+    assert_eq!(PolicyTable::default().replace("t"), deletion);
+}
