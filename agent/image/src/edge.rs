@@ -1,8 +1,8 @@
 //! Container images: pulls, verifies and unpacks each image once, and shares it between runs.
 //!
 //! `registry.rs` and `local.rs` resolve an image, `job.rs` fetches its layers, `layer.rs` unpacks
-//! one layer, and `image_store.rs` stores them. References and manifests are parsed in
-//! `crate`.
+//! one layer, and `image_store.rs` stores them. `load.rs` stores uploaded images. References and
+//! manifests are parsed in `crate`.
 #![allow(
     clippy::disallowed_methods,
     reason = "the I/O layer reads the clock and spawns processes"
@@ -23,6 +23,7 @@ mod registry;
 
 mod image_store;
 mod job;
+pub mod load;
 
 use std::convert::Infallible;
 use std::io;
@@ -185,7 +186,7 @@ impl ImageManager {
     /// Removes images that have been unused for a week, or all unused images under disk pressure.
     /// Blocks on disk I/O and may be slow.
     pub fn collect_garbage(&self, pressure: ImageGcPressure) {
-        if let Err(error) = self.store.collect_garbage(pressure) {
+        if let Err(error) = self.store.collect_garbage(pressure, &[]) {
             warn!(%error, "cannot remove unused images");
         }
     }
@@ -198,6 +199,9 @@ impl ImageManager {
         stop: CancellationToken,
     ) -> Result<UnpackedImage, ImageErrorKind> {
         let name = ImageName::parse(&request.name).map_err(ImageErrorKind::InvalidName)?;
+        if let Some(loaded) = self.acquire_loaded(&request.name, run).await? {
+            return Ok(loaded);
+        }
         let sources = match &name {
             ImageName::Registry(image) => self.registries.sources(image, &request.credentials),
             ImageName::Local(_) => Vec::new(),
@@ -359,17 +363,7 @@ impl ImageManager {
         );
         let noted = with_store(&self.store, move |store| store.reserve(&id, &bytes, &run)).await;
         noted.map_err(ImageErrorKind::host("store its configuration"))?;
-        let names = found.diff_ids.iter().map(ToString::to_string);
-        let dir = self.store.dir().to_path_buf();
-        let job = Arc::new(LayerPullJob {
-            store: Arc::clone(&self.store),
-            layer_locks: Arc::clone(&self.layer_locks),
-            extraction_slots: Arc::clone(&self.extraction_slots),
-            budget: Arc::new(DiskBudget::new(None, dir, self.min_free)),
-            progress: Arc::new(Mutex::new(FetchProgress::new(names))),
-            stop: pull.stop.clone(),
-            image: found,
-        });
+        let job = self.layer_job(found, pull.stop.clone());
         tokio::select! {
             done = job.run() => done?,
             never = report_progress(&job, pull) => match never {},
@@ -378,6 +372,24 @@ impl ImageManager {
         taken.ok_or_else(|| {
             ImageErrorKind::Host("part of it was deleted during the pull".to_owned())
         })
+    }
+
+    fn layer_job(&self, image: ResolvedImage, stop: CancellationToken) -> Arc<LayerPullJob> {
+        let names = image.diff_ids.iter().map(ToString::to_string);
+        Arc::new(LayerPullJob {
+            store: Arc::clone(&self.store),
+            layer_locks: Arc::clone(&self.layer_locks),
+            extraction_slots: Arc::clone(&self.extraction_slots),
+            budget: self.disk_budget(),
+            progress: Arc::new(Mutex::new(FetchProgress::new(names))),
+            stop,
+            image,
+        })
+    }
+
+    fn disk_budget(&self) -> Arc<DiskBudget> {
+        let dir = self.store.dir().to_path_buf();
+        Arc::new(DiskBudget::new(None, dir, self.min_free))
     }
 
     /// Returns the image if it is complete on disk, and records that the reference resolves to it.

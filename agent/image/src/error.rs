@@ -33,6 +33,7 @@ impl ImageError {
             | ImageErrorKind::OtherPlatform { .. }
             | ImageErrorKind::DigestMismatch { .. }
             | ImageErrorKind::Malformed(_)
+            | ImageErrorKind::InvalidArchive(_)
             | ImageErrorKind::NoSpace { .. }
             | ImageErrorKind::Host(_)
             | ImageErrorKind::Cancelled => StartBlocker::Image,
@@ -85,7 +86,7 @@ pub enum ImageErrorKind {
     /// The image is not present, and the pull policy is `Never`.
     #[error(
         "it is not on this host for a task with these credentials, and imagePullPolicy is Never; \
-         set it to IfNotPresent to pull the image"
+         set it to IfNotPresent to pull the image, or use `stoa image load`"
     )]
     Absent,
     /// The agent is not root, so it cannot set file ownership.
@@ -103,7 +104,7 @@ pub enum ImageErrorKind {
     /// The registry denied access.
     #[error(
         "{host} denies it ({code}); either there is no such image, or it needs credentials: add a \
-         Secret with them to imagePullSecrets"
+         Secret with them to imagePullSecrets. A locally built image needs `stoa image load`"
     )]
     Denied {
         /// The registry.
@@ -164,6 +165,9 @@ pub enum ImageErrorKind {
     /// The image is malformed.
     #[error("{0}; build it again")]
     Malformed(String),
+    /// An uploaded file is not an archive of images.
+    #[error("{0}; write it with `docker save` or `podman save`")]
+    InvalidArchive(String),
     /// The disk is full.
     #[error(
         "not enough disk space on the agent: {free} bytes are free, and the agent keeps a \

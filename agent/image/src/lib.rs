@@ -17,6 +17,7 @@ pub(crate) mod digest;
 pub(crate) mod error;
 pub mod name;
 
+pub mod loaded;
 pub mod login;
 pub(crate) mod manifest;
 pub mod sources;

@@ -30,6 +30,9 @@ pub(crate) const ACCEPT_HEADER: &str = "application/vnd.oci.image.index.v1+json,
 /// The annotation that holds the tag in an OCI layout.
 const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
+/// The annotation in which containerd and BuildKit write the whole name.
+const NAME_ANNOTATION: &str = "io.containerd.image.name";
+
 /// An OCI content descriptor: a reference to a blob or manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct OciDescriptor {
@@ -47,11 +50,18 @@ pub(crate) struct OciDescriptor {
 
 impl OciDescriptor {
     /// Returns the image's tag in an OCI layout.
-    fn tag(&self) -> Option<&str> {
-        self.annotations
-            .as_ref()?
-            .get(TAG_ANNOTATION)
-            .map(String::as_str)
+    pub(crate) fn tag(&self) -> Option<&str> {
+        self.annotation(TAG_ANNOTATION)
+    }
+
+    /// Returns the image's name in an OCI layout. Some tools write it in place of the tag.
+    pub(crate) fn name(&self) -> Option<&str> {
+        let in_tag = self.tag().filter(|tag| tag.contains([':', '/']));
+        self.annotation(NAME_ANNOTATION).or(in_tag)
+    }
+
+    fn annotation(&self, key: &str) -> Option<&str> {
+        self.annotations.as_ref()?.get(key).map(String::as_str)
     }
 }
 
@@ -371,7 +381,7 @@ pub(crate) struct DockerArchiveEntry {
     pub(crate) config: String,
     /// The image's names.
     #[serde(default)]
-    repo_tags: Option<Vec<String>>,
+    pub(crate) repo_tags: Option<Vec<String>>,
     /// Paths of the image's layers, the lowest first.
     #[serde(default)]
     pub(crate) layers: Option<Vec<String>>,

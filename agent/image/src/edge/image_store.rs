@@ -6,8 +6,11 @@
 //! - `layers/DIGITS/`: each unpacked layer, by chain ID. It is renamed into place once it is
 //!   durable.
 //! - `names/KEY`: the image that a reference resolved to.
+//! - `loaded/KEY`: a name of an uploaded image, which is never collected (`image_store/loaded.rs`).
 //! - `runs/RUN/DIGITS`: an empty file for each image that a run uses.
 //! - `drafts/`: entries that are being created or deleted. Emptied when the agent starts.
+
+mod loaded;
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -46,8 +49,8 @@ pub(super) struct ImageStore {
     data_dir: Arc<AgentDataDir>,
     platform: Platform,
     /// Prevents garbage collection from running while a run's references to images are being
-    /// updated.
-    refs_lock: Mutex<()>,
+    /// updated. Holds the ids of the images that are being loaded, once for each load.
+    refs_lock: Mutex<Vec<Digest>>,
     next_staging_id: AtomicU64,
 }
 
@@ -93,7 +96,7 @@ impl ImageStore {
             dir,
             data_dir,
             platform,
-            refs_lock: Mutex::new(()),
+            refs_lock: Mutex::default(),
             next_staging_id: AtomicU64::new(0),
         })
     }
@@ -198,9 +201,13 @@ impl ImageStore {
         fs::rename(staging.path(), self.layer_path(chain))
     }
 
-    /// Garbage-collects unused images.
-    pub(super) fn collect_garbage(&self, pressure: ImageGcPressure) -> io::Result<()> {
-        let detached = self.detach_unused(pressure)?;
+    /// Garbage-collects unused images. Those in `unloaded` need not be old.
+    pub(super) fn collect_garbage(
+        &self,
+        pressure: ImageGcPressure,
+        unloaded: &[Digest],
+    ) -> io::Result<()> {
+        let detached = self.detach_unused(pressure, unloaded)?;
         if !detached.is_empty() {
             // A power cut must not bring back a layer that has lost some of its files.
             sync_dir(&self.dir.join("layers"))?;
@@ -215,19 +222,33 @@ impl ImageStore {
     }
 
     /// Removes unused images and moves their unreferenced layers to staging paths.
-    fn detach_unused(&self, pressure: ImageGcPressure) -> io::Result<Vec<StagingPath>> {
-        let _guard = self.lock_refs();
+    fn detach_unused(
+        &self,
+        pressure: ImageGcPressure,
+        unloaded: &[Digest],
+    ) -> io::Result<Vec<StagingPath>> {
+        let loading = self.lock_refs();
         // A run that was cancelled during a pull may have added a reference to an image after its
         // references were released.
         release_finished_runs(&self.data_dir, &self.dir)?;
-        let mut used = BTreeSet::new();
+        let mut used: BTreeSet<Digest> = loading.iter().cloned().collect();
+        used.extend(
+            self.loaded()?
+                .iter()
+                .filter_map(|image| Digest::parse(&image.id).ok()),
+        );
         for run in self.list_dir("runs")? {
             let ids = self.list_dir(&format!("runs/{run}"))?;
             used.extend(ids.iter().filter_map(|id| Digest::from_hex(id)));
         }
         let mut kept = Vec::new();
         for id in self.list_dir("configs")? {
-            let used_ms = self.last_used_ms(&id);
+            let is_unloaded = unloaded.iter().any(|one| one.hex() == id);
+            let used_ms = if is_unloaded {
+                0
+            } else {
+                self.last_used_ms(&id)
+            };
             kept.extend(Digest::from_hex(&id).map(|id| ImageUsage { id, used_ms }));
         }
         let now_ms = u64::try_from(clock::now_us() / 1_000).unwrap_or(0);
@@ -324,7 +345,7 @@ impl ImageStore {
         list_dir(&self.dir.join(dir))
     }
 
-    fn lock_refs(&self) -> MutexGuard<'_, ()> {
+    fn lock_refs(&self) -> MutexGuard<'_, Vec<Digest>> {
         self.refs_lock
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -2,6 +2,8 @@
 //!
 //! Archives are read in place and never extracted as a whole.
 
+mod upload;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -148,18 +150,27 @@ impl LocalImageSource {
         tag: Option<&str>,
         platform: &Platform,
     ) -> Result<ResolvedImage, ImageErrorKind> {
-        let (bytes, layers) = match self.format {
+        let found = match self.format {
             LocalImageFormat::DockerArchive => self.read_docker_archive(tag)?,
             LocalImageFormat::Layout | LocalImageFormat::OciArchive => {
                 self.read_oci_layout(tag, platform)?
             }
         };
+        Arc::new(self).image(found, platform)
+    }
+
+    /// Returns the image with this config and these paths of layers.
+    fn image(
+        self: &Arc<Self>,
+        (bytes, layers): (Vec<u8>, Vec<String>),
+        platform: &Platform,
+    ) -> Result<ResolvedImage, ImageErrorKind> {
         let mut files = Vec::new();
         for name in layers {
             let size = self.open_file(&name)?.remaining;
             files.push((name, size));
         }
-        let origin = LayerOrigin::Local(Arc::new(self), files);
+        let origin = LayerOrigin::Local(Arc::clone(self), files);
         ResolvedImage::new(bytes, platform, None, origin)
     }
 
@@ -199,13 +210,16 @@ impl LocalImageSource {
         &self,
         tag: Option<&str>,
     ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
-        let list: Vec<DockerArchiveEntry> = codec::from_slice(&self.read("manifest.json")?)
-            .map_err(|error| {
-                ImageErrorKind::Malformed(format!("its manifest.json cannot be read: {error}"))
-            })?;
+        let list = self.docker_entries()?;
         let fits = |image: &DockerArchiveEntry| tag.is_none_or(|tag| image.is_named(tag));
         let found = self.single_image(list.into_iter().filter(fits).collect())?;
         Ok((self.read(&found.config)?, found.layers.unwrap_or_default()))
+    }
+
+    fn docker_entries(&self) -> Result<Vec<DockerArchiveEntry>, ImageErrorKind> {
+        codec::from_slice(&self.read("manifest.json")?).map_err(|error| {
+            ImageErrorKind::Malformed(format!("its manifest.json cannot be read: {error}"))
+        })
     }
 
     /// Returns the config and layer paths of an image in an OCI layout.
@@ -216,15 +230,31 @@ impl LocalImageSource {
     ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
         let mut document = ImageDocument::parse(&self.read("index.json")?)?;
         if let ImageDocument::Index(images) = document {
-            let images = filter_by_tag(images, tag);
-            // The top-level index may also list one image per platform.
-            document = match images.as_slice() {
-                [] => return Err(self.not_found_error()),
-                [one] => self.read_document(one)?,
-                several if is_ambiguous(several) => return Err(self.ambiguous_error(several.len())),
-                several => self.read_document(select_for_platform(several, platform)?)?,
-            };
+            document = self.select_document(&filter_by_tag(images, tag), platform)?;
         }
+        self.read_oci_image(document, platform)
+    }
+
+    /// Reads the entry of the top-level index, which may also list one image per platform.
+    fn select_document(
+        &self,
+        images: &[OciDescriptor],
+        platform: &Platform,
+    ) -> Result<ImageDocument, ImageErrorKind> {
+        match images {
+            [] => Err(self.not_found_error()),
+            [one] => self.read_document(one),
+            several if is_ambiguous(several) => Err(self.ambiguous_error(several.len())),
+            several => self.read_document(select_for_platform(several, platform)?),
+        }
+    }
+
+    /// Follows nested indexes, and returns the image's config and layer paths.
+    fn read_oci_image(
+        &self,
+        mut document: ImageDocument,
+        platform: &Platform,
+    ) -> Result<(Vec<u8>, Vec<String>), ImageErrorKind> {
         for _ in 0..INDEXES_MAX {
             match document {
                 ImageDocument::Manifest(ImageManifest { config, layers }) => {
@@ -306,9 +336,14 @@ fn index_archive(file: &File) -> io::Result<BTreeMap<PathBuf, ImageArchiveEntry>
         inner: file.try_clone()?,
         remaining: Rc::clone(&left),
     });
-    let mut found = BTreeMap::new();
+    let (mut found, length) = (BTreeMap::new(), file.metadata()?.len());
     for entry in archive.entries_with_seek()? {
         let entry = entry?;
+        if entry.raw_file_position().saturating_add(entry.size()) > length {
+            return Err(io::Error::other(format!(
+                "it ends early, after {length} bytes"
+            )));
+        }
         left.set(Some(HEADER_BYTES_MAX));
         let kind = entry.header().entry_type();
         let path = normalize_path(&entry.path()?).map_err(io::Error::other)?;

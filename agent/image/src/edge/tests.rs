@@ -2,6 +2,7 @@
 //!
 //! Only root can chown the files. For any other user, the tests check the error message instead.
 
+mod load;
 mod registries;
 
 use std::collections::BTreeMap;

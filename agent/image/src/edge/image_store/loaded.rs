@@ -1,0 +1,106 @@
+//! The store's names of uploaded images. No registry has these images, so they are synced before a
+//! load succeeds, and stay until their last name is removed.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+use manifests::codec;
+use runtime::edge::files::sync_dir;
+use rustix::fs::syncfs;
+
+use super::ImageStore;
+use crate::digest::Digest;
+use crate::image_store::{ImageGcPressure, key};
+use crate::loaded::LoadedImage;
+
+impl ImageStore {
+    /// Returns all loaded names, in order.
+    pub(in crate::edge) fn loaded(&self) -> io::Result<Vec<LoadedImage>> {
+        let mut all = Vec::new();
+        for key in self.list_dir("loaded")? {
+            all.extend(self.read_loaded(&key)?);
+        }
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(all)
+    }
+
+    /// Returns the id of the image that was loaded under this full name.
+    pub(in crate::edge) fn loaded_id(&self, name: &str) -> io::Result<Option<Digest>> {
+        let image = self.read_loaded(&key(name, None))?;
+        Ok(image.and_then(|image| Digest::parse(&image.id).ok()))
+    }
+
+    /// Stores an image's config, and protects the image from collection until [`Self::end_load`],
+    /// which must follow also after an error.
+    pub(in crate::edge) fn start_load(&self, id: &Digest, config: &[u8]) -> io::Result<()> {
+        self.lock_refs().push(id.clone());
+        // A loaded image's synced config must not be replaced by one that is not synced yet.
+        match self.config(id) {
+            Some(_) => Ok(()),
+            None => self.write(&self.configs_dir().join(id.hex()), config),
+        }
+    }
+
+    /// Makes the images and their names durable. Returns the images that had these names before.
+    pub(in crate::edge) fn name_loaded(&self, images: &[LoadedImage]) -> io::Result<Vec<Digest>> {
+        fs::create_dir_all(self.loaded_dir())?;
+        let (mut drafts, mut replaced) = (Vec::new(), Vec::new());
+        for image in images {
+            let draft = self.staging_path();
+            fs::write(draft.path(), serde_json::to_vec(image)?)?;
+            drafts.push((draft, &image.name));
+        }
+        syncfs(File::open(&self.dir)?)?;
+        for (draft, name) in &drafts {
+            replaced.extend(self.loaded_id(name)?);
+            fs::rename(draft.path(), self.loaded_dir().join(key(name, None)))?;
+        }
+        sync_dir(&self.loaded_dir())?;
+        Ok(replaced)
+    }
+
+    /// Ends the protection of the `started` images. Deletes those of them and of `replaced` that have
+    /// no loaded name and no run.
+    pub(in crate::edge) fn end_load(
+        &self,
+        started: &[Digest],
+        replaced: &[Digest],
+    ) -> io::Result<()> {
+        let mut loading = self.lock_refs();
+        for id in started {
+            if let Some(index) = loading.iter().position(|other| other == id) {
+                loading.swap_remove(index);
+            }
+        }
+        drop(loading);
+        self.collect_garbage(ImageGcPressure::None, &[started, replaced].concat())
+    }
+
+    /// Removes a full name, and its image if nothing else uses that. Returns what was removed.
+    pub(in crate::edge) fn unload(&self, name: &str) -> io::Result<Option<LoadedImage>> {
+        let key = key(name, None);
+        let Some(image) = self.read_loaded(&key)? else {
+            return Ok(None);
+        };
+        fs::remove_file(self.loaded_dir().join(key))?;
+        sync_dir(&self.loaded_dir())?;
+        self.collect_garbage(
+            ImageGcPressure::None,
+            Digest::parse(&image.id).ok().as_slice(),
+        )?;
+        Ok(Some(image))
+    }
+
+    /// A corrupt record counts as missing, so that the next load replaces it.
+    fn read_loaded(&self, key: &str) -> io::Result<Option<LoadedImage>> {
+        match fs::read(self.loaded_dir().join(key)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            bytes => Ok(codec::from_slice(&bytes?).ok()),
+        }
+    }
+
+    fn loaded_dir(&self) -> PathBuf {
+        self.dir.join("loaded")
+    }
+}
