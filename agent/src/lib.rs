@@ -35,6 +35,7 @@ pub use edge::shutdown::{GRACE_MAX_DEFAULT, stop_tasks};
 pub use edge::sync::heartbeat::HeartbeatState;
 pub use edge::sync::identity::joined_name;
 pub use finding::{FindingLevel, HostFinding};
+pub use image::loaded::{LoadedImage, LoadedImageList, full_name as full_image_name};
 pub use image::sources::{RegistryMirror, RegistryOptions};
 pub use network::edge::NetworkManager;
 pub use network::edge::service_table::can_program_nftables;

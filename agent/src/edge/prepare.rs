@@ -64,7 +64,7 @@ pub(crate) enum PrepareOutcome {
 pub(crate) struct RunPreparer {
     data_dir: Arc<AgentDataDir>,
     pub(crate) fetcher: Fetcher,
-    images: Arc<ImageManager>,
+    pub(crate) images: Arc<ImageManager>,
     pub(crate) volumes: Arc<VolumeManager>,
     pub(crate) networks: NetworkManager,
     pub(crate) services: Arc<ServiceNetwork>,

@@ -1,6 +1,6 @@
 //! Streaming endpoints of the agent: exec (`exec.rs`), attach (`attach.rs`) and port-forward
-//! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`) and listening
-//! sockets (`sockets.rs`).
+//! (`forward.rs`, and `tunnel.rs` for kubectl), plus resource usage (`usage.rs`), listening sockets
+//! (`sockets.rs`) and the upload of images (`images.rs`).
 //!
 //! Exec, attach and port-forward use Kubernetes' streaming protocols over a WebSocket, and the
 //! server only proxies that WebSocket. They therefore work with kubectl, and a slow client applies
@@ -10,6 +10,7 @@ mod attach;
 pub(crate) mod direct;
 mod exec;
 mod forward;
+pub(crate) mod images;
 mod query;
 mod sockets;
 mod spdy;
@@ -31,6 +32,7 @@ use axum::routing::get;
 use bytes::Bytes;
 use client::channel::{ChannelFrame, ExecResult, PROTOCOLS, UNVERSIONED_PROTOCOL};
 use client::edge::socket::{self, WebSocketReader, WebSocketWriter};
+use futures::future::BoxFuture;
 use hyper::upgrade::OnUpgrade;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
@@ -116,7 +118,7 @@ fn open_stream(
     state: &StreamingState,
     (uid, attempt, subresource): (&str, u32, &str),
     pairs: &[(String, String)],
-    mut request: Request,
+    request: Request,
 ) -> Result<Response, StreamRejection> {
     let bad_request = |text: String| (StatusCode::BAD_REQUEST, text);
     let id = RunId::new(uid, attempt).ok_or_else(|| bad_request("invalid task uid".to_owned()))?;
@@ -133,11 +135,6 @@ fn open_stream(
         &[PROTOCOLS[0], PROTOCOLS[1], UNVERSIONED_PROTOCOL]
     };
     let mut session = state.session(&id, stream_request)?;
-    let (key, protocol) = handshake(request.headers(), known).map_err(bad_request)?;
-    session.protocol = protocol;
-    let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-    let upgrade =
-        upgrade.ok_or_else(|| bad_request("WebSocket over HTTP/2 is not supported".to_owned()))?;
     let permit = state
         .stream_slots
         .clone()
@@ -147,11 +144,30 @@ fn open_stream(
                 format!("the agent has reached its limit of {STREAMS_MAX} concurrent streams");
             (StatusCode::TOO_MANY_REQUESTS, message)
         })?;
+    accept_websocket(request, known, move |protocol, ws_writer, ws_reader| {
+        session.protocol = protocol;
+        Box::pin(session.serve(ws_writer, ws_reader, permit))
+    })
+}
+
+/// Accepts the upgrade with one of the `known` subprotocols, and runs `serve` in a new task.
+fn accept_websocket(
+    mut request: Request,
+    known: &[&'static str],
+    serve: impl FnOnce(&'static str, WebSocketWriter, WebSocketReader) -> BoxFuture<'static, ()>
+    + Send
+    + 'static,
+) -> Result<Response, StreamRejection> {
+    let bad_request = |text: String| (StatusCode::BAD_REQUEST, text);
+    let (key, protocol) = handshake(request.headers(), known).map_err(bad_request)?;
+    let upgrade = request.extensions_mut().remove::<OnUpgrade>();
+    let upgrade =
+        upgrade.ok_or_else(|| bad_request("WebSocket over HTTP/2 is not supported".to_owned()))?;
     tokio::spawn(async move {
         match upgrade.await {
             Ok(upgraded) => {
                 let (ws_writer, ws_reader) = socket::serve(upgraded).await;
-                Box::pin(session.serve(ws_writer, ws_reader, permit)).await;
+                serve(protocol, ws_writer, ws_reader).await;
             }
             Err(error) => debug!(%error, "WebSocket upgrade of a streaming request failed"),
         }
@@ -252,11 +268,7 @@ impl StreamingSession {
         mut ws_reader: WebSocketReader,
         permit: OwnedSemaphorePermit,
     ) {
-        let conn = StreamingClient {
-            ws_writer: Mutex::new(ws_writer),
-            supports_close: self.protocol == PROTOCOLS[0],
-            last_activity: std::sync::Mutex::new(Instant::now()),
-        };
+        let conn = StreamingClient::new(ws_writer, self.protocol);
         // If a server gets no response on one connection to this agent, it retries the request on
         // another. Only one of those connections reaches the client, so waiting for the client's
         // pong ensures that the command runs only once.
@@ -329,6 +341,14 @@ fn idle_error() -> ExecResult {
 }
 
 impl StreamingClient {
+    fn new(ws_writer: WebSocketWriter, protocol: &str) -> Self {
+        Self {
+            ws_writer: Mutex::new(ws_writer),
+            supports_close: protocol == PROTOCOLS[0],
+            last_activity: std::sync::Mutex::new(Instant::now()),
+        }
+    }
+
     /// Sends a frame to the client. Waits if the client is not reading. Returns `None` if the
     /// client disconnected.
     async fn send_frame(&self, frame: &ChannelFrame) -> Option<()> {

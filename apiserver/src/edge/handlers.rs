@@ -1,6 +1,7 @@
 //! The handlers of the routes. `pipeline.rs` has authenticated a request before it gets here.
 
 pub(crate) mod agent_config;
+pub(crate) mod agent_images;
 pub(crate) mod agent_proxy;
 mod blocking;
 pub(crate) mod ca_rotation;

@@ -79,6 +79,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         })?;
         let client = transport::IsolationClient::new(&cluster, &leader, &b.token).await?;
         workloads::check_templates(&admin, &client).await?;
+        agent::check_images(&client).await?;
         Box::pin(network::check(&cluster, &admin, &client)).await?;
         cluster.finish();
         Ok(())

@@ -94,6 +94,7 @@ impl Service {
         };
         http::router(self.data_dir.clone())
             .merge(metrics::router(metrics_state))
+            .merge(streaming::images::router(preparer.images.clone()))
             .merge(streaming::router(
                 self.data_dir.clone(),
                 &self.options.supervisor,

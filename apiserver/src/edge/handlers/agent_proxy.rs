@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use http::{HeaderMap, Request};
+use http::{HeaderMap, Method, Request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
@@ -39,8 +39,8 @@ use crate::edge::transport::{response, websocket};
 /// Maximum size of an agent's error text that is passed on.
 const ERROR_BYTES_MAX: usize = 4096;
 
-/// Maximum size of an agent's metrics that are passed on.
-const METRICS_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of an agent's metrics or list of images.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The text format that every version of Prometheus reads.
 const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -77,25 +77,25 @@ impl AgentProxy {
         }
     }
 
-    /// Sends a GET for this path to an agent. It is idempotent, so it is retried if a tunnel fails.
+    /// Sends a request to an agent. It must be idempotent, because it is retried if a tunnel fails.
     /// The error is a message for the user.
-    pub(crate) async fn get(
+    pub(crate) async fn send(
         &self,
         agent: &str,
         address: Option<&str>,
-        (path, headers): (&str, &HeaderMap),
+        (method, path, headers): (&Method, &str, &HeaderMap),
     ) -> Result<http::Response<Incoming>, String> {
         let mut failed = None;
         for _ in 0..TUNNEL_ATTEMPTS {
             let Some(tunnel) = self.tunnels.client_for(agent) else {
                 break;
             };
-            match tunnel.send(get_request(path, headers)?).await {
+            match tunnel.send(agent_request(method, path, headers)?).await {
                 Ok(responded) => return Ok(responded),
                 Err(error) => failed = Some(error),
             }
         }
-        let dialled = self.dial(address, (path, headers)).await;
+        let dialled = self.dial(address, (method, path, headers)).await;
         dialled.map_err(|error| match failed {
             Some(line) => format!("{line}; {error}"),
             None => error,
@@ -105,10 +105,10 @@ impl AgentProxy {
     async fn dial(
         &self,
         address: Option<&str>,
-        (path, headers): (&str, &HeaderMap),
+        (method, path, headers): (&Method, &str, &HeaderMap),
     ) -> Result<http::Response<Incoming>, String> {
         let address = address.ok_or("it has not reported an address")?;
-        let request = get_request(&format!("https://{address}{path}"), headers)?;
+        let request = agent_request(method, &format!("https://{address}{path}"), headers)?;
         let responded = self.direct.request(request).await;
         responded.map_err(|error| {
             let cause = std::error::Error::source(&error).map(ToString::to_string);
@@ -117,8 +117,11 @@ impl AgentProxy {
     }
 }
 
-fn get_request(uri: &str, headers: &HeaderMap) -> Result<Request<Body>, String> {
-    let request = Request::get(uri).body(Body::empty());
+fn agent_request(method: &Method, uri: &str, headers: &HeaderMap) -> Result<Request<Body>, String> {
+    let request = Request::builder()
+        .method(method)
+        .uri(uri)
+        .body(Body::empty());
     let mut request = request.map_err(|error| format!("{uri}: {error}"))?;
     request.headers_mut().clone_from(headers);
     Ok(request)
@@ -228,7 +231,17 @@ pub(crate) async fn metrics(
         );
         return Err(StatusError::unavailable(reason));
     }
-    let text = Limited::new(body, METRICS_BYTES_MAX).collect();
+    let text = read_response(context, agent, body).await?;
+    Ok(response::bytes(200, METRICS_MEDIA, text))
+}
+
+/// Reads the body of an agent's response.
+pub(crate) async fn read_response(
+    context: &ApiContext,
+    agent: &str,
+    body: Incoming,
+) -> Result<Bytes, StatusError> {
+    let text = Limited::new(body, RESPONSE_BYTES_MAX).collect();
     let text = tokio::time::timeout(context.limits.request_timeout, text).await;
     let broke = |error: String| {
         StatusError::unavailable(format!(
@@ -236,8 +249,7 @@ pub(crate) async fn metrics(
         ))
     };
     let text = text.map_err(|late| broke(late.to_string()))?;
-    let text = text.map_err(|error| broke(error.to_string()))?.to_bytes();
-    Ok(response::bytes(200, METRICS_MEDIA, text))
+    Ok(text.map_err(|error| broke(error.to_string()))?.to_bytes())
 }
 
 /// Sends a GET for this path to an agent, and waits for the response headers.
@@ -247,13 +259,23 @@ pub(crate) async fn call_agent(
     agent: &str,
     (path, headers): (&str, &HeaderMap),
 ) -> Result<http::Response<Incoming>, StatusError> {
+    send_to_agent(context, info, agent, (&Method::GET, path, headers)).await
+}
+
+/// Like [`call_agent`], for any idempotent method.
+pub(crate) async fn send_to_agent(
+    context: &ApiContext,
+    info: &RequestInfo,
+    agent: &str,
+    request: (&Method, &str, &HeaderMap),
+) -> Result<http::Response<Incoming>, StatusError> {
     let object = get(context, info, "agents", Some(agent)).await?;
     let unreachable = |error: &str| {
         StatusError::unavailable(format!("agent \"{agent}\" does not respond: {error}"))
     };
     // A stopped agent process keeps its connections, so this needs a time limit.
     let address = str_at(&object, "/status/address");
-    let pending = context.agents.get(agent, address, (path, headers));
+    let pending = context.agents.send(agent, address, request);
     let responded = tokio::time::timeout(context.limits.request_timeout, pending).await;
     let responded = responded.map_err(|late| unreachable(&late.to_string()))?;
     responded.map_err(|error| unreachable(&error))

@@ -70,6 +70,23 @@ pub(crate) async fn handle(
     if info.path.is_pod() && subresource == "exec" {
         pod_container::check_running(&task, &info.params)?;
     }
+    let query = request.uri().query().unwrap_or_default();
+    let path = agent_path(&task, subresource, query);
+    let (subresource, name) = (subresource.to_owned(), name.to_owned());
+    let failure = |code, text: &str| agent_proxy::agent_failure(code, &subresource, &name, text);
+    proxy_session(context, info, (agent, &path), request, failure).await
+}
+
+/// Connects the client's WebSocket to this path of an agent. `failure` converts the code and text with
+/// which the agent rejects it.
+pub(crate) async fn proxy_session(
+    context: &ApiContext,
+    info: RequestInfo,
+    (agent, path): (&str, &str),
+    request: Request,
+    failure: impl FnOnce(u16, &str) -> StatusError,
+) -> Result<Response, StatusError> {
+    let subresource = info.path.subresource.as_deref().unwrap_or_default();
     let switch = ProtocolUpgrade::from_request(PROTOCOL, &request).ok_or_else(|| {
         StatusError::bad_request(format!(
             "{subresource} requires a WebSocket upgrade over HTTP/1.1 (Upgrade: websocket) with the \
@@ -78,18 +95,13 @@ pub(crate) async fn handle(
     })?;
     check_origin(request.headers())?;
     switch.enable_keepalive().map_err(StatusError::internal)?;
-    let path = agent_path(
-        &task,
-        subresource,
-        request.uri().query().unwrap_or_default(),
-    );
+
     let headers = forwarded_headers(request.headers());
-    let mut upstream = agent_proxy::call_agent(context, &info, agent, (&path, &headers)).await?;
+    let mut upstream = agent_proxy::call_agent(context, &info, agent, (path, &headers)).await?;
     if upstream.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (head, body) = upstream.into_parts();
         let text = agent_proxy::error_text(body).await;
-        let code = head.status.as_u16();
-        return Err(agent_proxy::agent_failure(code, subresource, name, &text));
+        return Err(failure(head.status.as_u16(), &text));
     }
     let agent_stream = hyper::upgrade::on(&mut upstream).await;
     let agent_stream = agent_stream.map_err(|error| {

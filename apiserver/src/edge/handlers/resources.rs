@@ -15,7 +15,7 @@ use objects::selector::field;
 use objects::status::{GroupResource, StatusError};
 use objects::user::{CONTROLLERS, RequestAttributes, User};
 
-use super::{exec, explanations, overview, reviews, stoa_routes, view, watch};
+use super::{agent_images, exec, explanations, overview, reviews, stoa_routes, view, watch};
 use crate::ambient;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
 use crate::edge::audit::AuditRecord;
@@ -42,7 +42,9 @@ pub(crate) async fn handle(
     let gr = GroupResource::new(&path.group, &path.resource);
     let verb = request_info::verb(request.method(), &path, params.watch)
         .ok_or_else(|| StatusError::method_not_allowed(&gr, request.method().as_str()))?;
-    let verb = exec::required_verb(&path).unwrap_or(verb);
+    let verb = exec::required_verb(&path)
+        .or_else(|| agent_images::required_verb(&path, request.headers()))
+        .unwrap_or(verb);
     let mut attributes = attributes(verb, &path, &params);
     if let Some(record) = request.extensions().get::<AuditRecord>() {
         record.set_resource(&attributes);

@@ -24,8 +24,8 @@ use super::blocking::poll_blocking;
 use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
-    agent_config, agent_proxy, ca_rotation, csi, ingress_secrets, inventory, join, manifest_review,
-    mesos_access, pod_proxy, self_service, token_request, top, usage_history,
+    agent_config, agent_images, agent_proxy, ca_rotation, csi, ingress_secrets, inventory, join,
+    manifest_review, mesos_access, pod_proxy, self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -58,6 +58,7 @@ pub const CLUSTER_ROUTES: [&str; 21] = [
     "agents/inventory",
     "agents/line",
     "agents/metrics",
+    "agents/images",
     "agents/config",
     "agents/csi",
     "agents/ingresssecrets",
@@ -187,6 +188,10 @@ async fn handle_cluster_route(
         }
         ("get", "agents", Some(agent), Some("metrics")) => {
             agent_proxy::metrics(context, &info, agent).await
+        }
+        ("create" | "get" | "delete", "agents", Some(agent), Some("images")) => {
+            let agent = agent.to_owned();
+            agent_images::handle(context, info, &agent, request).await
         }
         (verb, resource, _, _) => {
             let gr = GroupResource::new(&path.group, resource);

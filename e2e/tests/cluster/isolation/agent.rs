@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::mesos::{call, send, with_credentials};
 use super::tenant::{IsolationTenant, create};
+use super::transport::{IsolationClient, IsolationRequest, IsolationTransport};
 use super::{MARKER, MARKER_OF_B};
 
 const PAGES: [&str; 6] = [
@@ -165,6 +166,25 @@ pub(super) async fn send_all(
         error::ensure(is_refused && !response.text().contains(MARKER), || {
             format!("{request:?}: {} {}", response.head, response.text())
         })?;
+    }
+    Ok(())
+}
+
+/// A loaded image replaces a name for all namespaces, so a tenant may neither load, list nor remove one.
+pub(super) async fn check_images(b: &IsolationClient) -> TestResult<()> {
+    for (method, transport, verb) in [
+        ("GET", IsolationTransport::WebSocket, "create"),
+        ("GET", IsolationTransport::Http2, "get"),
+        ("DELETE", IsolationTransport::Http2, "delete"),
+    ] {
+        let mut request =
+            IsolationRequest::get("/apis/stoa.dev/v1/agents/a1/images?name=app".to_owned());
+        (request.method, request.transport) = (method, transport);
+        let (code, response) = b.send(&request).await?;
+        error::ensure(
+            code == 403 && response.contains(&format!("cannot {verb} ")),
+            || format!("{request:?}: {code} {response}"),
+        )?;
     }
     Ok(())
 }

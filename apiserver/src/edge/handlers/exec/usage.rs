@@ -143,7 +143,9 @@ pub(crate) async fn fetch(
     address: Option<&str>,
 ) -> Result<AgentUsage, String> {
     let headers = HeaderMap::new();
-    let response = context.agents.get(name, address, ("/v1/usage", &headers));
+    let response = context
+        .agents
+        .send(name, address, (&http::Method::GET, "/v1/usage", &headers));
     let (head, body) = response.await?.into_parts();
     if !head.status.is_success() {
         let code = head.status.as_u16();

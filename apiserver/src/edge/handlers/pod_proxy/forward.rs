@@ -37,7 +37,11 @@ async fn connect(agents: &AgentProxy, to: &TaskPort) -> Result<DuplexStream, Str
     );
     let failed = |error: String| format!("agent {:?} does not respond: {error}", to.agent);
     let response = agents
-        .get(&to.agent, to.agent_address.as_deref(), (&path, &headers))
+        .send(
+            &to.agent,
+            to.agent_address.as_deref(),
+            (&http::Method::GET, &path, &headers),
+        )
         .await;
     let response = response.map_err(failed)?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
