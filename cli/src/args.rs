@@ -64,6 +64,8 @@ pub(crate) enum CliCommand {
     Cp(cp::Args),
     /// Forward local ports to a task
     PortForward(forward::Args),
+    /// Upload images to the agents without a registry, and list or remove them
+    Image(Box<crate::command::image::Args>),
     /// Show the usage of agents, tasks or pools, now or over time
     Top(top::Args),
     /// Show events, oldest first

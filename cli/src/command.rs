@@ -30,6 +30,8 @@ pub(crate) mod cp;
 
 pub(crate) mod forward;
 
+pub(crate) mod image;
+
 pub(crate) mod top;
 
 pub(crate) mod events;

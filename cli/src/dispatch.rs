@@ -94,6 +94,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::ApiResources(_)
         | CliCommand::Secrets(_)
         | CliCommand::Doctor(_)
+        | CliCommand::Image(_)
         | CliCommand::Token(_)
         | CliCommand::Completion(_)
         | CliCommand::Man(_)
@@ -157,6 +158,7 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Server(args) => Box::pin(server::run(*args)).await,
         CliCommand::Agent(args) => Box::pin(agent::run(*args)).await,
         CliCommand::Doctor(args) => Box::pin(doctor::run(args, &outer)).await,
+        CliCommand::Image(args) => Box::pin(crate::command::image::run(*args, &outer)).await,
         CliCommand::Token(args) => Box::pin(token::run(args, &outer)).await,
         CliCommand::Completion(args) => completion::run(&args, Cli::command()),
         CliCommand::Man(args) => man::run(&args, Cli::command()),

@@ -27,7 +27,7 @@ use crate::cluster::ClusterConnection;
 use crate::output::Grid;
 
 use feed::ProgressUpdate;
-use screen::Screen;
+pub(crate) use screen::Screen;
 pub(crate) use tracker::{Event, FailedWorkload, ProgressTarget, ProgressTracker, TrackedKey};
 use workloads::WorkloadTracker;
 

@@ -153,7 +153,7 @@ impl UsageRow {
 }
 
 /// Formats a size in binary units, with at most four digits.
-fn format_size(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     let units = ["", "Ki", "Mi", "Gi", "Ti"];
     let mut rest = bytes;
     for unit in units {

@@ -24,7 +24,7 @@ use crate::{TestResult, command, error, host, nemesis};
 /// A container scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ContainerScenario {
-    /// One task runs in an image and leaks nothing
+    /// Tasks run in a pulled and in a loaded image, and leak nothing
     Smoke,
     /// An image from a registry runs on two agents: connect, exec, and follow logs while a server
     /// is killed

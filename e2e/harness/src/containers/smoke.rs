@@ -1,5 +1,7 @@
 //! Smoke test for containers.
 
+use std::path::Path;
+
 use manifests::lifecycle::TaskState;
 
 use super::Options;
@@ -20,6 +22,51 @@ pub(super) async fn run(options: &Options) -> TestResult<String> {
     error::ensure(output == "smoke\nsmoke\n", || {
         format!("unexpected output: {output:?}")
     })?;
+    Box::pin(run_loaded_image(&mut fixture, &options.stoa)).await?;
     fixture.finish().await?;
-    Ok("the task ran in its image and leaked nothing".to_owned())
+    Ok("tasks ran in a pulled and in a loaded image, and leaked nothing".to_owned())
+}
+
+/// Loads an image from a pipe, runs it under a name that no registry has, and removes it.
+async fn run_loaded_image(fixture: &mut ContainerFixture, stoa: &Path) -> TestResult<()> {
+    fixture.build_image("local").await?;
+    let (layout, stoa) = (fixture.layout_dir("local"), stoa.display().to_string());
+    let pipe = async |filter: &str| {
+        let script = format!(r#"tar -C "$0" -c . | {filter} | "$1" image load - --name app"#);
+        let args = ["-c", &script, &layout.display().to_string(), &stoa];
+        fixture.cluster.run_tool(Path::new("sh"), &args, "").await
+    };
+    let check = |output: &str, wanted: &str| {
+        error::ensure(output.contains(wanted), || {
+            format!("{output:?} lacks {wanted:?}")
+        })
+    };
+    check(
+        &pipe("head -c 100000").await?.expect_failure()?,
+        "truncated",
+    )?;
+    check(
+        &pipe("cat").await?.ok()?,
+        "docker.io/library/app:latest loaded on a1",
+    )?;
+    fixture
+        .create(&task("local", "app", "cat /etc/mark"))
+        .await?;
+    fixture
+        .wait_for_state("local", TaskState::Finished, TASK_TIMEOUT)
+        .await?;
+    check(&fixture.log("local").await?, "local")?;
+    let stoa = async |args: &[&str]| fixture.cluster.stoa(args).await;
+    check(
+        &stoa(&["image", "list"]).await?.ok()?,
+        "docker.io/library/app:latest",
+    )?;
+    check(
+        &stoa(&["image", "remove", "app"]).await?.ok()?,
+        "removed from a1",
+    )?;
+    check(
+        &stoa(&["image", "remove", "app"]).await?.expect_failure()?,
+        "not loaded",
+    )
 }
