@@ -9,9 +9,10 @@ use axum::http::StatusCode;
 use manifests::wire::{AgentUsage, ContainerUsage, TaskUsage};
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::kernel::clock;
+use runtime::edge::files::run::RunDir;
+use runtime::edge::kernel::{clock, procs};
 use runtime::edge::process::cgroup;
-use runtime::edge::process::usage::{cgroup_usage, host_usage};
+use runtime::edge::process::usage::{ProcessTree, cgroup_usage, host_usage};
 use tokio::task::spawn_blocking;
 
 use super::StreamingState;
@@ -32,12 +33,12 @@ pub(super) async fn handle(
 }
 
 fn measure(data_dir: &AgentDataDir) -> std::io::Result<AgentUsage> {
-    let mut tasks = Vec::new();
+    let (mut tasks, mut tree) = (Vec::new(), None);
     for entry in fs::read_dir(data_dir.root().join("tasks"))? {
         let name = entry?.file_name();
         let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
         // Skip runs that exit during the measurement.
-        tasks.extend(id.and_then(|id| task_usage(data_dir, &id)));
+        tasks.extend(id.and_then(|id| task_usage(data_dir, &id, &mut tree)));
     }
     Ok(AgentUsage {
         at_us: clock::now_us(),
@@ -47,13 +48,23 @@ fn measure(data_dir: &AgentDataDir) -> std::io::Result<AgentUsage> {
     })
 }
 
-/// Returns a run's usage, or `None` if it is not running.
-fn task_usage(data_dir: &AgentDataDir, id: &RunId) -> Option<TaskUsage> {
+/// Returns a run's usage, or `None` if it is not running. The first run without cgroups reads `tree`.
+fn task_usage(
+    data_dir: &AgentDataDir,
+    id: &RunId,
+    tree: &mut Option<ProcessTree>,
+) -> Option<TaskUsage> {
     let dir = data_dir.run(id);
     if dir.path().join("exit").exists() || !dir.path().join("pid").exists() {
         return None;
     }
     let spec = dir.spec().ok()??;
+    let usage = if spec.cgroups.is_empty() {
+        tree.get_or_insert_with(ProcessTree::read)
+            .usage_below(supervisor(&dir)?)
+    } else {
+        cgroup_usage(&spec.cgroups)
+    };
     let containers = cgroup::container::list(&spec.cgroups).into_iter();
     let containers = containers.map(|(name, cgroups)| ContainerUsage {
         name,
@@ -61,9 +72,23 @@ fn task_usage(data_dir: &AgentDataDir, id: &RunId) -> Option<TaskUsage> {
     });
     Some(TaskUsage {
         containers: containers.collect(),
-        usage: cgroup_usage(&spec.cgroups),
+        usage,
         namespace: spec.namespace,
         name: spec.name,
         attempt: id.attempt(),
+    })
+}
+
+/// Returns the PID of a run's supervisor. It is a subreaper, so all processes of the run are below it.
+fn supervisor(dir: &RunDir) -> Option<i32> {
+    let started = dir.started().ok()??;
+    let process = procs::stat(started.pid)
+        .ok()
+        .filter(|found| found.start_ticks == started.ticks)?;
+    // A plain command records its own PID.
+    Some(if dir.has_plans() {
+        process.pid
+    } else {
+        process.parent
     })
 }

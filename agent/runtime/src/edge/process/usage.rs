@@ -1,12 +1,15 @@
 //! Resource usage of runs and of the host. A run's usage is read from its cgroups. If a controller
-//! is missing, the usage is summed over the cgroup's processes instead.
+//! is missing, the usage is summed over the cgroup's processes instead, and without cgroups over the
+//! run's process tree.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use manifests::wire::ResourceUsageSample;
 
 use super::cgroup;
+use crate::edge::kernel::procs::{self, ProcStat};
 
 /// Microseconds per clock tick in `/proc`. USER_HZ is 100 on every host.
 const TICK_US: u64 = 10_000;
@@ -27,9 +30,7 @@ pub fn cgroup_usage(groups: &[PathBuf]) -> ResourceUsageSample {
         return usage;
     }
     for pid in cgroup::pids(first) {
-        let process = parse_process_usage(&|file: &str| {
-            read_or_empty(&Path::new("/proc").join(pid.to_string()).join(file))
-        });
+        let process = process_usage(pid);
         if !is_cpu_known {
             usage.cpu_us += process.cpu_us;
         }
@@ -39,6 +40,43 @@ pub fn cgroup_usage(groups: &[PathBuf]) -> ResourceUsageSample {
         }
     }
     usage
+}
+
+/// The host's processes by parent, for measuring runs that have no cgroups.
+#[derive(Debug)]
+pub struct ProcessTree(BTreeMap<i32, Vec<ProcStat>>);
+
+impl ProcessTree {
+    /// Scans `/proc`.
+    pub fn read() -> Self {
+        let mut children: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for process in procs::list().unwrap_or_default() {
+            children.entry(process.parent).or_default().push(process);
+        }
+        Self(children)
+    }
+
+    /// Returns the usage of the processes below `pid`. Shared memory counts once for each of them.
+    pub fn usage_below(&mut self, pid: i32) -> ResourceUsageSample {
+        let (mut sum, mut parents) = (ResourceUsageSample::default(), vec![pid]);
+        // Each entry is taken only once, so PIDs that were reused during the scan cause no cycle.
+        while let Some(parent) = parents.pop() {
+            for child in self.0.remove(&parent).unwrap_or_default() {
+                let usage = process_usage(child.pid);
+                sum.cpu_us += usage.cpu_us;
+                sum.memory_bytes += usage.memory_bytes;
+                sum.read_bytes += usage.read_bytes;
+                sum.written_bytes += usage.written_bytes;
+                parents.push(child.pid);
+            }
+        }
+        sum
+    }
+}
+
+fn process_usage(pid: i32) -> ResourceUsageSample {
+    let dir = Path::new("/proc").join(pid.to_string());
+    parse_process_usage(&|file: &str| read_or_empty(&dir.join(file)))
 }
 
 /// Parses usage from cgroup v1 or v2 files.
@@ -72,7 +110,7 @@ fn parse_process_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
         cpu_us: ticks * TICK_US,
         read_bytes: field(&io, "read_bytes:").unwrap_or(0),
         written_bytes: field(&io, "write_bytes:").unwrap_or(0),
-        ..ResourceUsageSample::default()
+        memory_bytes: field(&read("status"), "VmRSS:").unwrap_or(0) << 10,
     }
 }
 
@@ -162,6 +200,25 @@ mod tests {
             parse_cgroup_usage(&files(&[])),
             ResourceUsageSample::default()
         );
+    }
+
+    #[test]
+    fn a_run_without_cgroups_is_measured_by_its_process_tree() {
+        use std::io::Read;
+        use std::process::{Command, Stdio};
+
+        // The outer shell stands for the supervisor. The inner one ends when its input closes.
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "sh -c 'echo; read line'; exit"]);
+        let mut shell = shell
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        shell.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let usage = ProcessTree::read().usage_below(shell.id().cast_signed());
+        shell.wait().unwrap();
+        assert!(usage.memory_bytes > 0, "{usage:?}");
     }
 
     #[test]
