@@ -51,14 +51,6 @@ pub fn of_pod(
     }
     own.scalars()
         .for_each(|(name, amount)| requests.set(name, amount));
-    // Kubernetes accepts `memory: 100m`, which is a tenth of a byte.
-    for name in [MEM, DISK] {
-        let bytes = requests.get(name).get().unsigned_abs().div_ceil(1_000);
-        requests.set(
-            name,
-            Milli::from_units(bytes.cast_signed()).unwrap_or(Milli::MAX),
-        );
-    }
     (
         sum(&requests, &parse_quantities(overhead)).to_list(),
         limits.to_list(),
@@ -104,13 +96,18 @@ pub fn limits_of(container: &Container) -> Resources {
     parse_quantities(resources.and_then(|resources| resources.limits.as_ref()))
 }
 
-/// Skips invalid quantities, which validation rejects.
+/// Skips invalid quantities, which validation rejects. Rounds bytes up, because Kubernetes accepts
+/// `memory: 100m`, and a tenth of a byte must not become zero, which means no limit.
 fn parse_quantities(list: Option<&BTreeMap<String, Quantity>>) -> Resources {
     let entries = list.into_iter().flatten();
     let amounts = entries.filter_map(|(name, amount)| {
-        let amount: Milli = amount.0.parse().ok()?;
+        let (name, amount) = (canonical(name), amount.0.parse::<Milli>().ok()?);
+        let amount = match name {
+            MEM | DISK => Milli::from_units(amount.ceil().cast_signed()).unwrap_or(Milli::MAX),
+            _ => amount,
+        };
         // Ports are not a quantity; they are requested in `ports`.
-        Some((canonical(name), amount)).filter(|(name, _)| *name != PORTS)
+        Some((name, amount)).filter(|(name, _)| *name != PORTS)
     });
     Resources::new(amounts)
 }
@@ -155,6 +152,19 @@ mod tests {
         ] {
             let found = resources(&spec(&init, containers)).exact().unwrap();
             assert_eq!(found.to_string(), expected, "{init}");
+        }
+    }
+
+    #[test]
+    fn fractions_of_a_byte_are_rounded_up() {
+        let amounts = json!({"cpu": "1m", "memory": "512m", "ephemeral-storage": "1500m"});
+        let own = json!({"limits": amounts});
+        let task = spec(&json!([]), &json!([{"name": "c", "resources": own}]));
+        let shared = serde_json::from_value(own).unwrap();
+        let (requested, limited) = of_pod(&task, Some(&shared), None);
+        for list in [resources(&task), limits(&task), requested, limited] {
+            let found = list.exact().unwrap();
+            assert_eq!(found.to_string(), "cpus 0.001, disk 2, mem 1");
         }
     }
 

@@ -58,7 +58,7 @@ pub const VOLUME_SIZE_MIN: Milli = Milli::from_units(1 << 20).expect("1Mi is a v
 #[must_use]
 pub fn size_in(list: Option<&BTreeMap<String, Quantity>>) -> Milli {
     let size = list.and_then(|list| list.get(STORAGE)?.0.parse::<Milli>().ok());
-    let bytes = size.unwrap_or_default().get().saturating_add(999) / 1_000;
+    let bytes = size.unwrap_or_default().ceil().cast_signed();
     Milli::from_units(bytes).unwrap_or(Milli::MAX)
 }
 

@@ -5,6 +5,8 @@ pub(crate) mod agent;
 
 pub(crate) mod author;
 
+pub(crate) mod byte_amounts;
+
 pub(crate) mod dangling;
 pub(crate) mod decodable;
 

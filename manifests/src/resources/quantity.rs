@@ -115,6 +115,12 @@ impl Milli {
         self.0.unsigned_abs() / 1_000
     }
 
+    /// Returns the whole units, rounded up.
+    #[must_use]
+    pub const fn ceil(self) -> u64 {
+        self.0.unsigned_abs().div_ceil(1_000)
+    }
+
     /// Returns true if the amount is zero.
     #[must_use]
     pub const fn is_zero(self) -> bool {

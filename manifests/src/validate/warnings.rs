@@ -22,7 +22,8 @@ pub fn warnings(kind: &str, object: &Value) -> Vec<String> {
 /// Returns the resource lists that users write. Offers and Agents are written by programs.
 fn resource_lists<'a>(kind: &str, spec: &ValueAtPath<'a>) -> Vec<ValueAtPath<'a>> {
     let of_task = |spec: &ValueAtPath<'a>| {
-        let containers = spec.field("containers").items().collect::<Vec<_>>();
+        let lists = ["initContainers", "containers"].map(|name| spec.field(name));
+        let containers: Vec<_> = lists.iter().flat_map(ValueAtPath::items).collect();
         let theirs = containers.iter().flat_map(|container| {
             let own = container.field("resources");
             [own.field("requests"), own.field("limits")]

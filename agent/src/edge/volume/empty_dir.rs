@@ -155,7 +155,7 @@ fn size_limit(source: &EmptyDirVolumeSource) -> Result<Option<u64>, String> {
     };
     let size: Result<Milli, _> = size.0.parse();
     let size = size.map_err(|error| format!("emptyDir.sizeLimit: {error}"))?;
-    Ok(Some(size.floor()).filter(|bytes| *bytes > 0))
+    Ok(Some(size.ceil()).filter(|bytes| *bytes > 0))
 }
 
 /// Returns a directory's disk usage in bytes, stopping once it exceeds `limit`. Returns `u64::MAX`
@@ -304,6 +304,7 @@ mod tests {
         fs::write(path.join("file"), "kept").unwrap();
         // Too small for a loop file system, and it already exists.
         assert_eq!(make(source(Some(""), Some("1Mi"))), Ok(Some(1 << 20)));
+        assert_eq!(make(source(None, Some("512m"))), Ok(Some(1)));
         assert_eq!(fs::read_to_string(path.join("file")).unwrap(), "kept");
         let found = fs::metadata(&path).unwrap().permissions();
         assert_eq!(found.mode() & 0o7777, 0o777);

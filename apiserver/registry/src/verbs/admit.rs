@@ -24,9 +24,9 @@ use super::{update, validation};
 use crate::draft::DraftObject;
 use crate::kinds::{ResourceId, id_of};
 use crate::plugins::{
-    AdmissionAttributes, agent, author, dangling, decodable, escalation, framework, limit_range,
-    login, naming, pod, policy_status, pool, pool_access, resource_quota, security, service,
-    spec_change, storage, workload,
+    AdmissionAttributes, agent, author, byte_amounts, dangling, decodable, escalation, framework,
+    limit_range, login, naming, pod, policy_status, pool, pool_access, resource_quota, security,
+    service, spec_change, storage, workload,
 };
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -103,6 +103,7 @@ const CHAIN: &[AdmissionStep] = &[
     (&[AGENTS], Object, agent::check_agent),
     (&[VOLUMES], All, agent::check_volume),
     (ANY, Object, dangling::warn),
+    (WITH_BYTE_AMOUNTS, Object, byte_amounts::warn),
     (&[QUOTAS], Object, dangling::warn_of_quota),
     (&[TASKS, GROUPS], Object, security::check),
     (ANY, All, workload::admit),
@@ -138,6 +139,22 @@ const CLAIMS: ResourceId = id_of::<PersistentVolumeClaim>();
 const QUOTAS: ResourceId = id_of::<ResourceQuota>();
 const POLICIES: ResourceId = id_of::<ValidatingAdmissionPolicy>();
 const POOL_USERS: &[ResourceId] = &[FRAMEWORKS, RESERVATIONS, VOLUMES];
+const WITH_BYTE_AMOUNTS: &[ResourceId] = &[
+    TASKS,
+    GROUPS,
+    PODS,
+    CLAIMS,
+    ("", "persistentvolumes"),
+    ("", "limitranges"),
+    ("", "podtemplates"),
+    ("", "replicationcontrollers"),
+    ("apps", "daemonsets"),
+    ("apps", "deployments"),
+    ("apps", "replicasets"),
+    ("apps", "statefulsets"),
+    ("batch", "cronjobs"),
+    ("batch", "jobs"),
+];
 const ENDPOINTS: &[ResourceId] = &[id_of::<Endpoints>(), id_of::<EndpointSlice>()];
 const RBAC: &[ResourceId] = &[
     id_of::<Role>(),

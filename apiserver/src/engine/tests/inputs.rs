@@ -86,3 +86,62 @@ async fn megabytes_without_a_unit_are_flagged() {
     let refusal = fixture.create("tasks", wrong).await.unwrap_err();
     assert!(refusal.message().contains("write \"512Mi\""), "{refusal}");
 }
+
+#[tokio::test]
+async fn fractions_of_a_byte_get_the_warning_of_kubernetes() {
+    let fixture = EngineFixture::start().await;
+    let pod = |resources: Value, size: &str| {
+        json!({
+            "containers": [{"name": "c", "image": "i", "resources": resources}],
+            "volumes": [{"name": "v", "emptyDir": {"sizeLimit": size}}],
+        })
+    };
+    let fraction = |path: &str, text: &str| {
+        format!("{path}: fractional byte value \"{text}\" is invalid, must be an integer")
+    };
+    let small = |path: &str, bytes: &str| {
+        let advice = "the suffix for megabytes is Mi, and m means thousandths";
+        format!("{path}: this is {bytes} bytes; {advice}")
+    };
+    let labels = json!({"a": "b"});
+    let deployment = |spec: Value| {
+        let template = json!({"metadata": {"labels": labels}, "spec": spec});
+        json!({"selector": {"matchLabels": labels}, "template": template})
+    };
+    let limit = "spec.template.spec.containers[0].resources.limits[memory]";
+    let storage = json!({"requests": {"storage": "1288490188800m"}});
+    let cases = [
+        (
+            ("apps/v1", "Deployment", "deployments"),
+            deployment(pod(
+                json!({"limits": {"cpu": "1m", "memory": "512m"}}),
+                "1Gi",
+            )),
+            vec![fraction(limit, "512m"), small(limit, "0.512")],
+        ),
+        (
+            ("apps/v1", "Deployment", "deployments"),
+            deployment(pod(json!({"limits": {"memory": "64Mi"}}), "0")),
+            vec![],
+        ),
+        (
+            ("v1", "Pod", "pods"),
+            pod(json!({}), "2000m"),
+            vec![small("spec.volumes[0].emptyDir.sizeLimit", "2")],
+        ),
+        (
+            ("v1", "PersistentVolumeClaim", "persistentvolumeclaims"),
+            json!({"accessModes": ["ReadWriteOnce"], "resources": storage}),
+            vec![fraction(
+                "spec.resources.requests[storage]",
+                "1288490188800m",
+            )],
+        ),
+    ];
+    for (n, ((version, kind, plural), spec, expected)) in cases.into_iter().enumerate() {
+        let metadata = json!({"name": format!("x{n}")});
+        let object =
+            json!({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec});
+        assert_eq!(fixture.create_warned(plural, object).await.1, expected);
+    }
+}
