@@ -2,13 +2,13 @@
 //! environment variables take precedence.
 //!
 //! Each key is a flag name without the dashes. A list repeats the flag, a mapping becomes
-//! `key=value` pairs, and `true` sets a flag that takes no value.
+//! `key=value` pairs, and `true` sets a flag that takes no value. Values are passed on as typed.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::ArgMatches;
 use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
 use serde_json::{Map, Value};
 
 use crate::exit::{CliError, CliResult};
@@ -22,6 +22,7 @@ pub(crate) const SERVER_FILE: &str = "/etc/stoa/server.yaml";
 /// Returns the command line with the flags from its configuration file appended, or `None` if there
 /// is no `--config`.
 pub(crate) fn args_with_config(
+    cli: &Command,
     words: &[OsString],
     matches: &ArgMatches,
 ) -> CliResult<Option<Vec<OsString>>> {
@@ -31,7 +32,8 @@ pub(crate) fn args_with_config(
     if !matches!(command, "server" | "agent") || inner.subcommand().is_some() {
         return Ok(None);
     }
-    let Some(file) = inner.get_one::<PathBuf>("config") else {
+    let file = inner.get_one::<PathBuf>("config");
+    let Some((file, command)) = file.zip(cli.find_subcommand(command)) else {
         return Ok(None);
     };
     let given = |id: &str| {
@@ -45,7 +47,11 @@ pub(crate) fn args_with_config(
     let mut words = words.to_vec();
     for (key, value) in &read(file)? {
         if !given(&key.replace('-', "_")) {
-            words.extend(to_flags(key, value).into_iter().map(OsString::from));
+            words.extend(
+                to_flags(command, key, value)
+                    .into_iter()
+                    .map(OsString::from),
+            );
         }
     }
     Ok(Some(words))
@@ -54,8 +60,11 @@ pub(crate) fn args_with_config(
 /// Returns the flags that a service with this file has. It does not have this process's environment.
 pub(crate) fn parse<A: clap::Args>(file: Option<&Path>) -> CliResult<A> {
     let entries = file.map(read).transpose()?.unwrap_or_default();
-    let words = entries.iter().flat_map(|(key, value)| to_flags(key, value));
-    let command = A::augment_args(clap::Command::new("stoa").no_binary_name(true));
+    let command = A::augment_args(Command::new("stoa").no_binary_name(true));
+    let words = entries
+        .iter()
+        .flat_map(|(key, value)| to_flags(&command, key, value));
+    let words: Vec<_> = words.collect();
     let matches = command
         .mut_args(|flag| flag.env(None::<&'static str>))
         .try_get_matches_from(words);
@@ -75,13 +84,8 @@ pub(crate) fn parse<A: clap::Args>(file: Option<&Path>) -> CliResult<A> {
 
 /// Returns a file's `data-dir`. A mistake in another entry must not prevent a graceful shutdown.
 pub(crate) fn data_dir(file: &Path) -> CliResult<Option<PathBuf>> {
-    let flags = to_flags(
-        "data-dir",
-        &read(file)?.remove("data-dir").unwrap_or_default(),
-    );
-    Ok(flags
-        .first()
-        .and_then(|flag| Some(flag.split_once('=')?.1.into())))
+    let value = read(file)?.remove("data-dir").unwrap_or_default();
+    Ok(flag_values(&value).first().map(PathBuf::from))
 }
 
 fn read(file: &Path) -> CliResult<Map<String, Value>> {
@@ -93,7 +97,7 @@ fn read(file: &Path) -> CliResult<Map<String, Value>> {
     };
     let text = std::fs::read(file).map_err(|e| unusable().with_cause(e))?;
     let hint = "use flag names without the dashes as keys, e.g. `data-dir: /var/lib/stoa`";
-    match manifests::decode::parse_value(&text) {
+    match manifests::decode::parse_verbatim(&text) {
         Ok(Value::Object(flags)) => Ok(flags),
         Ok(Value::Null) => Ok(Map::new()),
         Ok(_) => Err(unusable().hint(hint)),
@@ -101,21 +105,31 @@ fn read(file: &Path) -> CliResult<Map<String, Value>> {
     }
 }
 
-/// Converts one entry to flags.
-fn to_flags(key: &str, value: &Value) -> Vec<String> {
-    match value {
-        Value::Null | Value::Bool(false) => Vec::new(),
-        Value::Bool(true) => vec![format!("--{key}")],
-        Value::String(text) => vec![format!("--{key}={text}")],
-        Value::Number(number) => vec![format!("--{key}={number}")],
-        Value::Array(items) => items.iter().flat_map(|item| to_flags(key, item)).collect(),
-        Value::Object(pairs) => {
-            let plain = |v: &Value| v.as_str().map_or_else(|| v.to_string(), str::to_owned);
-            pairs
-                .iter()
-                .map(|(k, v)| format!("--{key}={k}={}", plain(v)))
-                .collect()
+/// Converts one entry to flags of `command`. clap rejects what does not fit.
+fn to_flags(command: &Command, key: &str, value: &Value) -> Vec<String> {
+    let mut flags = command.get_arguments();
+    let is_switch =
+        flags.any(|flag| flag.get_long() == Some(key) && !flag.get_action().takes_values());
+    let words = flag_values(value).into_iter().filter_map(|text| {
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" if is_switch => Some(format!("--{key}")),
+            "false" | "no" | "off" if is_switch => None,
+            _ => Some(format!("--{key}={text}")),
         }
+    });
+    words.collect()
+}
+
+fn flag_values(value: &Value) -> Vec<String> {
+    match value {
+        Value::Null => Vec::new(),
+        Value::String(text) => vec![text.clone()],
+        Value::Bool(_) | Value::Number(_) => vec![value.to_string()],
+        Value::Array(items) => items.iter().flat_map(flag_values).collect(),
+        Value::Object(pairs) => pairs
+            .iter()
+            .map(|(name, value)| format!("{name}={}", flag_values(value).join(",")))
+            .collect(),
     }
 }
 
@@ -124,6 +138,43 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    fn flags_of(text: &str) -> String {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let cli = crate::args::Cli::command();
+        let (agent, entries) = (cli.find_subcommand("agent").unwrap(), read(file.path()));
+        let entries = entries.unwrap();
+        let flags = entries
+            .iter()
+            .flat_map(|(key, value)| to_flags(agent, key, value));
+        flags.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn values_are_passed_on_as_typed() {
+        let typed =
+            "1.10 0755 no False true false 1e3 0x10 1_000 +1 .inf 123456789012345678901234567890";
+        for text in typed.split(' ') {
+            let file = format!("attribute: {{{text}: {text}}}\nname: {text}\nserver: [{text}]");
+            let expected = format!("--attribute={text}={text} --name={text} --server={text}");
+            assert_eq!(flags_of(&file), expected);
+        }
+        assert_eq!(flags_of("attribute: {a: }\ntoken:"), "--attribute=a=");
+    }
+
+    #[test]
+    fn a_switch_takes_a_boolean() {
+        for (text, expected) in [
+            ("true", "--no-firewall-rules"),
+            ("Yes", "--no-firewall-rules"),
+            ("False", ""),
+            ("no", ""),
+            ("2", "--no-firewall-rules=2"),
+        ] {
+            assert_eq!(flags_of(&format!("no-firewall-rules: {text}")), expected);
+        }
+    }
 
     #[test]
     fn command_line_overrides_the_config_file() {
@@ -134,8 +185,9 @@ mod tests {
         std::fs::write(&file, text).unwrap();
         let line = format!("stoa agent --name a1 --config {}", file.display());
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let matches = crate::args::Cli::command().get_matches_from(&words);
-        let amended = args_with_config(&words, &matches).unwrap().unwrap();
+        let cli = crate::args::Cli::command();
+        let matches = cli.clone().get_matches_from(&words);
+        let amended = args_with_config(&cli, &words, &matches).unwrap().unwrap();
         let added: Vec<_> = amended[words.len()..]
             .iter()
             .map(|w| w.to_str().unwrap())

@@ -29,8 +29,10 @@ pub(crate) fn main() -> ExitCode {
 /// Parses the command line. On a usage error, prints it and exits with code 2.
 fn parse() -> CliResult<Cli> {
     let words: Vec<_> = std::env::args_os().collect();
-    let matches = Cli::command().get_matches_from(&words);
-    match config::args_with_config(&words, &matches)? {
+    let mut command = Cli::command();
+    let matches = command.try_get_matches_from_mut(&words);
+    let matches = matches.unwrap_or_else(|error| error.exit());
+    match config::args_with_config(&command, &words, &matches)? {
         None => Cli::from_arg_matches(&matches).map_err(|e| CliError::usage(e.to_string())),
         Some(words) => Ok(Cli::parse_from(words)),
     }

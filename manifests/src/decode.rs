@@ -30,6 +30,7 @@ pub use emit::to_yaml;
 pub use encoding::to_utf8;
 
 use node::{YamlNode, YamlNodeKind};
+use scalar::PlainScalars;
 use tree::YamlDiagnostic;
 
 /// Maximum document size. Servers accept only far smaller objects; this limit bounds the parsing
@@ -153,13 +154,13 @@ pub fn decode(bytes: &[u8]) -> DecodedManifests {
     decoded
 }
 
-/// Reads the documents of a file, whatever their shape. Omits those with a syntax error, which
-/// [`decode`] reports.
+/// Reads the documents of a file, whatever their shape, with the scalars of [`parse_verbatim`]. Omits
+/// those with a syntax error, which [`decode`] reports.
 #[must_use]
 pub fn untyped_documents(bytes: &[u8]) -> Vec<ManifestDocument> {
     let mut documents = Vec::new();
     for part in split::split(&encoding::normalize(bytes)) {
-        let read = tree::parse(part.text, part.line, true);
+        let read = tree::parse(part.text, part.line, true, PlainScalars::Verbatim);
         if read.diagnostics.iter().all(|diagnostic| diagnostic.warning) {
             documents.extend(read.roots.iter().map(|root| document(&part, root)));
         }
@@ -173,6 +174,19 @@ pub fn untyped_documents(bytes: &[u8]) -> Vec<ManifestDocument> {
 /// # Errors
 /// Returns the first error, or the line at which a second document starts.
 pub fn parse_value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
+    parse_single(bytes, PlainScalars::Resolved)
+}
+
+/// Like [`parse_value`], but every scalar other than null, `true` and `false` is the string that was
+/// typed: `1.10` does not become `1.1`, nor `0755` the number 493.
+///
+/// # Errors
+/// As for [`parse_value`].
+pub fn parse_verbatim(bytes: &[u8]) -> Result<Value, ManifestProblem> {
+    parse_single(bytes, PlainScalars::Verbatim)
+}
+
+fn parse_single(bytes: &[u8], scalars: PlainScalars) -> Result<Value, ManifestProblem> {
     let text = encoding::normalize(bytes);
     let parts = split::split(&text);
     if let Some(second) = parts.get(1) {
@@ -186,7 +200,7 @@ pub fn parse_value(bytes: &[u8]) -> Result<Value, ManifestProblem> {
     let Some(part) = parts.first() else {
         return Ok(Value::Null);
     };
-    let read = tree::parse(part.text, part.line, true);
+    let read = tree::parse(part.text, part.line, true, scalars);
     match read
         .diagnostics
         .into_iter()
@@ -230,7 +244,7 @@ impl DecodedManifests {
         // The kind of an unparsable document is unknown, so redact values if it mentions a Secret
         // anywhere.
         let redact = part.text.windows(5).any(|word| word == b"ecret");
-        let read = tree::parse(part.text, part.line, redact);
+        let read = tree::parse(part.text, part.line, redact, PlainScalars::Resolved);
         let bad = read
             .diagnostics
             .iter()

@@ -1,4 +1,4 @@
-//! Replaces the Marathon and Chronos documents of a file with their manifests.
+//! Replaces the Marathon, Chronos and Metronome documents of a file with their manifests.
 
 use manifests::decode::{self, DecodedManifests, ManifestDocument, ManifestProblem};
 

@@ -15,6 +15,23 @@ pub(super) struct InvalidYamlScalar {
     pub(super) reason: &'static str,
 }
 
+/// How unquoted scalars are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum PlainScalars {
+    /// As numbers, booleans or strings.
+    #[default]
+    Resolved,
+    /// By [`verbatim`].
+    Verbatim,
+}
+
+/// Reads a plain scalar as a string, unless it is null, `true` or `false`.
+pub(super) fn verbatim(text: &str) -> Value {
+    let resolved = resolve_plain(text).ok();
+    let lossless = resolved.filter(|value| value.is_null() || matches!(text, "true" | "false"));
+    lossless.unwrap_or_else(|| text.into())
+}
+
 /// Resolves a scalar by its tag, or else by its text if it is plain. Quoted scalars are strings.
 ///
 /// # Errors

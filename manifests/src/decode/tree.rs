@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::frame::{Mapping, OpenYamlCollection, YamlCollectionContent, YamlKey};
 use super::hint::ParseHint;
 use super::node::{YamlMapEntry, YamlNode, YamlNodeKind};
+use super::scalar::PlainScalars;
 use super::{DOCUMENT_BYTES_MAX, booleans, hint, scalar};
 
 /// Maximum nesting depth. JSON parsers commonly stop at 128.
@@ -36,10 +37,16 @@ pub(super) struct ParsedYaml {
 
 /// Parses one document that starts at line `first_line` of its file. With `redact`, messages quote
 /// no values.
-pub(super) fn parse(text: &[u8], first_line: usize, redact: bool) -> ParsedYaml {
+pub(super) fn parse(
+    text: &[u8],
+    first_line: usize,
+    redact: bool,
+    scalars: PlainScalars,
+) -> ParsedYaml {
     let mut builder = YamlTreeBuilder {
         first_line,
         redact,
+        scalars,
         ..YamlTreeBuilder::default()
     };
     if text.len() > DOCUMENT_BYTES_MAX {
@@ -75,6 +82,7 @@ struct YamlTreeBuilder<'a> {
     /// Line of the file at which the text starts.
     first_line: usize,
     redact: bool,
+    scalars: PlainScalars,
     stack: Vec<OpenYamlCollection>,
     anchors: BTreeMap<usize, YamlNode>,
     parsed: ParsedYaml,
@@ -227,7 +235,9 @@ impl YamlTreeBuilder<'_> {
         }
         let plain = style == ScalarStyle::Plain;
         let mut resolved = scalar::resolve(text, plain, tag);
-        if plain && tag.is_none() {
+        if plain && tag.is_none() && self.scalars == PlainScalars::Verbatim {
+            resolved = Ok(scalar::verbatim(text));
+        } else if plain && tag.is_none() {
             if let Some(value) = booleans::resolve(text, &self.stack) {
                 resolved = Ok(Value::Bool(value));
             }
