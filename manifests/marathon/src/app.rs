@@ -6,10 +6,8 @@ use crate::deployment::{APP_LABEL, ConvertedApp, DeploymentSources, set_identity
 use crate::field::SourceField;
 use crate::name::MarathonId;
 use crate::ports::{MarathonNetwork, PodPorts, RequestedPort};
-use crate::template::{
-    self, MesosAmounts, NO_CLAIMS, STOA_SANDBOX, TemplateBuilder, escape, set_variable,
-};
-use crate::{docker, probes};
+use crate::template::{self, MesosAmounts, TemplateBuilder, escape, set_variable};
+use crate::{docker, persistent, probes};
 
 /// The resources of an app that names none.
 pub(crate) const DEFAULT_AMOUNTS: MesosAmounts = MesosAmounts {
@@ -36,6 +34,7 @@ const STATUS_FIELDS: [&str; 10] = [
 pub(crate) fn convert(app: &SourceField<'_>, id: &MarathonId) -> ConvertedApp {
     app.skip(&STATUS_FIELDS);
     reject_unsupported(app);
+    persistent::check_residency(&app.get("residency"));
     let has_image = app.get("container").get("docker").get("image").is_set();
     let mut pod = TemplateBuilder::new(APP_LABEL, id.name(), has_image);
     pod.fetch(&app.get("fetch"));
@@ -84,7 +83,6 @@ fn reject_unsupported(app: &SourceField<'_>) {
         );
     }
     for (field, advice) in [
-        (app.get("residency"), NO_CLAIMS),
         (app.get("storeUrls"), "list the files in fetch"),
         (app.get("check"), "use healthChecks or readinessChecks"),
         (
@@ -102,7 +100,8 @@ fn reject_unsupported(app: &SourceField<'_>) {
     }
 }
 
-fn set_resources(container: &mut Container, app: &SourceField<'_>) {
+/// Sets the requests and limits, and the variables that show them.
+pub(crate) fn set_resources(container: &mut Container, app: &SourceField<'_>) {
     let amounts = DEFAULT_AMOUNTS.read(app);
     amounts.apply(container, Some(&app.get("resourceLimits")));
     for (name, amount) in [
@@ -123,28 +122,35 @@ fn set_resources(container: &mut Container, app: &SourceField<'_>) {
     );
 }
 
-/// Sets the command, the image, the user and the volumes.
-fn set_program(pod: &mut TemplateBuilder, container: &mut Container, app: &SourceField<'_>) {
-    let (cmd, args, source) = (app.get("cmd"), app.get("args"), app.get("container"));
+/// Converts the fields `cmd` and `args` of an app, or of a Metronome job's `run`.
+pub(crate) fn set_command(pod: &TemplateBuilder, container: &mut Container, app: &SourceField<'_>) {
+    let (cmd, args) = (app.get("cmd"), app.get("args"));
     match (pod.shell(&cmd), pod.words(&args)) {
         (Some(_), Some(_)) => args.error("cannot be combined with cmd"),
-        (None, None) if !pod.has_image => {
-            cmd.error("an app needs cmd, args or container.docker.image")
-        }
+        (None, None) if !pod.has_image => cmd.error("is required without args or an image"),
         (None, words) if pod.has_image => container.args = words,
         (shell, words) => container.command = shell.or(words),
     }
-    // Docker starts in the image's working directory, and Mesos's own containerizer in the sandbox.
-    let is_mesos = source.get("type").choice(&["DOCKER", "MESOS"]) == Some("MESOS");
-    if is_mesos && pod.has_image && cmd.is_set() && !pod.uris.is_empty() {
-        container.working_dir = Some(STOA_SANDBOX.to_owned());
-    }
+}
+
+/// Sets the command, the image, the user and the volumes.
+fn set_program(pod: &mut TemplateBuilder, container: &mut Container, app: &SourceField<'_>) {
+    set_command(pod, container, app);
+    let source = app.get("container");
     container.tty = app.get("tty").flag().filter(|tty| *tty);
     container.stdin = container.tty;
     template::set_task_user(container, &app.get("user"));
     let image = source.get("docker");
     docker::image(pod, container, &image);
     docker::volumes(pod, container, &source.get("volumes"));
+    // Docker starts in the image's working directory, and Mesos's own containerizer in the sandbox.
+    let is_mesos = source.get("type").choice(&["DOCKER", "MESOS"]) == Some("MESOS");
+    let has_files = !pod.uris.is_empty() || !pod.claims.is_empty();
+    if is_mesos && pod.has_image && app.get("cmd").is_set() && has_files {
+        container
+            .working_dir
+            .get_or_insert(pod.sandbox().to_owned());
+    }
     if let Some(name) = container.image.as_deref().map(escape) {
         set_variable(container, "MARATHON_APP_DOCKER_IMAGE", name);
     }

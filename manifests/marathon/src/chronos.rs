@@ -1,6 +1,6 @@
 //! Converts a Chronos job to a CronJob, or to a Job if it runs once and at once.
 
-mod interval;
+pub(crate) mod interval;
 
 use std::collections::BTreeMap;
 
@@ -191,7 +191,7 @@ fn template(job: &SourceField<'_>, name: &str) -> TemplateBuilder {
     set_command(&pod, &mut container, job);
     template::set_task_user(&mut container, &job.get("runAsUser"));
     docker::image(&mut pod, &mut container, &source);
-    docker::volumes(&mut pod, &mut container, &source.get("volumes"));
+    docker::job_volumes(&mut pod, &mut container, &source.get("volumes"));
     for item in job.get("environmentVariables").items() {
         let name = item.get("name").required_text().unwrap_or_default();
         set_variable(&mut container, &name, pod.literal(&item.get("value")));

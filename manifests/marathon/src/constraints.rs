@@ -3,7 +3,6 @@
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, TopologySpreadConstraint,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use manifests::names;
 
 use crate::field::SourceField;
@@ -11,19 +10,23 @@ use crate::template::TemplateBuilder;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-const OPERATORS: [&str; 8] = [
-    "UNIQUE", "CLUSTER", "IS", "EQUALS", "GROUP_BY", "MAX_PER", "LIKE", "UNLIKE",
+const OPERATORS: [&str; 9] = [
+    "UNIQUE", "CLUSTER", "IS", "EQ", "EQUALS", "GROUP_BY", "MAX_PER", "LIKE", "UNLIKE",
 ];
 
 /// Values that a pattern may stand for.
 const VALUES_MAX: usize = 256;
 
-/// Converts a list of `[field, operator, value]`, or of a pod's objects with these three.
+/// Converts a list of `[field, operator, value]`, or of objects with these three.
 pub(crate) fn convert(pod: &mut TemplateBuilder, list: &SourceField<'_>) {
     for item in list.items() {
         let parts = match item.is_object() {
             true => vec![
-                item.get("fieldName"),
+                item.get(if item.has("attribute") {
+                    "attribute"
+                } else {
+                    "fieldName"
+                }),
                 item.get("operator"),
                 item.get("value"),
             ],
@@ -64,12 +67,8 @@ fn add(
     operator: &str,
     value: Option<&str>,
 ) -> Result<(), String> {
-    let label_selector = Some(LabelSelector {
-        match_labels: Some(pod.labels.clone()),
-        match_expressions: None,
-    });
     let term = PodAffinityTerm {
-        label_selector,
+        label_selector: Some(pod.selector()),
         topology_key: key.clone(),
         ..PodAffinityTerm::default()
     };

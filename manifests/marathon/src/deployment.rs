@@ -1,12 +1,14 @@
-//! The Deployment of an app or pod: replicas, upgrades, roles and failure handling.
+//! The Deployment of an app or pod, or its StatefulSet if it has persistent volumes: replicas,
+//! upgrades, roles and failure handling.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::{
     Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment,
+    RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy,
 };
 use k8s_openapi::api::core::v1::{Container, Toleration};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
@@ -29,7 +31,7 @@ const PUBLIC_ROLE: &str = "slave_public";
 /// The objects of one app or pod.
 #[derive(Debug)]
 pub(crate) struct ConvertedApp {
-    pub(crate) deployment: Deployment,
+    pub(crate) workload: Value,
     pub(crate) network: Vec<Value>,
 }
 
@@ -60,50 +62,83 @@ impl DeploymentSources<'_> {
         self.failures(&mut pod);
         let network = services::manifests(&pod, ports, &self.root.get("labels"));
         let mut annotations = BTreeMap::from([("stoa.dev/marathon-id".to_owned(), id.to_string())]);
-        let labels = labels(&self.root);
-        if !labels.is_empty() {
-            annotations.insert(
-                "stoa.dev/marathon-labels".to_owned(),
-                json!(labels).to_string(),
-            );
-        }
-        let replicas = self.instances.count().unwrap_or(1);
+        annotations.extend(labels_annotation(&self.root));
         let metadata = ObjectMeta {
             name: Some(pod.name.clone()),
             labels: Some(pod.labels.clone()),
             annotations: Some(annotations),
             ..ObjectMeta::default()
         };
+        let workload = match pod.claims.is_empty() {
+            true => json!(self.deployment(metadata, pod)),
+            false => json!(self.stateful_set(metadata, pod)),
+        };
+        ConvertedApp { workload, network }
+    }
+
+    fn deployment(&self, metadata: ObjectMeta, pod: TemplateBuilder) -> Deployment {
         let spec = Some(DeploymentSpec {
-            replicas: Some(replicas),
-            selector: LabelSelector {
-                match_labels: Some(pod.labels.clone()),
-                match_expressions: None,
-            },
-            strategy: Some(self.strategy(replicas)),
+            replicas: Some(self.replicas()),
+            selector: pod.selector(),
+            strategy: Some(self.strategy()),
             template: pod.build(),
             ..DeploymentSpec::default()
         });
-        let deployment = Deployment {
+        Deployment {
             metadata,
             spec,
             status: None,
-        };
-        ConvertedApp {
-            deployment,
-            network,
         }
     }
 
-    /// The limits are numbers, because Kubernetes rounds a percentage of surge up and Marathon down.
-    fn strategy(&self, replicas: i32) -> DeploymentStrategy {
+    fn stateful_set(&self, metadata: ObjectMeta, mut pod: TemplateBuilder) -> StatefulSet {
+        let surge = self.upgrade.get("maximumOverCapacity");
+        if surge.number(1).is_some_and(|share| share > 0.0) {
+            surge.warn("has no effect: a Pod stops before its replacement gets its volume");
+        }
+        let spec = Some(StatefulSetSpec {
+            replicas: Some(self.replicas()),
+            selector: pod.selector(),
+            // Marathon starts all instances at once.
+            pod_management_policy: Some("Parallel".to_owned()),
+            update_strategy: Some(StatefulSetUpdateStrategy {
+                type_: Some("RollingUpdate".to_owned()),
+                rolling_update: Some(RollingUpdateStatefulSetStrategy {
+                    max_unavailable: Some(IntOrString::Int(self.unavailable(0.5).max(1))),
+                    partition: None,
+                }),
+            }),
+            volume_claim_templates: Some(std::mem::take(&mut pod.claims)),
+            template: pod.build(),
+            ..StatefulSetSpec::default()
+        });
+        StatefulSet {
+            metadata,
+            spec,
+            status: None,
+        }
+    }
+
+    fn replicas(&self) -> i32 {
+        self.instances.count().unwrap_or(1)
+    }
+
+    /// Returns the part of the replicas that a field of the upgrade strategy names.
+    fn part(&self, key: &'static str, default: f64) -> f64 {
         // In millionths, so that 10 times 0.7 is exactly 7.
-        let part = |key| {
-            let share = (self.upgrade.get(key).number(1).unwrap_or(1.0) * 1e6).round();
-            share * f64::from(replicas) / 1e6
-        };
-        let unavailable = replicas - part("minimumHealthCapacity").ceil() as i32;
-        let surge = (part("maximumOverCapacity").floor() as i32).max(i32::from(unavailable == 0));
+        let share = (self.upgrade.get(key).number(1).unwrap_or(default) * 1e6).round();
+        share * f64::from(self.replicas()) / 1e6
+    }
+
+    fn unavailable(&self, default_healthy: f64) -> i32 {
+        self.replicas() - self.part("minimumHealthCapacity", default_healthy).ceil() as i32
+    }
+
+    /// The limits are numbers, because Kubernetes rounds a percentage of surge up and Marathon down.
+    fn strategy(&self) -> DeploymentStrategy {
+        let unavailable = self.unavailable(1.0);
+        let surge = self.part("maximumOverCapacity", 1.0).floor() as i32;
+        let surge = surge.max(i32::from(unavailable == 0));
         DeploymentStrategy {
             type_: Some("RollingUpdate".to_owned()),
             rolling_update: Some(RollingUpdateDeployment {
@@ -143,7 +178,7 @@ impl DeploymentSources<'_> {
         }
         let selection = self.scheduling.get("killSelection");
         if selection.choice(&["YOUNGEST_FIRST", "OLDEST_FIRST"]) == Some("OLDEST_FIRST") {
-            selection.unsupported("a Deployment removes its youngest Pods first");
+            selection.unsupported("a workload removes its youngest Pods first");
         }
         let strategy = self.scheduling.get("unreachableStrategy");
         let toleration_seconds = if strategy.is_object() {
@@ -156,7 +191,7 @@ impl DeploymentSources<'_> {
                     .unwrap_or(0)
                     .into(),
             )
-        } else if strategy.choice(&["disabled"]).is_some() {
+        } else if strategy.choice(&["disabled"]).is_some() || !pod.claims.is_empty() {
             None
         } else {
             return;
@@ -169,6 +204,15 @@ impl DeploymentSources<'_> {
             value: None,
         }]);
     }
+}
+
+/// Returns the annotation that keeps `labels`, whose values are too free for Kubernetes' labels.
+pub(crate) fn labels_annotation(root: &SourceField<'_>) -> Option<(String, String)> {
+    let labels = Some(labels(root)).filter(|labels| !labels.is_empty())?;
+    Some((
+        "stoa.dev/marathon-labels".to_owned(),
+        json!(labels).to_string(),
+    ))
 }
 
 fn labels(root: &SourceField<'_>) -> BTreeMap<String, String> {

@@ -1,9 +1,11 @@
-//! Images, `docker run` parameters and volumes, which Marathon's apps and Chronos's jobs share.
+//! Images, `docker run` parameters and volumes, which apps and jobs share.
 
 use k8s_openapi::api::core::v1::{Container, HostAlias};
 
 use crate::field::SourceField;
-use crate::template::{self, NO_CLAIMS, TemplateBuilder, escape};
+use crate::name::path_name;
+use crate::persistent;
+use crate::template::{self, TemplateBuilder, escape};
 
 /// Converts the object that has `image`.
 pub(crate) fn image(
@@ -13,17 +15,19 @@ pub(crate) fn image(
 ) {
     container.image = docker.get("image").text();
     set_pull_policy(container, &docker.get("forcePullImage"));
-    if docker.get("privileged").flag() == Some(true) {
-        container
-            .security_context
-            .get_or_insert_default()
-            .privileged = Some(true);
-    }
+    set_privileged(container, &docker.get("privileged"));
     for item in docker.get("parameters").items() {
         let value = item.get("value").text().unwrap_or_default();
         if let Some(key) = item.get("key").required_text() {
             parameter(pod, container, &item, (&key, value));
         }
+    }
+}
+
+pub(crate) fn set_privileged(container: &mut Container, privileged: &SourceField<'_>) {
+    if privileged.flag() == Some(true) {
+        let context = container.security_context.get_or_insert_default();
+        context.privileged = Some(true);
     }
 }
 
@@ -93,6 +97,18 @@ fn parameter(
     }
 }
 
+/// Converts the volumes of a job, whose runs have no claims of their own.
+pub(crate) fn job_volumes(
+    pod: &mut TemplateBuilder,
+    container: &mut Container,
+    list: &SourceField<'_>,
+) {
+    volumes(pod, container, list);
+    if !pod.claims.is_empty() {
+        list.error("a job has no persistent volumes; mount a claim in the converted Pod");
+    }
+}
+
 /// Converts `container.volumes`.
 pub(crate) fn volumes(
     pod: &mut TemplateBuilder,
@@ -100,27 +116,39 @@ pub(crate) fn volumes(
     list: &SourceField<'_>,
 ) {
     let items = list.items();
-    let persistent = items.iter().filter(|item| item.get("persistent").is_set());
-    let persistent: Vec<_> = persistent
-        .map(|item| item.get("containerPath").text())
+    let claimed = items.iter().filter(|item| item.has("persistent"));
+    let claimed: Vec<_> = claimed
+        .filter_map(|item| item.get("containerPath").text())
         .collect();
     for item in &items {
-        let path = item.get("containerPath").required_text();
+        let mut path = item
+            .get("containerPath")
+            .required_text()
+            .unwrap_or_default();
         let read_only = item.get("mode").choice(&["RO", "RW"]) == Some("RO");
-        let claims = [item.get("persistent"), item.get("external")];
-        claims.iter().for_each(|claim| claim.unsupported(NO_CLAIMS));
         let (host, secret) = (item.get("hostPath"), item.get("secret"));
-        // A second volume gives a persistent one an absolute path. One error covers both.
-        if claims.iter().any(SourceField::is_set) || persistent.contains(&host.text()) {
-            continue;
-        }
-        let name = match secret.is_set() {
-            true => pod.add_secret(&secret),
-            false => host
-                .required_text()
-                .and_then(|path| pod.add_host_path(&host, path)),
+        let name = if item.get("external").is_set() {
+            item.get("external").unsupported(
+                "use a persistent volume whose profileName is the StorageClass of a CSI plugin",
+            );
+            None
+        } else if item.has("persistent") {
+            let name = persistent::add_claim(pod, &item.get("persistent"), &path);
+            if pod.has_image && !path.starts_with('/') {
+                path = format!("{}/{path}", pod.sandbox());
+            }
+            Some(name)
+        } else if secret.is_set() {
+            pod.add_secret(&secret)
+        } else {
+            host.required_text()
+                .and_then(|source| match claimed.contains(&source) {
+                    // A second volume gives a persistent one an absolute path.
+                    true => Some(path_name(&source)),
+                    false => pod.add_host_path(&host, source),
+                })
         };
-        if let Some((name, path)) = name.zip(path) {
+        if let Some(name) = name {
             template::mount(container, name, path, read_only);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::deployment::ConvertedApp;
 use crate::field::SourceField;
@@ -54,11 +54,6 @@ impl<'a> GroupTree<'a> {
         group: &MarathonId,
         inherited: &[Dependency<'a>],
     ) {
-        if source.has("run") {
-            return source.error(
-                "is a Metronome job, which is not converted; write a CronJob (docs/use/workloads.md)",
-            );
-        }
         let field = source.get("id");
         let id = group.resolve(&field);
         if field.required_text().is_some() && id.is_root() {
@@ -90,10 +85,10 @@ impl<'a> GroupTree<'a> {
                 names.extend(members.filter(|other| **other != id).map(MarathonId::name));
             }
             if !names.is_empty() {
-                let annotations = app.deployment.metadata.annotations.get_or_insert_default();
-                annotations.insert(DEPENDS_ON.to_owned(), Vec::from_iter(names).join(","));
+                let names = Vec::from_iter(names).join(",");
+                app.workload["metadata"]["annotations"][DEPENDS_ON] = names.into();
             }
-            manifests.push(json!(app.deployment));
+            manifests.push(app.workload);
             manifests.append(&mut app.network);
         }
         manifests

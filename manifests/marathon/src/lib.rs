@@ -1,4 +1,4 @@
-//! Converts the files of Marathon (apps, groups, pods) and Chronos (jobs) to manifests.
+//! Converts the files of Marathon (apps, groups, pods), Chronos and Metronome (jobs) to manifests.
 //!
 //! The crate does no I/O and reads no clock, so a file always gives the same manifests. It drops no
 //! setting silently: each is converted, or reported with its path.
@@ -17,6 +17,8 @@ mod field;
 mod name;
 
 mod template;
+
+mod persistent;
 
 mod docker;
 
@@ -37,6 +39,8 @@ mod pod;
 mod group;
 
 mod chronos;
+
+mod metronome;
 
 #[cfg(test)]
 mod tests;
@@ -65,6 +69,7 @@ enum SourceFormat {
     /// `{"app": ...}`, as Marathon's API returns it.
     WrappedApp,
     Chronos,
+    Metronome,
 }
 
 /// Converts a document, or a list of them. Returns `None` if it is in none of the formats.
@@ -85,7 +90,8 @@ pub fn convert(document: &Value) -> Option<ConvertedDocument> {
             Some(SourceFormat::Marathon) => groups.add(field),
             Some(SourceFormat::WrappedApp) => groups.add(&field.get("app")),
             Some(SourceFormat::Chronos) => manifests.push(chronos::convert(field)),
-            None => field.error("is neither a Marathon app, which has an id, nor a Chronos job"),
+            Some(SourceFormat::Metronome) => manifests.extend(metronome::convert(field)),
+            None => field.error("is neither a Marathon app, which has an id, nor a job"),
         }
     }
     manifests.extend(groups.into_manifests());
@@ -99,6 +105,8 @@ fn format_of(value: &Value) -> Option<SourceFormat> {
     let has = |keys: &[&str]| keys.iter().any(|key| value.get(key).is_some());
     if has(&["apiVersion", "kind", "metadata", "spec"]) {
         None
+    } else if has(&["run", "schedules"]) {
+        Some(SourceFormat::Metronome)
     } else if has(&["schedule", "parents"]) || (has(&["name"]) && has(&["command"])) {
         Some(SourceFormat::Chronos)
     } else if has(&["id", "apps", "groups", "cmd"]) {

@@ -1,4 +1,4 @@
-//! Converts a Marathon pod to a Deployment with several containers.
+//! Converts a Marathon pod to a workload with several containers.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use crate::deployment::{APP_LABEL, ConvertedApp, DeploymentSources, set_identity
 use crate::field::SourceField;
 use crate::name::{MarathonId, path_name};
 use crate::ports::{MarathonNetwork, PodPorts, RequestedPort, stoa_variable};
-use crate::template::{self, NO_CLAIMS, TemplateBuilder, set_variable};
-use crate::{docker, probes};
+use crate::template::{self, TemplateBuilder, set_variable};
+use crate::{docker, persistent, probes};
 
 pub(crate) fn convert(root: &SourceField<'_>, id: &MarathonId) -> ConvertedApp {
     // Stoa runs no executor, so nothing needs its resources.
@@ -74,10 +74,11 @@ pub(crate) fn convert(root: &SourceField<'_>, id: &MarathonId) -> ConvertedApp {
 /// Returns the name of each volume in the Pod by its name in the file, or `None` if it is rejected.
 fn volumes(pod: &mut TemplateBuilder, list: &SourceField<'_>) -> BTreeMap<String, Option<String>> {
     let named = list.items().into_iter().filter_map(|item| {
-        item.get("persistent").unsupported(NO_CLAIMS);
+        let (own, claim) = (item.get("name").required_text(), item.get("persistent"));
         let (host, secret) = (item.get("host"), item.get("secret"));
         let name = match host.text() {
             Some(path) => pod.add_host_path(&host, path),
+            None if claim.is_present() => Some(persistent::add_claim(pod, &claim, own.as_ref()?)),
             None if secret.is_set() => pod.add_secret(&secret),
             None => {
                 let empty_dir = Some(EmptyDirVolumeSource::default());
@@ -87,7 +88,7 @@ fn volumes(pod: &mut TemplateBuilder, list: &SourceField<'_>) -> BTreeMap<String
                 }))
             }
         };
-        Some((item.get("name").required_text()?, name))
+        Some((own?, name))
     });
     named.collect()
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, EnvVar, EnvVarSource, HostPathVolumeSource,
-    ObjectFieldSelector, PodSpec, PodTemplateSpec, SecretKeySelector, SecretVolumeSource, Volume,
-    VolumeMount,
+    ObjectFieldSelector, PersistentVolumeClaim, PodSpec, PodTemplateSpec, SecretKeySelector,
+    SecretVolumeSource, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use manifests::kinds::Uri;
 use manifests::validate::uris;
 
@@ -17,7 +17,7 @@ use crate::name::path_name;
 
 /// Where a container of Mesos has its sandbox, and where one of Stoa has it.
 const MESOS_SANDBOX: &str = "/mnt/mesos/sandbox";
-pub(crate) const STOA_SANDBOX: &str = "/mnt/stoa/sandbox";
+const STOA_SANDBOX: &str = "/mnt/stoa/sandbox";
 
 /// What follows the name of a VIP in its host name.
 const VIP_DOMAIN: &str = ".marathon.l4lb.thisdcos.directory";
@@ -27,10 +27,6 @@ const SECRET_KEY: &str = "value";
 
 /// The largest amount of a resource: a petabyte, in MiB.
 const AMOUNT_MAX: i32 = 1 << 30;
-
-/// The advice for volumes that outlive a task.
-pub(crate) const NO_CLAIMS: &str = "Pods cannot claim persistent volumes. Use a hostPath with a \
-    hostname constraint, or a Task with a Volume (docs/use/volumes.md)";
 
 /// A Pod template in the making.
 #[derive(Debug)]
@@ -44,6 +40,8 @@ pub(crate) struct TemplateBuilder {
     /// False if the containers are processes of the host.
     pub(crate) has_image: bool,
     pub(crate) uris: Vec<Uri>,
+    /// The claim that each Pod gets for each persistent volume.
+    pub(crate) claims: Vec<PersistentVolumeClaim>,
     /// The name of the Secret for each key of `secrets`.
     secrets: BTreeMap<String, String>,
 }
@@ -57,7 +55,16 @@ impl TemplateBuilder {
             spec: PodSpec::default(),
             has_image,
             uris: Vec::new(),
+            claims: Vec::new(),
             secrets: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the selector of the workload's Pods.
+    pub(crate) fn selector(&self) -> LabelSelector {
+        LabelSelector {
+            match_labels: Some(self.labels.clone()),
+            match_expressions: None,
         }
     }
 
@@ -201,6 +208,14 @@ impl TemplateBuilder {
             ..Volume::default()
         });
         mount(container, name, MESOS_SANDBOX.to_owned(), false);
+    }
+
+    /// Returns where a container with an image has its sandbox. Call [`Self::fetch`] first.
+    pub(crate) fn sandbox(&self) -> &'static str {
+        match self.uris.is_empty() {
+            true => MESOS_SANDBOX,
+            false => STOA_SANDBOX,
+        }
     }
 
     /// Adds a volume, and returns its name.

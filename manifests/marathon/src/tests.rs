@@ -1,6 +1,6 @@
 //! Runs the cases of `cases.txt`, and checks that no damaged input panics.
 
-use manifests::decode::parse_value;
+use manifests::decode::{parse_value, parse_verbatim};
 use manifests::jsonpath::JsonPathTemplate;
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ fn cases() -> impl Iterator<Item = (Value, Vec<&'static str>)> {
         let lines = case.lines().filter(|line| !line.starts_with('#'));
         let (expected, input): (Vec<_>, Vec<_>) =
             lines.partition(|line| line.starts_with(['=', '!', '?']));
-        let input = parse_value(input.join("\n").as_bytes()).unwrap();
+        let input = parse_verbatim(input.join("\n").as_bytes()).unwrap();
         (!input.is_null()).then_some((input, expected))
     })
 }

@@ -77,13 +77,17 @@ pub(super) fn convert(
     zone: &SourceField<'_>,
     annotations: &mut BTreeMap<String, String>,
 ) -> Option<(String, Option<String>)> {
-    let zone = zone.text().and_then(|name| {
-        let unknown = || zone.invalid(format!("{name:?} is not a time zone such as Europe/Berlin"));
-        cron::time_zone(&iana_name(&name)).ok().or_else(unknown)
-    });
+    let zone = time_zone(zone);
     let converted = parse(&schedule.text()?, zone)
         .and_then(|interval| interval.schedule(schedule, annotations));
     converted.unwrap_or_else(|message| schedule.invalid(message))
+}
+
+/// Reads a time zone as Java names it.
+pub(crate) fn time_zone(field: &SourceField<'_>) -> Option<TimeZone> {
+    let name = field.text()?;
+    let unknown = || field.invalid(format!("{name:?} is not a time zone such as Europe/Berlin"));
+    cron::time_zone(&iana_name(&name)).ok().or_else(unknown)
 }
 
 /// Translates the names that only Java knows: its common abbreviations, and whole hours from GMT.
