@@ -111,6 +111,9 @@ pub(crate) struct Args {
     /// 10.96.0.0/16]
     #[arg(long, env = "STOA_SERVICE_CIDR", value_name = "CIDR")]
     service_cidr: Option<apiserver::ClusterIpRange>,
+    /// Move the Services of an existing cluster to --service-cidr; its agents must be stopped
+    #[arg(long, hide = true, requires = "service_cidr")]
+    replace_service_cidr: bool,
     /// Range of the node ports of Services. It replaces the cluster's range when this server leads
     /// [default: 30000-32767]
     #[arg(long, env = "STOA_SERVICE_NODE_PORT_RANGE", value_name = "FIRST-LAST")]
@@ -313,6 +316,7 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         service_account_issuer: args.service_account_issuer.clone(),
         service_flags: apiserver::ServiceRangeFlags {
             cidr: args.service_cidr,
+            replaces_cidr: args.replace_service_cidr,
             node_ports: args.service_node_port_range,
         },
         console: apiserver::ConsoleOptions {

@@ -41,6 +41,8 @@ pub struct NodePortRange {
 pub struct ServiceRangeFlags {
     /// Counts only in a cluster that has no range yet, because clients keep cluster IPs.
     pub cidr: Option<ClusterIpRange>,
+    /// Lets `cidr` replace the cluster's range. No agent may be running: each reads the range once.
+    pub replaces_cidr: bool,
     /// Replaces the cluster's range when this server becomes the leader.
     pub node_ports: Option<NodePortRange>,
 }
@@ -65,7 +67,10 @@ impl ServiceRanges {
 impl ServiceRangeFlags {
     /// Returns the ranges that a leader with these flags stores.
     pub fn applied_to(self, stored: Option<ServiceRanges>) -> ServiceRanges {
-        let cidr = stored.map(|stored| stored.cidr).or(self.cidr);
+        let replacement = self.cidr.filter(|_| self.replaces_cidr);
+        let cidr = replacement
+            .or(stored.map(|stored| stored.cidr))
+            .or(self.cidr);
         let node_ports = self.node_ports.or(stored.map(|stored| stored.node_ports));
         ServiceRanges {
             cidr: cidr.unwrap_or_default(),
@@ -248,6 +253,7 @@ mod tests {
     fn a_flag_changes_the_node_ports_but_not_the_addresses() {
         let flags = ServiceRangeFlags {
             cidr: "10.0.0.0/24".parse().ok(),
+            replaces_cidr: false,
             node_ports: "8000-9000".parse().ok(),
         };
         let first = flags.applied_to(None);

@@ -19,6 +19,7 @@ use registry::kinds::network::claims;
 use registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
 use registry::kinds::network::ingress::{BUILT_IN_CLASS, BUILT_IN_CONTROLLER, DEFAULT_ANNOTATION};
 use registry::kinds::network::service::{HEADLESS, normalize};
+use registry::plugins::service::allocation;
 use registry::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
 use registry::staged_txn::StagedTxn;
 use registry::write::WriteContext;
@@ -76,7 +77,8 @@ pub(crate) async fn other_servers(engine: &ApiEngine) -> Result<Vec<String>, Sta
 /// Logs that this server's `--service-cidr` has no effect, if so.
 pub(crate) fn warn_if_range_differs(engine: &ApiEngine) {
     let stored = ServiceRanges::stored(&engine.store().view()).map(|ranges| ranges.cidr);
-    let both = engine.service_flags.cidr.zip(stored);
+    let flags = engine.service_flags;
+    let both = flags.cidr.filter(|_| !flags.replaces_cidr).zip(stored);
     if let Some((flag, stored)) = both.filter(|(flag, stored)| flag != stored) {
         tracing::warn!(
             "--service-cidr {flag} is ignored: this cluster's Services use {stored}, which cannot be changed"
@@ -138,7 +140,7 @@ impl<'a> NetworkObjects<'a> {
     /// Ensures everything but the endpoints. `others` are the names of the other servers.
     ///
     /// # Errors
-    /// None in practice: the Services are constants.
+    /// A range that replaces the stored one is too small for the Services.
     pub(crate) fn ensure(
         &mut self,
         flags: ServiceRangeFlags,
@@ -148,6 +150,11 @@ impl<'a> NetworkObjects<'a> {
         let ranges = flags.applied_to(stored);
         if stored != Some(ranges) {
             self.staged.put(&keys::service_ranges(), json!(ranges));
+        }
+        if stored.is_some_and(|stored| stored.cidr != ranges.cidr) {
+            for key in self.staged.keys(&keys::resource_prefix("", "services")) {
+                allocation::readdress(self.staged, &key, self.now)?;
+            }
         }
         self.ensure_range(ranges);
         let labels = json!({"component": "apiserver", "provider": "kubernetes"});

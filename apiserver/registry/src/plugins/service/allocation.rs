@@ -57,6 +57,25 @@ pub(super) fn assign(staged: &mut StagedTxn, service: &mut Service) -> Result<()
 /// 500 if a range is full.
 pub fn adopt(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) -> Result<(), StatusError> {
     hold_external_ips(staged, key, now);
+    complete(staged, key, now, |_| {})
+}
+
+/// Gives a stored Service a cluster IP of the current range, in place of the one that it has.
+///
+/// # Errors
+/// 500 if a range is full.
+pub fn readdress(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) -> Result<(), StatusError> {
+    complete(staged, key, now, |spec| {
+        spec.cluster_ip.take_if(|address| address != HEADLESS);
+    })
+}
+
+fn complete(
+    staged: &mut StagedTxn,
+    key: &Bytes,
+    now: Timestamp,
+    edit: fn(&mut ServiceSpec),
+) -> Result<(), StatusError> {
     let Some(stored) = staged.read(key) else {
         return Ok(());
     };
@@ -67,6 +86,7 @@ pub fn adopt(staged: &mut StagedTxn, key: &Bytes, now: Timestamp) -> Result<(), 
     let mut service = old.clone();
     normalize(&mut service);
     let spec = service.spec.get_or_insert_default();
+    edit(spec);
     allocator.remove_unavailable(spec);
     allocator.fill(spec)?;
     let mut object = Value::clone(&stored);
