@@ -1,5 +1,6 @@
 //! `stoa agent`: offers this host's resources and runs tasks.
 
+pub(crate) mod registry;
 mod stop;
 
 use std::path::PathBuf;
@@ -122,30 +123,8 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     csi_timeout: Span,
-    /// Image registry that may be accessed over plain HTTP; may be repeated
-    #[arg(
-        long,
-        env = "STOA_PLAIN_REGISTRY",
-        value_delimiter = ',',
-        value_name = "HOST[:PORT]"
-    )]
-    plain_registry: Vec<String>,
-    /// Mirror to try before an image registry, e.g. docker.io=mirror.lan:5000; may be repeated
-    #[arg(
-        long,
-        env = "STOA_REGISTRY_MIRROR",
-        value_delimiter = ',',
-        value_name = "REGISTRY=HOST[:PORT][/PREFIX]"
-    )]
-    registry_mirror: Vec<agent::RegistryMirror>,
-    /// Directory with the private CAs of image registries, as HOST[:PORT]/*.crt
-    #[arg(
-        long,
-        env = "STOA_REGISTRY_CERTS",
-        default_value = agent::RegistryOptions::CERTS_DIR,
-        value_name = "DIR"
-    )]
-    registry_certs: PathBuf,
+    #[command(flatten)]
+    registries: registry::RegistryFlags,
     /// Stay outside the cluster network: tasks with their own network get addresses of this subnet,
     /// which other hosts cannot reach
     #[arg(long, env = "STOA_TASK_SUBNET", value_name = "CIDR")]
@@ -377,11 +356,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         },
         keep_free_bytes: args.keep_free,
         csi_timeout: std::time::Duration::from_millis(args.csi_timeout.ms()),
-        registries: agent::RegistryOptions {
-            plain_http: args.plain_registry,
-            mirrors: args.registry_mirror,
-            certs_dir: args.registry_certs,
-        },
+        registries: args.registries.into_options(),
         networks: NetworkOptions {
             subnet: args.task_subnet.unwrap_or_default(),
             is_host_local: args.task_subnet.is_some(),

@@ -36,6 +36,10 @@ pub(crate) struct Cli {
 pub(crate) enum CliCommand {
     /// Run a whole cluster on this host: servers, agents, and the manifests given with -f
     Up(Box<up::Args>),
+    /// Stop the cluster of `stoa up` and all that it runs, and keep its data
+    Down(up::down::Args),
+    /// Show the cluster of `stoa up` (exit code 0 if it is healthy, 1 if not, 3 if it is not running)
+    Status(up::status::Args),
     /// Run a command as a task, optionally in an image, and print its output
     Run(Box<run::Args>),
     /// Create or update objects from manifests

@@ -59,6 +59,8 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         CliCommand::Server(_) => std::thread::available_parallelism().map_or(2, usize::from),
         CliCommand::Agent(_) => AGENT_THREADS,
         CliCommand::Up(_)
+        | CliCommand::Down(_)
+        | CliCommand::Status(_)
         | CliCommand::Run(_)
         | CliCommand::Apply(_)
         | CliCommand::Create(_)
@@ -116,6 +118,8 @@ async fn run_command(cli: Cli) -> CliResult {
     // Box each future, so that this function's future is not as large as the largest command.
     match cli.command {
         CliCommand::Up(args) => Box::pin(up::run(*args)).await,
+        CliCommand::Down(args) => up::down::run(&args, &outer),
+        CliCommand::Status(args) => Box::pin(up::status::run(args, &outer)).await,
         CliCommand::Apply(args) => Box::pin(apply::run(*args, &outer)).await,
         CliCommand::Run(args) => Box::pin(run::run(*args, &outer)).await,
         CliCommand::Create(args) => Box::pin(create::run(args, &outer)).await,

@@ -4,11 +4,19 @@ mod agents;
 
 mod child;
 
+mod detach;
+
+pub(crate) mod down;
+
 mod follow;
+
+mod kubeconfig;
 
 mod processes;
 
 mod layout;
+
+mod ownership;
 
 mod plan;
 
@@ -16,16 +24,23 @@ mod ports;
 
 mod report;
 
+mod running;
+
+pub(crate) mod status;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use apiserver::pki::ClusterCa;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use manifests::duration::Span;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use why::explain::count;
 
+use crate::agent::registry::RegistryFlags;
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::command::apply::check_manifests;
 use crate::command::console;
@@ -40,9 +55,13 @@ use layout::UpDataDir;
 use plan::LocalClusterPlan;
 use ports::ReservedPorts;
 use processes::{ChildEvent, LocalProcesses};
+use running::PidFile;
 
 /// Startup timeout for the servers. The slow part is the fsync of the first log entries.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long `up` waits for its agents in the foreground. Then it warns and continues without them.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,12 +75,18 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     replicas: Option<u16>,
     /// Number of agents, all on this host [default: 1, or the number saved in the data directory]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=99))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=plan::AGENTS_MAX))]
     agents: Option<u16>,
     /// Data directory; an existing cluster in it is resumed [default: stoa-data, or a new temporary
     /// directory with --exit-when-done]
     #[arg(long, env = "STOA_UP_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Return once the cluster is ready and the manifests are applied; `stoa down` stops it
+    #[arg(short, long, conflicts_with = "exit_when_done")]
+    detach: bool,
+    /// Be the process that --detach leaves running
+    #[arg(long, hide = true, requires = "detach")]
+    in_background: bool,
     /// Exit when all applied tasks and Jobs have finished and all other workloads have rolled out;
     /// the exit code shows whether they succeeded
     #[arg(long)]
@@ -76,6 +101,8 @@ pub(crate) struct Args {
     /// Mark an agent as unreachable after this long without a heartbeat
     #[arg(long, value_name = "TIME", default_value = "75s")]
     agent_timeout: Span,
+    #[command(flatten)]
+    registries: RegistryFlags,
     /// How to handle unknown fields
     #[arg(long, default_value = "strict", value_name = "HOW")]
     validate: FieldValidationArg,
@@ -88,6 +115,12 @@ fn checked_resources(text: &str) -> Result<String, String> {
 
 /// Runs `up`.
 pub(crate) async fn run(args: Args) -> CliResult {
+    if args.in_background {
+        // Closing the terminal must not stop the cluster.
+        rustix::process::setsid().map_err(std::io::Error::from)?;
+    } else if args.detach {
+        return detach::start().await;
+    }
     // Validate the manifests before starting anything.
     let loaded = if args.manifests.files.is_empty() {
         LoadedManifests::default()
@@ -97,12 +130,26 @@ pub(crate) async fn run(args: Args) -> CliResult {
         loaded
     };
     let layout = UpDataDir::new(&data_dir(&args)?)?;
+    ownership::check_access(layout.root(), &layout.agent_dirs())?;
     let _lock = layout.lock()?;
+    let pid_file = PidFile::lock(&layout)?;
+    let outcome = run_cluster(&args, &layout, loaded).await;
+    // An agent that was killed, or was waiting to restart, has left its tasks running.
+    let cleaned = tokio::task::spawn_blocking(move || pid_file.clean_up(&layout)).await;
+    if let Ok(Err(failure)) = cleaned {
+        eprintln!("warning: {failure}");
+    }
+    outcome
+}
+
+async fn run_cluster(args: &Args, layout: &UpDataDir, loaded: LoadedManifests) -> CliResult {
+    let interrupted = runtime::shutdown_token(false)?;
+    running::stop_orphans(layout)?;
+    ownership::take_agents(&layout.agent_dirs());
     // Keep the ports locked until exit, since no process listens on them yet.
     let mut ports = ReservedPorts::default();
-    let plan = plan(&args, &layout, &mut ports)?;
-    let interrupted = runtime::shutdown_token(false)?;
-    print_banner(&layout, &plan)?;
+    let plan = plan(args, layout, &mut ports)?;
+    print_banner(layout, &plan)?;
     let mut processes = LocalProcesses::new(
         layout.clone(),
         plan.clone(),
@@ -110,11 +157,12 @@ pub(crate) async fn run(args: Args) -> CliResult {
             resources: args.agent_resources.clone(),
             agent_timeout: args.agent_timeout.to_string(),
             task_ports: ports.task_ports(plan.agents.len()),
+            registry_flags: args.registries.to_args(),
         },
     );
     let session = UpSession {
-        args: &args,
-        layout: &layout,
+        args,
+        layout,
         plan: &plan,
         interrupted,
     };
@@ -151,24 +199,22 @@ fn data_dir(args: &Args) -> CliResult<PathBuf> {
 }
 
 fn plan(args: &Args, layout: &UpDataDir, ports: &mut ReservedPorts) -> CliResult<LocalClusterPlan> {
-    let saved = layout.load_plan()?;
-    for port in saved
-        .iter()
-        .flat_map(LocalClusterPlan::ports)
-        .filter(|port| *port != 0)
-    {
-        // If the port is in use, the process that needs it reports that.
-        ports.reserve(port).ok();
+    let (mut saved, random) = (layout.load_plan()?, ambient::random());
+    let moved = saved
+        .as_mut()
+        .map(|saved| saved.reserve_ports(|port| ports.pick(port)));
+    let mut notices = moved.transpose()?.unwrap_or_default();
+    let free = |preferred, taken: &BTreeSet<u16>| match taken.contains(&preferred) {
+        true => ports.pick(0),
+        false => ports.pick(preferred),
+    };
+    let mut plan = LocalClusterPlan::build(saved, args.replicas, args.agents, random, free)?;
+    plan.choose_name(layout.root(), random);
+    let claim = |range| ports.claim(&format!("services-{range}"));
+    notices.extend(plan.choose_service_cidr(::agent::can_program_nftables(), random, claim));
+    for notice in notices {
+        eprintln!("warning: {notice}");
     }
-    let mut plan =
-        LocalClusterPlan::build(saved, args.replicas, args.agents, |preferred, taken| {
-            ports.pick(if taken.contains(&preferred) {
-                0
-            } else {
-                preferred
-            })
-        })?;
-    plan.choose_service_cidr(::agent::can_program_nftables(), ambient::random());
     layout.save_plan(&plan)?;
     // The replicas start together, so they need a shared CA beforehand.
     let ca = ClusterCa::load_or_create(&layout.pki(), ambient::now_s()).map_err(|e| {
@@ -192,8 +238,8 @@ fn print_banner(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
         count(agents, "agent"),
         layout.root().display()
     ))?;
-    output::line(&format!("  logs        {}/*.log", quoted(layout.logs())))?;
-    output::line(&format!("  kubeconfig  {}", layout.kubeconfig().display()))
+    output::line(&layout.locations())?;
+    output::line(&format!("  context     {}", plan.name))
 }
 
 /// Why a server is not ready.
@@ -220,13 +266,34 @@ impl UpSession<'_> {
             () = self.interrupted.cancelled() => return Ok(()),
         };
         processes.start_agents()?;
+        let timeout = if self.args.detach {
+            START_TIMEOUT
+        } else {
+            AGENT_TIMEOUT
+        };
         let missing = tokio::select! {
-            missing = agents::wait_until_ready(&clusters[0], self.plan) => missing,
+            missing = agents::wait_until_ready(&clusters[0], self.plan, timeout) => missing,
             failure = self.fatal_error(processes) => return Err(failure),
             () = self.interrupted.cancelled() => return Ok(()),
         };
-        output::line(&format!("ready at {}", self.plan.url(0)))?;
-        output::line(&format!("  mesos       {}", self.plan.mesos_addresses()))?;
+        for name in missing {
+            let log = self.layout.log(&name);
+            let last = layout::tail(&log, 1);
+            let failure = CliError::new(format!(
+                "agent {name} is not ready yet; its log is {}",
+                log.display()
+            ))
+            .hint(format!("last line: {last}"));
+            if self.args.detach {
+                return Err(failure);
+            }
+            eprintln!("warning: {failure}");
+        }
+        output::line(&format!(
+            "ready at {}\n{}",
+            self.plan.url(0),
+            self.plan.endpoints()
+        ))?;
         match console::create_link(&clusters[0]).await {
             Ok(link) => output::line(&format!("  console     {link}"))?,
             Err(failure) => eprintln!("warning: no link to the console: {}", failure.text()),
@@ -237,22 +304,9 @@ impl UpSession<'_> {
                 "  for the JVM: export MESOS_NATIVE_JAVA_LIBRARY={library}"
             ))?;
         }
-        if let Some([http, https]) = self.plan.ingress.filter(|_| !self.plan.agents.is_empty()) {
-            output::line(&format!(
-                "  ingress     http://127.0.0.1:{http} https://127.0.0.1:{https}"
-            ))?;
-        }
-        for name in missing {
-            let log = self.layout.log(&name);
-            let last = layout::tail(&log, 1);
-            eprintln!(
-                "warning: agent {name} is not ready yet; its log is {}\n  last line: {last}",
-                log.display()
-            );
-        }
         tokio::select! {
             outcome = Box::pin(self.follow(processes, clusters, loaded)) => outcome,
-            never = self.layout.refresh_kubeconfig(self.plan) => match never {},
+            never = kubeconfig::refresh(self.layout, self.plan) => match never {},
         }
     }
 
@@ -281,7 +335,7 @@ impl UpSession<'_> {
                 tokio::time::sleep(POLL_INTERVAL).await;
             });
         }
-        self.layout.write_kubeconfig(self.plan)?;
+        kubeconfig::write(self.layout, self.plan)?;
         Ok(clusters)
     }
 
@@ -307,12 +361,23 @@ impl UpSession<'_> {
         let cluster = connect.cluster().await;
         let cluster = cluster.map_err(|failure| transient(failure.text()))?;
         match cluster.send(CliRequest::get("/readyz")).await {
+            Ok(_) if self.plan.moves_services && !self.has_planned_range(&cluster).await => Err(
+                transient("it has not moved the Services to their new range".to_owned()),
+            ),
             Ok(_) => Ok(cluster),
             Err(refused) => Err(NotReady {
                 is_permanent: cluster.clock_skew_hint(&refused).is_some(),
                 text: cluster.to_cli_error(refused).text(),
             }),
         }
+    }
+
+    /// Agents read the range of cluster IPs only once, so they must not start before it has changed.
+    async fn has_planned_range(&self, cluster: &ClusterConnection) -> bool {
+        const PATH: &str = "/apis/networking.k8s.io/v1/servicecidrs/kubernetes";
+        let found = agents::try_get::<ServiceCIDR>(cluster, PATH).await;
+        let ranges = found.and_then(|found| found.spec?.cidrs);
+        ranges == self.plan.service_cidr.map(|range| vec![range.to_string()])
     }
 
     /// Completes only if a child process fails to start.

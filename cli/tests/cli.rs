@@ -9,6 +9,8 @@
 mod apply;
 #[path = "cli/ends.rs"]
 mod ends;
+#[path = "cli/local_cluster.rs"]
+mod local_cluster;
 #[path = "cli/service.rs"]
 mod service;
 #[path = "cli/tour.rs"]
@@ -27,6 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every command that has its own help page.
 const COMMANDS: &[&str] = &[
     "up",
+    "down",
+    "status",
     "run",
     "apply",
     "create",

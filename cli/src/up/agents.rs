@@ -12,8 +12,9 @@ use tokio::time::Instant;
 use super::plan::LocalClusterPlan;
 use crate::cluster::{CliRequest, ClusterConnection};
 
-/// How long to wait. After that, `up` prints a warning and continues without the agent.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// Agents send a heartbeat every 4 s. One that has missed two is not ready, long before its phase
+/// says so.
+const HEARTBEAT_AGE_MAX_MS: u64 = 10_000;
 
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -22,8 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub(super) async fn wait_until_ready(
     cluster: &ClusterConnection,
     plan: &LocalClusterPlan,
+    timeout: Duration,
 ) -> BTreeSet<String> {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + timeout;
     let all: BTreeSet<String> = plan.agents.iter().map(|agent| agent.name.clone()).collect();
     let mut missing = all.clone();
     while !missing.is_empty() {
@@ -37,14 +39,15 @@ pub(super) async fn wait_until_ready(
     missing
 }
 
-/// Returns the agents that are Ready and have sent a heartbeat to the current leader. The phase
+/// Returns the agents that are Ready and have just sent a heartbeat to the current leader. The phase
 /// alone may be left over from the cluster's previous run.
-async fn ready_agents(cluster: &ClusterConnection) -> BTreeSet<String> {
+pub(super) async fn ready_agents(cluster: &ClusterConnection) -> BTreeSet<String> {
     let with_heartbeat: Option<HeartbeatAges> =
         try_get(cluster, "/apis/stoa.dev/v1/heartbeats").await;
     let with_heartbeat: BTreeSet<String> = with_heartbeat
         .into_iter()
         .flat_map(|ages| ages.items)
+        .filter(|age| age.age_ms < HEARTBEAT_AGE_MAX_MS)
         .map(|age| age.agent)
         .collect();
     let agents: Option<kube::core::ObjectList<Agent>> =
@@ -59,7 +62,10 @@ async fn ready_agents(cluster: &ClusterConnection) -> BTreeSet<String> {
 }
 
 /// Returns `None` on any error, e.g. while there is no leader.
-async fn try_get<T: DeserializeOwned>(cluster: &ClusterConnection, path: &str) -> Option<T> {
+pub(super) async fn try_get<T: DeserializeOwned>(
+    cluster: &ClusterConnection,
+    path: &str,
+) -> Option<T> {
     let response = cluster.send(CliRequest::get(path)).await.ok()?;
     codec::from_value(&response.value).ok()
 }

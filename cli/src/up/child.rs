@@ -25,7 +25,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Shutdown timeout. Agents terminate their tasks gracefully, and servers transfer leadership.
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A child's command line. Recomputed for each start, because a replica that lost its disk needs
 /// different flags.

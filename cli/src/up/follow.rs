@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::processes::{ChildEvent, LocalProcesses};
-use super::{START_TIMEOUT, UpSession, report};
+use super::{START_TIMEOUT, UpSession, detach, report};
 use crate::apply::{self, Applied};
 use crate::cluster::ClusterConnection;
 use crate::command::apply as command;
@@ -93,7 +93,9 @@ impl UpSession<'_> {
             progress.wait_for_initial_list(START_TIMEOUT).await;
             self.apply(&clusters[0], loaded, &mut progress).await?;
         }
-        if !self.args.exit_when_done {
+        if self.args.in_background {
+            detach::report_ready(self.layout)?;
+        } else if !self.args.exit_when_done {
             progress.print_message(&format!(
                 "running until Ctrl-C; in another terminal: {}",
                 self.layout.export_command()

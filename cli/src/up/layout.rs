@@ -1,20 +1,49 @@
 //! The files in the data directory of `stoa up`.
 
-use std::convert::Infallible;
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use kube::config::Kubeconfig;
 use manifests::codec;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 
-use super::plan::LocalClusterPlan;
-use crate::exit::{CliError, CliResult};
+use super::ownership;
+use super::plan::{AGENTS_MAX, LocalClusterPlan};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::kubeconfig::UP_DATA_DIR;
 use crate::quote::quoted;
+
+/// The flag of `down` and `status`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct UpDataDirFlag {
+    /// Data directory of the cluster
+    #[arg(long, env = "STOA_UP_DATA_DIR", default_value = UP_DATA_DIR, value_name = "DIR")]
+    data_dir: PathBuf,
+}
+
+impl UpDataDirFlag {
+    /// Returns the directory and its plan. Creates nothing.
+    pub(super) fn open(&self, outer: &ConnectionFlags) -> CliResult<(UpDataDir, LocalClusterPlan)> {
+        if outer.kubeconfig.is_some() || outer.context.is_some() || !outer.servers.is_empty() {
+            let text = "this command selects its cluster with --data-dir, not with a kubeconfig";
+            return Err(CliError::usage(text));
+        }
+        let root = self.data_dir.canonicalize();
+        let layout = UpDataDir {
+            root: root.unwrap_or_else(|_missing| self.data_dir.clone()),
+        };
+        let plan = layout.load_plan()?.ok_or_else(|| {
+            CliError::new(format!("there is no cluster in {}", layout.root.display()))
+                .with_code(CliExitCode::NotFound)
+                .hint("name its directory with --data-dir, or start one with `stoa up`")
+        })?;
+        Ok((layout, plan))
+    }
+}
 
 /// Paths within the data directory.
 #[derive(Clone, Debug)]
@@ -25,15 +54,32 @@ pub(crate) struct UpDataDir {
 impl UpDataDir {
     /// Creates the directory and makes its path absolute, for use by children and in messages.
     pub(crate) fn new(root: &Path) -> CliResult<Self> {
-        let unusable = |root: &Path| {
-            CliError::new(format!("cannot use the data directory {}", root.display()))
-                .hint("choose another with --data-dir")
+        let given = Self {
+            root: root.to_owned(),
         };
-        fs::create_dir_all(root.join("logs")).map_err(|e| unusable(root).with_cause(e))?;
-        let root = root
-            .canonicalize()
-            .map_err(|e| unusable(root).with_cause(e))?;
-        Ok(Self { root })
+        let create = || {
+            fs::create_dir_all(given.logs())?;
+            let root = root.canonicalize()?;
+            ownership::share_directory(&root)?;
+            io::Result::Ok(Self { root })
+        };
+        let layout = create().map_err(|e| given.unusable().with_cause(e))?;
+        layout.share(&layout.logs())?;
+        Ok(layout)
+    }
+
+    /// Returns the error for a file that cannot be read or written.
+    pub(super) fn unusable(&self) -> CliError {
+        CliError::new(format!(
+            "cannot use the data directory {}",
+            self.root.display()
+        ))
+        .hint("choose another with --data-dir")
+    }
+
+    /// Returns the `stoa` command with this verb for this cluster.
+    pub(super) fn command(&self, verb: &str) -> String {
+        format!("stoa {verb} --data-dir {}", quoted(&self.root))
     }
 
     /// Returns the data directory.
@@ -54,6 +100,14 @@ impl UpDataDir {
     /// Returns the data directory of one process.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.root.join(name)
+    }
+
+    /// Returns the data directories of the agents that `up` has ever started. An agent that the user
+    /// has started has no log here.
+    pub(super) fn agent_dirs(&self) -> Vec<PathBuf> {
+        let names = (1..=AGENTS_MAX).map(|number| format!("a{number}"));
+        let started = names.filter(|name| self.log(name).exists());
+        started.map(|name| self.data(&name)).collect()
     }
 
     /// Returns the directory of the shared CA.
@@ -79,19 +133,41 @@ impl UpDataDir {
         format!("export {variable}={}", quoted(path))
     }
 
+    /// Returns the lines that say where the logs and the kubeconfig are.
+    pub(super) fn locations(&self) -> String {
+        let (logs, kubeconfig) = (quoted(self.logs()), self.kubeconfig());
+        format!(
+            "  logs        {logs}/*.log\n  kubeconfig  {}",
+            kubeconfig.display()
+        )
+    }
+
     fn plan_file(&self) -> PathBuf {
         self.root.join("cluster.json")
     }
 
-    /// Locks the directory, so that only one `up` uses it. The lock is released when the process
-    /// exits.
+    /// Returns the file that shows which process runs the cluster (`running.rs`).
+    pub(super) fn pid_file(&self) -> PathBuf {
+        self.root.join("pid")
+    }
+
+    /// Opens or creates a file for a lock.
+    pub(super) fn open_lock(&self, path: &Path) -> CliResult<File> {
+        let mut options = OpenOptions::new();
+        options.create(true).truncate(false).write(true);
+        // Root may be working in a user's directory.
+        options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
+        let file = options
+            .open(path)
+            .map_err(|e| self.unusable().with_cause(e))?;
+        self.share(path)?;
+        Ok(file)
+    }
+
+    /// Locks the directory, so that only one `up` or `down` uses it. The lock is released when the
+    /// process exits.
     pub(crate) fn lock(&self) -> CliResult<File> {
-        let path = self.root.join("lock");
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&path)?;
+        let file = self.open_lock(&self.root.join("lock"))?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(file),
             Err(Errno::WOULDBLOCK) => {
@@ -99,7 +175,7 @@ impl UpDataDir {
                 Err(CliError::new(format!("another `stoa up` uses {root}"))
                     .hint("stop that process, or choose another directory with --data-dir"))
             }
-            Err(e) => Err(std::io::Error::from(e).into()),
+            Err(e) => Err(io::Error::from(e).into()),
         }
     }
 
@@ -108,69 +184,57 @@ impl UpDataDir {
         let path = self.plan_file();
         let text = match fs::read(&path) {
             Ok(text) => text,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(e.into()),
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(e) => return Err(self.unusable().with_cause(e)),
         };
-        codec::from_slice(&text).map(Some).map_err(|e| {
+        let invalid = || {
             CliError::new(format!("cannot parse {}", path.display()))
-                .with_cause(e)
                 .hint("restore the file, or start a new cluster with another --data-dir")
-        })
+        };
+        match codec::from_slice::<LocalClusterPlan>(&text) {
+            Ok(plan) if plan.replicas.is_empty() => Err(invalid().with_cause("it has no server")),
+            parsed => parsed.map(Some).map_err(|e| invalid().with_cause(e)),
+        }
     }
 
     /// Saves the plan.
     pub(crate) fn save_plan(&self, plan: &LocalClusterPlan) -> CliResult {
         let text = serde_json::to_vec_pretty(plan)
             .map_err(|e| CliError::new("the plan cannot be written").with_cause(e))?;
-        write_atomically(&self.plan_file(), &text, 0o644)
+        self.write_file(&self.plan_file(), &text, 0o644)
     }
 
-    /// Writes the cluster's kubeconfig, based on the first server's. Adds a context for each server
-    /// (`--context s2`), for use while the first one is down.
-    pub(crate) fn write_kubeconfig(&self, plan: &LocalClusterPlan) -> CliResult {
-        let unusable = || CliError::new("cannot parse the first server's kubeconfig");
-        let text = fs::read_to_string(self.data(&plan.replicas[0].name).join("kubeconfig"))?;
-        let mut config = Kubeconfig::from_yaml(&text).map_err(|e| unusable().with_cause(e))?;
-        let (Some(cluster), Some(context)) = (
-            config.clusters.first().cloned(),
-            config.contexts.first().cloned(),
-        ) else {
-            return Err(unusable());
-        };
-        let servers: Vec<String> = (0..plan.replicas.len()).map(|it| plan.url(it)).collect();
-        for (index, replica) in plan.replicas.iter().enumerate() {
-            let (mut cluster, mut context) = (cluster.clone(), context.clone());
-            cluster.name.clone_from(&replica.name);
-            context.name.clone_from(&replica.name);
-            if let (Some(inner), Some(outer)) = (&mut cluster.cluster, &mut context.context) {
-                inner.server = Some(plan.url(index));
-                outer.cluster.clone_from(&replica.name);
+    /// Replaces a file atomically. It keeps its mode and its owner, except under sudo.
+    pub(super) fn write_file(&self, path: &Path, text: &[u8], new_mode: u32) -> CliResult {
+        let (fresh, old) = (path.with_extension("new"), fs::symlink_metadata(path));
+        let old = old.ok().filter(fs::Metadata::is_file);
+        let mode = old.as_ref().map_or(new_mode, MetadataExt::mode);
+        let owner = old.filter(|_| geteuid().is_root());
+        let owner = ownership::sudo_user().or(owner.map(|old| (old.uid(), old.gid())));
+        let write = || {
+            let _is_absent = fs::remove_file(&fresh);
+            let mut options = OpenOptions::new();
+            let mut file = options
+                .create_new(true)
+                .write(true)
+                .mode(mode)
+                .open(&fresh)?;
+            if let Some((user, group)) = owner {
+                fchown(&file, Some(user), Some(group))?;
             }
-            config.clusters.push(cluster);
-            config.contexts.push(context);
-        }
-        let text = serde_saphyr::to_string(&config).map_err(|e| unusable().with_cause(e))?;
-        let text = apiserver::pki::with_servers(&text, &servers).unwrap_or(text);
-        write_atomically(&self.kubeconfig(), text.as_bytes(), 0o600)
+            file.write_all(text)?;
+            file.sync_all()?;
+            fs::rename(&fresh, path)
+        };
+        write().map_err(|e| self.unusable().with_cause(e))
     }
 
-    /// Rewrites the cluster's kubeconfig whenever the first server renews its certificates, e.g.
-    /// during CA rotation.
-    pub(crate) async fn refresh_kubeconfig(&self, plan: &LocalClusterPlan) -> Infallible {
-        let source = self.data(&plan.replicas[0].name).join("kubeconfig");
-        let certificates = || {
-            let text = fs::read_to_string(&source).ok()?;
-            let lines = text.lines().filter(|line| line.contains("certificate"));
-            Some(lines.collect::<String>())
+    /// Gives a file to the user of sudo, if there is one.
+    pub(super) fn share(&self, path: &Path) -> CliResult {
+        let Some((user, group)) = ownership::sudo_user() else {
+            return Ok(());
         };
-        let mut adopted = certificates();
-        loop {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            let present = certificates();
-            if present != adopted && self.write_kubeconfig(plan).is_ok() {
-                adopted = present;
-            }
-        }
+        lchown(path, Some(user), Some(group)).map_err(|e| self.unusable().with_cause(e))
     }
 
     /// Returns a join token that one of the servers wrote.
@@ -192,18 +256,4 @@ pub(super) fn tail(log: &Path, lines: usize) -> String {
     let text = String::from_utf8_lossy(&text).into_owned();
     let all: Vec<_> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
-}
-
-/// Replaces a file atomically.
-fn write_atomically(path: &Path, text: &[u8], mode: u32) -> CliResult {
-    let fresh = path.with_extension("new");
-    let mut file = OpenOptions::new()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&fresh)?;
-    file.write_all(text)?;
-    file.sync_all()?;
-    Ok(fs::rename(&fresh, path)?)
 }

@@ -1,20 +1,28 @@
 //! The names and ports of a local cluster's servers and agents, saved across restarts.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use apiserver::ClusterIpRange;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{CliError, CliResult};
 
-/// First API port. Peer ports lie in between (7444, 7446, ...).
+/// First API port. The others are 7445, 7447 and so on, and a single replica's peer port is 7444.
 const API_PORT: u16 = 7443;
+
+/// The lowest peer port of a cluster of several replicas. Such ports cannot move later, so they are
+/// random, and not those that the next cluster prefers.
+const FIXED_PEER_PORT: u16 = 11_000;
 
 /// Mesos API port of the first replica. The others count down, because agents use the ports above.
 const MESOS_PORT: u16 = 5050;
 
 /// The console's HTTP port of the first replica. The others count down, because the API's are above.
 const CONSOLE_PORT: u16 = 7440;
+
+/// The most agents of a cluster.
+pub(super) const AGENTS_MAX: i64 = 99;
 
 /// First agent port.
 const AGENT_PORT: u16 = 5051;
@@ -25,7 +33,10 @@ const INGRESS_PORTS: [u16; 2] = [7480, 7481];
 /// The servers and agents that `up` starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocalClusterPlan {
-    /// Server replicas. Their addresses are part of the replicated membership and do not change.
+    /// The name of the cluster and its context in the kubeconfig. Empty in plans of earlier releases.
+    #[serde(default)]
+    pub(crate) name: String,
+    /// Server replicas. Their number does not change.
     pub(crate) replicas: Vec<PlannedReplica>,
     /// Agents.
     pub(crate) agents: Vec<PlannedAgent>,
@@ -36,6 +47,9 @@ pub(crate) struct LocalClusterPlan {
     /// The range of cluster IPs. `None` in plans saved by releases without it.
     #[serde(default)]
     pub(crate) service_cidr: Option<ClusterIpRange>,
+    /// True until the servers have moved the Services to a changed `service_cidr`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) moves_services: bool,
     /// The ports on which the first agent serves the Ingress, for HTTP and HTTPS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ingress: Option<[u16; 2]>,
@@ -74,6 +88,7 @@ impl LocalClusterPlan {
         saved: Option<Self>,
         replicas: Option<u16>,
         agents: Option<u16>,
+        random: u128,
         mut free: impl FnMut(u16, &BTreeSet<u16>) -> CliResult<u16>,
     ) -> CliResult<Self> {
         let mut plan = saved.unwrap_or_default();
@@ -91,11 +106,15 @@ impl LocalClusterPlan {
             ))
             .hint("omit --replicas to resume it, or choose another --data-dir"));
         }
+        let first_peer = match want {
+            1 => API_PORT + 1,
+            _ => FIXED_PEER_PORT + (random % 250) as u16 * 20,
+        };
         for number in u16::try_from(have).unwrap_or(0)..u16::try_from(want).unwrap_or(1) {
             plan.replicas.push(PlannedReplica {
                 name: format!("s{}", number + 1),
                 api: pick(API_PORT + 2 * number)?,
-                peer: pick(API_PORT + 2 * number + 1)?,
+                peer: pick(first_peer + 2 * number)?,
                 mesos: 0,
                 console: 0,
             });
@@ -126,15 +145,95 @@ impl LocalClusterPlan {
         Ok(plan)
     }
 
-    /// Chooses the range of cluster IPs, once. Without nftables an agent must listen on them, which it
-    /// can only do on loopback addresses. The range is random, so that clusters on one host rarely meet.
-    pub(crate) fn choose_service_cidr(&mut self, has_nftables: bool, random: u128) {
-        let range = match has_nftables {
-            true => format!("10.{}.{}.0/20", 96 + random % 16, random / 16 % 16 * 16),
-            // 127.0.0.0/16 has the addresses that hosts use themselves.
-            false => format!("127.{}.0.0/16", 1 + random % 254),
+    /// Names the cluster after its data directory, once. The suffix distinguishes equal directories.
+    pub(crate) fn choose_name(&mut self, dir: &Path, random: u128) {
+        if self.name.is_empty() {
+            let dir = dir
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .to_lowercase();
+            let words = dir.split(|c: char| !c.is_ascii_alphanumeric());
+            let words = words.filter(|word| !word.is_empty() && *word != "stoa");
+            let words: String = words.map(|word| format!("{word}-")).collect();
+            self.name = format!("stoa-{words}{:06x}", random >> 104);
+        }
+    }
+
+    /// Returns the name of the administrator in the kubeconfig.
+    pub(crate) fn admin(&self) -> String {
+        format!("{}-admin", self.name)
+    }
+
+    /// Reserves the saved ports with `free`, which returns another port for one that is in use, e.g.
+    /// by a cluster that was created while this one was stopped. Returns a notice for each change.
+    pub(crate) fn reserve_ports(
+        &mut self,
+        mut free: impl FnMut(u16) -> CliResult<u16>,
+    ) -> CliResult<Vec<String>> {
+        // Replicas report a new address to each other, so they need their old peer ports for that.
+        let is_fixed = self.replicas.len() > 1;
+        let replicas = self.replicas.iter_mut().flat_map(|one| {
+            let movable = [&mut one.api, &mut one.mesos, &mut one.console].map(|it| (it, false));
+            movable.into_iter().chain([(&mut one.peer, is_fixed)])
+        });
+        let agents = self.agents.iter_mut().map(|agent| &mut agent.port);
+        let others = agents.chain(self.ingress.iter_mut().flatten());
+        let mut notices = Vec::new();
+        for (port, is_fixed) in replicas.chain(others.map(|port| (port, false))) {
+            let new = if *port == 0 { 0 } else { free(*port)? };
+            if new != *port && is_fixed {
+                let text = format!(
+                    "port {port} is in use, and this cluster's servers cannot move from it"
+                );
+                return Err(CliError::new(text).hint(
+                    "stop the program that uses it. If that is another `stoa up`, start it after this one",
+                ));
+            }
+            if new != *port {
+                notices.push(format!(
+                    "port {port} is in use; this cluster now uses {new} instead"
+                ));
+            }
+            *port = new;
+        }
+        Ok(notices)
+    }
+
+    /// Keeps the range of cluster IPs if it suits the agents and `claim` gets it, or chooses another.
+    /// Without nftables an agent must listen on cluster IPs, which it can only do on loopback addresses.
+    /// Pods with a network of their own cannot reach those. Returns a notice if the range changes.
+    pub(crate) fn choose_service_cidr(
+        &mut self,
+        has_nftables: bool,
+        random: u128,
+        mut claim: impl FnMut(ClusterIpRange) -> bool,
+    ) -> Option<String> {
+        let saved = self.service_cidr;
+        let suits = |range: &ClusterIpRange| range.parts().0.is_loopback() != has_nftables;
+        let others = (0..256).map(|n| random % (256 * 254) + n).filter_map(|n| {
+            let range = match has_nftables {
+                true => format!("10.{}.{}.0/20", 96 + n % 16, n / 16 % 16 * 16),
+                // 127.0.0.0/16 has the addresses that hosts use themselves.
+                false => format!("127.{}.0.0/16", 1 + n % 254),
+            };
+            range.parse().ok()
+        });
+        let mut candidates = saved.filter(suits).into_iter().chain(others);
+        let first = candidates.clone().next();
+        self.service_cidr = candidates.find(|range| claim(*range)).or(first);
+        let (old, new) = saved
+            .zip(self.service_cidr)
+            .filter(|(old, new)| old != new)?;
+        self.moves_services = true;
+        let reason = match (suits(&old), has_nftables) {
+            (true, _) => "another cluster uses",
+            (false, true) => "Pods with images cannot reach",
+            (false, false) => "only root can route",
         };
-        self.service_cidr = self.service_cidr.or(range.parse().ok());
+        Some(format!(
+            "{reason} the range {old}; Services get new cluster IPs in {new}"
+        ))
     }
 
     /// Returns every port of the plan.
@@ -153,8 +252,18 @@ impl LocalClusterPlan {
         format!("https://127.0.0.1:{}", self.replicas[index].api)
     }
 
+    /// Returns the lines with the addresses of the Mesos API and the Ingress.
+    pub(crate) fn endpoints(&self) -> String {
+        let ingress = self.ingress.filter(|_| !self.agents.is_empty());
+        let ingress = ingress.map(|[http, https]| {
+            format!("\n  ingress     http://127.0.0.1:{http} https://127.0.0.1:{https}")
+        });
+        let mesos = self.mesos_addresses();
+        format!("  mesos       {mesos}{}", ingress.unwrap_or_default())
+    }
+
     /// Returns the Mesos API addresses, e.g. `127.0.0.1:5050,127.0.0.1:5049`.
-    pub(crate) fn mesos_addresses(&self) -> String {
+    fn mesos_addresses(&self) -> String {
         let addresses = self
             .replicas
             .iter()
@@ -182,9 +291,9 @@ mod tests {
 
     #[test]
     fn default_ports_are_assigned() {
-        let plan = LocalClusterPlan::build(None, Some(3), Some(2), always_preferred).unwrap();
+        let plan = LocalClusterPlan::build(None, Some(3), Some(2), 0, always_preferred).unwrap();
         let api: Vec<_> = plan.replicas.iter().map(|r| (r.api, r.peer)).collect();
-        assert_eq!(api, [(7443, 7444), (7445, 7446), (7447, 7448)]);
+        assert_eq!(api, [(7443, 11000), (7445, 11002), (7447, 11004)]);
         assert_eq!(
             plan.agents.iter().map(|a| a.port).collect::<Vec<_>>(),
             [5051, 5052]
@@ -195,29 +304,69 @@ mod tests {
         );
         assert_eq!(
             plan.initial_cluster(),
-            "s1=127.0.0.1:7444,s2=127.0.0.1:7446,s3=127.0.0.1:7448"
+            "s1=127.0.0.1:11000,s2=127.0.0.1:11002,s3=127.0.0.1:11004"
         );
     }
 
     #[test]
-    fn the_range_of_services_is_chosen_once() {
-        for (has_nftables, expected) in [(true, "10.110.240.0/20"), (false, "127.1.0.0/16")] {
-            let mut plan = LocalClusterPlan::default();
-            plan.choose_service_cidr(has_nftables, 254);
-            plan.choose_service_cidr(!has_nftables, 7);
+    fn the_range_of_services_changes_only_if_it_is_unusable() {
+        let mut plan = LocalClusterPlan::default();
+        for (has_nftables, random, taken, expected, notice) in [
+            (true, 254, "", "10.110.240.0/20", None),
+            (true, 7, "", "10.110.240.0/20", None),
+            (
+                true,
+                254,
+                "10.110.240.0/20",
+                "10.111.240.0/20",
+                Some("another"),
+            ),
+            (false, 254, "", "127.1.0.0/16", Some("only")),
+            (false, 7, "", "127.1.0.0/16", None),
+            (true, 0, "", "10.96.0.0/20", Some("Pods")),
+        ] {
+            let claim = |range: ClusterIpRange| range.to_string() != taken;
+            let said = plan.choose_service_cidr(has_nftables, random, claim);
             assert_eq!(plan.service_cidr.unwrap().to_string(), expected);
+            assert_eq!(said.as_ref().and_then(|it| it.split(' ').next()), notice);
         }
     }
 
     #[test]
+    fn the_name_is_chosen_once() {
+        for (dir, name) in [
+            ("/a/stoa-data", "stoa-data-000000"),
+            ("/é _", "stoa-000000"),
+        ] {
+            let mut plan = LocalClusterPlan::default();
+            plan.choose_name(Path::new(dir), 0);
+            plan.choose_name(Path::new("/moved"), u128::MAX);
+            assert_eq!(plan.name, name);
+        }
+    }
+
+    #[test]
+    fn ports_in_use_move_unless_replicas_meet_at_them() {
+        let build = |replicas| LocalClusterPlan::build(None, replicas, None, 0, always_preferred);
+        let (mut single, mut three) = (build(Some(1)).unwrap(), build(Some(3)).unwrap());
+        let defaults_in_use = |port| Ok(if port < 8000 { port + 20_000 } else { port });
+        assert_eq!(single.reserve_ports(defaults_in_use).unwrap().len(), 7);
+        assert_eq!(single.replicas[0].peer, 27_444);
+        three.reserve_ports(defaults_in_use).unwrap();
+        let refusal = three.reserve_ports(|port| Ok(port + 1)).unwrap_err();
+        assert!(refusal.text().starts_with("port 11000 is in use"));
+    }
+
+    #[test]
     fn a_restart_keeps_the_cluster_and_may_change_the_agents() {
-        let first = LocalClusterPlan::build(None, Some(3), Some(2), always_preferred).unwrap();
+        let first = LocalClusterPlan::build(None, Some(3), Some(2), 0, always_preferred).unwrap();
         let again =
-            LocalClusterPlan::build(Some(first.clone()), None, None, always_preferred).unwrap();
+            LocalClusterPlan::build(Some(first.clone()), None, None, 0, always_preferred).unwrap();
         assert_eq!(again, first);
-        let more = LocalClusterPlan::build(Some(first.clone()), Some(3), Some(3), always_preferred)
-            .unwrap();
+        let more =
+            LocalClusterPlan::build(Some(first.clone()), Some(3), Some(3), 0, always_preferred)
+                .unwrap();
         assert_eq!((more.replicas.len(), more.agents.len()), (3, 3));
-        assert!(LocalClusterPlan::build(Some(first), Some(5), None, always_preferred).is_err());
+        assert!(LocalClusterPlan::build(Some(first), Some(5), None, 0, always_preferred).is_err());
     }
 }

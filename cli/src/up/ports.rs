@@ -27,9 +27,9 @@ const PORTS_PER_AGENT: u16 = 300;
 #[derive(Debug, Default)]
 pub(crate) struct ReservedPorts {
     sockets: Vec<(TcpSocket, UdpSocket)>,
-    /// An abstract socket for each block of task ports. Like a port, its name belongs to the network
+    /// An abstract socket for each range of ports or addresses. Like a port, its name belongs to the network
     /// namespace, and is free again when this process ends.
-    blocks: Vec<UnixDatagram>,
+    ranges: Vec<UnixDatagram>,
 }
 
 impl ReservedPorts {
@@ -51,21 +51,24 @@ impl ReservedPorts {
             if free.len() == agents {
                 break;
             }
-            let name = net::SocketAddr::from_abstract_name(format!("stoa-up-task-ports-{first}"));
             let block = first..=first + PORTS_PER_AGENT - 1;
-            match name.and_then(|name| UnixDatagram::bind_addr(&name)) {
-                Ok(socket) => {
-                    self.blocks.push(socket);
-                    free.push(block);
-                }
-                Err(_in_use) => shared.push(block),
+            match self.claim(&format!("task-ports-{first}")) {
+                true => free.push(block),
+                false => shared.push(block),
             }
         }
         free.into_iter().chain(shared).take(agents).collect()
     }
 
+    /// Claims the range with this name. Returns false if another `stoa up` has it.
+    pub(crate) fn claim(&mut self, range: &str) -> bool {
+        let name = net::SocketAddr::from_abstract_name(format!("stoa-up-{range}"));
+        let socket = name.and_then(|name| UnixDatagram::bind_addr(&name));
+        socket.map(|socket| self.ranges.push(socket)).is_ok()
+    }
+
     /// Reserves exactly this port, or an ephemeral one for 0.
-    pub(crate) fn reserve(&mut self, port: u16) -> io::Result<u16> {
+    fn reserve(&mut self, port: u16) -> io::Result<u16> {
         // TCP chooses the ephemeral port: one that UDP chose may be another program's reservation.
         let tcp = TcpSocket::new_v4()?;
         tcp.set_reuseaddr(true)?;

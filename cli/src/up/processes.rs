@@ -36,6 +36,8 @@ pub(crate) struct ChildSettings {
     pub(crate) agent_timeout: String,
     /// The ports that each agent offers.
     pub(crate) task_ports: Vec<RangeInclusive<u16>>,
+    /// The agents' flags for image registries.
+    pub(crate) registry_flags: Vec<OsString>,
 }
 
 /// The server and agent processes.
@@ -97,6 +99,7 @@ impl LocalProcesses {
     pub(crate) fn start_agents(&mut self) -> CliResult {
         // From now on, a replica without data has lost it and must rejoin.
         self.plan.formed = true;
+        self.plan.moves_services = false;
         self.layout.save_plan(&self.plan)?;
         let token = self.layout.token(&self.plan, "agent").ok_or_else(|| {
             let dir = self.layout.root().display();
@@ -187,6 +190,9 @@ fn server_command(
         }
         (true | false, _, _) => {}
     }
+    if plan.moves_services {
+        args.push("--replace-service-cidr".into());
+    }
     ChildCommand { args, env }
 }
 
@@ -230,6 +236,7 @@ fn agent_command(
         format!("rack=r{}", planned.name.trim_start_matches('a')).into(),
     );
     flag("--resources", resources(settings, planned).into());
+    args.extend(settings.registry_flags.iter().cloned());
     ChildCommand {
         args,
         env: vec![
@@ -270,17 +277,19 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("stoa-fleet-{}", std::process::id()));
         let layout = UpDataDir::new(&dir).unwrap();
         let mut plan =
-            LocalClusterPlan::build(None, Some(3), Some(1), |preferred, _| Ok(preferred)).unwrap();
+            LocalClusterPlan::build(None, Some(3), Some(1), 0, |preferred, _| Ok(preferred))
+                .unwrap();
         let settings = ChildSettings {
             resources: None,
             agent_timeout: "75s".into(),
             task_ports: Vec::new(),
+            registry_flags: Vec::new(),
         };
         layout.save_plan(&plan).unwrap();
         let line = |plan: &LocalClusterPlan| {
             text(&server_command(&layout, plan, &settings, &plan.replicas[1]))
         };
-        assert!(line(&plan).contains("--initial-cluster s1=127.0.0.1:7444,"));
+        assert!(line(&plan).contains("--initial-cluster s1=127.0.0.1:11000,"));
         plan.formed = true;
         layout.save_plan(&plan).unwrap();
         std::fs::create_dir_all(layout.data("s1").join("tokens")).unwrap();

@@ -1,0 +1,80 @@
+//! `stoa up --detach`: runs `up` again in a session of its own, and relays its output until the
+//! cluster is ready.
+
+use std::fs::OpenOptions;
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, kill_process};
+use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{ChildStdout, Command};
+
+use super::layout::UpDataDir;
+use crate::exit::{CliError, CliResult};
+use crate::{output, runtime};
+
+/// The hidden flag of the process that stays in the background.
+const BACKGROUND_FLAG: &str = "--in-background";
+
+/// The line with which that process reports that the cluster is ready.
+const READY_LINE: &str = "\0";
+
+/// Starts the background process. If that fails, it has printed the cause and stopped the cluster.
+pub(super) async fn start() -> CliResult {
+    let interrupted = runtime::shutdown_token(false)?;
+    let mut child = Command::new(std::env::current_exe()?)
+        .args(std::env::args_os().skip(1))
+        .arg(BACKGROUND_FLAG)
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut lines = child.stdout.take().map(BufReader::new);
+    let relayed = interrupted.run_until_cancelled(relay(lines.as_mut())).await;
+    match relayed {
+        Some(Ok(true)) => return Ok(()),
+        Some(Ok(false)) => {}
+        Some(Err(_)) | None => {
+            if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+                let _has_exited = kill_process(pid, Signal::TERM);
+            }
+        }
+    }
+    let code = child.wait().await?.code();
+    relayed.transpose()?;
+    match code.and_then(|code| u8::try_from(code).ok()) {
+        Some(code @ 1..) => Err(CliError::exit(code)),
+        Some(0) | None => Err(CliError::new("interrupted before the cluster was ready")),
+    }
+}
+
+/// Returns true once the cluster is ready, and false if the process exits first.
+async fn relay(from: Option<&mut BufReader<ChildStdout>>) -> CliResult<bool> {
+    let Some(mut lines) = from.map(AsyncBufReadExt::lines) else {
+        return Ok(false);
+    };
+    while let Some(line) = lines.next_line().await? {
+        if line == READY_LINE {
+            return Ok(true);
+        }
+        output::line(&line)?;
+    }
+    Ok(false)
+}
+
+/// In the background process: lets the command return, and sends further output to `logs/up.log`.
+pub(super) fn report_ready(layout: &UpDataDir) -> CliResult {
+    let log = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(layout.log("up"))?;
+    let nothing = std::fs::File::open("/dev/null")?;
+    output::line(&format!(
+        "running in the background until `{}`; to use it: {}",
+        layout.command("down"),
+        layout.export_command()
+    ))?;
+    // A caller that reads the command's output waits until every copy of its pipes is closed.
+    let detached = dup2_stdin(&nothing).and_then(|()| dup2_stderr(&log));
+    detached.map_err(std::io::Error::from)?;
+    output::line(READY_LINE)?;
+    Ok(dup2_stdout(&log).map_err(std::io::Error::from)?)
+}

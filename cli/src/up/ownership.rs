@@ -1,0 +1,93 @@
+//! Who owns the files of a data directory: under sudo, and after it has moved between root and a user.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+use rustix::process::{getegid, geteuid};
+
+use crate::exit::{CliError, CliResult};
+use crate::quote::quoted;
+
+/// The entries of a data directory, other than those of servers and agents, without their extensions.
+const SHARED_ENTRIES: [&str; 6] = ["cluster", "kubeconfig", "lock", "logs", "pid", "pki"];
+
+/// Returns the UID and GID of the user who has started this process with sudo.
+pub(super) fn sudo_user() -> Option<(u32, u32)> {
+    let id = |name| std::env::var(name).ok()?.parse().ok();
+    id("SUDO_UID")
+        .zip(id("SUDO_GID"))
+        .filter(|_| geteuid().is_root())
+}
+
+/// Gives the directory itself to the user of sudo, because kubectl creates a lock file in it. A
+/// directory that also has other content keeps its owner.
+pub(super) fn share_directory(root: &Path) -> io::Result<()> {
+    let Some((user, group)) = sudo_user() else {
+        return Ok(());
+    };
+    let mut entries = fs::read_dir(root)?.flatten();
+    if entries.all(|entry| is_own_entry(&entry.path())) {
+        lchown(root, Some(user), Some(group))?;
+    }
+    Ok(())
+}
+
+fn is_own_entry(path: &Path) -> bool {
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    let number = stem.strip_prefix(['s', 'a']);
+    SHARED_ENTRIES.contains(&&*stem) || number.is_some_and(|number| number.parse::<u8>().is_ok())
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let all = fs::read_dir(dir).into_iter().flatten().flatten();
+    all.map(|entry| entry.path())
+}
+
+/// Records that root now runs the agents, if this process is root's.
+pub(super) fn take_agents(agent_dirs: &[PathBuf]) {
+    for dir in agent_dirs.iter().filter(|_| geteuid().is_root()) {
+        // The owner of this file is the user who may reset the agent.
+        let _has_never_run = lchown(dir.join("lock"), Some(0), Some(0));
+    }
+}
+
+/// Refuses a directory in which root or another user has left files that this user cannot change.
+pub(super) fn check_access(root: &Path, agent_dirs: &[PathBuf]) -> CliResult {
+    let mut own = entries(root).filter(|path| is_own_entry(path));
+    let Some(file) = own.find_map(|path| find_inaccessible(path, 2)) else {
+        return Ok(());
+    };
+    // Unpacked images would have the wrong owners if root used them again.
+    let images = agent_dirs
+        .iter()
+        .map(|dir| format!(" {}", quoted(dir.join("images"))));
+    let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+    let (images, dir) = (images.collect::<String>(), quoted(root));
+    Err(CliError::new(format!(
+        "{} belongs to another user, because the cluster has run as root or as that user",
+        file.display()
+    ))
+    .hint(format!(
+        "run `stoa up` with sudo again, or take the cluster over:\n  \
+         sudo stoa down --data-dir {dir} && sudo rm -rf{images} && sudo chown -R {user}:{group} {dir}\n\
+         Without root, tasks with images do not run, and volumes that root created cannot be mounted"
+    )))
+}
+
+/// Looks `depth` levels below `path`. Deeper files belong to tasks, which may own them as they like.
+fn find_inaccessible(path: PathBuf, depth: u8) -> Option<PathBuf> {
+    if access(&path, Access::READ_OK | Access::WRITE_OK) == Err(Errno::ACCESS) && is_foreign(&path)
+    {
+        return Some(path);
+    }
+    let depth = depth.checked_sub(1)?;
+    entries(&path).find_map(|inner| find_inaccessible(inner, depth))
+}
+
+fn is_foreign(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|found| found.uid() != geteuid().as_raw())
+}

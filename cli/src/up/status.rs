@@ -1,0 +1,129 @@
+//! `stoa status`: whether a local cluster runs, where, and whether it is healthy.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::layout::{UpDataDir, UpDataDirFlag};
+use super::plan::LocalClusterPlan;
+use super::running::{self, UpState};
+use super::{agents, kubeconfig};
+use crate::cluster::{CliRequest, ClusterConnection};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliExitCode, CliResult};
+use crate::output::{self, Grid};
+
+/// A server on this host that takes longer is hung, or has no quorum.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Flags of `status`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    dir: UpDataDirFlag,
+}
+
+/// Runs `status`.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    let (layout, plan) = args.dir.open(outer)?;
+    let root = layout.root().display();
+    let (up, down) = (layout.command("up"), layout.command("down"));
+    let stopped = match running::state(&layout)? {
+        UpState::Running(pid) => {
+            let pid = pid.map(|pid| format!(" (pid {})", pid.as_raw_nonzero()));
+            output::line(&format!(
+                "the cluster in {root} is running{}",
+                pid.unwrap_or_default()
+            ))?;
+            return print_running(&layout, &plan).await;
+        }
+        UpState::Killed => {
+            format!("`stoa up` was killed, and tasks may be left; stop them with `{down}`")
+        }
+        UpState::Stopped => format!("start it with `{up}`"),
+    };
+    output::line(&format!(
+        "the cluster in {root} is not running\n  {stopped}"
+    ))?;
+    Err(CliError::silent(CliExitCode::NotFound))
+}
+
+async fn print_running(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult {
+    output::line(&layout.locations())?;
+    let config = crate::kubeconfig::read(&layout.kubeconfig());
+    let config = config.map_err(|failure| failure.hint("the cluster may still be starting"))?;
+    let connect = ConnectionFlags {
+        kubeconfig: Some(layout.kubeconfig()),
+        context: kubeconfig::admin_context(&config.kubeconfig, plan),
+        ..ConnectionFlags::default()
+    };
+    if let Some(context) = &connect.context {
+        output::line(&format!("  context     {context}"))?;
+    }
+    output::line(&plan.endpoints())?;
+    let urls = (0..plan.replicas.len()).map(|index| plan.url(index));
+    let servers = join_all(urls.map(|url| ready_server(connect.clone(), url))).await;
+    let cluster = servers.iter().find_map(|server| server.as_ref().ok());
+    let ready_agents = match cluster {
+        Some(cluster) => timeout(RESPONSE_TIMEOUT, agents::ready_agents(cluster))
+            .await
+            .unwrap_or_default(),
+        None => BTreeSet::new(),
+    };
+    let mut grid = Grid::new(&["NAME", "ROLE", "STATUS", "ADDRESS"]);
+    let mut problems = Vec::new();
+    let mut add = |role: &str, name: &str, address: String, problem: Option<String>| {
+        let status = if problem.is_some() {
+            "NotReady"
+        } else {
+            "Ready"
+        };
+        grid.add_row([name, role, status, &address].map(str::to_owned).into());
+        let log = layout.log(name);
+        problems.extend(
+            problem.map(|text| format!("{role} {name} {text}; its log is {}", log.display())),
+        );
+    };
+    for (index, (replica, server)) in plan.replicas.iter().zip(&servers).enumerate() {
+        let problem = server
+            .as_ref()
+            .err()
+            .map(|cause| format!("is not ready: {cause}"));
+        add("server", &replica.name, plan.url(index), problem);
+    }
+    for agent in &plan.agents {
+        let problem = (!ready_agents.contains(&agent.name)).then(|| "is not ready".to_owned());
+        add(
+            "agent",
+            &agent.name,
+            format!("127.0.0.1:{}", agent.port),
+            problem,
+        );
+    }
+    output::line(&format!("\n{}\n", grid.render()))?;
+    problems
+        .iter()
+        .try_for_each(|problem| output::line(problem))?;
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::silent(CliExitCode::Failure)),
+    }
+}
+
+/// Returns a client for this server alone, or the first line of why it is not ready.
+async fn ready_server(
+    mut connect: ConnectionFlags,
+    url: String,
+) -> Result<ClusterConnection, String> {
+    connect.servers = vec![url];
+    let check = async {
+        let cluster = connect.cluster().await?;
+        cluster.fetch(CliRequest::get("/readyz")).await?;
+        CliResult::Ok(cluster)
+    };
+    let checked = timeout(RESPONSE_TIMEOUT, check).await;
+    let checked = checked.map_err(|_elapsed| "it does not respond".to_owned())?;
+    checked.map_err(|failure| failure.text().lines().next().unwrap_or_default().to_owned())
+}

@@ -1,0 +1,178 @@
+//! `stoa up --detach`, `stoa status` and `stoa down`, with two clusters on one host.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use serde_json::Value;
+
+use super::*;
+
+/// The user that the tests name as the caller of sudo.
+const NOBODY: u32 = 65_534;
+
+/// A Marathon app that counts its starts in a persistent volume, and a Metronome job.
+const CONVERTED: &str = r#"
+id: ledger
+cmd: echo >> data/starts; echo start $(wc -l < data/starts); exec sleep 600
+cpus: 0.1
+mem: 32
+container: {type: MESOS, volumes: [{containerPath: data, mode: RW, persistent: {size: 8}}]}
+---
+{id: daily.report, run: {cmd: date, cpus: 0.1, mem: 32, restart: {policy: ON_FAILURE}}, schedules: [{cron: "0 0 1 1 *"}]}
+"#;
+
+/// A working directory whose cluster is stopped when the test ends.
+struct DetachedCluster(tempfile::TempDir);
+
+impl DetachedCluster {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.0.path().join("stoa-data").join(name)
+    }
+
+    /// Runs a command as if through sudo, checks its exit code, and returns all its output.
+    fn run(&self, line: &str, code: i32) -> String {
+        let mut command = stoa(self.0.path(), line);
+        command.envs(["SUDO_UID", "SUDO_GID"].map(|name| (name, NOBODY.to_string())));
+        let said = captured(&command.stdin(Stdio::null()).output().unwrap());
+        assert_eq!(said.code, Some(code), "{line}: {}{}", said.out, said.err);
+        said.out + &said.err
+    }
+
+    fn assert_says(&self, line: &str, code: i32, part: &str) {
+        let said = self.run(line, code);
+        assert!(said.contains(part), "{line}: {part:?} is not in: {said}");
+    }
+
+    fn plan(&self) -> Value {
+        serde_json::from_slice(&fs::read(self.file("cluster.json")).unwrap()).unwrap()
+    }
+
+    /// Returns the processes that work in the directory, which includes tasks, or that name it.
+    fn processes(&self) -> Vec<(Pid, String)> {
+        let dir = self.0.path().canonicalize().unwrap();
+        let all = fs::read_dir("/proc")
+            .unwrap()
+            .flatten()
+            .filter_map(|entry| {
+                let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+                let line = fs::read_to_string(entry.path().join("cmdline")).ok()?;
+                let cwd = fs::read_link(entry.path().join("cwd")).unwrap_or_default();
+                let is_own = cwd.starts_with(&dir) || line.contains(dir.to_str()?);
+                is_own.then(|| (pid, line.replace('\0', " ")))
+            });
+        all.collect()
+    }
+
+    fn signal(&self, part: &str, signal: Signal) {
+        let mut all = self.processes().into_iter();
+        let (pid, _) = all.find(|(_, line)| line.contains(part)).unwrap();
+        kill_process(pid, signal).unwrap();
+    }
+
+    fn assert_nothing_runs(&self) {
+        // An agent's fork server exits when it notices that the agent has.
+        let start = Instant::now();
+        while !self.processes().is_empty() {
+            assert!(start.elapsed() < TIMEOUT, "{:?}", self.processes());
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
+impl Drop for DetachedCluster {
+    fn drop(&mut self) {
+        run(self.0.path(), "down");
+    }
+}
+
+#[test]
+fn clusters_run_side_by_side_and_keep_their_data() {
+    let (one, other) = (DetachedCluster::new(), DetachedCluster::new());
+    one.assert_says("status", 3, "there is no cluster");
+    fs::write(one.0.path().join("app.yaml"), CONVERTED).unwrap();
+    let up = "up --detach -f app.yaml --registry-mirror docker.io=127.0.0.1:1";
+    one.assert_says(up, 0, "cronjob.batch/daily--report created");
+    eventually(one.0.path(), "logs ledger-0", "start 1");
+    one.assert_says("status", 0, "a1     agent    Ready");
+    one.assert_says("--context stoa get agents", 0, "a1");
+    one.assert_says("up --detach", 1, "another `stoa up`");
+    let has_mirror = |(_, line): &(Pid, String)| line.contains("mirror=docker.io=127.0.0.1:1");
+    assert!(one.processes().iter().any(has_mirror));
+    let text = fs::read_to_string(one.file("kubeconfig")).unwrap();
+    let text = text.replacen("namespace: default", "namespace: dev", 1);
+    fs::write(one.file("kubeconfig"), text).unwrap();
+
+    // The agent gets no chance to stop its task.
+    one.signal("up --detach", Signal::STOP);
+    one.signal("agent --exit-with-parent", Signal::KILL);
+    one.signal("up --detach", Signal::KILL);
+    eventually(one.0.path(), "status", "was killed");
+    one.assert_says("down", 0, "stopped the cluster");
+    one.assert_nothing_runs();
+    one.assert_says("status", 3, "start it with");
+
+    // The other cluster takes the ports and the range of the stopped one.
+    let (before, mut copy) = (one.plan(), one.plan());
+    (copy["name"], copy["formed"]) = ("".into(), false.into());
+    fs::create_dir(other.file("")).unwrap();
+    fs::write(other.file("cluster.json"), copy.to_string()).unwrap();
+    other.run("up --detach --agents 0", 0);
+    one.assert_says("up --detach", 0, "Services get new cluster IPs");
+    let (plan, theirs) = (one.plan(), other.plan());
+    assert_eq!(plan["name"], before["name"]);
+    for field in ["name", "service_cidr", "replicas"] {
+        assert_ne!(plan[field], theirs[field]);
+    }
+    let range: manifests::subnet::Subnet = plan["service_cidr"].as_str().unwrap().parse().unwrap();
+    let addresses = one.run("get services -A -o jsonpath={..clusterIP}", 0);
+    let addresses = addresses.split_whitespace().map(|it| it.parse().unwrap());
+    assert_eq!(addresses.filter_map(|it| range.offset(it)).count(), 3);
+    one.assert_says("get pods", 0, "No resources found in dev");
+    eventually(one.0.path(), "logs -n default ledger-0", "start 2");
+    if geteuid().is_root() {
+        for name in ["", "kubeconfig"] {
+            assert_eq!(fs::metadata(one.file(name)).unwrap().uid(), NOBODY);
+        }
+    }
+
+    one.run("down", 0);
+    one.assert_nothing_runs();
+    other.assert_says("status", 0, "s1     server   Ready");
+    other.signal("up --detach", Signal::STOP);
+    other.signal("server --exit-with-parent", Signal::KILL);
+    other.assert_says("status", 1, "server s1 is not ready");
+    other.run("down", 0);
+    other.assert_nothing_runs();
+}
+
+#[test]
+fn a_failed_start_leaves_nothing_and_a_stale_pid_gets_no_signal() {
+    let cluster = DetachedCluster::new();
+    fs::create_dir(cluster.file("")).unwrap();
+    fs::write(cluster.file("a1"), "not a directory").unwrap();
+    cluster.assert_says("up --detach", 1, "agent a1 exited");
+    cluster.assert_nothing_runs();
+
+    fs::remove_file(cluster.file("a1")).unwrap();
+    let mut unrelated = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    fs::write(cluster.file("pid"), unrelated.id().to_string()).unwrap();
+    cluster.run("down", 0);
+    assert!(unrelated.wait().unwrap().success());
+
+    // A user cannot take over what root has written.
+    if geteuid().is_root() {
+        std::os::unix::fs::chown(cluster.0.path(), Some(NOBODY), None).unwrap();
+        let mut command = stoa(cluster.0.path(), "up --detach");
+        // The user may be unable to reach the executable.
+        if let Ok(output) = command.uid(NOBODY).gid(NOBODY).output() {
+            let said = captured(&output).err;
+            assert!(said.contains("sudo chown -R 65534:65534"), "{said}");
+        }
+    }
+}
