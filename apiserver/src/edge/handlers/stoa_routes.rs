@@ -40,7 +40,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 21] = [
+pub const CLUSTER_ROUTES: [&str; 22] = [
     "transactions",
     "join",
     "jointokens",
