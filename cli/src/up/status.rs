@@ -11,6 +11,7 @@ use super::plan::LocalClusterPlan;
 use super::running::{self, UpState};
 use super::{agents, kubeconfig};
 use crate::cluster::{CliRequest, ClusterConnection};
+use crate::command::why::{fetch_problems, render_problems};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::output::{self, Grid};
@@ -72,44 +73,65 @@ async fn print_running(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult
             .unwrap_or_default(),
         None => BTreeSet::new(),
     };
+    let problems = print_processes(layout, plan, &servers, &ready_agents)?;
+    problems.iter().try_for_each(|line| output::line(line))?;
+    let Some(cluster) = cluster else {
+        return Err(CliError::silent(CliExitCode::Failure));
+    };
+    let list = timeout(
+        RESPONSE_TIMEOUT,
+        Box::pin(fetch_problems(cluster, None, None)),
+    )
+    .await;
+    let list =
+        list.map_err(|e| CliError::new("the server has not listed the problems").with_cause(e))??;
+    let is_healthy = list.items.is_empty() && list.unchecked.is_empty();
+    // The server takes longer to notice a dead process, and must not contradict the lines above.
+    if problems.is_empty() || !is_healthy {
+        output::line(&render_problems(&list, None).join("\n"))?;
+    }
+    match is_healthy && problems.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::silent(CliExitCode::Failure)),
+    }
+}
+
+/// Prints the table of servers and agents. Returns a line for each that is not ready.
+fn print_processes(
+    layout: &UpDataDir,
+    plan: &LocalClusterPlan,
+    servers: &[Result<ClusterConnection, String>],
+    ready_agents: &BTreeSet<String>,
+) -> CliResult<Vec<String>> {
     let mut grid = Grid::new(&["NAME", "ROLE", "STATUS", "ADDRESS"]);
     let mut problems = Vec::new();
-    let mut add = |role: &str, name: &str, address: String, problem: Option<String>| {
-        let status = if problem.is_some() {
-            "NotReady"
-        } else {
-            "Ready"
-        };
+    let mut add = |role: &str, name: &str, address: String, cause: Option<&str>| {
+        let status = cause.map_or("Ready", |_| "NotReady");
         grid.add_row([name, role, status, &address].map(str::to_owned).into());
-        let log = layout.log(name);
-        problems.extend(
-            problem.map(|text| format!("{role} {name} {text}; its log is {}", log.display())),
-        );
+        problems.extend(cause.map(|cause| {
+            let log = layout.log(name);
+            format!(
+                "{role} {name} is not ready: {cause}\n  its log is {}",
+                log.display()
+            )
+        }));
     };
-    for (index, (replica, server)) in plan.replicas.iter().zip(&servers).enumerate() {
-        let problem = server
-            .as_ref()
-            .err()
-            .map(|cause| format!("is not ready: {cause}"));
-        add("server", &replica.name, plan.url(index), problem);
+    for (index, (replica, server)) in plan.replicas.iter().zip(servers).enumerate() {
+        let cause = server.as_ref().err().map(String::as_str);
+        add("server", &replica.name, plan.url(index), cause);
     }
     for agent in &plan.agents {
-        let problem = (!ready_agents.contains(&agent.name)).then(|| "is not ready".to_owned());
+        let is_ready = ready_agents.contains(&agent.name);
+        let cause = (!is_ready).then_some("no leader has a recent heartbeat from it");
         add(
             "agent",
             &agent.name,
             format!("127.0.0.1:{}", agent.port),
-            problem,
+            cause,
         );
     }
     output::line(&format!("\n{}\n", grid.render()))?;
-    problems
-        .iter()
-        .try_for_each(|problem| output::line(problem))?;
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(CliError::silent(CliExitCode::Failure)),
-    }
+    Ok(problems)
 }
 
 /// Returns a client for this server alone, or the first line of why it is not ready.

@@ -99,7 +99,11 @@ fn clusters_run_side_by_side_and_keep_their_data() {
     let up = "up --detach -f app.yaml --registry-mirror docker.io=127.0.0.1:1";
     one.assert_says(up, 0, "cronjob.batch/daily--report created");
     eventually(one.0.path(), "logs ledger-0", "start 1");
+    eventually(one.0.path(), "status", "No problems found");
     one.assert_says("status", 0, "a1     agent    Ready");
+    one.run("run broken -d -- false", 0);
+    eventually(one.0.path(), "status", "[Failing]");
+    one.assert_says("status", 1, "broken");
     one.assert_says("--context stoa get agents", 0, "a1");
     one.assert_says("up --detach", 1, "another `stoa up`");
     let has_mirror = |(_, line): &(Pid, String)| line.contains("mirror=docker.io=127.0.0.1:1");
