@@ -61,7 +61,7 @@ fn the_status_counts_the_writes_of_its_plan() {
         "availableReplicas": 1, "terminatingReplicas": 1,
         "conditions": [{
             "type": "PodsHealthy", "status": "False", "reason": "NotReady",
-            "message": "At least one Pod has this problem.", "lastTransitionTime": "2030-01-01T00:00:00Z",
+            "message": "At least one Pod is not healthy.", "lastTransitionTime": "2030-01-01T00:00:00Z",
         }],
     });
     assert_eq!(status(&plan), expected);

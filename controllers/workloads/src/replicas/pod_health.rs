@@ -46,7 +46,7 @@ fn unhealthy(health: Health, now: Timestamp) -> Condition {
         kind: PODS_HEALTHY.to_owned(),
         status: "False".to_owned(),
         reason: Some(health.reason),
-        message: Some("At least one Pod has this problem.".to_owned()),
+        message: Some("At least one Pod is not healthy.".to_owned()),
         last_transition_time: Some(Time(now)),
     }
 }

@@ -23,7 +23,9 @@ impl Diagnosis<'_> {
             lines[0] += &explain::health_suffix(&health);
         }
         lines.extend(explain::health_notes(task, &health, self.now));
-        if health.is_problem() && task.spec.pod.is_none() && health.reason != "Unschedulable" {
+        // The log of an unreachable task would take the whole timeout.
+        let has_log = !matches!(&*health.reason, "Unschedulable" | "Pending" | "Unreachable");
+        if health.is_problem() && task.spec.pod.is_none() && has_log {
             let name = task.metadata.name.as_deref().unwrap_or_default();
             let path = read::stoa_object(Some(self.namespace), "tasks", name);
             let mut containers = task.status.iter().flat_map(|status| &status.containers);
