@@ -18,6 +18,7 @@ id: ledger
 cmd: echo >> data/starts; echo start $(wc -l < data/starts); exec sleep 600
 cpus: 0.1
 mem: 32
+ports: []
 container: {type: MESOS, volumes: [{containerPath: data, mode: RW, persistent: {size: 8}}]}
 ---
 {id: daily.report, run: {cmd: date, cpus: 0.1, mem: 32, restart: {policy: ON_FAILURE}}, schedules: [{cron: "0 0 1 1 *"}]}
@@ -104,6 +105,9 @@ fn clusters_run_side_by_side_and_keep_their_data() {
     one.run("run broken -d -- false", 0);
     eventually(one.0.path(), "status", "[Failing]");
     one.assert_says("status", 1, "broken");
+    let service =
+        "{apiVersion: v1, kind: Service, metadata: {name: s}, spec: {ports: [{port: 8780}]}}";
+    assert_eq!(piped(one.0.path(), "apply -f -", service).code, Some(0));
     one.assert_says("--context stoa get agents", 0, "a1");
     one.assert_says("up --detach", 1, "another `stoa up`");
     let has_mirror = |(_, line): &(Pid, String)| line.contains("mirror=docker.io=127.0.0.1:1");
