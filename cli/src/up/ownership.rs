@@ -74,7 +74,7 @@ pub(super) fn check_access(root: &Path, agent_dirs: &[PathBuf]) -> CliResult {
     .hint(format!(
         "run `stoa up` with sudo again, or take the cluster over:\n  \
          sudo stoa down --data-dir {dir} && sudo rm -rf{images} && sudo chown -R {user}:{group} {dir}\n\
-         Without root, tasks with images do not run, and volumes that root created cannot be mounted"
+         That deletes the pulled and loaded images. Images, and volumes that root created, need root"
     )))
 }
 
