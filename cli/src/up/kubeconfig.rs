@@ -17,7 +17,7 @@ use super::layout::UpDataDir;
 use super::plan::LocalClusterPlan;
 use crate::exit::{CliError, CliResult};
 
-/// What earlier releases named the cluster and context, and the user, of every data directory.
+/// Names that the file of every data directory has, because scripts for 0.1.0 use them.
 const COMMON_NAME: &str = "stoa";
 const COMMON_USER: &str = "admin";
 
@@ -63,7 +63,7 @@ pub(super) fn admin_context(config: &Kubeconfig, plan: &LocalClusterPlan) -> Opt
     let contexts = config.contexts.iter();
     let contexts = contexts.filter(|named| named.context.as_ref().is_some_and(is_admin));
     let names = contexts.map(|named| named.name.clone());
-    names.min_by_key(|name| (*name != plan.name, name == COMMON_NAME))
+    names.min_by_key(|name| *name != plan.name)
 }
 
 fn read_credentials(layout: &UpDataDir, plan: &LocalClusterPlan) -> CliResult<ClusterCredentials> {
@@ -109,21 +109,25 @@ fn update(config: &mut Kubeconfig, plan: &LocalClusterPlan, credentials: &Cluste
     let replicas = plan.replicas.iter().enumerate();
     let replicas =
         replicas.map(|(index, one)| (&*one.name, format!("{}-{}", plan.name, one.name), index));
-    let clusters: Vec<_> = [(COMMON_NAME, plan.name.clone(), 0)]
+    let names = [(COMMON_NAME, plan.name.clone(), 0)]
         .into_iter()
-        .chain(replicas)
-        .collect();
+        .chain(replicas);
+    let clusters = names.flat_map(|(common, own, index)| {
+        [
+            (own, plan.admin(), index),
+            (common.to_owned(), COMMON_USER.to_owned(), index),
+        ]
+    });
+    let clusters: Vec<_> = clusters.collect();
     // Later, the user may rename or delete contexts.
     if config.clusters.iter().all(|named| named.name != plan.name) {
-        for (common, own, _) in &clusters {
-            rename_common_entries(config, (common, own), &plan.admin());
-            add_context(config, own, own, plan);
-            add_context(config, common, own, plan);
+        for (name, user, _) in &clusters {
+            add_context(config, name, user);
         }
         config.current_context.get_or_insert(plan.name.clone());
     }
     let servers: Vec<_> = (0..plan.replicas.len()).map(|it| plan.url(it)).collect();
-    for (_, name, index) in clusters {
+    for (name, _, index) in clusters {
         let mut all = config.clusters.iter_mut();
         let Some(named) = all.find(|named| named.name == name) else {
             let mut cluster = Cluster {
@@ -145,39 +149,19 @@ fn update(config: &mut Kubeconfig, plan: &LocalClusterPlan, credentials: &Cluste
             credentials,
         );
     }
-    update_admin(config, plan.admin(), &credentials.admin);
-}
-
-/// Gives a cluster and the user of a file of an earlier release their own names. Contexts keep theirs.
-fn rename_common_entries(config: &mut Kubeconfig, (common, own): (&str, &str), admin: &str) {
-    let Some(cluster) = config.clusters.iter_mut().find(|it| it.name == common) else {
-        return;
-    };
-    own.clone_into(&mut cluster.name);
-    for user in config
-        .auth_infos
-        .iter_mut()
-        .filter(|it| it.name == COMMON_USER)
-    {
-        admin.clone_into(&mut user.name);
-    }
-    for context in config.contexts.iter_mut().flat_map(|it| &mut it.context) {
-        if context.cluster == common {
-            own.clone_into(&mut context.cluster);
-        }
-        if context.user.as_deref() == Some(COMMON_USER) {
-            context.user = Some(admin.to_owned());
-        }
+    for name in [plan.admin(), COMMON_USER.to_owned()] {
+        update_admin(config, name, &credentials.admin);
     }
 }
 
-fn add_context(config: &mut Kubeconfig, name: &str, cluster: &str, plan: &LocalClusterPlan) {
+/// Adds a context for the cluster of the same name.
+fn add_context(config: &mut Kubeconfig, name: &str, user: &str) {
     if config.contexts.iter().all(|named| named.name != name) {
         config.contexts.push(NamedContext {
             name: name.to_owned(),
             context: Some(Context {
-                cluster: cluster.to_owned(),
-                user: Some(plan.admin()),
+                cluster: name.to_owned(),
+                user: Some(user.to_owned()),
                 namespace: Some("default".to_owned()),
                 ..Context::default()
             }),
@@ -260,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_has_its_own_names_and_the_released_contexts() {
+    fn a_new_file_has_its_own_names_and_the_released_ones() {
         let config = updated("");
         let fields = [
             ("current-context", "c"),
-            ("clusters[*].name", "c c-s1"),
-            ("users[*].name", "c-admin"),
+            ("clusters[*].name", "c stoa c-s1 s1"),
+            ("users[*].name", "c-admin admin"),
             ("contexts[*].name", "c stoa c-s1 s1"),
-            ("contexts[*].context.cluster", "c c c-s1 c-s1"),
+            ("contexts[*].context.cluster", "c stoa c-s1 s1"),
         ];
         assert_has(&config, &fields);
         let text = to_yaml(&config).unwrap();
@@ -282,13 +266,13 @@ clusters: [{name: stoa, cluster: {server: 'https://127.0.0.1:1', certificate-aut
 users: [{name: admin, user: {client-certificate-data: old}}]
 contexts: [{name: dev, context: {cluster: stoa, user: admin, namespace: dev}}]",
         );
-        let context = r#"{"cluster":"c","namespace":"dev","user":"c-admin"}"#;
+        let context = r#"{"cluster":"stoa","namespace":"dev","user":"admin"}"#;
         let fields = [
             ("current-context", "dev"),
             ("contexts[0].context", context),
             ("clusters[0].cluster.server", "https://127.0.0.1:9"),
-            ("clusters..certificate-authority-data", "new new"),
-            ("users..client-certificate-data", "new"),
+            ("clusters..certificate-authority-data", "new new new new"),
+            ("users..client-certificate-data", "new new"),
         ];
         assert_has(&config, &fields);
     }
