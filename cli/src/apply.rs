@@ -2,6 +2,8 @@
 
 mod atomic;
 
+mod check;
+
 mod dependencies;
 
 mod managed_fields;
@@ -12,7 +14,7 @@ mod single;
 
 mod server;
 
-use manifests::kinds::{STAGE_LAST, StoaKindInfo};
+use manifests::kinds::{API_VERSION, STAGE_LAST, StoaKindInfo};
 use objects::strategic::three_way;
 use serde_json::Value;
 
@@ -21,6 +23,7 @@ use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
 use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::{DiscoveredKind, Kinds};
+use crate::output;
 use crate::source::{FieldValidationArg, ManifestObject};
 
 pub(crate) use single::MERGE_PATCH;
@@ -28,6 +31,9 @@ pub(crate) use single::MERGE_PATCH;
 /// Number of objects that are applied together. That many tasks of a few kilobytes fit in one
 /// request.
 const BATCH_MAX: usize = 128;
+
+/// Maximum concurrent requests: enough for the server to batch them in group commits.
+const CONCURRENCY: usize = 16;
 
 /// The kinds whose controllers create Pods. They follow everything that a Pod may need at its start.
 const WORKLOAD_KINDS: [&str; 7] = [
@@ -40,6 +46,10 @@ const WORKLOAD_KINDS: [&str; 7] = [
     "CronJob",
 ];
 
+/// The hint for manifests that were rejected as a whole.
+pub(crate) const FIX_OR_CONTINUE: &str =
+    "fix them, or apply only the valid documents with --continue-on-error";
+
 /// Options for applying manifests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
@@ -51,6 +61,10 @@ pub(crate) struct Options {
     pub(crate) force_conflicts: bool,
     /// Do a server-side dry run.
     pub(crate) dry_run: bool,
+    /// Apply the valid objects even if others are invalid.
+    pub(crate) continue_on_error: bool,
+    /// Do not print the server's warnings.
+    pub(crate) quiet: bool,
     /// How the server handles unknown fields.
     pub(crate) validation: FieldValidationArg,
     /// The namespace was given on the command line, so objects in other namespaces are rejected.
@@ -58,6 +72,12 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    fn warn(self, warnings: &[String]) {
+        if !self.quiet {
+            output::warn(warnings);
+        }
+    }
+
     const fn write_mode(self) -> WriteMode {
         if self.dry_run {
             WriteMode::DryRun
@@ -161,6 +181,11 @@ struct PreparedObject {
 }
 
 impl PreparedObject {
+    /// Returns true for a task or a group, which enters a queue when it is created.
+    fn is_queued(&self) -> bool {
+        self.kind.api_version() == API_VERSION && matches!(&*self.kind.kind, "Task" | "TaskGroup")
+    }
+
     /// Returns the object as a client-side apply leaves it, before the server's defaults.
     fn merged(&self, live: Option<&Value>) -> Value {
         let mut object = live.cloned().unwrap_or_default();
@@ -170,8 +195,8 @@ impl PreparedObject {
     }
 }
 
-/// Applies objects in dependency order, and calls `on_applied` for each result. A failure does not
-/// stop the remaining objects, except with `atomic`.
+/// Applies objects in dependency order, and calls `on_applied` for each result. Writes nothing if
+/// the check finds an invalid object. A later failure does not stop the remaining objects.
 pub(crate) async fn apply_all(
     cluster: &ClusterConnection,
     objects: Vec<ManifestObject>,
@@ -188,9 +213,24 @@ pub(crate) async fn apply_all(
         applied.iter().try_for_each(on_applied)?;
         return Ok(applied);
     }
+    let needs_check = objects.len() > 1 && !options.dry_run && !options.continue_on_error;
+    let stages = group_into_stages(objects);
+    if needs_check {
+        let failures = Box::pin(check::failures(cluster, &kinds, &stages, options)).await;
+        if let Some(first) = failures.first() {
+            let texts: Vec<_> = failures.iter().map(CliError::text).collect();
+            let text = format!(
+                "{}\nerror: the manifests have problems; nothing was applied",
+                texts.join("\nerror: ")
+            );
+            return Err(CliError::new(text)
+                .with_code(first.code())
+                .hint(FIX_OR_CONTINUE));
+        }
+    }
     let mut applied = Vec::new();
     let mut failures = Vec::new();
-    for stage in group_into_stages(objects) {
+    for stage in stages {
         if stage
             .iter()
             .any(|given| kinds.for_object(&given.object).is_none())

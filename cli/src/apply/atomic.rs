@@ -14,7 +14,6 @@ use crate::cluster::{ClusterConnection, with_query};
 use crate::effect::WriteMode;
 use crate::exit::{self, CliError};
 use crate::header::ObjectIdentity;
-use crate::output;
 
 /// How long to retry a transaction whose response was lost. Long enough for a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,7 +41,7 @@ pub(super) async fn apply(
             return finish(plan, Vec::new());
         }
         let path = with_query(PATH, &[("fieldValidation", options.validation.as_str())]);
-        match send(cluster, &path, transaction).await {
+        match send(cluster, &path, transaction, options).await {
             TransactionOutcome::Applied(result) => return finish(plan, result.results),
             TransactionOutcome::Rejected(denial) => {
                 let denied = ApiRequestError::from(denial);
@@ -89,7 +88,14 @@ pub(super) async fn try_create(
     let plan = plan.map(|one| plan_create(one, one.merged(None)));
     let plan: Vec<_> = plan.collect();
     let transaction = Transaction::new(Vec::new(), operations(&plan));
-    match send(cluster, &with_write_params(PATH, options), transaction).await {
+    match send(
+        cluster,
+        &with_write_params(PATH, options),
+        transaction,
+        options,
+    )
+    .await
+    {
         TransactionOutcome::Applied(result) => finish(plan, result.results).ok(),
         TransactionOutcome::Rejected(_) | TransactionOutcome::Unknown(_) => None,
     }
@@ -100,6 +106,7 @@ async fn send(
     cluster: &ClusterConnection,
     path: &str,
     transaction: Transaction,
+    options: Options,
 ) -> TransactionOutcome {
     let backoff = Backoff::exponential(100, 1_000);
     // Fail immediately, unless the transaction may already have been committed.
@@ -108,7 +115,7 @@ async fn send(
     };
     let outcome = submit(cluster.client(), path, transaction, backoff, should_retry).await;
     if let TransactionOutcome::Applied(result) = &outcome {
-        output::warn(&result.warnings);
+        options.warn(&result.warnings);
     }
     outcome
 }

@@ -3,14 +3,10 @@
 //! other writes are concurrent, because their order has no effect.
 
 use futures::StreamExt;
-use manifests::kinds::API_VERSION;
 
-use super::{Applied, Options, PreparedObject, atomic, single};
+use super::{Applied, CONCURRENCY, Options, PreparedObject, atomic, single};
 use crate::cluster::ClusterConnection;
 use crate::exit::CliResult;
-
-/// Maximum concurrent requests: enough for the server to batch them in group commits.
-const CONCURRENCY: usize = 16;
 
 /// Applies the objects, and returns the result of each in their order.
 pub(super) async fn apply(
@@ -54,10 +50,8 @@ async fn apply_or_defer(
         Ok(ready) => ready,
         Err(failure) => return BatchStep::Done(Err(failure)),
     };
-    let is_queued = ready.kind.api_version() == API_VERSION
-        && matches!(ready.kind.kind.as_str(), "Task" | "TaskGroup");
     match single::read_live(cluster, &ready).await {
-        Ok(None) if is_queued && !options.dry_run => BatchStep::Deferred(ready),
+        Ok(None) if ready.is_queued() && !options.dry_run => BatchStep::Deferred(ready),
         live => BatchStep::Done(single::apply(cluster, &ready, live, options).await),
     }
 }

@@ -8,7 +8,6 @@ use super::single::{self, action_taken, with_write_params};
 use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields};
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::header::object_meta;
-use crate::output;
 
 /// Media type of a server-side apply.
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
@@ -38,7 +37,7 @@ pub(super) async fn apply(
     let response = cluster
         .send(CliRequest::patch(path, APPLY_PATCH, &ready.object))
         .await?;
-    output::warn(&response.warnings);
+    options.warn(&response.warnings);
     let (live, object) = (live.as_ref(), response.value);
     let change = live.map_or(ApplyAction::Created, |live| {
         action_taken(live, &object, options)

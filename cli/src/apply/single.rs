@@ -8,7 +8,6 @@ use super::{Applied, ApplyAction, Options, PreparedObject, managed_fields, serve
 use crate::cluster::{CliRequest, ClusterConnection, with_query, without_hint};
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
-use crate::output;
 
 /// Maximum attempts when other clients create and delete the object concurrently.
 const ATTEMPTS_MAX: usize = 5;
@@ -39,26 +38,6 @@ pub(super) async fn apply(
     live: Result<Option<Value>, ApiRequestError>,
     options: Options,
 ) -> CliResult<Applied> {
-    let with_location = |e| {
-        let failure = match e {
-            // Only a conflict between field managers has fields as its causes.
-            ApiRequestError::Status(status)
-                if options.server_side && status.code == 409 && !status.fields.is_empty() =>
-            {
-                without_hint(&status).hint(FIELD_CONFLICT_HINT)
-            }
-            ApiRequestError::Status(_) | ApiRequestError::NoResponse(_) => cluster.to_cli_error(e),
-        };
-        let code = failure.code();
-        let label = ready.kind.label();
-        CliError::new(format!(
-            "{}: {label}/{}: {}",
-            ready.location,
-            ready.name,
-            failure.text()
-        ))
-        .with_code(code)
-    };
     let mut result = try_apply(cluster, ready, live, options).await;
     for _ in 1..ATTEMPTS_MAX {
         if !matches!(&result, Err(e) if e.is_already_exists() || e.is_not_found()) {
@@ -67,10 +46,32 @@ pub(super) async fn apply(
         let live = read_live(cluster, ready).await;
         result = try_apply(cluster, ready, live, options).await;
     }
-    result.map_err(with_location)
+    result.map_err(|e| with_location(cluster, ready, e, options))
 }
 
-async fn try_apply(
+/// Converts the error of an object's request into one that names the object and its document.
+pub(super) fn with_location(
+    cluster: &ClusterConnection,
+    ready: &PreparedObject,
+    error: ApiRequestError,
+    options: Options,
+) -> CliError {
+    let failure = match error {
+        // Only a conflict between field managers has fields as its causes.
+        ApiRequestError::Status(status)
+            if options.server_side && status.code == 409 && !status.fields.is_empty() =>
+        {
+            without_hint(&status).hint(FIELD_CONFLICT_HINT)
+        }
+        ApiRequestError::Status(_) | ApiRequestError::NoResponse(_) => cluster.to_cli_error(error),
+    };
+    let (location, label, name) = (&ready.location, ready.kind.label(), &ready.name);
+    CliError::new(format!("{location}: {label}/{name}: {}", failure.text()))
+        .with_code(failure.code())
+}
+
+/// Applies `ready` in one attempt.
+pub(super) async fn try_apply(
     cluster: &ClusterConnection,
     ready: &PreparedObject,
     live: Result<Option<Value>, ApiRequestError>,
@@ -121,7 +122,7 @@ pub(super) async fn create(
 ) -> Result<Applied, ApiRequestError> {
     let path = with_write_params(&ready.kind.collection_path(Some(&ready.namespace)), options);
     let response = cluster.send(CliRequest::post(path, object)).await?;
-    output::warn(&response.warnings);
+    options.warn(&response.warnings);
     let mode = options.write_mode();
     Ok(Applied::new(
         ready,
@@ -154,7 +155,7 @@ pub(super) async fn update(
     let path = ready.kind.object_path(&ready.namespace, &ready.name);
     let request = CliRequest::patch(with_write_params(&path, options), media, patch);
     let response = cluster.send(request).await?;
-    output::warn(&response.warnings);
+    options.warn(&response.warnings);
     let (object, mode) = (response.value, options.write_mode());
     // The server's defaults may have undone the change.
     if object == *live {

@@ -123,6 +123,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         server_side: args.server_side,
         force_conflicts: args.force_conflicts,
         dry_run: args.dry_run == DryRun::Server,
+        continue_on_error: args.continue_on_error,
+        quiet: false,
         validation: args.validate,
         namespace_is_fixed: connect.namespace.is_some(),
     };
@@ -170,7 +172,7 @@ pub(crate) fn check_manifests(
     }
     Err(
         CliError::new(format!("{count} in the manifests; nothing was applied"))
-            .hint("fix them, or apply only the valid documents with --continue-on-error"),
+            .hint(apply::FIX_OR_CONTINUE),
     )
 }
 

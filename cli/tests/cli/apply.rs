@@ -76,11 +76,14 @@ fn tasks_are_queued_in_the_order_of_the_file() {
     let group = object("TaskGroup", "g", &format!("framework: f, tasks: {members}"));
     let file = [task("h", TOO_LARGE), group, task("f", TOO_LARGE)].concat();
     succeed(dir, "apply -f -", &file);
-    // The server rejects one task, and creates the others in order.
+    // The server rejects one task. With --continue-on-error, it creates the others in order.
     let rejected = task("d", "agent: a1");
     let file = [task("e", TOO_LARGE), rejected, task("c", TOO_LARGE)].concat();
-    let output = piped(dir, "apply -f -", &file);
-    assert!(output.err.contains("task.stoa.dev/d: "), "{}", output.err);
+    for (flag, created) in [("", 0), ("--continue-on-error", 2)] {
+        let output = piped(dir, &format!("apply -f - {flag}"), &file);
+        assert!(output.err.contains("task.stoa.dev/d: "), "{}", output.err);
+        assert_eq!(output.out.lines().count(), created, "{}", output.out);
+    }
     expected.extend(["h", "g-a", "f", "e", "c"].map(String::from));
     eventually(dir, "get tasks", "g-a");
     assert_eq!(names_by(dir, "queuedAt"), expected);

@@ -1,0 +1,228 @@
+//! Checks all objects before the first write, so that an invalid file changes nothing.
+//!
+//! The server checks each object in a dry run. A dry run does not see the other objects of the file,
+//! so a rejection does not count if one of them may resolve it.
+
+use client::{ApiRequestError, FailureStatus};
+use futures::StreamExt;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use manifests::kinds::GROUP;
+use manifests::{codec, schema};
+use serde_json::Value;
+
+use super::{
+    ApplyAction, BATCH_MAX, CONCURRENCY, Options, PreparedObject, atomic, managed_fields, prepare,
+    single,
+};
+use crate::cluster::ClusterConnection;
+use crate::exit::{CliError, CliResult};
+use crate::header::{ObjectHeader, object_meta};
+use crate::kinds::Kinds;
+use crate::source::{FieldValidationArg, ManifestObject};
+
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+
+const ADMISSION_GROUP: &str = "admissionregistration.k8s.io";
+
+/// The kinds that the server reads to admit other objects, besides those of RBAC and of Stoa.
+const ADMISSION_INPUTS: [&str; 8] = [
+    "LimitRange",
+    "Namespace",
+    "Node",
+    "PriorityClass",
+    "ResourceQuota",
+    "RuntimeClass",
+    "ServiceAccount",
+    "StorageClass",
+];
+
+/// The result of one object's dry run.
+struct CheckedObject {
+    ready: PreparedObject,
+    stage: usize,
+    exists: bool,
+    /// A server-side apply first takes over the fields of a client-side one. Its dry run does not.
+    migrates: bool,
+    result: Result<ApplyAction, ApiRequestError>,
+}
+
+/// Returns an error for each object that is certain to be rejected.
+pub(super) async fn failures(
+    cluster: &ClusterConnection,
+    kinds: &Kinds,
+    stages: &[Vec<ManifestObject>],
+    options: Options,
+) -> Vec<CliError> {
+    let definitions: Vec<CustomResourceDefinition> = (stages.iter().flatten())
+        .filter(|given| ObjectHeader::of(&given.object).kind == "CustomResourceDefinition")
+        .filter_map(|given| codec::from_value(&given.object).ok())
+        .collect();
+    let (mut failures, mut runs) = (Vec::new(), Vec::new());
+    for (stage, objects) in stages.iter().enumerate() {
+        for given in objects {
+            if let Some(schema) = schema_of(&definitions, &given.object) {
+                let is_new = kinds.for_object(&given.object).is_none();
+                let failure = check_schema(&schema, given, is_new, options).err();
+                if is_new || failure.is_some() {
+                    failures.extend(failure);
+                    continue;
+                }
+            }
+            match prepare(kinds, cluster, given.clone(), options) {
+                Ok(ready) => runs.push((ready, stage)),
+                Err(failure) => failures.push(failure),
+            }
+        }
+    }
+    let mut checked = Vec::new();
+    let alike = runs.chunk_by(|a, b| a.1 == b.1 && a.0.is_queued() == b.0.is_queued());
+    for batch in alike.flat_map(|all| all.chunks(BATCH_MAX)) {
+        let objects = batch.iter().map(|(ready, _)| ready.clone()).collect();
+        checked.extend(dry_run_batch(cluster, objects, batch[0].1, options).await);
+    }
+    let is_certain: Vec<_> = (checked.iter())
+        .map(|one| one.is_certain_failure(&checked))
+        .collect();
+    let rejected = checked.into_iter().zip(is_certain);
+    failures.extend(rejected.filter_map(|(one, is_certain)| {
+        let error = one.result.err().filter(|_| is_certain)?;
+        Some(single::with_location(cluster, &one.ready, error, options))
+    }));
+    failures
+}
+
+/// Returns the schema of an object whose kind the file defines. The server may not have it yet.
+fn schema_of(definitions: &[CustomResourceDefinition], object: &Value) -> Option<Value> {
+    let header = ObjectHeader::of(object);
+    let (group, version) = header.api_version.split_once('/')?;
+    let mut definitions = definitions.iter();
+    let own = definitions.find(|it| it.spec.group == group && it.spec.names.kind == header.kind)?;
+    schema::structural(own, version)
+}
+
+/// Checks a custom resource against its schema. Only a new kind's values are checked: the server
+/// accepts an invalid value that the stored object has too.
+fn check_schema(
+    schema: &Value,
+    given: &ManifestObject,
+    is_new: bool,
+    options: Options,
+) -> CliResult {
+    let mut object = given.object.clone();
+    let mut problems = Vec::new();
+    let unknown = schema::prune(schema, &mut object);
+    if options.validation == FieldValidationArg::Strict {
+        problems.extend(unknown.iter().map(|path| format!("unknown field {path:?}")));
+    }
+    if is_new {
+        schema::apply_defaults(schema, &mut object);
+        let errors = schema::validate(schema, &object).into_iter();
+        problems.extend(errors.map(|error| format!("{}: {}", error.path, error.message)));
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let header = ObjectHeader::of(&given.object);
+    let (label, name) = (header.kind_label(), header.metadata.name);
+    let (location, problems) = (&given.location, problems.join(", "));
+    Err(CliError::new(format!(
+        "{location}: {label}/{name}: {problems}"
+    )))
+}
+
+/// Checks objects of one stage. A batch of new tasks needs only one request.
+async fn dry_run_batch(
+    cluster: &ClusterConnection,
+    batch: Vec<PreparedObject>,
+    stage: usize,
+    options: Options,
+) -> Vec<CheckedObject> {
+    let options = Options {
+        dry_run: true,
+        quiet: true,
+        ..options
+    };
+    if !options.server_side
+        && batch.iter().all(PreparedObject::is_queued)
+        && atomic::try_create(cluster, &batch, options).await.is_some()
+    {
+        let created = batch.into_iter().map(|ready| CheckedObject {
+            ready,
+            stage,
+            exists: false,
+            migrates: false,
+            result: Ok(ApplyAction::Created),
+        });
+        return created.collect();
+    }
+    let runs = futures::stream::iter(batch).map(|ready| dry_run(cluster, ready, stage, options));
+    runs.buffered(CONCURRENCY).collect().await
+}
+
+async fn dry_run(
+    cluster: &ClusterConnection,
+    ready: PreparedObject,
+    stage: usize,
+    options: Options,
+) -> CheckedObject {
+    let live = single::read_live(cluster, &ready).await;
+    let stored = live.as_ref().ok().and_then(Option::as_ref);
+    let owners = stored.and_then(|stored| object_meta(stored).managed_fields);
+    CheckedObject {
+        stage,
+        exists: stored.is_some(),
+        migrates: options.server_side && managed_fields::migrated(owners).is_some(),
+        result: (single::try_apply(cluster, &ready, live, options).await).map(|one| one.action),
+        ready,
+    }
+}
+
+impl CheckedObject {
+    fn is_certain_failure(&self, all: &[Self]) -> bool {
+        let status = match &self.result {
+            Ok(_) => return false,
+            Err(ApiRequestError::NoResponse(_)) => return true,
+            Err(ApiRequestError::Status(status)) => status,
+        };
+        // Another client created or deleted the object after it was read. The write retries that.
+        let is_race = status.reason == "AlreadyExists" || (self.exists && status.code == 404);
+        // Webhooks and policies may read any object. They choose their code and reason, so only the
+        // message identifies them.
+        let is_external = ["webhook \"", "AdmissionPolicy '"];
+        let is_external = is_external.iter().any(|it| status.message.contains(it));
+        let mut earlier_writes = all.iter().filter(|other| {
+            !std::ptr::eq(*other, self)
+                && other.stage <= self.stage
+                && !matches!(other.result, Ok(ApplyAction::Unchanged))
+        });
+        !(is_race
+            || (self.migrates && matches!(status.code, 409 | 422))
+            || earlier_writes.any(|other| is_external || other.may_resolve(&self.ready, status)))
+    }
+
+    /// Returns true if the server may accept `rejected` once this object is written.
+    fn may_resolve(&self, rejected: &PreparedObject, status: &FailureStatus) -> bool {
+        let (group, kind) = (&*self.ready.kind.group, &*self.ready.kind.kind);
+        let is_input = ADMISSION_INPUTS.contains(&kind)
+            || group == RBAC_GROUP
+            || (group == GROUP && !matches!(kind, "Task" | "TaskGroup"));
+        // An update may release a port or some quota.
+        let may_release = self.exists && self.ready.kind == rejected.kind;
+        let is_definition = kind == "CustomResourceDefinition"
+            && self.ready.name.split_once('.')
+                == Some((&rejected.kind.plural, &rejected.kind.group));
+        match (status.code, &*rejected.kind.kind) {
+            _ if is_definition => true,
+            (404, "RoleBinding" | "ClusterRoleBinding") if group == RBAC_GROUP => true,
+            (404, _) => kind == "Namespace" && self.ready.name == rejected.namespace,
+            (403, _) | (422, "Service") if may_release => true,
+            (403, _) => is_input,
+            (422, _) if group == ADMISSION_GROUP => true,
+            (422, "Service" | "Endpoints" | "EndpointSlice") => group == RBAC_GROUP,
+            (422, "Task") if status.fields == ["spec.mesos.parent"] => true,
+            (422, "Pod") => is_input && (group == GROUP || kind == "LimitRange"),
+            (422, _) => is_input && rejected.kind.group == GROUP,
+            _ => false,
+        }
+    }
+}
