@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use objects::metadata::LAST_APPLIED;
 use serde_json::Value;
 use similar::TextDiff;
 
@@ -22,17 +23,19 @@ pub(crate) fn unified(old: &str, new: &str, label: &str) -> Option<String> {
     Some(unified.to_string())
 }
 
-/// Masks the values in two versions of a Secret, but still shows which of them differ.
+/// Masks the values in two versions of a Secret, but still shows which of them differ. The last-applied
+/// annotation has a copy of the values.
 pub(crate) fn mask_secret(old: &mut Value, new: &mut Value) {
-    for field in ["data", "stringData"] {
-        let (was, is) = (old[field].clone(), new[field].clone());
+    for (path, only) in [
+        ("/data", None),
+        ("/stringData", None),
+        ("/metadata/annotations", Some(LAST_APPLIED)),
+    ] {
+        let [was, is] = [&*old, &*new].map(|it| it.pointer(path).cloned().unwrap_or_default());
         for (object, other, word) in [(&mut *old, &is, "before"), (&mut *new, &was, "after")] {
-            for (key, value) in object
-                .get_mut(field)
-                .and_then(Value::as_object_mut)
-                .into_iter()
-                .flatten()
-            {
+            let entries = object.pointer_mut(path).and_then(Value::as_object_mut);
+            let entries = entries.into_iter().flatten();
+            for (key, value) in entries.filter(|(key, _)| only.is_none_or(|only| only == *key)) {
                 let same = other[key.as_str()] == *value;
                 *value = if same {
                     "***".into()

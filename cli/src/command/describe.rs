@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::codec;
@@ -11,10 +12,10 @@ use serde_json::{Map, Value};
 use why::explain;
 
 use super::events;
-use crate::cluster::{CliRequest, ClusterConnection};
+use crate::cluster::{CliRequest, ClusterConnection, items, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
-use crate::header::object_meta;
+use crate::header::{ObjectIdentity, object_meta};
 use crate::kinds::{DiscoveredKind, Kinds};
 use crate::output::{self, Grid};
 use crate::target::{self, ResourceArg};
@@ -22,9 +23,12 @@ use crate::target::{self, ResourceArg};
 /// Flags of `describe`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// KIND [NAME...] or KIND/NAME...
+    /// KIND [NAME...] or KIND/NAME...; a NAME that no object has is a prefix
     #[arg(required = true, value_name = "KIND[/NAME]")]
     words: Vec<String>,
+    /// Label selector, e.g. app=demo,tier!=db
+    #[arg(short = 'l', long, value_name = "LABELS")]
+    selector: Option<String>,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -35,7 +39,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let kinds = Kinds::discover(&cluster).await?;
     let mut texts = Vec::new();
     for target in target::parse(&kinds, &args.words)? {
-        for object in objects(&cluster, &target).await? {
+        for object in objects(&cluster, &target, args.selector.as_deref()).await? {
             let events = events::for_object(&cluster, &target.kind, &object).await?;
             texts.push(describe(&target.kind, &object, &events));
         }
@@ -46,17 +50,39 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     output::line(&texts.join("\n\n"))
 }
 
-async fn objects(cluster: &ClusterConnection, target: &ResourceArg) -> CliResult<Vec<Value>> {
-    let Some(name) = &target.name else {
-        let path = target.kind.collection_path(Some(&cluster.namespace));
-        let mut list = cluster.fetch(CliRequest::get(path)).await?;
-        return Ok(list["items"]
-            .as_array_mut()
-            .map(std::mem::take)
-            .unwrap_or_default());
+async fn objects(
+    cluster: &ClusterConnection,
+    target: &ResourceArg,
+    selector: Option<&str>,
+) -> CliResult<Vec<Value>> {
+    let path = target.kind.collection_path(Some(&cluster.namespace));
+    let path = with_query(&path, selector.map(|it| ("labelSelector", it)).as_slice());
+    let list = async || {
+        cluster
+            .fetch(CliRequest::get(&path))
+            .await
+            .map(items::<Value>)
     };
-    let path = target.kind.object_path(&cluster.namespace, name);
-    Ok(vec![cluster.fetch(CliRequest::get(path)).await?])
+    let Some(name) = &target.name else {
+        return list().await;
+    };
+    if selector.is_some() {
+        return Err(CliError::usage("names and -l cannot be combined"));
+    }
+    let request = CliRequest::get(target.kind.object_path(&cluster.namespace, name));
+    let missing = match cluster.send(request).await {
+        Ok(response) => return Ok(vec![response.value]),
+        Err(e) if e.is_not_found() => cluster.to_cli_error(e),
+        Err(e) => return Err(cluster.to_cli_error(e)),
+    };
+    // A user who may not list the kind gets the error about the name.
+    let mut found = list().await.unwrap_or_default();
+    found.retain(|object| ObjectIdentity::of(object).name.starts_with(name));
+    if found.is_empty() {
+        Err(missing)
+    } else {
+        Ok(found)
+    }
 }
 
 fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
@@ -70,7 +96,9 @@ fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
     }
     write_section("Status", &status, &mut out);
     for (key, value) in object.as_object().unwrap_or(&Map::new()) {
-        if !["apiVersion", "kind", "metadata", "spec", "status"].contains(&key.as_str()) {
+        if key == "data" && kind.group.is_empty() && kind.kind == "Secret" {
+            write_section(key, &value_sizes(value), &mut out);
+        } else if !["apiVersion", "kind", "metadata", "spec", "status"].contains(&key.as_str()) {
             write_section(key, value, &mut out);
         }
     }
@@ -95,6 +123,15 @@ fn describe(kind: &DiscoveredKind, object: &Value, events: &[Event]) -> String {
         out.extend(indented_table(events::grid(events)));
     }
     out.join("\n")
+}
+
+/// Replaces each value of a Secret with its size.
+fn value_sizes(data: &Value) -> Value {
+    let data: BTreeMap<String, ByteString> = codec::from_value(data).unwrap_or_default();
+    let sizes = data.into_iter();
+    sizes
+        .map(|(key, value)| (key, format!("{} bytes", value.0.len())))
+        .collect()
 }
 
 fn indented_table(mut grid: Grid) -> Vec<String> {

@@ -1,5 +1,7 @@
 //! `stoa edit`: opens the object in an editor, and sends the user's changes as a merge patch.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -14,7 +16,7 @@ use crate::effect::{self, WriteMode};
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
 use crate::kinds::{DiscoveredKind, Kinds};
-use crate::{output, target};
+use crate::{ambient, output, target};
 
 /// Flags of `edit`.
 #[derive(Debug, clap::Args)]
@@ -92,8 +94,9 @@ async fn edit_object(
 fn edit_text(text: &str) -> CliResult<Vec<u8>> {
     let failed =
         |e: std::io::Error| CliError::new("cannot access the temporary file").with_cause(e);
-    let dir = std::env::temp_dir().join(format!("stoa-edit-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).map_err(failed)?;
+    let dir = std::env::temp_dir().join(format!("stoa-edit-{:x}", ambient::random()));
+    // The object may be a Secret, which other users of this host must not read.
+    DirBuilder::new().mode(0o700).create(&dir).map_err(failed)?;
     let file = dir.join("object.yaml");
     let edited = std::fs::write(&file, text)
         .map_err(failed)
