@@ -3,10 +3,10 @@
 use clap::{Parser, Subcommand};
 
 use crate::command::{
-    apply, attach, auth, completion, console, convert, cordon, cp, create, defrag, delete,
-    describe, diff, drain, edit, events, exec, explain, forward, get, hello_server, label, logs,
-    man, member, patch, replace, resources, rollout, run, scale, secrets, simulate, snapshot,
-    token, top, version, wait, why,
+    apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
+    defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
+    hello_server, label, logs, man, member, patch, proxy, replace, resources, rollout, run, scale,
+    secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
 };
 use crate::connect::ConnectionFlags;
 use crate::{agent, doctor, server, up};
@@ -46,12 +46,16 @@ pub(crate) enum CliCommand {
     Apply(Box<apply::Args>),
     /// Show what applying manifests would change (exit code 1 if there are differences)
     Diff(diff::Args),
-    /// Create objects; fails if they already exist
-    Create(create::Args),
+    /// Create objects from manifests or from flags; fails if they already exist
+    Create(Box<create::Args>),
+    /// Create a Service for a Deployment, a Pod or a task
+    Expose(Box<expose::Args>),
+    /// Set the images, variables or resources of a workload's containers
+    Set(Box<set::Args>),
     /// Print the manifests for Marathon apps, groups and pods, and for Chronos jobs
     Convert(convert::Args),
     /// List or show objects
-    Get(get::Args),
+    Get(Box<get::Args>),
     /// Show details of an object: spec, status, conditions, why it is pending, and events
     Describe(describe::Args),
     /// List what is wrong, or explain the state of an object, e.g. why a task is pending
@@ -70,6 +74,8 @@ pub(crate) enum CliCommand {
     PortForward(forward::Args),
     /// Upload images to the agents without a registry, and list or remove them
     Image(Box<crate::command::image::Args>),
+    /// Serve the API on localhost, with your credentials
+    Proxy(proxy::Args),
     /// Show the usage of agents, tasks or pools, now or over time
     Top(top::Args),
     /// Show events, oldest first
@@ -100,6 +106,8 @@ pub(crate) enum CliCommand {
     Drain(drain::Args),
     /// Mark an agent as schedulable, and cancel any drain
     Uncordon(cordon::Args),
+    /// Add and remove the taints of nodes
+    Taint(taint::Args),
     /// Show which tasks would have to move so that larger ones fit
     Defrag(defrag::Args),
     /// Simulate scheduling a synthetic workload or a trace on virtual agents, and show wait times
@@ -112,6 +120,10 @@ pub(crate) enum CliCommand {
     Secrets(secrets::Args),
     /// List the kinds that the server supports
     ApiResources(resources::Args),
+    /// Show the address of the cluster, if it responds
+    ClusterInfo(cluster_info::Args),
+    /// Show the kubeconfig, and select or change its contexts
+    Config(contexts::Args),
     /// Run one replica: the API server, the store and, on the leader, the controllers
     Server(Box<server::Args>),
     /// Run an agent, which offers this host's resources and runs tasks

@@ -53,6 +53,7 @@ pub(crate) struct ClusterConnection {
     proxy: Option<Proxy>,
     /// Validity period of the user's client certificate.
     cert_validity: Option<Validity>,
+    request_timeout: Option<Duration>,
 }
 
 /// Wraps `kube::Client` to implement `Debug`.
@@ -171,7 +172,19 @@ impl ClusterConnection {
             origin,
             proxy,
             cert_validity,
+            request_timeout: None,
         })
+    }
+
+    /// Limits the wait for the headers of every response, and for the bodies that are not streams.
+    pub(crate) fn set_request_timeout(&mut self, timeout: Duration) {
+        let client = self.client.0.clone();
+        let service = tower::service_fn(move |request| {
+            let client = client.clone();
+            within(Some(timeout), async move { client.send(request).await })
+        });
+        self.client.0 = kube::Client::new(service, self.namespace.clone());
+        self.request_timeout = Some(timeout);
     }
 
     /// Returns the ` -n NAME` that a suggested command needs for this namespace, or an empty string
@@ -193,7 +206,7 @@ impl ClusterConnection {
     pub(crate) async fn send(&self, request: CliRequest) -> Result<CliResponse, ApiRequestError> {
         let response = self.open(request).await?;
         let warnings = warnings(&response);
-        let bytes = exchange::read_body(response).await?;
+        let bytes = within(self.request_timeout, exchange::read_body(response)).await?;
         let value = match codec::from_slice(&bytes) {
             Ok(value) => value,
             Err(_) if bytes.is_empty() => Value::Null,
@@ -295,6 +308,19 @@ impl ClusterConnection {
             ),
         })
     }
+}
+
+/// Fails a request that takes longer than `--request-timeout`.
+async fn within<T, E: From<kube::Error>>(
+    timeout: Option<Duration>,
+    request: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let Some(timeout) = timeout else {
+        return request.await;
+    };
+    let late =
+        |_elapsed| kube::Error::Service(format!("--request-timeout of {timeout:?} expired").into());
+    tokio::time::timeout(timeout, request).await.map_err(late)?
 }
 
 /// Returns the validity period of the user's client certificate, if there is one.

@@ -6,6 +6,14 @@ pub(crate) mod run;
 
 pub(crate) mod create;
 
+mod write;
+
+pub(crate) mod expose;
+
+pub(crate) mod set;
+
+pub(crate) mod taint;
+
 pub(crate) mod convert;
 
 pub(crate) mod get;
@@ -31,6 +39,8 @@ pub(crate) mod cp;
 pub(crate) mod forward;
 
 pub(crate) mod image;
+
+pub(crate) mod proxy;
 
 pub(crate) mod top;
 
@@ -73,6 +83,10 @@ pub(crate) mod member;
 pub(crate) mod snapshot;
 
 pub(crate) mod resources;
+
+pub(crate) mod cluster_info;
+
+pub(crate) mod contexts;
 
 pub(crate) mod secrets;
 

@@ -8,6 +8,7 @@ use client::edge::proxy::from_env;
 use client::proxy::Proxy;
 use http::Uri;
 use kube::config::KubeConfigOptions;
+use manifests::duration::{Span, SpanError};
 
 use crate::cluster::ClusterConnection;
 use crate::exit::{CliError, CliResult};
@@ -35,6 +36,15 @@ pub(crate) struct ConnectionFlags {
     /// Group to impersonate; may be repeated
     #[arg(long = "as-group", value_name = "GROUP", requires = "acting")]
     pub(crate) acting_groups: Vec<String>,
+    /// How long to wait for each response, e.g. 5s; does not end streams [default: 0, no limit]
+    #[arg(long, value_parser = parse_timeout, value_name = "TIME")]
+    pub(crate) request_timeout: Option<Span>,
+}
+
+/// Parses a duration. As in kubectl, a number without a unit means seconds.
+fn parse_timeout(text: &str) -> Result<Span, SpanError> {
+    let seconds = text.parse::<u32>().map(|it| Span::from_secs(it.into()));
+    seconds.or_else(|_unit| text.parse())
 }
 
 impl ConnectionFlags {
@@ -55,6 +65,7 @@ impl ConnectionFlags {
                 outer.acting_groups.clone()
             },
             acting: self.acting.or_else(|| outer.acting.clone()),
+            request_timeout: self.request_timeout.or(outer.request_timeout),
         }
     }
 
@@ -63,6 +74,7 @@ impl ConnectionFlags {
         let LoadedKubeconfig {
             origin,
             mut kubeconfig,
+            ..
         } = self.kubeconfig()?;
         let options = KubeConfigOptions {
             context: self.context.clone(),
@@ -94,6 +106,9 @@ impl ConnectionFlags {
         });
         let mut cluster = ClusterConnection::new(endpoints.collect(), origin)?;
         cluster.default_namespace = default_namespace;
+        if let Some(timeout) = self.request_timeout.filter(|it| it.ms() > 0) {
+            cluster.set_request_timeout(timeout.as_duration());
+        }
         Ok(cluster)
     }
 
@@ -115,7 +130,8 @@ impl ConnectionFlags {
         Ok(std::iter::once(primary.clone()).chain(others).collect())
     }
 
-    fn kubeconfig(&self) -> CliResult<LoadedKubeconfig> {
+    /// Finds and reads the kubeconfig.
+    pub(crate) fn kubeconfig(&self) -> CliResult<LoadedKubeconfig> {
         if let Some(file) = &self.kubeconfig {
             return kubeconfig::read(file);
         }

@@ -1,19 +1,21 @@
 //! Parses the command line, starts the Tokio runtime, and runs the subcommand.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::error::{ContextKind, ErrorKind};
+use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::args::{Cli, CliCommand};
 use crate::command::{
-    apply, attach, auth, completion, console, convert, cordon, cp, create, defrag, delete,
-    describe, diff, drain, edit, events, exec, explain, forward, get, hello_server, label, logs,
-    man, member, patch, replace, resources, rollout, run, scale, secrets, simulate, snapshot,
-    token, top, version, wait, why,
+    apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
+    defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
+    hello_server, label, logs, man, member, patch, proxy, replace, resources, rollout, run, scale,
+    secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
 };
 use crate::exit::{CliError, CliResult};
-use crate::{agent, config, doctor, server, up};
+use crate::{agent, config, doctor, kubectl, server, up};
 
 /// Worker threads of an agent: one for watches and status reports, one for slow fsyncs.
 const AGENT_THREADS: usize = 2;
@@ -28,13 +30,34 @@ pub(crate) fn main() -> ExitCode {
 
 /// Parses the command line. On a usage error, prints it and exits with code 2.
 fn parse() -> CliResult<Cli> {
-    let words: Vec<_> = std::env::args_os().collect();
+    let mut words: Vec<_> = std::env::args_os().collect();
     let mut command = Cli::command();
-    let matches = command.try_get_matches_from_mut(&words);
-    let matches = matches.unwrap_or_else(|error| error.exit());
+    let matches = match_words(&mut command, &mut words)?;
     match config::args_with_config(&command, &words, &matches)? {
         None => Cli::from_arg_matches(&matches).map_err(|e| CliError::usage(e.to_string())),
         Some(words) => Ok(Cli::parse_from(words)),
+    }
+}
+
+/// Matches the words against the commands. As in kubectl, a switch may be written `--all=true`.
+fn match_words(command: &mut Command, words: &mut [OsString]) -> CliResult<ArgMatches> {
+    loop {
+        let error = match command.try_get_matches_from_mut(&*words) {
+            Ok(matches) => return Ok(matches),
+            Err(error) => error,
+        };
+        let switch = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+        let switch = switch.filter(|_| error.kind() == ErrorKind::TooManyValues);
+        if let Some(switch) = switch
+            && let Some(word) = words
+                .iter_mut()
+                .find(|it| **it == *format!("{switch}=true"))
+        {
+            *word = switch.into();
+            continue;
+        }
+        let arguments = words.get(1..).unwrap_or_default();
+        return Err(kubectl::usage_error(&error, arguments).unwrap_or_else(|| error.exit()));
     }
 }
 
@@ -64,6 +87,12 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Run(_)
         | CliCommand::Apply(_)
         | CliCommand::Create(_)
+        | CliCommand::Expose(_)
+        | CliCommand::Set(_)
+        | CliCommand::Taint(_)
+        | CliCommand::Proxy(_)
+        | CliCommand::ClusterInfo(_)
+        | CliCommand::Config(_)
         | CliCommand::Get(_)
         | CliCommand::Describe(_)
         | CliCommand::Why(_)
@@ -122,8 +151,14 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::Status(args) => Box::pin(up::status::run(args, &outer)).await,
         CliCommand::Apply(args) => Box::pin(apply::run(*args, &outer)).await,
         CliCommand::Run(args) => Box::pin(run::run(*args, &outer)).await,
-        CliCommand::Create(args) => Box::pin(create::run(args, &outer)).await,
-        CliCommand::Get(args) => Box::pin(get::run(args, &outer)).await,
+        CliCommand::Create(args) => Box::pin(create::run(*args, &outer)).await,
+        CliCommand::Expose(args) => Box::pin(expose::run(*args, &outer)).await,
+        CliCommand::Set(args) => Box::pin(set::run(*args, &outer)).await,
+        CliCommand::Taint(args) => Box::pin(taint::run(args, &outer)).await,
+        CliCommand::Proxy(args) => Box::pin(proxy::run(args, &outer)).await,
+        CliCommand::ClusterInfo(args) => Box::pin(cluster_info::run(args, &outer)).await,
+        CliCommand::Config(args) => contexts::run(args, &outer),
+        CliCommand::Get(args) => Box::pin(get::run(*args, &outer)).await,
         CliCommand::Describe(args) => Box::pin(describe::run(args, &outer)).await,
         CliCommand::Why(args) => Box::pin(why::run(args, &outer)).await,
         CliCommand::Console(args) => Box::pin(console::run(args, &outer)).await,

@@ -21,21 +21,27 @@ const PLACEHOLDER_PROXY: &str = "http://none";
 pub(crate) struct LoadedKubeconfig {
     /// The file, or the environment variable that lists the files. Used in messages.
     pub(crate) origin: String,
+    /// The files that were read: at least one.
+    pub(crate) files: Vec<PathBuf>,
     /// The parsed contents.
     pub(crate) kubeconfig: Kubeconfig,
 }
 
 /// Reads one kubeconfig file.
 pub(crate) fn read(file: &Path) -> CliResult<LoadedKubeconfig> {
-    let kubeconfig = Kubeconfig::read_from(file).map_err(|e| unreadable(file).with_cause(e))?;
+    let kubeconfig = Kubeconfig::read_from(file).map_err(|e| unreadable(file, &e))?;
     Ok(LoadedKubeconfig {
         origin: file.display().to_string(),
+        files: vec![file.to_path_buf()],
         kubeconfig,
     })
 }
 
-fn unreadable(file: &Path) -> CliError {
+fn unreadable(file: &Path, error: &KubeconfigError) -> CliError {
+    // The further lines of a syntax error quote the file, which has credentials.
+    let text = error.to_string();
     CliError::new(format!("the kubeconfig {} cannot be read", file.display()))
+        .with_cause(text.lines().next().unwrap_or_default())
 }
 
 /// Reads and merges the colon-separated files in an environment variable. Returns `None` if it is
@@ -48,12 +54,15 @@ pub(crate) fn read_path_list(variable: &str, value: &OsStr) -> CliResult<Option<
     if paths.is_empty() {
         return Ok(None);
     }
-    let mut found = Vec::new();
+    let (mut found, mut files) = (Vec::new(), Vec::new());
     for path in &paths {
         match Kubeconfig::read_from(path) {
-            Ok(kubeconfig) => found.push(kubeconfig),
+            Ok(kubeconfig) => {
+                found.push(kubeconfig);
+                files.push(path.clone());
+            }
             Err(KubeconfigError::ReadConfig(error, _)) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(unreadable(path).with_cause(error)),
+            Err(error) => return Err(unreadable(path, &error)),
         }
     }
     if found.is_empty() {
@@ -71,6 +80,7 @@ pub(crate) fn read_path_list(variable: &str, value: &OsStr) -> CliResult<Option<
     }
     Ok(Some(LoadedKubeconfig {
         origin: format!("${variable}"),
+        files,
         kubeconfig: merge_all(found).map_err(|e| {
             CliError::new(format!("cannot merge the files in ${variable}")).with_cause(e)
         })?,
@@ -192,7 +202,11 @@ mod tests {
     #[test]
     fn errors_name_missing_or_invalid_files() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("bad"), "clusters: 7\n").unwrap();
+        std::fs::write(
+            dir.path().join("bad"),
+            "clusters: 7\nusers: [{user: {token: t0ken}}]\n",
+        )
+        .unwrap();
         std::fs::write(dir.path().join("good"), file("a", "https://a", "")).unwrap();
         let read = |names: &[&str]| read_path_list("V", &variable(dir.path(), names));
         assert!(read(&[""]).unwrap().is_none() && read(&["", ""]).unwrap().is_none());
@@ -203,6 +217,7 @@ mod tests {
         );
         let wrong = read(&["good", "bad"]).unwrap_err().text();
         assert!(wrong.contains("/bad cannot be read"), "{wrong}");
+        assert!(!wrong.contains("t0ken"), "{wrong}");
     }
 
     #[test]

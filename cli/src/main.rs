@@ -81,6 +81,8 @@ mod up;
 
 mod doctor;
 
+mod kubectl;
+
 mod dispatch;
 
 fn main() -> ExitCode {

@@ -2,6 +2,8 @@
 
 pub(crate) mod format;
 
+pub(crate) mod go_template;
+
 pub(crate) mod grid;
 
 pub(crate) mod table;

@@ -9,6 +9,8 @@
 mod apply;
 #[path = "cli/ends.rs"]
 mod ends;
+#[path = "cli/kubectl.rs"]
+mod kubectl;
 #[path = "cli/local_cluster.rs"]
 mod local_cluster;
 #[path = "cli/service.rs"]
@@ -35,6 +37,12 @@ const COMMANDS: &[&str] = &[
     "apply",
     "create",
     "create tenant",
+    "create secret generic",
+    "expose",
+    "set image",
+    "taint",
+    "config view",
+    "proxy",
     "get",
     "describe",
     "why",

@@ -29,7 +29,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> 
     let kind = kinds.resolve("agents.stoa.dev")?;
     let done = if cordoned { "cordoned" } else { "uncordoned" };
     for agent in &args.agents {
-        let name = agent.strip_prefix("agent/").unwrap_or(agent);
+        let name = agent_name(agent);
         let path = kind.object_path("", name);
         let before = cluster.fetch(CliRequest::get(&path)).await?;
         let spec: Option<AgentSpec> = decode(&before["spec"])?;
@@ -43,6 +43,12 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags, cordoned: bool) -> 
         output::line(&format!("{}/{name} {done}", kind.label()))?;
     }
     Ok(())
+}
+
+/// Returns the NAME of `agent/NAME`, `node/NAME` or `NAME`.
+pub(super) fn agent_name(word: &str) -> &str {
+    let name = word.strip_prefix("agent/").or(word.strip_prefix("node/"));
+    name.unwrap_or(word)
 }
 
 /// Returns the patch to send, if any. Uncordoning also cancels a drain and removes maintenance

@@ -1,18 +1,26 @@
 //! `stoa create`.
 
+mod data;
+
 mod tenant;
 
-use super::apply::check_manifests;
+mod workload;
+
+use serde_json::json;
+
+use super::apply::{DryRun, check_manifests};
+use super::write::{WriteFlags, share_connection_flag};
 use crate::cluster::{CliRequest, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::header::{ObjectHeader, ObjectIdentity};
 use crate::kinds::Kinds;
-use crate::output::{self, OutputFormat};
+use crate::output;
 use crate::source::{FieldValidationArg, ManifestFlags};
 
 /// Flags of `create`.
 #[derive(Debug, clap::Args)]
+#[command(mut_args(share_connection_flag))]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<CreateCommand>,
@@ -21,9 +29,8 @@ pub(crate) struct Args {
     /// How to handle unknown fields
     #[arg(long, default_value = "strict", value_name = "HOW")]
     validate: FieldValidationArg,
-    /// Output format: yaml, json, name or jsonpath=TEMPLATE
-    #[arg(short, long, value_name = "FORM")]
-    output: Option<OutputFormat>,
+    #[command(flatten)]
+    write: WriteFlags,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -31,24 +38,57 @@ pub(crate) struct Args {
 /// Objects that `create` can generate without a manifest.
 #[derive(Debug, clap::Subcommand)]
 enum CreateCommand {
+    /// Create a namespace
+    #[command(visible_alias = "ns")]
+    Namespace {
+        /// Name of the namespace
+        name: String,
+    },
+    /// Create a Deployment
+    #[command(visible_alias = "deploy")]
+    Deployment(workload::DeploymentFlags),
+    /// Create a Job, from an image or from a CronJob
+    Job(workload::JobFlags),
+    /// Create a ConfigMap from files or literal values
+    #[command(visible_alias = "cm")]
+    Configmap(data::DataFlags),
+    /// Create a Secret
+    #[command(subcommand)]
+    Secret(data::SecretCommand),
     /// Create a namespace with its own pool, framework, administrators and security level
     Tenant(Box<tenant::Args>),
 }
 
 /// Runs `create`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
-    if let Some(CreateCommand::Tenant(mut tenant)) = args.command {
-        if !args.manifests.files.is_empty() {
-            return Err(CliError::usage(
-                "`create tenant` takes no manifests: omit -f",
-            ));
-        }
-        tenant.output = tenant.output.or(args.output);
-        return tenant::run(*tenant, &args.connect.or(outer)).await;
+    let connect = args.connect.clone().or(outer);
+    let Some(command) = args.command else {
+        return create_from_manifests(&args, &connect).await;
+    };
+    if !args.manifests.files.is_empty() {
+        return Err(CliError::usage("`create KIND` takes no manifests: omit -f"));
     }
+    let object = match command {
+        CreateCommand::Namespace { name } => {
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+        }
+        CreateCommand::Deployment(flags) => flags.manifest()?,
+        CreateCommand::Job(flags) => flags.manifest(&connect).await?,
+        CreateCommand::Configmap(flags) => flags.config_map()?,
+        CreateCommand::Secret(command) => command.manifest()?,
+        CreateCommand::Tenant(tenant) => return tenant::run(*tenant, &args.write, &connect).await,
+    };
+    args.write.create(&connect, object, "created").await
+}
+
+async fn create_from_manifests(args: &Args, connect: &ConnectionFlags) -> CliResult {
     let loaded = args.manifests.load(args.validate)?;
     check_manifests(&loaded, false)?;
-    let cluster = args.connect.or(outer).cluster().await?;
+    if args.write.dry_run == DryRun::Client {
+        let mut objects = loaded.objects.iter();
+        return objects.try_for_each(|given| args.write.print(&given.object, "created"));
+    }
+    let cluster = connect.cluster().await?;
     let kinds = Kinds::discover(&cluster).await?;
     for given in loaded.objects {
         let Some(kind) = kinds.for_object(&given.object) else {
@@ -60,11 +100,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         };
         let namespace = ObjectIdentity::of(&given.object).namespace;
         let path = kind.collection_path(Some(namespace.unwrap_or(&cluster.namespace)));
-        let params = [
-            ("fieldManager", "stoa-create"),
-            ("fieldValidation", args.validate.as_str()),
-        ];
-        let path = with_query(&path, &params);
+        let path = args.write.with_params(&path, "stoa-create");
+        let path = with_query(&path, &[("fieldValidation", args.validate.as_str())]);
         let response = cluster
             .send(CliRequest::post(path, &given.object))
             .await
@@ -74,13 +111,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
                 CliError::new(format!("{}: {}", given.location, failure.text())).with_code(code)
             })?;
         output::warn(&response.warnings);
-        match &args.output {
-            Some(form) => form.print(&response.value, &kind.label())?,
-            None => {
-                let name = ObjectIdentity::of(&response.value).name;
-                output::line(&format!("{}/{name} created", kind.label()))?;
-            }
-        }
+        args.write.print(&response.value, "created")?;
     }
     Ok(())
 }

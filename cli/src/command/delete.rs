@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use super::apply::check_manifests;
+use super::apply::{DryRun, check_manifests};
 use crate::cluster::{CliRequest, ClusterConnection};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
@@ -41,6 +41,12 @@ pub(crate) struct Args {
     /// Seconds that a task is given to terminate before it is killed
     #[arg(long, value_name = "SECONDS")]
     grace_period: Option<u32>,
+    /// Delete immediately, with a grace period of 0. Pods may still run after they are gone
+    #[arg(long)]
+    force: bool,
+    /// Only show what would be deleted; with server, the server also checks the request
+    #[arg(long, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "WHERE")]
+    dry_run: DryRun,
     /// How to delete the object's dependents
     #[arg(long, default_value = "background", value_name = "HOW")]
     cascade: Cascade,
@@ -74,6 +80,16 @@ impl Cascade {
 
 /// Runs `delete`.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    if args.force && args.grace_period.is_some_and(|seconds| seconds > 0) {
+        return Err(CliError::usage(
+            "--force needs a --grace-period of 0, or none",
+        ));
+    }
+    let verb = if args.force {
+        "force deleted"
+    } else {
+        "deleted"
+    };
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let kinds = Kinds::discover(&cluster).await?;
     let targets = objects_to_delete(&cluster, &kinds, &args).await?;
@@ -82,14 +98,15 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     for one in targets {
         match delete(&cluster, &one, &args).await? {
             Some(uid) => {
-                output::line(&format!("{} {:?} deleted", one.kind.label(), one.name))?;
+                let (label, suffix) = (one.kind.label(), args.dry_run.suffix());
+                output::line(&format!("{label} {:?} {verb}{suffix}", one.name))?;
                 deleted.push((one, uid));
             }
             None if args.ignore_not_found => {}
             None => missing.push(format!("{} {:?} does not exist", one.kind.plural, one.name)),
         }
     }
-    if args.wait {
+    if args.wait && args.dry_run == DryRun::None {
         let deadline = args.timeout.zero_as_unlimited().deadline();
         for (one, uid) in deleted {
             wait::until(&cluster, &one, &WaitGoal::Deleted { uid }, deadline).await?;
@@ -135,8 +152,13 @@ async fn delete(
         "apiVersion": "v1", "kind": "DeleteOptions",
         "propagationPolicy": args.cascade.as_str(),
     });
-    if let Some(seconds) = args.grace_period {
+    if let Some(seconds) = args.grace_period.or(args.force.then_some(0)) {
         options["gracePeriodSeconds"] = seconds.into();
+    }
+    match args.dry_run {
+        DryRun::None => {}
+        DryRun::Client => return Ok(cluster.find(&one.path()).await?.map(|_| None)),
+        DryRun::Server => options["dryRun"] = json!(["All"]),
     }
     match cluster.send(CliRequest::delete(one.path(), &options)).await {
         Ok(response) => {

@@ -7,6 +7,7 @@ use manifests::duration::Span;
 use manifests::kinds::agent::{Agent, DRAINED};
 use serde_json::json;
 
+use super::cordon::agent_name;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, JSON, decode};
 use crate::connect::ConnectionFlags;
@@ -44,6 +45,12 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     timeout: WaitTimeout,
+    /// Leave the Pods of DaemonSets running. A drain always does; kubectl needs this flag
+    #[arg(long)]
+    ignore_daemonsets: bool,
+    /// Evict Pods with emptyDir volumes too. A drain always does; kubectl needs this flag
+    #[arg(long)]
+    delete_emptydir_data: bool,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -54,9 +61,7 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let kinds = Kinds::built_in();
     let kind = kinds.resolve("agents.stoa.dev")?;
     let names = args.agents.iter();
-    let names: Vec<&str> = names
-        .map(|name| name.strip_prefix("agent/").unwrap_or(name))
-        .collect();
+    let names: Vec<&str> = names.map(|name| agent_name(name)).collect();
     // Check that all agents exist before changing any.
     for name in &names {
         cluster

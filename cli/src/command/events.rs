@@ -24,6 +24,9 @@ pub(crate) struct Args {
     /// Show only events about this object
     #[arg(long = "for", value_name = "KIND/NAME")]
     about: Option<String>,
+    /// Show only events of these types
+    #[arg(long, value_delimiter = ',', value_parser = ["Normal", "Warning"], ignore_case = true, value_name = "TYPES")]
+    types: Vec<String>,
     /// Show events in all namespaces
     #[arg(short = 'A', long)]
     all_namespaces: bool,
@@ -42,10 +45,14 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         }
     };
     let wanted = |event: &Event| {
-        subject.as_ref().is_none_or(|(kind, name)| {
-            let object = &event.involved_object;
-            object.kind.as_ref() == Some(kind) && object.name.as_ref() == Some(name)
-        })
+        let own = event.type_.as_deref().unwrap_or_default();
+        let mut types = args.types.iter();
+        let has_type = args.types.is_empty() || types.any(|it| it.eq_ignore_ascii_case(own));
+        has_type
+            && subject.as_ref().is_none_or(|(kind, name)| {
+                let object = &event.involved_object;
+                object.kind.as_ref() == Some(kind) && object.name.as_ref() == Some(name)
+            })
     };
     // Events about cluster-scoped objects live in `default`.
     let namespace = (!args.all_namespaces).then_some(cluster.namespace.as_str());

@@ -31,8 +31,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let streams = LocalStreams {
         stdin: args.stdin,
         tty: args.tty,
-    };
-    streams.check()?;
+    }
+    .available();
     let cluster = args.connect.clone().or(outer).cluster().await?;
     let task = args.task.choose(&cluster, "is not a task").await?.name;
     let words = args.command.iter().map(|word| ("command", word.as_str()));

@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::selection::split_at_changes;
 use crate::apply::MERGE_PATCH;
 use crate::cluster::{CliRequest, ClusterConnection, with_query};
 use crate::connect::ConnectionFlags;
@@ -79,10 +80,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags, field: MetadataFiel
 }
 
 /// Splits the arguments into objects and changes: `KEY=VALUE` sets a key, `KEY-` removes it.
-fn parse_changes(words: &[String]) -> CliResult<(Vec<String>, Map<String, Value>)> {
-    let is_change = |word: &String| word.contains('=') || word.len() > 1 && word.ends_with('-');
-    let at = words.iter().position(is_change).unwrap_or(words.len());
-    let (objects, rest) = words.split_at(at);
+pub(super) fn parse_changes(words: &[String]) -> CliResult<(Vec<String>, Map<String, Value>)> {
+    let (objects, rest) = split_at_changes(words);
     let mut changes = Map::new();
     for word in rest {
         let (key, value) = match word.split_once('=') {

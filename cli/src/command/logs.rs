@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use manifests::codec;
 use manifests::duration::Span;
 use manifests::kinds::Task;
@@ -12,7 +12,7 @@ use manifests::lifecycle::TaskState;
 use why::explain;
 
 use super::pod_choice::TaskArg;
-use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
+use crate::cluster::{CliRequest, ClusterConnection, decode, items, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::kinds::Kinds;
@@ -21,17 +21,24 @@ use crate::resume::{self, LogStreamError};
 use crate::target::TargetObject;
 use crate::wait::{self, WaitGoal};
 
+/// The default of `--tail` with a selector, as in kubectl.
+const SELECTOR_TAIL_LINES: i64 = 10;
+
 /// Flags of `logs`.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("task", |it| it.required(false).required_unless_present("selector")))]
 pub(crate) struct Args {
     #[command(flatten)]
-    task: TaskArg,
+    task: Option<TaskArg>,
+    /// Show the logs of all Pods and tasks that match this label selector
+    #[arg(short = 'l', long, conflicts_with_all = ["task", "pod_running_timeout"], value_name = "LABELS")]
+    selector: Option<String>,
     /// Stream logs until the task ends; waits for the task to start
     #[arg(short, long)]
     follow: bool,
-    /// Show only the last N lines
-    #[arg(long, value_name = "N")]
-    tail: Option<u64>,
+    /// Show only the last N lines; -1 shows all [default: -1, or 10 with -l]
+    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i64).range(-1..), value_name = "N")]
+    tail: Option<i64>,
     /// Show only logs newer than this duration, e.g. 10m
     #[arg(long, value_name = "TIME", conflicts_with = "since_time")]
     since: Option<Span>,
@@ -41,6 +48,12 @@ pub(crate) struct Args {
     /// Container name [default: the first main container]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
+    /// Show the logs of all containers, including init containers
+    #[arg(long, conflicts_with = "container")]
+    all_containers: bool,
+    /// Prefix each line with the names of its Pod and container
+    #[arg(long)]
+    prefix: bool,
     /// Prefix each line with a timestamp
     #[arg(long)]
     timestamps: bool,
@@ -56,7 +69,7 @@ pub(crate) struct Args {
     /// Show the logs of all Pods of the workload or Service, each line with its Pod's name
     #[arg(long)]
     all_pods: bool,
-    /// With --all-pods and --follow: the maximum number of Pods
+    /// With --follow: the maximum number of logs
     #[arg(long, default_value_t = 5, value_name = "N")]
     max_log_requests: usize,
     #[command(flatten)]
@@ -84,41 +97,129 @@ impl LogStreamArg {
     }
 }
 
-/// Runs `logs`.
+/// The log of one container.
+#[derive(Debug)]
+struct ContainerLog {
+    task: String,
+    /// `None` means the first main container.
+    container: Option<String>,
+    /// The text before each line.
+    prefix: String,
+}
+
+/// Runs `logs`. A log that cannot be read does not hide the others.
 pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let cluster = args.connect.clone().or(outer).cluster().await?;
-    let chosen = args.task.choose(&cluster, "has no logs").await?;
-    let count = chosen.pods.len();
-    if !args.all_pods || count == 0 {
+    let logs = match &args.task {
+        Some(task) => named_logs(&cluster, &args, task).await?,
+        None => selected_logs(&cluster, &args).await?,
+    };
+    let count = logs.len();
+    match &logs[..] {
+        [] => eprintln!("No resources found in {} namespace.", cluster.namespace),
+        [log] if log.prefix.is_empty() => return print(&cluster, &args, log, output::raw).await,
+        _ if args.follow && count > args.max_log_requests => {
+            return Err(CliError::new(format!("there are {count} logs to follow"))
+                .hint(format!("allow that with --max-log-requests {count}")));
+        }
+        _ => {}
+    }
+    let each = futures::stream::iter(&logs).map(|log| print_lines(&cluster, &args, log));
+    let mut results = each.buffer_unordered(if args.follow { count.max(1) } else { 1 });
+    let mut outcome = Ok(());
+    while let Some(result) = results.next().await {
+        if let Err(failure) = result {
+            failure.report();
+            outcome = Err(CliError::silent(failure.code()));
+        }
+    }
+    outcome
+}
+
+async fn named_logs(
+    cluster: &ClusterConnection,
+    args: &Args,
+    task: &TaskArg,
+) -> CliResult<Vec<ContainerLog>> {
+    let chosen = task.choose(cluster, "has no logs").await?;
+    let (count, mut logs) = (chosen.pods.len(), Vec::new());
+    let is_all = args.all_pods && count > 0;
+    let names = if is_all {
+        let pods = chosen.pods.into_iter();
+        pods.filter_map(|pod| pod.metadata.name).collect()
+    } else {
         if count > 1 {
             eprintln!("Found {count} pods, using pod/{}", chosen.name);
         }
-        let executor = custom_executor(&cluster, &chosen.name).await;
+        let executor = custom_executor(cluster, &chosen.name).await;
         if let Some(executor) = &executor {
             eprintln!(
                 "task/{} runs in a custom executor, using task/{executor}",
                 chosen.name
             );
         }
-        return print(
-            &cluster,
-            &args,
-            &executor.unwrap_or(chosen.name),
-            output::raw,
-        )
-        .await;
+        vec![executor.unwrap_or(chosen.name)]
+    };
+    for name in names {
+        if args.all_containers || args.prefix {
+            let request = CliRequest::get(task_path(&cluster.namespace, &name));
+            logs.extend(logs_of(
+                &decode(&cluster.fetch(request).await?)?,
+                args,
+                is_all,
+            ));
+        } else {
+            logs.push(ContainerLog {
+                prefix: if is_all {
+                    format!("[pod/{name}] ")
+                } else {
+                    String::new()
+                },
+                task: name,
+                container: args.container.clone(),
+            });
+        }
     }
-    if args.follow && count > args.max_log_requests {
-        return Err(CliError::new(format!("there are {count} Pods to follow"))
-            .hint(format!("allow that with --max-log-requests {count}")));
-    }
-    let names = chosen
-        .pods
+    Ok(logs)
+}
+
+/// Returns the logs of the tasks that match the selector. The Task of a Pod has the Pod's labels.
+async fn selected_logs(cluster: &ClusterConnection, args: &Args) -> CliResult<Vec<ContainerLog>> {
+    let path = Kinds::built_in()
+        .resolve("task")?
+        .collection_path(Some(&cluster.namespace));
+    let selector = args.selector.as_deref().unwrap_or_default();
+    let path = with_query(&path, &[("labelSelector", selector)]);
+    let tasks: Vec<Task> = items(cluster.fetch(CliRequest::get(path)).await?);
+    Ok(tasks
         .iter()
-        .filter_map(|pod| pod.metadata.name.as_deref());
-    let each = futures::stream::iter(names).map(|name| print_prefixed(&cluster, &args, name));
-    let concurrency = if args.follow { count } else { 1 };
-    each.buffer_unordered(concurrency).try_collect().await
+        .flat_map(|task| logs_of(task, args, args.all_pods))
+        .collect())
+}
+
+fn logs_of(task: &Task, args: &Args, is_one_of_many: bool) -> Vec<ContainerLog> {
+    let (spec, name) = (
+        &task.spec,
+        task.metadata.name.as_deref().unwrap_or_default(),
+    );
+    let kind = if spec.pod.is_some() { "pod" } else { "task" };
+    let first = spec.containers.first().map(|it| &it.name);
+    let mut containers = vec![args.container.as_ref().or(first)];
+    if args.all_containers {
+        containers = spec.all_containers().map(|it| Some(&it.name)).collect();
+        // A task without `containers` has one main process.
+        containers.extend(first.is_none().then_some(None));
+    }
+    let logs = containers.into_iter().map(|container| ContainerLog {
+        task: name.to_owned(),
+        container: container.cloned(),
+        prefix: match container {
+            _ if !args.prefix && !is_one_of_many => String::new(),
+            Some(container) => format!("[{kind}/{name}/{container}] "),
+            None => format!("[{kind}/{name}] "),
+        },
+    });
+    logs.collect()
 }
 
 /// Returns the Task of the executor that runs a task and has its output. A failure is left to the
@@ -129,12 +230,11 @@ async fn custom_executor(cluster: &ClusterConnection, name: &str) -> Option<Stri
     task.spec.executor
 }
 
-/// Prints whole lines with the Pod's name, so that the logs of several Pods can be interleaved.
-async fn print_prefixed(cluster: &ClusterConnection, args: &Args, name: &str) -> CliResult {
-    let (prefix, partial) = (format!("[pod/{name}] "), RefCell::new(Vec::new()));
-    let write =
-        |bytes: &[u8]| output::raw(&prefix_lines(&prefix, &mut partial.borrow_mut(), bytes));
-    print(cluster, args, name, write).await?;
+/// Prints whole lines with their prefix, so that several logs can be interleaved.
+async fn print_lines(cluster: &ClusterConnection, args: &Args, log: &ContainerLog) -> CliResult {
+    let (prefix, partial) = (&log.prefix, RefCell::new(Vec::new()));
+    let write = |bytes: &[u8]| output::raw(&prefix_lines(prefix, &mut partial.borrow_mut(), bytes));
+    print(cluster, args, log, write).await?;
     let is_complete = partial.borrow().is_empty();
     if is_complete { Ok(()) } else { write(b"\n") }
 }
@@ -152,14 +252,14 @@ fn prefix_lines(prefix: &str, partial: &mut Vec<u8>, bytes: &[u8]) -> Vec<u8> {
     lines
 }
 
-/// Passes the log of one task to `write`.
+/// Passes one log to `write`.
 async fn print(
     cluster: &ClusterConnection,
     args: &Args,
-    name: &str,
+    log: &ContainerLog,
     write: impl Fn(&[u8]) -> CliResult,
 ) -> CliResult {
-    let mut attempt = args.attempt;
+    let (name, mut attempt) = (&log.task, args.attempt);
     if args.follow && attempt.is_none() && !args.previous {
         wait_until_started(cluster, name).await?;
         // Pin the attempt, so that a reconnect does not switch to a newer run.
@@ -170,7 +270,11 @@ async fn print(
     if args.follow {
         path = with_query(&path, &[("follow", "true")]);
     }
-    if let Some(lines) = args.tail {
+    let tail = args
+        .tail
+        .or(args.selector.as_ref().map(|_| SELECTOR_TAIL_LINES));
+    let tail = tail.filter(|lines| *lines >= 0);
+    if let Some(lines) = tail {
         path = with_query(&path, &[("tailLines", &lines.to_string())]);
     }
     if let Some(since) = args.since {
@@ -186,7 +290,7 @@ async fn print(
     if args.timestamps {
         path = with_query(&path, &[("timestamps", "true")]);
     }
-    if let Some(name) = &args.container {
+    if let Some(name) = &log.container {
         path = with_query(&path, &[("container", name)]);
     }
     if let Some(attempt) = attempt {
@@ -198,7 +302,7 @@ async fn print(
             cluster.namespace_flag(&cluster.namespace)
         ))
     };
-    let is_whole_log = args.tail.is_none() && args.since.is_none() && args.since_time.is_none();
+    let is_whole_log = tail.is_none() && args.since.is_none() && args.since_time.is_none();
     if args.follow && is_whole_log {
         return match resume::copy_log(cluster, &path, write).await? {
             None => Ok(()),

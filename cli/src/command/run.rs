@@ -20,6 +20,8 @@ use crate::cluster::{CliRequest, ClusterConnection, path_segment, with_query};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectIdentity;
+use crate::output::OutputFormat;
+use crate::output::format::ManagedFieldsVisibility;
 use crate::{output, runtime};
 
 /// Name of the default framework and of its pool. Both are created on first use.
@@ -45,8 +47,11 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "detach")]
     rm: bool,
     /// Only print the manifest, e.g. for `stoa apply`
-    #[arg(long)]
-    dry_run: bool,
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_parser = ["client"], value_name = "WHERE")]
+    dry_run: Option<String>,
+    /// With --dry-run: yaml, json or jsonpath=TEMPLATE [default: yaml]
+    #[arg(short, long, requires = "dry_run", value_name = "FORM")]
+    output: Option<OutputFormat>,
     #[command(flatten)]
     connect: ConnectionFlags,
 }
@@ -59,10 +64,11 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
     let spec = task["spec"].as_object_mut().filter(|_| is_interactive);
     let inner = spec.map(terminal::install_placeholder).transpose()?;
     manifest::escape_references(&mut task);
-    if args.dry_run {
-        return output::line(manifests::decode::to_yaml(&task).trim_end());
+    if args.dry_run.is_some() {
+        let yaml = OutputFormat::Yaml(ManagedFieldsVisibility::Shown);
+        return args.output.unwrap_or(yaml).print(&task, "task.stoa.dev");
     }
-    streams.check()?;
+    let streams = streams.available();
     let cluster = args.connect.or(outer).cluster().await?;
     if task["spec"]["framework"] == DEFAULT_FRAMEWORK {
         ensure_default_framework(&cluster).await?;

@@ -84,14 +84,13 @@ pub(super) struct LocalStreams {
 }
 
 impl LocalStreams {
-    /// Fails if a terminal is requested and standard input is not one.
-    pub(super) fn check(self) -> CliResult {
-        if self.tty && !std::io::stdin().is_terminal() {
-            return Err(
-                CliError::usage("standard input is not a terminal").hint("omit -t in scripts")
-            );
+    /// Drops the request for a terminal, with a warning, if standard input is not one.
+    pub(super) fn available(self) -> Self {
+        let tty = self.tty && std::io::stdin().is_terminal();
+        if self.tty && !tty {
+            eprintln!("warning: standard input is not a terminal, so the command gets none");
         }
-        Ok(())
+        Self { tty, ..self }
     }
 
     /// Returns the query parameters that request these streams.

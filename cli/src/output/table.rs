@@ -1,8 +1,9 @@
 //! Converts a server-side `Table` (meta.k8s.io/v1) to rows of cells.
 
 use serde_json::Value;
+use why::explain::service::format_labels;
 
-use crate::header::ObjectIdentity;
+use crate::header::{ObjectIdentity, object_meta};
 
 /// Display options for a table.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,6 +14,10 @@ pub(crate) struct TableStyle<'a> {
     pub(crate) namespaces: bool,
     /// Prefix for each name, e.g. `task.stoa.dev/`.
     pub(crate) prefix: &'a str,
+    /// Labels that each get a column.
+    pub(crate) label_columns: &'a [String],
+    /// Add a column with all labels.
+    pub(crate) show_labels: bool,
 }
 
 /// Returns the column headers in upper case.
@@ -21,11 +26,15 @@ pub(crate) fn headings(table: &Value, style: TableStyle<'_>) -> Vec<String> {
     let names = columns
         .iter()
         .map(|&(_, column)| text(&column["name"]).to_uppercase());
+    let labels = style.label_columns.iter();
+    let labels = labels.filter_map(|key| key.rsplit('/').next());
     style
         .namespaces
         .then(|| "NAMESPACE".to_owned())
         .into_iter()
         .chain(names)
+        .chain(labels.map(str::to_uppercase))
+        .chain(style.show_labels.then(|| "LABELS".to_owned()))
         .collect()
 }
 
@@ -51,7 +60,22 @@ fn cells(row: &Value, columns: &[(usize, &Value)], style: TableStyle<'_>) -> Vec
             cell
         }
     });
-    namespace.into_iter().chain(cells).collect()
+    let cells = namespace.into_iter().chain(cells);
+    cells.chain(label_cells(&row["object"], style)).collect()
+}
+
+fn label_cells(object: &Value, style: TableStyle<'_>) -> Vec<String> {
+    if style.label_columns.is_empty() && !style.show_labels {
+        return Vec::new();
+    }
+    let labels = object_meta(object).labels.unwrap_or_default();
+    let all = style.show_labels.then(|| match labels.is_empty() {
+        true => "<none>".to_owned(),
+        false => format_labels(&labels),
+    });
+    let keys = style.label_columns.iter();
+    let values = keys.map(|key| labels.get(key).cloned().unwrap_or_default());
+    values.chain(all).collect()
 }
 
 /// Returns the index and definition of each visible column.
@@ -98,6 +122,7 @@ mod tests {
             wide: true,
             namespaces: true,
             prefix: "task/",
+            ..plain
         };
         assert_eq!(headings(&table, all), ["NAMESPACE", "NAME", "WHY", "EXIT"]);
         assert_eq!(

@@ -89,7 +89,6 @@ async fn check_exec(cluster: &TestCluster) -> TestResult<()> {
             &["exec", "host", "no-such-program", "-c"],
             "no-such-program",
         ),
-        (&["exec", "-t", "host", "--", "sh"], "not a terminal"),
         (&["attach", "-i", "host"], "has no stdin"),
     ] {
         let refused = cluster.stoa(args).await?.expect_failure()?;

@@ -11,6 +11,7 @@ mod console;
 mod curl;
 mod kubectl;
 mod kuberust;
+mod parity;
 mod python;
 mod session;
 mod stoa;
@@ -22,7 +23,11 @@ use libtest_mimic::{Arguments, Trial};
 
 fn main() -> ExitCode {
     let trials = trials().into_iter().chain(kubectl::apply::trials());
-    let trials = trials.chain(console::trials()).collect();
+    let parity = Prerequisite::program("kubectl").trial(
+        "parity::stoa_prints_what_kubectl_prints",
+        parity::stoa_prints_what_kubectl_prints,
+    );
+    let trials = trials.chain(console::trials()).chain([parity]).collect();
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 

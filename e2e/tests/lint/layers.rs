@@ -47,7 +47,7 @@ const TABLES: &[LayerTable] = &[
             &["apply"],
             &["command", "server", "agent"],
             &["up", "doctor"],
-            &["args"],
+            &["args", "kubectl"],
             &["dispatch"],
         ],
     ),

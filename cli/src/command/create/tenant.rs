@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 
 use crate::cluster::{ClusterConnection, with_query};
 use crate::command::apply::DryRun;
+use crate::command::write::WriteFlags;
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::header::ObjectHeader;
-use crate::output::{self, OutputFormat, format};
+use crate::output::{OutputFormat, format};
 
 /// How long to retry a transaction whose response was lost. Long enough for a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,14 +53,6 @@ pub(super) struct Args {
     /// Pod security level that tasks must meet
     #[arg(long, default_value = "baseline", value_name = "LEVEL")]
     security_level: SecurityLevel,
-    /// Only show what would be created: without a server (client), or as the server would (server)
-    #[arg(long, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "WHERE")]
-    dry_run: DryRun,
-    /// Output format: yaml, json, name or jsonpath=TEMPLATE
-    #[arg(short, long, value_name = "FORM")]
-    pub(super) output: Option<OutputFormat>,
-    #[command(flatten)]
-    connect: ConnectionFlags,
 }
 
 /// The levels of Kubernetes' Pod Security Standards.
@@ -90,7 +83,7 @@ fn parse_resources(text: &str) -> Result<ResourceList, String> {
 }
 
 /// Runs `create tenant`.
-pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+pub(super) async fn run(args: Args, write: &WriteFlags, connect: &ConnectionFlags) -> CliResult {
     if let Some(problem) = names::dns_label(&args.name) {
         return Err(CliError::usage(format!(
             "{:?} is not a valid tenant name: {problem}",
@@ -101,21 +94,17 @@ pub(super) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         return Err(CliError::usage("--weight must be a number greater than 0"));
     }
     let operations = operations(&args);
-    let (objects, suffix) = match args.dry_run {
-        DryRun::Client => {
-            let objects = operations.into_iter().map(|operation| operation.body);
-            (objects.collect(), " (client dry run)")
-        }
-        DryRun::None | DryRun::Server => {
-            let cluster = args.connect.or(outer).cluster().await?;
-            let (path, suffix) = match args.dry_run == DryRun::Server {
-                true => (with_query(PATH, &[("dryRun", "All")]), " (server dry run)"),
-                false => (PATH.to_owned(), ""),
-            };
-            (create(&cluster, &path, operations).await?, suffix)
-        }
+    let objects = if write.dry_run == DryRun::Client {
+        operations.into_iter().map(|it| it.body).collect()
+    } else {
+        let dry_run = (write.dry_run == DryRun::Server).then_some(("dryRun", "All"));
+        let path = with_query(PATH, dry_run.as_slice());
+        create(&connect.cluster().await?, &path, operations).await?
     };
-    print(&objects, args.output.as_ref(), suffix)
+    if let Some(form @ (OutputFormat::Yaml(_) | OutputFormat::Json(_))) = &write.output {
+        return form.print(&format::list(&objects), "");
+    }
+    objects.iter().try_for_each(|it| write.print(it, "created"))
 }
 
 fn operations(args: &Args) -> Vec<TransactionOperation> {
@@ -205,18 +194,4 @@ async fn create(
     };
     let failure = cluster.to_cli_error(refused);
     Err(CliError::new(format!("{what}: {}", failure.text())).with_code(failure.code()))
-}
-
-fn print(objects: &[Value], output: Option<&OutputFormat>, suffix: &str) -> CliResult {
-    if let Some(format @ (OutputFormat::Yaml(_) | OutputFormat::Json(_))) = output {
-        return format.print(&format::list(objects), "");
-    }
-    objects.iter().try_for_each(|object| {
-        let header = ObjectHeader::of(object);
-        let (label, name) = (header.kind_label(), header.metadata.name);
-        match output {
-            Some(form) => form.print(object, &label),
-            None => output::line(&format!("{label}/{name} created{suffix}")),
-        }
-    })
 }

@@ -3,22 +3,17 @@
 use client::ListWatchUpdate;
 use serde_json::Value;
 
-use super::Args;
+use super::{Args, GetFormat, GetTarget};
 use crate::cluster::{ACCEPT_TABLE, ClusterConnection, JSON};
 use crate::exit::CliResult;
 use crate::follow::ChangeFeed;
 use crate::output::table::{self, TableStyle};
 use crate::output::{self, Grid, OutputFormat};
-use crate::target::ResourceArg;
 
 /// Prints the current objects and every change, until interrupted.
-pub(super) async fn run(
-    cluster: &ClusterConnection,
-    args: &Args,
-    target: &ResourceArg,
-) -> CliResult {
+pub(super) async fn run(cluster: &ClusterConnection, args: &Args, target: &GetTarget) -> CliResult {
     let mut printer = Printer::new(args, target);
-    let path = args.collection_path(cluster, target);
+    let path = args.collection_path(target);
     let mut feed = ChangeFeed::new(cluster, path, printer.accept);
     loop {
         match feed.next().await? {
@@ -32,7 +27,7 @@ pub(super) async fn run(
 
 struct Printer<'a> {
     args: &'a Args,
-    target: &'a ResourceArg,
+    target: &'a GetTarget,
     accept: &'static str,
     grid: Grid,
     columns: Value,
@@ -40,33 +35,38 @@ struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    fn new(args: &'a Args, target: &'a ResourceArg) -> Self {
-        let as_table = matches!(args.output, None | Some(OutputFormat::Wide));
-        let accept = if as_table { ACCEPT_TABLE } else { JSON };
+    fn new(args: &'a Args, target: &'a GetTarget) -> Self {
+        let accept = if args.is_table() { ACCEPT_TABLE } else { JSON };
         Self {
             args,
             target,
             accept,
-            grid: Grid::default(),
+            grid: args
+                .output
+                .as_ref()
+                .map(|form| form.grid(args.no_headers))
+                .unwrap_or_default(),
             columns: Value::Null,
             header_printed: false,
         }
     }
 
-    fn style(&self) -> TableStyle<'static> {
+    fn style(&self) -> TableStyle<'a> {
         self.args.style(&self.target.kind, "")
     }
 
     /// Prints an object or the rows of a table.
     fn print(&mut self, item: &Value) -> CliResult {
         if self.accept == ACCEPT_TABLE {
-            self.print_table(item)
+            self.add_table(item);
         } else {
-            self.print_object(item)
+            self.print_object(item)?;
         }
+        let lines = self.grid.drain();
+        lines.iter().try_for_each(|line| output::line(line))
     }
 
-    fn print_table(&mut self, table: &Value) -> CliResult {
+    fn add_table(&mut self, table: &Value) {
         let style = self.style();
         // Only the first table of a watch carries the columns.
         if table["columnDefinitions"]
@@ -81,21 +81,16 @@ impl<'a> Printer<'a> {
             self.header_printed = true;
         }
         rows.into_iter().for_each(|row| self.grid.add_row(row));
-        self.grid
-            .drain()
-            .iter()
-            .try_for_each(|line| output::line(line))
     }
 
-    fn print_object(&self, object: &Value) -> CliResult {
+    fn print_object(&mut self, object: &Value) -> CliResult {
         let object = super::with_type_meta(object.clone(), &self.target.kind);
-        match &self.args.output {
-            Some(form @ OutputFormat::Yaml(_)) => {
-                output::line("---")?;
-                form.print(&object, "")
-            }
-            Some(form) => form.print(&object, &self.target.kind.label()),
-            None => Ok(()),
+        let Some(form) = &self.args.output else {
+            return Ok(());
+        };
+        if matches!(form, GetFormat::Common(OutputFormat::Yaml(_))) {
+            output::line("---")?;
         }
+        form.print(&object, &self.target.kind.label(), &mut self.grid)
     }
 }

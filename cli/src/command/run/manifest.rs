@@ -23,6 +23,9 @@ pub(super) struct TaskFlags {
     /// Override the image's entrypoint
     #[arg(long, value_name = "PROGRAM", requires = "image")]
     entrypoint: Option<String>,
+    /// COMMAND replaces the image's entrypoint, as in kubectl
+    #[arg(long = "command", requires = "command", conflicts_with = "entrypoint")]
+    is_command: bool,
     /// Framework that schedules the task; `default` is created if it does not exist
     #[arg(long, value_name = "NAME", default_value = DEFAULT_FRAMEWORK)]
     framework: String,
@@ -41,6 +44,9 @@ pub(super) struct TaskFlags {
     /// Publish a port: [[ADDRESS:]HOST_PORT:]TASK_PORT[/udp]; may be repeated
     #[arg(short, long, value_name = "PORT:PORT")]
     publish: Vec<String>,
+    /// Port on which the task listens, for `stoa expose`; it is not published
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
     /// Mount a path of the agent (HOST_PATH:TASK_PATH[:ro]) or an empty directory (TASK_PATH); may
     /// be repeated
     #[arg(short, long, value_name = "PATH:PATH")]
@@ -51,7 +57,7 @@ pub(super) struct TaskFlags {
     /// Working directory
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
-    /// host, none, bridge, or a CNI configuration [default: bridge with --publish, else host]
+    /// host, none, bridge, or a CNI configuration [default: bridge with --publish or --port, else host]
     #[arg(long, value_name = "MODE")]
     network: Option<String>,
     /// Mount the root file system read-only
@@ -96,9 +102,9 @@ pub(super) fn task_manifest(
         }
     };
     set("framework", json!(flags.framework));
-    if flags.image.is_some() {
+    set("image", json!(flags.image));
+    if flags.image.is_some() && !flags.is_command {
         let program: Vec<&String> = flags.entrypoint.iter().collect();
-        set("image", json!(flags.image));
         set("command", json!(program));
         set("args", json!(command));
     } else {
@@ -107,7 +113,8 @@ pub(super) fn task_manifest(
     set("imagePullPolicy", json!(flags.pull));
     set("resources", resources(flags));
     set("env", Value::Object(parse_env(&flags.env)));
-    let ports = parse_each("--publish", &flags.publish, parse_port)?;
+    let mut ports = parse_each("--publish", &flags.publish, parse_port)?;
+    ports.extend(flags.port.map(|port| json!({"containerPort": port})));
     set("network", network(flags, !ports.is_empty()));
     set("ports", Value::Array(ports));
     let volumes = parse_each("--volume", &flags.volume, parse_volume)?;
@@ -277,9 +284,9 @@ fn parse_volume(text: &str) -> Result<(Value, Value), String> {
     }
 }
 
-fn network(flags: &TaskFlags, is_published: bool) -> Value {
+fn network(flags: &TaskFlags, has_ports: bool) -> Value {
     let mode = match flags.network.as_deref() {
-        None if is_published => "Bridge",
+        None if has_ports => "Bridge",
         None => return Value::Null,
         Some("host") => "Host",
         Some("none") => "None",
@@ -371,6 +378,10 @@ mod tests {
             (
                 "--image i --entrypoint sh -- -c x",
                 json!({"image": "i", "command": ["sh"], "args": ["-c", "x"]}),
+            ),
+            (
+                "--image i --port 80 --command -- sh x",
+                json!({"image": "i", "command": ["sh", "x"], "network": {"mode": "Bridge"}, "ports": [{"containerPort": 80}]}),
             ),
             (
                 "--cpus 2 -m 512m --gpus 1 -- a",

@@ -1,0 +1,234 @@
+//! The manifests of `stoa create configmap` and `stoa create secret`. No error shows a value.
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use manifests::names;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use serde_json::{Value, json};
+
+use crate::command::write::key_value;
+use crate::exit::{CliError, CliResult};
+
+/// A key and its value.
+type DataEntry = (String, Vec<u8>);
+
+/// The name and the entries of a ConfigMap or Secret.
+#[derive(Debug, clap::Args)]
+pub(super) struct DataFlags {
+    /// Name of the object
+    name: String,
+    /// An entry; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    from_literal: Vec<String>,
+    /// A file as an entry, by default under its name, or each file of a directory; may be repeated
+    #[arg(long, value_delimiter = ',', value_name = "[KEY=]PATH")]
+    from_file: Vec<String>,
+    /// A file with a KEY=VALUE on each line; may be repeated
+    #[arg(long, value_delimiter = ',', value_name = "FILE")]
+    from_env_file: Vec<PathBuf>,
+}
+
+/// The types of Secret.
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum SecretCommand {
+    /// Create a Secret from files or literal values
+    Generic {
+        #[command(flatten)]
+        data: DataFlags,
+        /// Type of the Secret [default: Opaque]
+        #[arg(long = "type", value_name = "TYPE")]
+        type_: Option<String>,
+    },
+    /// Create a Secret with a certificate and its key
+    Tls {
+        /// Name of the Secret
+        name: String,
+        /// PEM file with the certificate chain
+        #[arg(long, value_name = "FILE")]
+        cert: PathBuf,
+        /// PEM file with the private key
+        #[arg(long, value_name = "FILE")]
+        key: PathBuf,
+    },
+    /// Create a Secret for imagePullSecrets
+    DockerRegistry(RegistryLoginFlags),
+}
+
+/// Flags of `create secret docker-registry`.
+#[derive(Debug, clap::Args)]
+pub(super) struct RegistryLoginFlags {
+    /// Name of the Secret
+    name: String,
+    /// Address of the registry
+    #[arg(
+        long,
+        default_value = "https://index.docker.io/v1/",
+        value_name = "HOST"
+    )]
+    docker_server: String,
+    /// User name
+    #[arg(long, value_name = "USER")]
+    docker_username: String,
+    /// Password or token
+    #[arg(long, allow_hyphen_values = true, value_name = "PASSWORD")]
+    docker_password: String,
+    /// Email address
+    #[arg(long, value_name = "EMAIL")]
+    docker_email: Option<String>,
+}
+
+impl DataFlags {
+    pub(super) fn config_map(self) -> CliResult<Value> {
+        let mut map = ConfigMap::default();
+        for (key, value) in self.entries()? {
+            match String::from_utf8(value) {
+                Ok(text) => _ = map.data.get_or_insert_default().insert(key, text),
+                Err(binary) => {
+                    let bytes = ByteString(binary.into_bytes());
+                    map.binary_data.get_or_insert_default().insert(key, bytes);
+                }
+            }
+        }
+        map.metadata.name = Some(self.name);
+        Ok(json!(map))
+    }
+
+    fn entries(&self) -> CliResult<BTreeMap<String, Vec<u8>>> {
+        let mut all = Vec::new();
+        for literal in &self.from_literal {
+            let pair = key_value(literal);
+            let (key, value) = pair.map_err(|e| CliError::usage(format!("--from-literal: {e}")))?;
+            all.push((key, value.into_bytes()));
+        }
+        for source in &self.from_file {
+            all.extend(file_entries(source)?);
+        }
+        for file in &self.from_env_file {
+            all.extend(env_file_entries(file)?);
+        }
+        let mut entries = BTreeMap::new();
+        for (key, value) in all {
+            if let Some(problem) = names::data_key(&key) {
+                return Err(CliError::new(format!(
+                    "{key:?} is not a valid key: {problem}"
+                )));
+            }
+            if entries.insert(key.clone(), value).is_some() {
+                return Err(CliError::new(format!("the key {key:?} is specified twice")));
+            }
+        }
+        Ok(entries)
+    }
+}
+
+fn file_entries(source: &str) -> CliResult<Vec<DataEntry>> {
+    if let Some((key, path)) = source.split_once('=') {
+        return Ok(vec![(key.to_owned(), read(Path::new(path))?)]);
+    }
+    let entry = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        Ok((name.into_owned(), read(path)?))
+    };
+    let path = Path::new(source);
+    if !path.is_dir() {
+        return Ok(vec![entry(path)?]);
+    }
+    let files = std::fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let files = files
+        .map_err(|e| unreadable(path).with_cause(e))?
+        .into_iter();
+    let files = files.filter(|file| file.file_type().is_ok_and(|it| it.is_file()));
+    files.map(|file| entry(&file.path())).collect()
+}
+
+/// Reads lines of `KEY=VALUE`. Quotes are part of the value. A key alone takes its value from the
+/// environment.
+fn env_file_entries(file: &Path) -> CliResult<Vec<DataEntry>> {
+    let text = String::from_utf8(read(file)?).map_err(|e| unreadable(file).with_cause(e))?;
+    let lines = text.trim_start_matches('\u{feff}').lines();
+    let lines = lines.map(str::trim_start).zip(1..);
+    let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+    let entries = lines.map(|(line, number)| {
+        let (key, value) = (line.split_once('=')).map_or((line, None), |(k, v)| (k, Some(v)));
+        if names::data_key(key).is_some() {
+            let file = file.display();
+            return Err(CliError::new(format!(
+                "{file}, line {number}: expected KEY=VALUE"
+            )));
+        }
+        let inherited = || std::env::var_os(key).unwrap_or_default().into_vec();
+        Ok((key.to_owned(), value.map_or_else(inherited, Vec::from)))
+    });
+    entries.collect()
+}
+
+fn read(file: &Path) -> CliResult<Vec<u8>> {
+    std::fs::read(file).map_err(|e| unreadable(file).with_cause(e))
+}
+
+fn unreadable(path: &Path) -> CliError {
+    CliError::new(format!("{} cannot be read", path.display()))
+}
+
+impl SecretCommand {
+    pub(super) fn manifest(self) -> CliResult<Value> {
+        let (entries, name, type_) = match self {
+            Self::Generic { data, type_ } => (data.entries()?, data.name, type_),
+            Self::Tls { name, cert, key } => {
+                let (cert, key) = (read(&cert)?, read(&key)?);
+                check_key_pair(&cert, &key).map_err(CliError::new)?;
+                let entries = [("tls.crt".to_owned(), cert), ("tls.key".to_owned(), key)];
+                (entries.into(), name, Some("kubernetes.io/tls".to_owned()))
+            }
+            Self::DockerRegistry(flags) => {
+                let entries = [(".dockerconfigjson".to_owned(), flags.docker_config())];
+                let type_ = "kubernetes.io/dockerconfigjson".to_owned();
+                (entries.into(), flags.name, Some(type_))
+            }
+        };
+        let data = entries.into_iter();
+        let data: BTreeMap<_, _> = data.map(|(key, value)| (key, ByteString(value))).collect();
+        Ok(json!(Secret {
+            metadata: ObjectMeta {
+                name: Some(name),
+                ..ObjectMeta::default()
+            },
+            data: (!data.is_empty()).then_some(data),
+            type_,
+            ..Secret::default()
+        }))
+    }
+}
+
+fn check_key_pair(cert: &[u8], key: &[u8]) -> Result<(), &'static str> {
+    let cert =
+        CertificateDer::from_pem_slice(cert).or(Err("--cert contains no PEM certificate"))?;
+    let key = PrivateKeyDer::from_pem_slice(key).or(Err("--key contains no PEM private key"))?;
+    // A key of a type that ring lacks may still suit the program that reads the Secret.
+    match CertifiedKey::from_der(vec![cert], key, &rustls::crypto::ring::default_provider()) {
+        Err(rustls::Error::InconsistentKeys(_)) => Err("--key is not the key of --cert"),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+impl RegistryLoginFlags {
+    fn docker_config(&self) -> Vec<u8> {
+        let (user, password) = (&self.docker_username, &self.docker_password);
+        let auth = STANDARD.encode(format!("{user}:{password}"));
+        let mut login = json!({"username": user, "password": password, "auth": auth});
+        if let Some(email) = &self.docker_email {
+            login["email"] = json!(email);
+        }
+        let config = json!({"auths": {&self.docker_server: login}});
+        config.to_string().into_bytes()
+    }
+}

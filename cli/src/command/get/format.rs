@@ -1,0 +1,110 @@
+//! The output formats that only `get` has, and the order of `--sort-by`.
+
+use std::str::FromStr;
+
+use manifests::jsonpath::JsonPathExpr;
+use manifests::resources::Milli;
+use serde_json::Value;
+
+use crate::exit::{CliError, CliResult};
+use crate::output::go_template::{GoTemplate, go_format};
+use crate::output::{self, Grid, OutputFormat};
+
+/// An output format of `get`.
+#[derive(Clone, Debug)]
+pub(super) enum GetFormat {
+    /// A format that other commands have too.
+    Common(OutputFormat),
+    /// The heading and the path of each column.
+    Columns(Vec<(String, JsonPathExpr)>),
+    /// `None` if the template is in `--template`.
+    Template(Option<GoTemplate>),
+}
+
+impl FromStr for GetFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let column = |text: &str| {
+            let (heading, path) = text.split_once(':').ok_or("expected HEADING:PATH,...")?;
+            Ok((heading.to_owned(), JsonPathExpr::parse(path)?))
+        };
+        match text.split_once('=').unwrap_or((text, "")) {
+            ("go-template" | "template", "") => Ok(Self::Template(None)),
+            ("go-template" | "template", template) => Ok(Self::Template(Some(template.parse()?))),
+            ("custom-columns", columns) => {
+                let columns: Result<_, String> = columns.split(',').map(column).collect();
+                columns.map(Self::Columns)
+            }
+            ("jsonpath", _) => text.parse().map(Self::Common),
+            _ => text.parse().map(Self::Common).map_err(|_common: String| {
+                "use wide, yaml, json, name, jsonpath=, custom-columns= or go-template=".to_owned()
+            }),
+        }
+    }
+}
+
+impl GetFormat {
+    /// Returns a grid with the headings of the custom columns, if there are any.
+    pub(super) fn grid(&self, no_headers: bool) -> Grid {
+        let mut grid = Grid::default();
+        if let (Self::Columns(columns), false) = (self, no_headers) {
+            grid.add_row(columns.iter().map(|(heading, _)| heading.clone()).collect());
+        }
+        grid
+    }
+
+    /// Prints an object or a List. With custom columns, adds the object's row to `grid` instead.
+    pub(super) fn print(&self, object: &Value, label: &str, grid: &mut Grid) -> CliResult {
+        match self {
+            Self::Common(form) => form.print(object, label),
+            Self::Columns(columns) => {
+                let cells = columns.iter().map(|(_, path)| match &path.all(object)[..] {
+                    [] => "<none>".to_owned(),
+                    found => found
+                        .iter()
+                        .map(|it| go_format(it))
+                        .collect::<Vec<_>>()
+                        .join(","),
+                });
+                grid.add_row(cells.collect());
+                Ok(())
+            }
+            Self::Template(template) => {
+                let mut text = Vec::new();
+                let rendered = template
+                    .iter()
+                    .try_for_each(|it| it.render(object, &mut text));
+                rendered.map_err(|e| CliError::new("the template failed").with_cause(e))?;
+                output::raw(&text)
+            }
+        }
+    }
+}
+
+/// Sorts items by a field of their objects. Those without the field come first.
+pub(super) fn sort_by<T>(
+    items: &mut [T],
+    path: &JsonPathExpr,
+    object: impl Fn(&T) -> &Value,
+) -> CliResult {
+    if !items.is_empty() && items.iter().all(|it| path.first(object(it)).is_none()) {
+        return Err(CliError::new("no object has the field of --sort-by")
+            .hint("`stoa explain KIND` lists the fields"));
+    }
+    items.sort_by_cached_key(|it| path.first(object(it)).map(sort_key));
+    Ok(())
+}
+
+/// Orders numbers and quantities by value, and anything else as text.
+fn sort_key(value: &Value) -> (Option<i128>, Option<String>) {
+    let quantity = || Some(value.as_str()?.parse::<Milli>().ok()?.get().into());
+    match value
+        .as_f64()
+        .map(|it| (it * 1e3) as i128)
+        .or_else(quantity)
+    {
+        None if !value.is_null() => (None, Some(go_format(value))),
+        amount => (amount, None),
+    }
+}
