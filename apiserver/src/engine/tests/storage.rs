@@ -75,7 +75,7 @@ const DEFAULTS: &str = r#"
     csinodes ; /spec/drivers/0/nodeID ; "n" ; x|1|0s
     csistoragecapacities ; /capacity ; "2Ti" ; x|gold|2Ti
     volumeattachments ; /status ; {"attached":false} ; x|d.example|v|a1|false|0s
-    statefulsets ; /spec/volumeClaimTemplates/0/spec/volumeMode ; "Filesystem" ; x|0/1|0s|c|app:1
+    statefulsets ; /spec/volumeClaimTemplates/0/spec/volumeMode ; "Filesystem" ; x|0/1|0s|c|app:1|Progressing
 "#;
 
 #[tokio::test]
