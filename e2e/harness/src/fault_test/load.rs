@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::node::{CallError, StoreNodeClient};
-use crate::{TestError, TestResult, wait};
+use crate::{TestError, TestResult, error, wait};
 
 /// Interval at which due writes are sent.
 const TICK: Duration = Duration::from_millis(2);
@@ -123,6 +123,23 @@ impl WriteLoad {
         .await
     }
 
+    /// Waits for the outcomes of the writes that are in flight now. Sending continues.
+    ///
+    /// # Errors
+    /// Fails on timeout.
+    pub(crate) async fn wait_for_in_flight(&self) -> TestResult<()> {
+        let next = self.shared.log().next_number;
+        let sent = next.saturating_sub(self.shared.config.first_number);
+        wait::until("the in-flight writes", DRAIN_TIMEOUT, async || {
+            let log = self.shared.log();
+            let acked = log.acks.iter().map(|ack| ack.number);
+            let ended = acked.chain(log.failed.iter().map(|(number, _)| *number));
+            let ended = ended.filter(|number| *number < next).count() as u64;
+            error::ensure(ended == sent, || format!("{ended} of {sent} have ended"))
+        })
+        .await
+    }
+
     /// Stops sending, waits for in-flight writes and returns all outcomes.
     ///
     /// # Errors
@@ -156,8 +173,9 @@ async fn send_at_rate(shared: Arc<WriteLoadState>, stop: CancellationToken) -> u
         let free = (shared.config.rate as usize).saturating_sub(shared.in_flight.len());
         for _ in (std::mem::replace(&mut was_due, due)..due).take(free) {
             let write = write(Arc::clone(&shared), shared.config.first_number + sent);
-            shared.in_flight.spawn(write);
             sent += 1;
+            shared.log().next_number = shared.config.first_number + sent;
+            shared.in_flight.spawn(write);
         }
     }
     shared.config.first_number + sent

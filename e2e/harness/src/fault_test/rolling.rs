@@ -43,6 +43,8 @@ pub async fn run(options: &Options) -> TestResult<TestReport> {
             cluster.stop(&name).await?;
             cluster.restart(&name)?;
             cluster.wait_serving(&name).await?;
+            // A write that this restart has interrupted must not lose its only retry to the next.
+            load.wait_for_in_flight().await?;
             let role = if led { "the leader" } else { "a follower" };
             eprintln!("round {round}: `{name}`, {role}, was stopped and is back");
         }
