@@ -273,7 +273,29 @@ impl Allocator {
                 here && exclusive.is_some_and(|r| !is_within(&entry.pool, &r.pool))
             });
         outdated.extend(unwanted.map(|entry| entry.key.clone()));
+        if !after.is_subset(&before) {
+            outdated.extend(self.offers_beyond_limits());
+        }
         self.rescind_all(outdated)
+    }
+
+    /// Returns the offers of unreserved resources to pools that are above a limit, with what is
+    /// reserved for them. They were made before the ledger knew of the reservation.
+    fn offers_beyond_limits(&self) -> impl Iterator<Item = ObjectKey> {
+        let beyond = self.offers.iter().filter(|offer| {
+            let account = self.ledger.account(&offer.target.agent);
+            let within = || {
+                self.shares.within_limits_with_reserved(
+                    &self.ledger,
+                    &offer.pool,
+                    None,
+                    &offer.charged,
+                )
+            };
+            account.reserved_for(&offer.target.source).is_none()
+                && within().is_err_and(|excess| excess.used > excess.limit)
+        });
+        beyond.map(|offer| offer.key.clone())
     }
 
     /// Handles a change of a framework.

@@ -81,14 +81,16 @@ impl<'a> ReservationHeadroom<'a> {
         for (pool, has) in &self.levels {
             let more = after.unused_reserved(&pool.name).saturating_add(&leaving);
             let more = more.saturating_sub(&before.unused_reserved(&pool.name));
-            let without_offers = |limit| match reservation.mesos.is_empty() {
-                true => Err(limit),
-                false => check_limits(
-                    pool,
-                    &has.saturating_sub(&offered_to(cache, &pool.name)),
-                    &more,
-                ),
-            };
+            // An offer may have been made while the agent was chosen. The allocator rescinds it.
+            let without_offers =
+                |limit| match !reservation.mesos.is_empty() || reservation.is_on(agent) {
+                    false => Err(limit),
+                    true => check_limits(
+                        pool,
+                        &has.saturating_sub(&offered_to(cache, &pool.name, reservation)),
+                        &more,
+                    ),
+                };
             let within = check_limits(pool, has, &more).or_else(without_offers);
             within.map_err(ReservationObstacle::Limit)?;
             sums.push((*pool, has.saturating_add(&more)));
@@ -99,12 +101,14 @@ impl<'a> ReservationHeadroom<'a> {
 }
 
 /// Returns the unreserved resources in offers to the pool and its descendants. A reservation of the
-/// Mesos API takes its resources from those, so they must not count against it.
-fn offered_to(cache: &ObjectCache, pool: &str) -> Resources {
+/// Mesos API takes its resources from those, so they must not count against it. What is offered on an
+/// exclusively reserved agent counts as reserved.
+fn offered_to(cache: &ObjectCache, pool: &str, reservation: &CachedReservation) -> Resources {
     let offers = cache
         .offers
         .iter()
-        .filter(|offer| is_within(&offer.pool, pool));
+        .filter(|offer| is_within(&offer.pool, pool))
+        .filter(|offer| !(reservation.exclusive && reservation.is_on(&offer.agent)));
     offers.fold(Resources::default(), |sum, offer| {
         let reserved = offer.reserved.values();
         let rest = reserved.fold(offer.resources.clone(), |rest, part| {

@@ -323,3 +323,40 @@ proptest! {
         chaos.heal();
     }
 }
+
+/// An offer that is made while a reservation takes an agent brings the pool above its limit. The offer
+/// must go, or the reservation would drop and take the agent by turns.
+#[test]
+fn an_offer_and_a_reservation_race_for_a_pools_limit() {
+    use ChaosAction::*;
+    #[rustfmt::skip]
+    let acts = [
+    (Deliver, 353), (Delete, 809), (Serve, 182), (Step, 584), (Cordon, 72), (Step, 535), (Step, 685), (Response, 51),
+    (Decline, 545), (Change, 416), (Advance, 506), (Deliver, 813), (Advance, 296), (Deliver, 799), (Relist, 687),
+    (Advance, 548), (Limit, 140), (Return, 403), (Response, 891), (Deliver, 373), (Deliver, 527), (Advance, 506),
+    (Pass, 395), (Step, 638), (Step, 259), (Response, 115), (Serve, 91), (Deliver, 531), (Deliver, 518), (Deliver, 478),
+    (Deliver, 35), (Response, 769), (Deliver, 274), (Reserve, 411), (Deliver, 907), (Response, 697), (Create, 435),
+    (Deliver, 739), (Deliver, 80), (Create, 206), (Touch, 791), (Pass, 308), (Return, 773), (Deliver, 936),
+    (Decline, 281), (Step, 310), (Step, 433), (Deliver, 990), (Deliver, 677), (Create, 673), (Response, 27),
+    (Step, 837), (Step, 154), (Deliver, 340), (Touch, 538), (Response, 326), (Response, 851), (Step, 811),
+    (Advance, 523), (Create, 998), (Deliver, 820), (Deliver, 451), (Deliver, 523), (Deliver, 358), (Accept, 610),
+    (Response, 756), (Delete, 229), (Deliver, 418), (Serve, 256), (Advance, 418), (Deliver, 616), (Step, 569),
+    (Accept, 378), (Deliver, 204), (Deliver, 542), (Step, 288), (Response, 662), (Accept, 560), (Deliver, 621),
+    (Serve, 741), (Deliver, 33), (Serve, 794), (Step, 509), (Response, 836), (Step, 628), (Step, 711), (Deliver, 973),
+    (Response, 816), (Deliver, 617), (Deliver, 217), (Serve, 434), (Touch, 705), (Deliver, 454), (Deliver, 548),
+    (Response, 81), (Return, 695), (Deliver, 38), (Deliver, 936), (Accept, 630), (Deliver, 980), (Touch, 645),
+    (Deliver, 484), (Response, 793), (Deliver, 516), (Deliver, 219), (Deliver, 255), (Serve, 680), (Step, 501),
+    (Reserve, 856), (Change, 902), (Deliver, 910), (Serve, 663), (Touch, 402), (Reserve, 633), (Deliver, 451),
+    (Deliver, 819), (Response, 449), (Deliver, 275), (Relist, 352), (Accept, 658), (Deliver, 260), (Return, 157),
+    (Deliver, 670), (Advance, 124), (Accept, 643), (Deliver, 401), (Step, 531), (Deliver, 82), (Advance, 847),
+    (Deliver, 11), (Serve, 586), (Step, 680), (Deliver, 469), (Accept, 494), (Pass, 108), (Step, 356), (Response, 842),
+    (Serve, 883), (Deliver, 323), (Response, 948), (Response, 2), (Deliver, 468), (Response, 765), (Response, 491),
+    (Serve, 399), (Limit, 576), (Decline, 288), (Step, 566), (Step, 419), (Unreserve, 64), (Deliver, 205), (Serve, 667),
+    (Silence, 884), (Serve, 783),
+    ];
+    let mut chaos = ChaosFixture::new();
+    for (act, choice) in acts {
+        chaos.act(act, choice);
+    }
+    chaos.heal();
+}
