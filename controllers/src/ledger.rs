@@ -151,6 +151,18 @@ impl Ledger {
         });
     }
 
+    /// Charges one Pod address to the agent.
+    pub(crate) fn charge_address(&mut self, agent: &ObjectName) {
+        self.update_account(agent, false, |account| account.addresses += 1);
+    }
+
+    /// Releases one Pod address.
+    pub(crate) fn release_address(&mut self, agent: &ObjectName) {
+        self.update_account(agent, true, |account| {
+            account.addresses = account.addresses.saturating_sub(1)
+        });
+    }
+
     /// Sets or clears the charge of a Volume.
     pub(crate) fn set_volume(
         &mut self,

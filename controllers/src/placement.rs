@@ -211,6 +211,14 @@ pub(crate) fn check_fit(
         ));
     }
     let source = find_source(account, request)?;
+    let bridged = request
+        .shapes
+        .iter()
+        .filter(|shape| shape.is_bridged)
+        .count();
+    if bridged > agent.pod_addresses.saturating_sub(account.used_addresses()) as usize {
+        return Err(PlacementObstacle::NoAddress(agent.pod_addresses));
+    }
     // Inter-task affinity and topology spread are checked last because they are the most expensive
     // checks.
     for shape in &request.shapes {

@@ -99,6 +99,7 @@ impl ClosestAgent {
         use PlacementObstacle as Obstacle;
         let remedy = match obstacle {
             Obstacle::PortTaken(_)
+            | Obstacle::NoAddress(_)
             | Obstacle::Reserved(..)
             | Obstacle::Held(_)
             | Obstacle::Insufficient => AgentRemedy::Capacity,

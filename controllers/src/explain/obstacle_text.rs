@@ -45,6 +45,7 @@ pub(super) fn describe_obstacle(
         | PlacementObstacle::NotOffered(_)
         | PlacementObstacle::NodePort(_)
         | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),
+        PlacementObstacle::NoAddress(_) => (Cause::Insufficient, text_of()),
         PlacementObstacle::PortTaken(ports) => (
             Cause::Insufficient,
             format!("already has port {ports} in use"),

@@ -77,6 +77,8 @@ pub struct AgentAccount {
     pub(super) volumes: BTreeMap<ObjectKey, VolumeCharge>,
     /// Capacity that only some tasks may take. It is not subtracted from `free`.
     pub(super) soft_holds: Vec<SoftHold>,
+    /// The number of Pod addresses that tasks have. Offers have none, and they count in no share.
+    pub(super) addresses: u32,
     /// Free unreserved resources.
     free: Resources,
     /// How loaded the agent is.
@@ -108,6 +110,7 @@ impl AgentAccount {
             holds: BTreeMap::new(),
             volumes: BTreeMap::new(),
             soft_holds: Vec::new(),
+            addresses: 0,
             free: Resources::default(),
             load: AgentLoad::ZERO,
             journal_stamp: 0,
@@ -130,7 +133,8 @@ impl AgentAccount {
     pub(super) fn is_empty(&self) -> bool {
         let idle = self.unreserved.is_zero()
             && self.charged_by_reservation.is_empty()
-            && self.ports.is_empty();
+            && self.ports.is_empty()
+            && self.addresses == 0;
         !self.open
             && self.total.is_zero()
             && self.holds.is_empty()
@@ -214,9 +218,15 @@ impl AgentAccount {
     /// Releases the charges of all tasks and offers.
     pub(super) fn release_all_but_volumes(&mut self) {
         (self.unreserved, self.charged_by_reservation, self.ports) = Default::default();
+        self.addresses = 0;
         for (key, volume) in self.volumes.clone() {
             self.charge(&ChargeOwner::Volume(key), &volume.source, &volume.amount);
         }
+    }
+
+    /// Returns the number of Pod addresses that tasks have.
+    pub(crate) fn used_addresses(&self) -> u32 {
+        self.addresses
     }
 
     /// Returns the Volumes that tasks can mount.

@@ -17,6 +17,7 @@ impl AgentAccount {
             split_by_source(task.charged_resources(), sources, |source, part| {
                 account.release(&owner, source, part)
             });
+            account.addresses = account.addresses.saturating_sub(task.has_address().into());
         }
         account.recompute_free();
         account
@@ -33,6 +34,7 @@ impl AgentAccount {
             split_by_source(task.charged_resources(), sources, |source, part| {
                 account.charge(&owner, source, part)
             });
+            account.addresses += u32::from(task.has_address());
         }
         account.recompute_free();
         account
@@ -60,6 +62,7 @@ impl AgentAccount {
         let mut account = self.clone();
         let amount = account.resolve_request(source, &task.shape, &Ranges::default());
         account.charge(&ChargeOwner::Task(task.meta.uid.clone()), source, &amount);
+        account.addresses += u32::from(task.has_address());
         account.recompute_free();
         account
     }

@@ -233,6 +233,7 @@ impl Cacheable for CachedAgent {
         Self {
             name: name(&kind.metadata),
             meta: meta(&kind.metadata),
+            pod_addresses: status.pod_addresses(),
             phase: status.phase,
             since_ms: status
                 .since

@@ -264,6 +264,8 @@ pub struct CachedAgent {
     pub reserved: Vec<(ObjectName, Resources)>,
     /// Resources available to tasks.
     pub allocatable: Resources,
+    /// The number of Pod addresses that it has.
+    pub pod_addresses: u32,
     /// Conditions as stored.
     pub conditions: Vec<Condition>,
     /// The cluster to which the agent has reported all its runs.

@@ -151,6 +151,15 @@ impl HasLabels for CachedTask {
 }
 
 impl CachedTask {
+    /// Whether the task takes a Pod address. The tasks of an executor use the executor's.
+    pub(crate) fn has_address(&self) -> bool {
+        self.shape.is_bridged
+            && self
+                .executor
+                .as_ref()
+                .is_none_or(|own| *own == self.key.name)
+    }
+
     /// Whether the task holds resources on an agent.
     #[must_use]
     pub fn is_active(&self) -> bool {

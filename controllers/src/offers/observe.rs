@@ -47,6 +47,17 @@ impl Allocator {
         let replaced = delta.old.as_ref().map(uid) != delta.new.as_ref().map(uid);
         let before = delta.old.as_deref().and_then(task_charge);
         let after = delta.new.as_deref().and_then(task_charge);
+        let [left, taken] = [(&before, &delta.old), (&after, &delta.new)].map(|(charge, task)| {
+            let (target, _) = charge.as_ref()?;
+            task.as_ref()?.has_address().then_some(&target.agent)
+        });
+        if left != taken {
+            left.into_iter()
+                .for_each(|agent| self.ledger.release_address(agent));
+            taken
+                .into_iter()
+                .for_each(|agent| self.ledger.charge_address(agent));
+        }
         let mut presumed = None;
         let [reserved_before, reserved] =
             [&delta.old, &delta.new].map(|task| Some(&task.as_ref()?.reserved));

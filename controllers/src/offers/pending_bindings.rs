@@ -33,6 +33,8 @@ pub struct PendingBinding {
     attempt: u32,
     /// The id of the shape that was placed.
     shape_id: u64,
+    /// Whether a Pod address is charged too.
+    has_address: bool,
     /// How often the binding was sent again after a conflict.
     resends: u32,
     /// The task's resourceVersion after the binding, once the server has responded.
@@ -47,6 +49,7 @@ impl PendingBinding {
             uid: task.meta.uid.clone(),
             attempt: task.attempt,
             shape_id: task.shape.id,
+            has_address: task.has_address(),
             resends: 0,
             version: None,
         }
@@ -110,6 +113,9 @@ impl Allocator {
             &amount,
         );
         self.ledger.add_task(&target.agent, task);
+        if task.has_address() {
+            self.ledger.charge_address(&target.agent);
+        }
         let pending_binding = PendingBinding::new(task, target, amount);
         self.pending_bindings
             .entries
@@ -128,6 +134,9 @@ impl Allocator {
         );
         self.ledger
             .remove_task(&pending_binding.target.agent, &pending_binding.uid);
+        if pending_binding.has_address {
+            self.ledger.release_address(&pending_binding.target.agent);
+        }
         Some(pending_binding)
     }
 

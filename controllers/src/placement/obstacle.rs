@@ -45,6 +45,8 @@ pub(crate) enum PlacementObstacle {
     Held(SoftHoldOwner),
     /// The agent has too little free capacity.
     Insufficient,
+    /// Too few of the agent's Pod addresses, of which it has this many, are free.
+    NoAddress(u32),
     /// An inter-task affinity or topology spread rule is violated.
     InterTaskAffinity(AffinityViolation),
 }
@@ -88,6 +90,9 @@ impl PlacementObstacle {
             Self::NodePort(ports) => Some(format!(
                 "has port {ports} as the node port of a Service; choose another host port"
             )),
+            Self::NoAddress(count) => {
+                Some(format!("has too few of its {count} Pod addresses free"))
+            }
             Self::Maintenance(when) => Some(when.clone()),
             Self::InterTaskAffinity(violation) => Some(violation.to_string()),
             Self::NotReady

@@ -95,6 +95,20 @@ pub struct AgentSpec {
     pub reserved: Vec<Reserved>,
 }
 
+impl AgentStatus {
+    /// Returns the number of Pod addresses in the agent's block. Until the agent has claimed one,
+    /// that of a default block is assumed.
+    #[must_use]
+    pub fn pod_addresses(&self) -> u32 {
+        let block = self
+            .pod_cidr
+            .as_ref()
+            .and_then(|text| text.parse::<crate::subnet::Subnet>().ok());
+        // Pods get neither the first address, nor the gateway's, nor the last.
+        block.map_or(1_021, |block| (!block.mask().to_bits()).saturating_sub(2))
+    }
+}
+
 impl Agent {
     /// Returns what constraints and node selectors match: the attributes, then the object's labels,
     /// then those of the CSI plugins, the operating system and architecture, in that order of

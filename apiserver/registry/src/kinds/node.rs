@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::kinds::{Agent, AgentPhase, AgentStatus};
 use manifests::names;
 use manifests::resources::ResourceList;
-use manifests::subnet::Subnet;
+
 use manifests::validate::placement::EFFECTS;
 use objects::status::StatusCause;
 use serde_json::Value;
@@ -22,9 +22,6 @@ use super::{AgeFormatter, KindStrategy};
 
 /// The version of the kubelet whose behaviour the agent has. Tools parse this field.
 const KUBELET_VERSION: &str = "v1.35.0+stoa";
-
-/// The number of addresses on an agent's bridge by default. Pods on the host's network need none.
-const PODS_MAX: u32 = 1_021;
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 
@@ -291,12 +288,11 @@ fn status(name: String, status: &AgentStatus) -> NodeStatus {
 }
 
 fn resources(list: &ResourceList, status: &AgentStatus) -> Quantities {
-    let block = status.pod_cidr.as_ref();
-    let block = block.and_then(|text| text.parse::<Subnet>().ok());
-    // Pods get neither the first address, nor the gateway's, nor the last.
-    let pods = block.map_or(PODS_MAX, |block| !block.mask().to_bits() - 2);
     let mut all = quantity::from_list(list);
-    all.insert("pods".to_owned(), Quantity(pods.to_string()));
+    all.insert(
+        "pods".to_owned(),
+        Quantity(status.pod_addresses().to_string()),
+    );
     all
 }
 

@@ -4,7 +4,7 @@
 //! | line | effect |
 //! |---|---|
 //! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | writes a pool; `reserve` is its reserve price |
-//! | `agent NAME cpus= mem= cordoned full phase= cluster= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
+//! | `agent NAME cpus= mem= cordoned full phase= cluster= block= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
 //! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
 //! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | writes a framework |
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
@@ -213,7 +213,7 @@ fn write(resource: &'static str, kind: &str, name: &str, spec: &Value) -> Scenar
 fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, ScenarioProblem> {
     let (resources, cordoned) = (from.resources()?, from.flag("cordoned"));
     let phase = from.text("phase").unwrap_or("Ready");
-    let cluster = from.text("cluster");
+    let (cluster, block) = (from.text("cluster"), from.text("block"));
     let abilities = from.text("can").map(names);
     let full = from
         .flag("full")
@@ -235,6 +235,7 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
     }
     let mut agent = object("agents", "Agent", name, &spec);
     agent["status"] = json!({ "phase": phase, "allocatable": resources, "cluster": cluster });
+    agent["status"]["podCidr"] = json!(block);
     agent["status"]["abilities"] = json!(abilities);
     agent["status"]["conditions"] = full.into_iter().collect();
     Ok(ScenarioCommand::Write {
@@ -281,6 +282,7 @@ fn task(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProblem> {
         "bid": from.text("bid").map(parse_number::<f64>).transpose()?,
         "expectedDuration": from.text("lasts"),
         "revocable": from.flag("revocable"),
+        "network": from.flag("bridge").then(|| json!({ "mode": "Bridge" })),
         "constraints": constraint.into_iter().collect::<Vec<_>>(),
         "restartPolicy": from.text("restart").unwrap_or("Never"),
         "unreachable": unreachable,

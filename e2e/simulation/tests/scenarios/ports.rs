@@ -89,3 +89,54 @@ fn a_group_has_ports_of_both_kinds_on_one_agent() {
     play(&mut sim, "agent n1 cpus=9 ports=100-101");
     assert_eq!(shown(&sim, 2), ["Staging 101", "Staging 100"]);
 }
+
+#[test]
+fn pod_addresses_are_allocated_and_come_back_for_a_guarantee() {
+    let mut sim = ControllerSimulation::default();
+    // The block has five addresses for Pods.
+    play(
+        &mut sim,
+        "pool a guarantees=cpus:1
+         pool b
+         framework f pool=a
+         framework g pool=b
+         agent n1 cpus=2 block=10.192.0.0/29
+         task t count=7 framework=g bridge
+         task host framework=g",
+    );
+    let tasks = |sim: &ControllerSimulation, which: fn(&Value) -> bool| {
+        sim.server.all("tasks").filter(|task| which(task)).count()
+    };
+    let is_bound = |task: &Value| task["status"]["state"] == "Staging";
+    assert_eq!(tasks(&sim, is_bound), 6);
+    sim.advance(5_000).unwrap();
+    let waiting = sim
+        .server
+        .get("tasks", &ObjectKey::new("default", "t-7"))
+        .unwrap();
+    let waiting = waiting["status"]["waiting"].to_string();
+    assert!(
+        waiting.contains("has too few of its 5 Pod addresses free"),
+        "{waiting}"
+    );
+    play(&mut sim, "finish t-1");
+    assert_eq!(shown(&sim, 7)[5..], ["Staging -", "Pending -"]);
+
+    play(&mut sim, "task web framework=f cpus=0.1 bridge");
+    sim.advance(2_000).unwrap();
+    let is_evicted = |task: &Value| !task["status"]["eviction"].is_null();
+    assert_eq!(tasks(&sim, is_evicted), 1);
+    let victim = sim
+        .server
+        .all("tasks")
+        .find(|task| is_evicted(task))
+        .unwrap();
+    let victim = victim["metadata"]["name"].as_str().unwrap().to_owned();
+    assert!(victim.starts_with("t-"), "{victim}");
+    play(&mut sim, &format!("fail {victim}"));
+    let web = sim
+        .server
+        .get("tasks", &ObjectKey::new("default", "web"))
+        .unwrap();
+    assert!(is_bound(web), "{web}");
+}
