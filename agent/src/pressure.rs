@@ -11,6 +11,7 @@
 
 mod exhaustion;
 mod messages;
+mod namespace_pids;
 mod victim;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use runtime::disk_space::DiskShortage;
 
 pub(crate) use self::exhaustion::{CapacityUsage, UsageAndTotal};
 pub(crate) use self::messages::{disk_limit_exceeded, memory_condition, pid_condition};
+pub(crate) use self::namespace_pids::NamespacePidLimit;
 pub(crate) use self::victim::PriorityScope;
 use self::victim::offenders;
 

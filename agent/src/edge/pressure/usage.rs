@@ -8,13 +8,14 @@ use std::{fs, io};
 
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::clock;
-use runtime::edge::process::cgroup::allocatable::UnreclaimableUsage;
+use runtime::edge::process::cgroup::allocatable::{UnreclaimableUsage, forbid_new_processes};
 use runtime::edge::process::usage::cgroup_usage;
 use runtime::{RunId, RunRequests, StopReason};
 
 use super::files::run_files;
 use crate::pressure::{
-    PressureResource, PriorityScope, RunPressureUsage, UsageAndRequest, disk_limit_exceeded,
+    NamespacePidLimit, PressureResource, PriorityScope, RunPressureUsage, UsageAndRequest,
+    disk_limit_exceeded,
 };
 use crate::task::RunFailure;
 
@@ -30,6 +31,7 @@ struct MeteredRun {
     requested: RunRequests,
     scope: PriorityScope,
     is_pod: bool,
+    is_evicted: bool,
     /// Cumulative CPU time and the time of that reading, both in microseconds.
     cpu: Option<(u64, u64)>,
 }
@@ -88,6 +90,25 @@ impl RunUsageMeter {
         Ok(over.collect())
     }
 
+    /// Returns the runs to evict because their namespace is above the limit. They can create no more
+    /// processes, and are not counted again.
+    pub(super) fn over_pid_limit(
+        &mut self,
+        data_dir: &AgentDataDir,
+        limit: NamespacePidLimit,
+    ) -> io::Result<Vec<(RunId, String)>> {
+        let mut runs = self.measure(data_dir, &[PressureResource::Pids].into())?;
+        runs.retain(|run| self.runs.get(&run.id).is_some_and(|it| !it.is_evicted));
+        let victims = limit.victims(&runs).into_iter().map(|(victim, message)| {
+            if let Some(run) = self.runs.get_mut(&victim.id) {
+                run.is_evicted = true;
+                forbid_new_processes(&run.cgroups);
+            }
+            (victim.id.clone(), message)
+        });
+        Ok(victims.collect())
+    }
+
     fn refresh(&mut self, data_dir: &AgentDataDir) -> io::Result<()> {
         let live = live_runs(data_dir)?;
         self.runs.retain(|id, _| live.contains(id));
@@ -128,6 +149,7 @@ impl MeteredRun {
             cgroups: spec.cgroups,
             requested,
             is_pod,
+            is_evicted: false,
             cpu: None,
         })
     }
@@ -213,6 +235,7 @@ mod tests {
             requested: RunRequests::default(),
             scope: PriorityScope::default(),
             is_pod: false,
+            is_evicted: false,
             cpu: None,
         };
         for (used_us, now_us, expected) in [

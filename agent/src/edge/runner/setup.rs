@@ -25,7 +25,7 @@ use super::{AgentRunError, AgentStartError, Service};
 use crate::edge::event_writer::PodEventWriter;
 use crate::edge::http::metrics::{self, AgentMetricsState};
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
-use crate::edge::pressure::PressureMonitor;
+use crate::edge::pressure::{PressureMonitor, RunEvictor};
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
 use crate::edge::sync::disk_offer;
 use crate::edge::sync::identity::joined_name;
@@ -135,11 +135,13 @@ impl Service {
             warn!(%error, "cannot limit the memory and process ids of all tasks together; retrying");
         }
         PressureMonitor {
-            data_dir: self.data_dir.clone(),
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             limits,
-            events: events.clone(),
-            event_writer: PodEventWriter::spawn(client.clone()),
+            evictor: Arc::new(RunEvictor {
+                data_dir: self.data_dir.clone(),
+                events: events.clone(),
+                event_writer: PodEventWriter::spawn(client.clone()),
+            }),
         }
     }
 

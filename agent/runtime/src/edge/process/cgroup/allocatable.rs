@@ -47,7 +47,7 @@ impl UnreclaimableUsage {
         Self {
             memory_bytes: all.unwrap_or(0).saturating_sub(caches),
             shared_bytes: stat("shmem"),
-            pids: number("pids.current").unwrap_or(0),
+            pids: pid_count(cgroups),
         }
     }
 }
@@ -89,10 +89,14 @@ impl AllocatableLimits {
         limits
     }
 
+    /// Returns the cgroups that hold all runs.
+    pub fn cgroups(&self) -> Vec<PathBuf> {
+        self.parents.iter().map(|(.., dir)| dir.clone()).collect()
+    }
+
     /// Returns the usage of all runs.
     pub fn usage(&self) -> UnreclaimableUsage {
-        let dirs: Vec<PathBuf> = self.parents.iter().map(|(.., dir)| dir.clone()).collect();
-        UnreclaimableUsage::read(&dirs)
+        UnreclaimableUsage::read(&self.cgroups())
     }
 
     /// Writes the limits, unless the cgroups have them. Call it again from time to time: adopted
@@ -137,6 +141,19 @@ impl AllocatableLimits {
             .find_map(|(.., dir)| count(dir))
             .unwrap_or(0);
         std::mem::replace(&mut self.ooms, ooms) < ooms
+    }
+}
+
+/// Returns the number of processes and threads in a cgroup, given its directory in each hierarchy.
+pub fn pid_count(cgroups: &[PathBuf]) -> u64 {
+    let read = |dir: &PathBuf| read_or_empty(&dir.join("pids.current")).trim().parse().ok();
+    cgroups.iter().find_map(read).unwrap_or(0)
+}
+
+/// Makes `fork` fail in a run's cgroups.
+pub fn forbid_new_processes(cgroups: &[PathBuf]) {
+    for cgroup in cgroups {
+        let _other_hierarchy = fs::write(cgroup.join("pids.max"), "0");
     }
 }
 

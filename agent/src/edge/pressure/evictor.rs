@@ -1,0 +1,144 @@
+//! Freezes and evicts runs, and enforces the limits that the kernel cannot.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::process::cgroup::allocatable::pid_count;
+use runtime::edge::process::freezer;
+use runtime::{RunId, StopReason};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info, warn};
+
+use super::CHECK_INTERVAL;
+use super::usage::RunUsageMeter;
+use crate::edge::event_writer::PodEventWriter;
+use crate::lifecycle::events::PodEvent;
+use crate::pressure::{NamespacePidLimit, PressureAction};
+use crate::task::{Event, RunFailure, RunNote};
+
+/// Acts on runs, and reports that to the task manager.
+#[derive(Debug)]
+pub(crate) struct RunEvictor {
+    pub(crate) data_dir: Arc<AgentDataDir>,
+    pub(crate) events: mpsc::Sender<Event>,
+    pub(crate) event_writer: PodEventWriter,
+}
+
+impl RunEvictor {
+    /// Stops the runs whose files exceed their limit. Measuring takes at most a tenth of the time.
+    pub(super) async fn enforce_disk_limits(&self) {
+        let mut meter = RunUsageMeter::default();
+        loop {
+            let began = Instant::now();
+            for (id, failure) in self
+                .measure(&mut meter, RunUsageMeter::over_disk_limit)
+                .await
+            {
+                info!(run = %id, "{}", failure.message);
+                self.send(Event::Failing(id, failure)).await;
+            }
+            sleep(CHECK_INTERVAL.max(began.elapsed() * 9)).await;
+        }
+    }
+
+    /// Evicts the runs that bring their namespace above the limit. `cgroups` hold all runs.
+    pub(super) async fn enforce_pid_limit(&self, cgroups: &[PathBuf], limit: NamespacePidLimit) {
+        let mut meter = RunUsageMeter::default();
+        loop {
+            let (began, used) = (Instant::now(), pid_count(cgroups));
+            if limit.is_exceeded_by(used) {
+                let over = self.measure(&mut meter, move |meter, dir| {
+                    meter.over_pid_limit(dir, limit)
+                });
+                for (id, message) in over.await {
+                    self.evict(id, message, Some(0)).await;
+                }
+            }
+            // On a busy host, the time that has passed says little about the work that was done.
+            let pause = (began.elapsed() * 4).min(Duration::from_millis(250));
+            sleep(Duration::from_millis(limit.check_after_ms(used)).clamp(pause, CHECK_INTERVAL))
+                .await;
+        }
+    }
+
+    /// Runs a measurement on a blocking thread. If it fails, the result is empty.
+    pub(super) async fn measure<T: Default + Send + 'static>(
+        &self,
+        meter: &mut RunUsageMeter,
+        measure: impl FnOnce(&mut RunUsageMeter, &AgentDataDir) -> io::Result<T> + Send + 'static,
+    ) -> T {
+        let (mut taken, dir) = (std::mem::take(meter), Arc::clone(&self.data_dir));
+        let measured = spawn_blocking(move || (measure(&mut taken, &dir), taken)).await;
+        let result = measured
+            .map_err(io::Error::other)
+            .and_then(|(result, used)| {
+                *meter = used;
+                result
+            });
+        result
+            .inspect_err(|error| warn!(%error, "cannot measure the resource usage of tasks"))
+            .unwrap_or_default()
+    }
+
+    pub(super) async fn perform(&self, action: PressureAction) {
+        match action {
+            PressureAction::Freeze(id, reason) => match self.set_paused(&id, true).await {
+                Ok(()) => {
+                    info!(run = %id, "{reason}");
+                    self.record(&id, "Paused", &reason);
+                    self.send(Event::Note(id, RunNote::Paused(Some(reason))))
+                        .await;
+                }
+                // The run cannot be frozen. If the pressure persists, it is evicted sooner than a
+                // frozen run would be.
+                Err(error) => debug!(run = %id, %error, "cannot pause the run"),
+            },
+            PressureAction::Thaw(id) => match self.set_paused(&id, false).await {
+                Ok(()) => {
+                    info!(run = %id, "resumed the run");
+                    self.send(Event::Note(id, RunNote::Paused(None))).await;
+                }
+                Err(error) => warn!(run = %id, %error, "cannot resume the run"),
+            },
+            PressureAction::Evict(id, message) => self.evict(id, message, None).await,
+            PressureAction::EvictNow(id, message) => self.evict(id, message, Some(0)).await,
+        }
+    }
+
+    async fn evict(&self, id: RunId, message: String, grace_ms: Option<u64>) {
+        warn!(run = %id, "evicting the run: {message}");
+        self.record(&id, "Evicted", &message);
+        let failure = RunFailure {
+            stop: StopReason::Evicted,
+            message,
+            grace_ms,
+        };
+        self.send(Event::Failing(id, failure)).await;
+    }
+
+    fn record(&self, id: &RunId, reason: &'static str, message: &str) {
+        if let Ok(Some(spec)) = self.data_dir.run(id).spec() {
+            self.event_writer
+                .enqueue(PodEvent::warning(None, reason, message), &spec);
+        }
+    }
+
+    async fn set_paused(&self, id: &RunId, pause: bool) -> io::Result<()> {
+        let dir = self.data_dir.run(id);
+        let changed = spawn_blocking(move || match dir.spec()? {
+            Some(spec) if pause => freezer::pause(&dir, &spec),
+            Some(_) | None => freezer::resume(&dir),
+        });
+        changed.await.map_err(io::Error::other).flatten()
+    }
+
+    async fn send(&self, event: Event) {
+        // The send only fails while the agent is shutting down.
+        let _stopping = self.events.send(event).await;
+    }
+}
