@@ -28,6 +28,7 @@ use crate::fault_test::TestReport;
 use crate::measurement::{PerfTarget, milliseconds};
 use cluster::MultiHostCluster;
 use load::BackgroundLoad;
+pub use services::neighbours::SharedResource;
 
 /// Target for the longest write outage after the loss of one server.
 const OUTAGE_MAX_MS: f64 = 2_000.0;
@@ -60,6 +61,9 @@ pub enum MultiHostScenario {
     /// Under HTTP load, upgrade from --old (or else restart) one node at a time, and shut down an
     /// agent's host; needs a static busybox
     Shutdown,
+    /// One tenant uses up each resource of the agents in turn, and another must not notice; needs a
+    /// static busybox
+    Neighbours,
 }
 
 /// Options of the multi-host scenarios.
@@ -73,6 +77,8 @@ pub struct Options {
     pub keep: bool,
     /// The number of rolling updates in the scenario `services`.
     pub rollouts: u32,
+    /// The resources to use up in the scenario `neighbours`. Empty means all.
+    pub resources: Vec<SharedResource>,
 }
 
 impl MultiHostScenario {
@@ -81,12 +87,13 @@ impl MultiHostScenario {
     pub fn skip_reason(self, options: &Options) -> Option<&'static str> {
         match self {
             Self::Upgrade if options.old.is_none() => Some("needs an older binary: pass --old"),
-            Self::Services | Self::Shutdown if !services::has_web_server() => {
+            Self::Services | Self::Shutdown | Self::Neighbours if !services::has_web_server() => {
                 Some("needs a static busybox")
             }
             Self::BringUp
             | Self::Services
             | Self::Shutdown
+            | Self::Neighbours
             | Self::Rolling
             | Self::Upgrade
             | Self::LostServer
@@ -114,6 +121,7 @@ impl MultiHostScenario {
             Self::LostAgent => Box::pin(lost_agent::run(options)).await,
             Self::Restore => Box::pin(restore::run(options)).await,
             Self::Services => Box::pin(services::run(options)).await,
+            Self::Neighbours => Box::pin(services::neighbours::run(options)).await,
             Self::Shutdown => Box::pin(services::shutdown::run(options)).await,
         }
     }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use harness::multi_host::{MultiHostScenario, Options};
+use harness::multi_host::{MultiHostScenario, Options, SharedResource};
 use harness::{TestResult, host};
 
 use super::scenarios;
@@ -27,6 +27,9 @@ pub(crate) struct Args {
     /// Number of rolling updates in the scenario `services`.
     #[arg(long, default_value_t = 20, value_name = "N")]
     rollouts: u32,
+    /// Resources to use up in the scenario `neighbours` [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "RESOURCE")]
+    resources: Vec<SharedResource>,
     /// Keep the files of the simulated hosts.
     #[arg(long)]
     keep: bool,
@@ -78,6 +81,7 @@ impl Args {
                 .transpose()?,
             keep: self.keep,
             rollouts: self.rollouts,
+            resources: self.resources.clone(),
         })
     }
 }

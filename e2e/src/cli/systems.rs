@@ -37,6 +37,7 @@ pub(crate) async fn run(args: &Args) -> TestResult<ExitCode> {
         old: None,
         keep: args.keep,
         rollouts: 0,
+        resources: Vec::new(),
     };
     let dist = args.dist.as_deref().map(scenarios::resolve_binary);
     let (dist, image) = (dist.transpose()?, args.image.as_deref());

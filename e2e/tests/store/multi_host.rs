@@ -21,6 +21,8 @@ pub(crate) fn trial() -> Trial {
                 "lost-server",
                 "services",
                 "shutdown",
+                "neighbours",
+                "--resources=pids,addresses",
             ];
             let code = namespaces::enter(&words.map(OsString::from));
             let code = code.expect("stoa-e2e can be started");

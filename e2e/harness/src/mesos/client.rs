@@ -5,6 +5,7 @@
 //! because some real clients would lose events.
 
 use ::mesos::wire::{self, MesosMessageType, MesosWireFormat, RecordIoDecoder};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -28,18 +29,24 @@ pub struct MesosEndpoint {
     pub address: String,
     /// Encoding of calls and events.
     pub format: MesosWireFormat,
+    /// The value of the header `Authorization`.
+    authorization: Option<String>,
     path: &'static str,
     call: MesosMessageType,
     event: MesosMessageType,
 }
 
 impl MesosEndpoint {
-    /// Returns the scheduler API endpoint.
+    /// Returns the scheduler API endpoint. The address may start with `PRINCIPAL:SECRET@`.
     #[must_use]
     pub fn scheduler(address: &str, format: MesosWireFormat) -> Self {
+        let (login, address) = address
+            .split_once('@')
+            .map_or((None, address), |(login, rest)| (Some(login), rest));
         Self {
             address: address.to_owned(),
             format,
+            authorization: login.map(|it| format!("Basic {}", BASE64_STANDARD.encode(it))),
             path: "/api/v1/scheduler",
             call: MesosMessageType::SchedulerCall,
             event: MesosMessageType::SchedulerEvent,
@@ -52,6 +59,7 @@ impl MesosEndpoint {
         Self {
             address: address.to_owned(),
             format,
+            authorization: None,
             path: "/api/v1/executor",
             call: MesosMessageType::ExecutorCall,
             event: MesosMessageType::ExecutorEvent,
@@ -65,10 +73,16 @@ impl MesosEndpoint {
         let request = RawHttpRequest::new("POST", self.path, body)
             .with_header("Content-Type", self.format.media_type())
             .with_header("Accept", self.format.media_type());
-        match stream {
-            Some(id) => request.with_header(STREAM_ID, id),
-            None => request,
-        }
+        let optional = [
+            (STREAM_ID, stream),
+            ("Authorization", self.authorization.as_deref()),
+        ];
+        optional
+            .into_iter()
+            .fold(request, |request, (name, value)| match value {
+                Some(value) => request.with_header(name, value),
+                None => request,
+            })
     }
 
     /// Sends SUBSCRIBE.

@@ -14,7 +14,7 @@ use kube::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::multi_host::Options;
-use crate::nemesis::TestNetwork;
+use crate::nemesis::{TestNetwork, run_tool};
 use crate::process::{self, ProcessSpec, TestProcess};
 use crate::{TestError, TestResult, command, connect, error, objects};
 
@@ -39,6 +39,30 @@ struct MultiHostNode {
     args: Vec<String>,
 }
 
+/// What a scenario changes in the cluster's setup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClusterSettings {
+    /// The servers' `--agent-timeout`.
+    pub(super) agent_timeout: &'static str,
+    /// The resources that each agent advertises, regardless of the host's.
+    pub(super) resources: &'static str,
+    pub(super) server_flags: &'static [&'static str],
+    pub(super) agent_flags: &'static [&'static str],
+    /// The size of a file system of its own for each agent, as `mkfs.ext4` takes it.
+    pub(super) agent_disk: Option<&'static str>,
+}
+
+impl ClusterSettings {
+    /// With a short agent timeout, so that scenarios need not wait for the default of 75 s.
+    pub(super) const DEFAULT: Self = Self {
+        agent_timeout: "5s",
+        resources: "cpus=8;mem=8Gi;disk=8Gi;ports=[31000-32000]",
+        server_flags: &[],
+        agent_flags: &[],
+        agent_disk: None,
+    };
+}
+
 /// A cluster on five simulated hosts. If dropped without [`MultiHostCluster::finish`], it keeps its
 /// files and prints the tails of its logs.
 #[derive(Debug)]
@@ -47,7 +71,7 @@ pub(super) struct MultiHostCluster {
     stoa: PathBuf,
     net: TestNetwork,
     nodes: BTreeMap<String, MultiHostNode>,
-    agent_timeout: &'static str,
+    settings: ClusterSettings,
     startup_time: Duration,
     /// Counter for the names of probe tasks.
     probes: usize,
@@ -61,22 +85,20 @@ impl MultiHostCluster {
     /// # Errors
     /// Fails if one of them is not ready in time.
     pub(super) async fn start(options: &Options, stoa: &Path) -> TestResult<Self> {
-        Self::start_with(options, stoa, command_lines::AGENT_TIMEOUT, &[]).await
+        Self::start_with(options, stoa, ClusterSettings::DEFAULT).await
     }
 
-    /// Like [`Self::start`], with the servers' `--agent-timeout` and more flags for the agents.
+    /// Like [`Self::start`], with other settings.
     ///
     /// # Errors
     /// Fails if a server or agent is not ready in time.
     pub(super) async fn start_with(
         options: &Options,
         stoa: &Path,
-        agent_timeout: &'static str,
-        agent_flags: &[&str],
+        settings: ClusterSettings,
     ) -> TestResult<Self> {
         let started = Instant::now();
-        let mut cluster = Self::create_hosts(options, stoa)?;
-        cluster.agent_timeout = agent_timeout;
+        let mut cluster = Self::create_hosts(options, stoa, settings)?;
         cluster.create_ca().await?;
         for server in SERVERS {
             let args = cluster.initial_member_args(server)?;
@@ -86,8 +108,13 @@ impl MultiHostCluster {
             cluster.wait_server_ready(server).await?;
         }
         for agent in AGENTS {
-            let mut args = cluster.agent_args(agent)?;
-            args.extend(agent_flags.iter().map(|flag| (*flag).to_owned()));
+            if let Some(size) = settings.agent_disk {
+                let dir = cluster.root.join(host_of(agent));
+                let dir = dir.display();
+                run_tool(&format!("mkfs.ext4 -q -N 20000 {dir}.ext4 {size}"))?;
+                run_tool(&format!("mount -o loop {dir}.ext4 {dir}"))?;
+            }
+            let args = cluster.agent_args(agent)?;
             cluster.launch(agent, args)?;
         }
         cluster.wait_agents_ready().await?;
@@ -96,7 +123,7 @@ impl MultiHostCluster {
         Ok(cluster)
     }
 
-    fn create_hosts(options: &Options, stoa: &Path) -> TestResult<Self> {
+    fn create_hosts(options: &Options, stoa: &Path, settings: ClusterSettings) -> TestResult<Self> {
         let net = TestNetwork::create(&HOSTS.map(str::to_owned))?;
         let root = tempfile::Builder::new()
             .prefix("stoa-hosts-")
@@ -110,7 +137,7 @@ impl MultiHostCluster {
             stoa: stoa.to_owned(),
             net,
             nodes: BTreeMap::new(),
-            agent_timeout: command_lines::AGENT_TIMEOUT,
+            settings,
             startup_time: Duration::ZERO,
             probes: 0,
             keep: options.keep,
@@ -176,6 +203,11 @@ impl MultiHostCluster {
     /// Returns a path outside all hosts, which survives their loss.
     pub(super) fn shared_path(&self, name: &str) -> PathBuf {
         self.root.join(name)
+    }
+
+    /// Returns the `stoa` binary.
+    pub(super) fn binary(&self) -> &Path {
+        &self.stoa
     }
 
     /// Switches the `stoa` binary for later node starts and commands.
@@ -383,6 +415,15 @@ impl Drop for MultiHostCluster {
             self.print_logs();
         }
         if self.passed && !self.keep {
+            for agent in AGENTS
+                .into_iter()
+                .filter(|_| self.settings.agent_disk.is_some())
+            {
+                drop(run_tool(&format!(
+                    "umount -l {}",
+                    self.root.join(host_of(agent)).display()
+                )));
+            }
             // An exiting supervisor may still be writing. Any leftovers stay in the temporary
             // directory.
             drop(std::fs::remove_dir_all(&self.root));

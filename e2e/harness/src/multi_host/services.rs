@@ -7,6 +7,7 @@
 
 mod deployment;
 mod endpoint;
+pub(super) mod neighbours;
 mod policies;
 mod reachability;
 pub(super) mod shutdown;
@@ -18,7 +19,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::Options;
-use super::cluster::{AGENTS, MultiHostCluster, SERVERS};
+use super::cluster::{AGENTS, ClusterSettings, MultiHostCluster, SERVERS};
 use crate::fault_test::TestReport;
 use crate::measurement::{PerfTarget, milliseconds};
 use crate::{Measurement, TestResult, wait};
@@ -29,8 +30,12 @@ use traffic::HttpTraffic;
 /// Timeout for each wait. It allows for debug binaries on a host that is also compiling.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The default. With a short timeout, a busy host would lose an agent and its endpoints.
-const AGENT_TIMEOUT: &str = "75s";
+const SETTINGS: ClusterSettings = ClusterSettings {
+    // The default. With a short timeout, a busy host would lose an agent and its endpoints.
+    agent_timeout: "75s",
+    agent_flags: &["--ingress-http=0.0.0.0:80"],
+    ..ClusterSettings::DEFAULT
+};
 
 /// The port of the Ingress on both agents.
 const INGRESS_PORT: u16 = 80;
@@ -97,8 +102,7 @@ pub(super) async fn run(options: &Options) -> TestResult<TestReport> {
 }
 
 async fn start_cluster(options: &Options, stoa: &Path) -> TestResult<MultiHostCluster> {
-    let ingress = format!("--ingress-http=0.0.0.0:{INGRESS_PORT}");
-    MultiHostCluster::start_with(options, stoa, AGENT_TIMEOUT, &[&ingress]).await
+    MultiHostCluster::start_with(options, stoa, SETTINGS).await
 }
 
 /// Returns a client in a Pod, one on each agent's host, and one for each agent's Ingress.

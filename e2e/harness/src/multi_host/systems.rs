@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::Options;
-use super::cluster::{AGENTS, MultiHostCluster};
+use super::cluster::{AGENTS, ClusterSettings, MultiHostCluster};
 use crate::fault_test::TestReport;
 use crate::mesos::installer::InstallCache;
 use crate::mesos::job::{ExternalJob, JobCommand};
@@ -123,9 +123,12 @@ impl InstalledSystem {
     /// Starts a cluster, applies the examples, and waits until their Pods are ready.
     async fn deploy(&self, options: &Options, examples: &[&str]) -> TestResult<MultiHostCluster> {
         // With this flag, SIGTERM to an agent is like a shutdown of its host.
-        let flags = ["--kill-tasks-on-exit"];
-        let cluster =
-            MultiHostCluster::start_with(options, &options.stoa, AGENT_TIMEOUT, &flags).await?;
+        let settings = ClusterSettings {
+            agent_timeout: AGENT_TIMEOUT,
+            agent_flags: &["--kill-tasks-on-exit"],
+            ..ClusterSettings::DEFAULT
+        };
+        let cluster = MultiHostCluster::start_with(options, &options.stoa, settings).await?;
         let root = host::repository_root();
         let render = root.join("manifests/examples/stateful/render.sh");
         for example in examples {

@@ -5,12 +5,6 @@ use std::path::{Path, PathBuf};
 use super::{MultiHostCluster, SERVERS, host_of};
 use crate::{TestError, TestResult};
 
-/// The resources that each agent advertises, regardless of the host's.
-const RESOURCES: &str = "cpus=8;mem=8Gi;disk=8Gi;ports=[31000-32000]";
-
-/// A short agent timeout, so that scenarios need not wait for the default of 75 s.
-pub(super) const AGENT_TIMEOUT: &str = "5s";
-
 /// Several heartbeats must fit in the timeout.
 const HEARTBEAT_INTERVAL: &str = "1s";
 
@@ -50,9 +44,9 @@ impl MultiHostCluster {
             ("--data-dir", path_string(&self.data_dir(name))),
             ("--listen", self.address(name, 7443)?),
             ("--peer-listen", self.address(name, 7444)?),
-            ("--agent-timeout", self.agent_timeout.to_owned()),
+            ("--agent-timeout", self.settings.agent_timeout.to_owned()),
         ];
-        Ok(subcommand_args("server", args))
+        Ok(subcommand_args("server", args, self.settings.server_flags))
     }
 
     /// Returns the arguments for one of three initial servers.
@@ -79,10 +73,10 @@ impl MultiHostCluster {
             ("--server", self.urls()?),
             ("--token", self.token("s1", "agent")?),
             ("--listen", self.address(name, 5051)?),
-            ("--resources", RESOURCES.to_owned()),
+            ("--resources", self.settings.resources.to_owned()),
             ("--heartbeat", HEARTBEAT_INTERVAL.to_owned()),
         ];
-        Ok(subcommand_args("agent", args))
+        Ok(subcommand_args("agent", args, self.settings.agent_flags))
     }
 
     /// Returns the flags with which `stoa` reaches any running server as the administrator.
@@ -112,11 +106,16 @@ impl MultiHostCluster {
 }
 
 /// Builds the arguments for a `stoa` subcommand.
-fn subcommand_args<const N: usize>(command: &str, flags: [(&str, String); N]) -> Vec<String> {
+fn subcommand_args<const N: usize>(
+    command: &str,
+    flags: [(&str, String); N],
+    more: &[&str],
+) -> Vec<String> {
     let mut words = vec![command.to_owned()];
     for (flag, value) in flags {
         words.extend([flag.to_owned(), value]);
     }
+    words.extend(more.iter().map(|flag| (*flag).to_owned()));
     words
 }
 

@@ -77,6 +77,16 @@ pub(super) async fn apply(cluster: &MultiHostCluster, objects: &[Value]) -> Test
     cluster.stoa(&args).await.map(drop)
 }
 
+/// Builds an image with busybox, and returns the path of its OCI layout.
+pub(super) async fn build_image(cluster: &MultiHostCluster) -> TestResult<String> {
+    let (root, layout) = (host::repository_root(), cluster.shared_path("image"));
+    let (script, layout) = (root.join("e2e/image.sh"), layout.display().to_string());
+    command::run(&script, &[&layout], &[], &root, "")
+        .await?
+        .ok()?;
+    Ok(layout)
+}
+
 async fn api<K>(cluster: &MultiHostCluster) -> TestResult<Api<K>>
 where
     K: kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
@@ -87,12 +97,7 @@ where
 
 impl WebDeployment {
     pub(super) async fn create(cluster: &MultiHostCluster) -> TestResult<Self> {
-        let (root, layout) = (host::repository_root(), cluster.shared_path("image"));
-        let (script, layout) = (root.join("e2e/image.sh"), layout.display().to_string());
-        command::run(&script, &[&layout], &[], &root, "")
-            .await?
-            .ok()?;
-        let image = format!("oci:{layout}");
+        let image = format!("oci:{}", build_image(cluster).await?);
         apply(cluster, &manifests(&image)).await?;
         let service = api::<Service>(cluster).await?.get("web").await?;
         let address = service.spec.and_then(|spec| spec.cluster_ip);

@@ -39,6 +39,14 @@ struct TrafficState {
 
 impl HttpTraffic {
     pub(super) fn start(clients: Vec<(NetworkEndpoint, SocketAddrV4)>) -> Self {
+        Self::start_with(clients, |client, target, _number| request(client, target))
+    }
+
+    /// Starts clients that call `request` with the numbers from 0.
+    pub(super) fn start_with(
+        clients: Vec<(NetworkEndpoint, SocketAddrV4)>,
+        request: fn(&NetworkEndpoint, SocketAddrV4, u64) -> TestResult<()>,
+    ) -> Self {
         let shared = Arc::new(TrafficState {
             counts: clients.iter().map(|_| AtomicU64::new(0)).collect(),
             ..TrafficState::default()
@@ -48,7 +56,11 @@ impl HttpTraffic {
             thread::spawn(move || {
                 let ended = client.enter(|| {
                     while !shared.is_stopped.load(Ordering::Relaxed) {
-                        request(&client, target)?;
+                        request(
+                            &client,
+                            target,
+                            shared.counts[index].load(Ordering::Relaxed),
+                        )?;
                         shared.counts[index].fetch_add(1, Ordering::Relaxed);
                         thread::sleep(INTERVAL);
                     }
@@ -114,13 +126,25 @@ pub(super) fn request(client: &NetworkEndpoint, target: SocketAddrV4) -> TestRes
 }
 
 /// Gets the image's `/etc/passwd`.
-pub(super) fn get(mut stream: TcpStream) -> TestResult<()> {
+pub(super) fn get(stream: TcpStream) -> TestResult<()> {
+    let body = fetch(stream, "web", "/passwd")?;
+    error::ensure(body.contains("web:x:1000"), || {
+        format!("the body is {body:?}")
+    })
+}
+
+/// Returns the body of a response with the status 200.
+pub(super) fn fetch(mut stream: TcpStream, host: &str, path: &str) -> TestResult<String> {
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
-    stream.write_all(b"GET /passwd HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
-    let is_complete = response.get(9..12) == Some("200") && response.contains("web:x:1000");
-    error::ensure(is_complete, || format!("the response is {response:?}"))
+    let body = response
+        .split_once("\r\n\r\n")
+        .filter(|_| response.get(9..12) == Some("200"));
+    let (_, body) = body.ok_or_else(|| TestError::new(format!("the response is {response:?}")))?;
+    Ok(body.to_owned())
 }
 
 /// Checks that the client's name server, if it has one, returns this address for the Service. The
