@@ -394,6 +394,18 @@ impl PressureManager {
     }
 }
 
+/// Returns the run that is furthest above its request, with the message for its eviction.
+pub(crate) fn first_victim(
+    resource: PressureResource,
+    runs: &[RunPressureUsage],
+) -> Option<(RunId, String)> {
+    let run = *offenders(resource, runs.iter()).first()?;
+    Some((
+        run.id.clone(),
+        messages::evicted(resource, run.usage(resource)),
+    ))
+}
+
 /// Parses `avg10` from a `/proc/pressure` file. `line` is `some` or `full`.
 pub(crate) fn parse_psi_avg10(text: &str, line: &str) -> Option<u32> {
     let mut lines = text.lines();

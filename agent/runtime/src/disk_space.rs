@@ -46,6 +46,33 @@ impl DiskThreshold {
     }
 }
 
+/// Returns what the disk is short of, if it would be used up within `intervals` more of the time between
+/// the two measurements.
+pub fn imminent_exhaustion(
+    before: FilesystemStats,
+    now: FilesystemStats,
+    threshold: DiskThreshold,
+    intervals: u64,
+) -> Option<DiskShortage> {
+    let short = shortage(now, threshold, false)?;
+    let (before_free, free) = match short {
+        DiskShortage::Space => (before.free_bytes, now.free_bytes),
+        DiskShortage::Inodes => (before.free_inodes, now.free_inodes),
+    };
+    (before_free.saturating_sub(free).saturating_mul(intervals) > free).then_some(short)
+}
+
+/// Returns the milliseconds for which no program can bring the disk below its threshold, if it writes
+/// at most 2 GB or creates 100,000 files a second.
+pub fn safe_ms(stats: FilesystemStats, threshold: DiskThreshold) -> u64 {
+    let threshold = threshold.capped_for(stats);
+    let for_inodes =
+        Some(stats.free_inodes.saturating_sub(threshold.inodes) / 100).filter(|_| stats.inodes > 0);
+    for_inodes
+        .unwrap_or(u64::MAX)
+        .min(stats.free_bytes.saturating_sub(threshold.bytes) / 2_000_000)
+}
+
 /// What the disk is short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskShortage {
@@ -186,6 +213,23 @@ mod tests {
             let found = shortage(stats, threshold, was_short);
             assert_eq!(found, expected, "{stats:?} {was_short}");
         }
+    }
+
+    #[test]
+    fn exhaustion_is_imminent_only_below_the_threshold_and_while_the_disk_fills_fast() {
+        let threshold = DiskThreshold::from_bytes(GIB);
+        let free = |mib: u64| disk(100 * GIB, mib << 20);
+        for (before, now, expected) in [
+            (900, 800, Some(DiskShortage::Space)),
+            (801, 800, None),
+            (700, 800, None),
+            (9_000, 2_000, None),
+        ] {
+            let found = imminent_exhaustion(free(before), free(now), threshold, 10);
+            assert_eq!(found, expected, "{before} {now}");
+        }
+        assert_eq!(safe_ms(free(800), threshold), 0);
+        assert_eq!(safe_ms(free(1_224), threshold), 104);
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub(crate) use self::evictor::RunEvictor;
 pub(crate) use self::files::run_files;
 pub(crate) use self::report::report_conditions;
 use self::usage::RunUsageMeter;
-pub(crate) use self::usage::charged_disk_usage;
+pub(crate) use self::usage::{charged_disk_usage, live_runs};
 use crate::pressure::{
     CapacityUsage, NamespacePidLimit, PressureManager, PressureReadings, PressureResource,
     UsageAndTotal, memory_condition, parse_psi_avg10, pid_condition,
@@ -58,6 +58,7 @@ impl PressureMonitor {
             () = report_conditions(&client, &agent, memory.subscribe()) => {}
             () = report_conditions(&client, &agent, pids.subscribe()) => {}
             () = evictor.enforce_disk_limits() => {}
+            () = evictor.prevent_full_disk(self.min_free) => {}
             () = evictor.enforce_pid_limit(&cgroups, limit) => {}
             () = self.monitor(&memory, &pids) => {}
         }

@@ -3,19 +3,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use runtime::disk_space::DiskShortage;
 use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::clock;
 use runtime::edge::process::cgroup::allocatable::{UnreclaimableUsage, forbid_new_processes};
+use runtime::edge::process::kill;
 use runtime::edge::process::usage::cgroup_usage;
 use runtime::{RunId, RunRequests, StopReason};
 
 use super::files::run_files;
 use crate::pressure::{
     NamespacePidLimit, PressureResource, PriorityScope, RunPressureUsage, UsageAndRequest,
-    disk_limit_exceeded,
+    disk_limit_exceeded, first_victim,
 };
 use crate::task::RunFailure;
 
@@ -109,8 +111,30 @@ impl RunUsageMeter {
         Ok(victims.collect())
     }
 
+    /// Returns the run to evict for a disk that is about to be full. It can write no more, and is
+    /// returned once.
+    pub(super) fn filling_disk(
+        &mut self,
+        data_dir: &AgentDataDir,
+        short: DiskShortage,
+    ) -> io::Result<Option<(RunId, String)>> {
+        let resource = match short {
+            DiskShortage::Space => PressureResource::Disk,
+            DiskShortage::Inodes => PressureResource::Inodes,
+        };
+        let runs = self.measure(data_dir, &[resource].into())?;
+        let victim = first_victim(resource, &runs).filter(|(id, _)| {
+            let run = self.runs.get_mut(id);
+            run.is_some_and(|run| !std::mem::replace(&mut run.is_evicted, true))
+        });
+        if let Some((id, _)) = &victim {
+            let _is_killed_next = kill::suspend(&data_dir.run(id));
+        }
+        Ok(victim)
+    }
+
     fn refresh(&mut self, data_dir: &AgentDataDir) -> io::Result<()> {
-        let live = live_runs(data_dir)?;
+        let live = live_runs(data_dir.root())?;
         self.runs.retain(|id, _| live.contains(id));
         for id in live {
             if !self.runs.contains_key(&id) {
@@ -123,9 +147,9 @@ impl RunUsageMeter {
 }
 
 /// Lists the runs that have started and not exited.
-fn live_runs(data_dir: &AgentDataDir) -> io::Result<BTreeSet<RunId>> {
+pub(crate) fn live_runs(data_dir: &Path) -> io::Result<BTreeSet<RunId>> {
     let mut found = BTreeSet::new();
-    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
+    for entry in fs::read_dir(data_dir.join("tasks"))? {
         let entry = entry?;
         let name = entry.file_name();
         let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
@@ -213,7 +237,7 @@ pub(crate) fn charged_disk_usage(data_dir: &AgentDataDir, usage: impl Fn(&RunId)
         let requested = data_dir.run(&id).spec().ok()??.requests?.disk;
         (requested > 0).then(|| usage(&id).min(requested))
     };
-    live_runs(data_dir)
+    live_runs(data_dir.root())
         .into_iter()
         .flatten()
         .filter_map(charged)

@@ -32,14 +32,25 @@ pub fn request_stop(dir: &RunDir, started: &Started) -> io::Result<()> {
 pub fn force_kill(dir: &RunDir, started: &Started) -> io::Result<()> {
     let spec = follow::spec_or_default(dir)?;
     if dir.has_plans() {
-        let is_alive = procs::is_alive(started.pid, started.ticks)?;
-        let mut members = pids(&spec, is_alive.then_some(started));
-        members.retain(|pid| *pid != started.pid);
-        kill_all(&members);
+        signal_containers(started, &spec, Signal::KILL)?;
     } else {
         kill_run(started, &spec);
     }
     freezer::resume(dir)
+}
+
+/// Sends SIGSTOP to a run that is about to be killed. Unlike a kill or a freeze, this writes no record,
+/// and so does not wait for a busy disk.
+pub fn suspend(dir: &RunDir) -> io::Result<()> {
+    if let Some(started) = dir.started()? {
+        let spec = follow::spec_or_default(dir)?;
+        if dir.has_plans() {
+            signal_containers(&started, &spec, Signal::STOP)?;
+        } else {
+            signal_run(&started, &spec, Signal::STOP);
+        }
+    }
+    Ok(())
 }
 
 /// Sends SIGTERM to every process of a run. The run's command is expected to be alive.
@@ -56,6 +67,17 @@ fn kill_run(started: &Started, spec: &RunSpec) {
 fn signal_run(started: &Started, spec: &RunSpec, signal: Signal) {
     // The session ID is only known to belong to this run while the command is alive.
     let leader = signal_leader(started, signal).then_some(started);
+    signal_members(started, spec, signal, leader);
+}
+
+/// Signals every process of a run but its supervisor.
+fn signal_containers(started: &Started, spec: &RunSpec, signal: Signal) -> io::Result<()> {
+    let is_alive = procs::is_alive(started.pid, started.ticks)?;
+    signal_members(started, spec, signal, is_alive.then_some(started));
+    Ok(())
+}
+
+fn signal_members(started: &Started, spec: &RunSpec, signal: Signal, leader: Option<&Started>) {
     let mut members = pids(spec, leader);
     members.retain(|pid| *pid != started.pid);
     for pid in members.iter().filter_map(|pid| Pid::from_raw(*pid)) {

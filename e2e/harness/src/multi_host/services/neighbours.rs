@@ -27,7 +27,7 @@ use crate::{Measurement, TestResult, error, wait};
 const SMALL_HOSTS: ClusterSettings = ClusterSettings {
     resources: "cpus=4;mem=1Gi;pids=1500;ports=[31000-32000]",
     server_flags: &["--pod-block-prefix=28", "--mesos-listen=0.0.0.0:5050"],
-    agent_disk: Some("768M"),
+    agent_disk: Some("1536M"),
     ..SETTINGS
 };
 

@@ -55,7 +55,7 @@ impl SharedResource {
     const fn workload(self) -> (u32, &'static str, &'static str) {
         match self {
             Self::Disk => (2, "dd if=/dev/zero of=/tmp/x bs=1M", "ephemeral-storage"),
-            Self::Inodes => (2, "cd /tmp; seq 30000 | xargs touch", "inodes"),
+            Self::Inodes => (2, "cd /tmp; seq 50000 | xargs touch", "inodes"),
             Self::Logs => (
                 2,
                 "timeout 20 yes $(seq 100); echo; echo stopped",
