@@ -17,6 +17,7 @@
 
 pub mod task;
 
+mod cpu_average;
 mod edge;
 mod executor;
 mod failback;

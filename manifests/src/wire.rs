@@ -260,12 +260,39 @@ pub struct ContainerUsage {
     pub usage: ResourceUsageSample,
 }
 
+/// CPU usage as the rate between two readings of its counter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CpuAverage {
+    /// Billionths of a core.
+    pub nanocores: u64,
+    /// The time between the readings.
+    pub window_ms: u64,
+}
+
+impl CpuAverage {
+    /// Returns the average between a counter's two values, in microseconds. A counter that has
+    /// fallen has started again.
+    #[must_use]
+    pub fn between(before_us: u64, now_us: u64, window_us: u64) -> Self {
+        let used = u128::from(now_us.checked_sub(before_us).unwrap_or(now_us));
+        let nanocores = used * 1_000_000_000 / u128::from(window_us.max(1));
+        Self {
+            nanocores: nanocores.try_into().unwrap_or(u64::MAX),
+            window_ms: window_us / 1_000,
+        }
+    }
+}
+
 /// One sample of resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ResourceUsageSample {
     /// Cumulative CPU time in microseconds.
     pub cpu_us: u64,
+    /// The average CPU usage over the last 15 to 30 seconds. Release 0.1.0 does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub average: Option<CpuAverage>,
     /// Memory in use, excluding reclaimable page cache.
     pub memory_bytes: u64,
     /// Cumulative bytes read from disk.

@@ -65,9 +65,9 @@ pub(crate) struct StreamingState {
     /// The supervisor executable and its leading arguments.
     supervisor: Arc<[String]>,
     stream_slots: Arc<Semaphore>,
-    /// Allows only one usage measurement at a time. Otherwise many clients could occupy all the
+    /// Its lock allows only one usage measurement at a time. Otherwise many clients could occupy all the
     /// blocking threads that are needed to stop tasks.
-    usage_lock: Arc<Mutex<()>>,
+    cpu_history: Arc<Mutex<crate::cpu_average::CpuHistory>>,
 }
 
 /// One exec, attach or port-forward session with a run.
@@ -92,11 +92,16 @@ struct StreamingClient {
 
 /// Returns the router for the streaming and usage endpoints.
 pub(crate) fn router(data_dir: Arc<AgentDataDir>, supervisor: &[String]) -> Router {
+    let state = StreamingState::new(data_dir, supervisor);
+    tokio::spawn(usage::keep_history(
+        Arc::downgrade(&state.data_dir),
+        Arc::downgrade(&state.cpu_history),
+    ));
     Router::new()
         .route("/v1/tasks/{uid}/{attempt}/{what}", get(handle_stream))
         .route("/v1/tasks/{uid}/{attempt}/sockets", get(sockets::handle))
         .route("/v1/usage", get(usage::handle))
-        .with_state(StreamingState::new(data_dir, supervisor))
+        .with_state(state)
 }
 
 /// The HTTP status and message with which a streaming request is rejected.
@@ -223,7 +228,7 @@ impl StreamingState {
             data_dir,
             supervisor: supervisor.into(),
             stream_slots: Arc::new(Semaphore::new(STREAMS_MAX)),
-            usage_lock: Arc::default(),
+            cpu_history: Arc::default(),
         }
     }
 

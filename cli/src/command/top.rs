@@ -144,6 +144,7 @@ impl UsageRow {
             memory_bytes,
             read_bytes,
             written_bytes,
+            ..
         } = self.rates;
         let mut cells = self.names;
         cells.push(format!("{}m", cpu_us / 1_000));
@@ -225,7 +226,11 @@ fn rates(
         u64::try_from(rate).unwrap_or(u64::MAX)
     };
     Some(ResourceUsageSample {
-        cpu_us: rate(before.cpu_us, now.cpu_us),
+        cpu_us: now.average.map_or_else(
+            || rate(before.cpu_us, now.cpu_us),
+            |average| average.nanocores / 1_000,
+        ),
+        average: None,
         memory_bytes: now.memory_bytes,
         read_bytes: rate(before.read_bytes, now.read_bytes),
         written_bytes: rate(before.written_bytes, now.written_bytes),
@@ -240,6 +245,7 @@ mod tests {
 
     fn list(at_us: i64, cpu_us: u64) -> UsageList {
         let usage = ResourceUsageSample {
+            average: None,
             cpu_us,
             memory_bytes: 64 << 20,
             read_bytes: cpu_us * 2,

@@ -32,7 +32,7 @@ pub(super) async fn handle(
     let invalid = || (StatusCode::BAD_REQUEST, "invalid task uid".to_owned());
     let id = RunId::new(&uid, attempt).ok_or_else(invalid)?;
     let session = state.session(&id, StreamRequest::Forward(Vec::new()))?;
-    let guard = Arc::clone(&state.usage_lock).lock_owned().await;
+    let guard = Arc::clone(&state.cpu_history).lock_owned().await;
     let lines = spawn_blocking(move || (listening(&session), guard).0).await;
     let lines = lines.map_err(io::Error::other).flatten();
     lines.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))

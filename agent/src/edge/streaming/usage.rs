@@ -1,7 +1,9 @@
 //! Resource usage of the host and its tasks, for `stoa top`.
 
-use std::fs;
-use std::sync::Arc;
+use std::os::unix::fs::MetadataExt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{fs, io};
 
 use axum::Json;
 use axum::extract::State;
@@ -13,39 +15,63 @@ use runtime::edge::files::run::RunDir;
 use runtime::edge::kernel::{clock, procs};
 use runtime::edge::process::cgroup;
 use runtime::edge::process::usage::{ProcessTree, cgroup_usage, host_usage};
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use super::StreamingState;
+use crate::cpu_average::{CpuHistory, READING_INTERVAL_US};
 
 /// Handles `GET /v1/usage`.
 pub(super) async fn handle(
     State(state): State<StreamingState>,
 ) -> Result<Json<AgentUsage>, (StatusCode, String)> {
-    let guard = Arc::clone(&state.usage_lock).lock_owned().await;
-    let measured = spawn_blocking(move || {
-        let _guard = guard;
-        measure(&state.data_dir)
-    });
-    let measured = measured.await;
-    let failed = |error: String| (StatusCode::INTERNAL_SERVER_ERROR, error + "\n");
-    let usage = measured.map_err(|error| failed(error.to_string()))?;
-    usage.map(Json).map_err(|error| failed(error.to_string()))
+    let usage = measure_with(state.data_dir, state.cpu_history).await;
+    usage
+        .map(Json)
+        .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))
 }
 
-fn measure(data_dir: &AgentDataDir) -> std::io::Result<AgentUsage> {
-    let (mut tasks, mut tree) = (Vec::new(), None);
-    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
-        let name = entry?.file_name();
-        let id = name.to_str().and_then(|name| name.parse::<RunId>().ok());
-        // Skip runs that exit during the measurement.
-        tasks.extend(id.and_then(|id| task_usage(data_dir, &id, &mut tree)));
+/// Reads the counters regularly, until the history is dropped.
+pub(super) async fn keep_history(data_dir: Weak<AgentDataDir>, history: Weak<Mutex<CpuHistory>>) {
+    while let Some((data_dir, history)) = data_dir.upgrade().zip(history.upgrade()) {
+        let _next_time = measure_with(data_dir, history).await;
+        sleep(Duration::from_micros(READING_INTERVAL_US.unsigned_abs())).await;
     }
-    Ok(AgentUsage {
+}
+
+async fn measure_with(
+    data_dir: Arc<AgentDataDir>,
+    history: Arc<Mutex<CpuHistory>>,
+) -> io::Result<AgentUsage> {
+    let mut history = history.lock_owned().await;
+    spawn_blocking(move || measure(&data_dir, &mut history)).await?
+}
+
+fn measure(data_dir: &AgentDataDir, history: &mut CpuHistory) -> io::Result<AgentUsage> {
+    let (mut tasks, mut started_us, mut tree) = (Vec::new(), Vec::new(), None);
+    for entry in fs::read_dir(data_dir.root().join("tasks"))? {
+        let entry = entry?;
+        let id = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse::<RunId>().ok());
+        // Skip runs that exit during the measurement.
+        if let Some(task) = id.and_then(|id| task_usage(data_dir, &id, &mut tree))
+            && let Ok(started) = fs::metadata(entry.path().join("pid"))
+        {
+            tasks.push(task);
+            started_us.push(started.mtime() * 1_000_000 + started.mtime_nsec() / 1_000);
+        }
+    }
+    let mut usage = AgentUsage {
         at_us: clock::now_us(),
         host: host_usage(),
         tasks,
         ..AgentUsage::default()
-    })
+    };
+    history.complete(&mut usage, &started_us);
+    Ok(usage)
 }
 
 /// Returns a run's usage, or `None` if it is not running. The first run without cgroups reads `tree`.

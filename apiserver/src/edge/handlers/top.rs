@@ -1,12 +1,11 @@
-//! `metrics.k8s.io`, which `kubectl top` reads. Each request measures twice, because agents report
-//! cumulative CPU time.
+//! `metrics.k8s.io`, which `kubectl top` and the autoscaler read. Agents report their average CPU usage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::response::Response;
 use jiff::Timestamp;
-use manifests::wire::{AgentUsage, ResourceUsageSample, TaskUsage};
+use manifests::wire::{AgentUsage, CpuAverage, ResourceUsageSample, TaskUsage};
 use objects::registry::builtin::pod::{METRICS_GROUP, METRICS_VERSION};
 use objects::selector::Selector;
 use objects::status::{GroupResource, StatusError};
@@ -19,7 +18,7 @@ use crate::edge::context::ApiContext;
 use crate::edge::transport::request_info::ResourcePath;
 use crate::edge::transport::response;
 
-/// The time between the two measurements: several periods of a CPU limit.
+/// An agent of release 0.1.0 reports no average. It is measured twice, with this time in between.
 const WINDOW: Duration = Duration::from_millis(500);
 
 /// Returns true for the paths of this API.
@@ -56,13 +55,21 @@ pub(super) async fn handle(
     )?;
     let agents = usage::queried_agents(context, info).await?;
     let before = usage::measure(context, agents.clone(), path.namespace.as_deref()).await;
-    tokio::time::sleep(WINDOW).await;
-    let after = usage::measure(context, agents, path.namespace.as_deref()).await;
+    let lacks_average = |one: &AgentUsage| {
+        let mut samples = one.tasks.iter().map(|task| task.usage).chain([one.host]);
+        one.problem.is_none() && samples.all(|sample| sample.average.is_none())
+    };
+    let mut again = None;
+    if before.iter().any(lacks_average) {
+        tokio::time::sleep(WINDOW).await;
+        again = Some(usage::measure(context, agents, path.namespace.as_deref()).await);
+    }
+    let after = again.as_deref().unwrap_or(&before);
     let (view, api_version) = (
         context.store().view(),
         format!("{METRICS_GROUP}/{METRICS_VERSION}"),
     );
-    let items = rates(&before, &after, path.resource == "nodes").into_iter().filter_map(|(namespace, name, mut item)| {
+    let items = rates(&before, after, path.resource == "nodes").into_iter().filter_map(|(namespace, name, mut item)| {
         let is_named = path.name.as_deref().is_none_or(|wanted| wanted == name);
         let stored = object::decode(&view.get(&keys::for_object(&measured, namespace, name)).filter(|_| is_named)?);
         item["metadata"] = json!({"name": name, "namespace": namespace, "labels": stored["metadata"]["labels"]});
@@ -101,12 +108,17 @@ fn rates<'a>(
         let time = Timestamp::from_microsecond(now.at_us)
             .ok()
             .map(metadata::format_time);
-        let item = |field: &str, value| json!({"timestamp": time, "window": format!("{}ms", window_us / 1_000), field: value});
+        let item = |field: &str, sample: ResourceUsageSample, value| {
+            let window_ms = sample
+                .average
+                .map_or(window_us / 1_000, |average| average.window_ms);
+            json!({"timestamp": time, "window": format!("{window_ms}ms"), field: value})
+        };
         if of_nodes {
             found.push((
                 None,
                 &*now.agent,
-                item("usage", rate(then.host, now.host, window_us)),
+                item("usage", now.host, rate(then.host, now.host, window_us)),
             ));
             continue;
         }
@@ -120,7 +132,7 @@ fn rates<'a>(
                 found.push((
                     Some(&*task.namespace),
                     &*task.name,
-                    item("containers", containers(then, task, window_us)),
+                    item("containers", task.usage, containers(then, task, window_us)),
                 ));
             }
         }
@@ -145,8 +157,10 @@ fn containers(then: &TaskUsage, now: &TaskUsage, window_us: u64) -> Value {
 }
 
 fn rate(then: ResourceUsageSample, now: ResourceUsageSample, window_us: u64) -> Value {
-    let nanocores =
-        u128::from(now.cpu_us.saturating_sub(then.cpu_us)) * 1_000_000_000 / u128::from(window_us);
+    let nanocores = now
+        .average
+        .unwrap_or_else(|| CpuAverage::between(then.cpu_us, now.cpu_us, window_us))
+        .nanocores;
     json!({"cpu": format!("{nanocores}n"), "memory": format!("{}Ki", now.memory_bytes >> 10)})
 }
 

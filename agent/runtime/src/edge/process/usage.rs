@@ -90,6 +90,7 @@ fn parse_cgroup_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
         values.sum()
     };
     ResourceUsageSample {
+        average: None,
         cpu_us: cpu_us.unwrap_or_else(|| number("cpuacct.usage") / 1_000),
         memory_bytes: cgroup::working_set(read),
         read_bytes: sum("rbytes="),
@@ -107,6 +108,7 @@ fn parse_process_usage(read: &impl Fn(&str) -> String) -> ResourceUsageSample {
     let ticks: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
     let io = read("io");
     ResourceUsageSample {
+        average: None,
         cpu_us: ticks * TICK_US,
         read_bytes: field(&io, "read_bytes:").unwrap_or(0),
         written_bytes: field(&io, "write_bytes:").unwrap_or(0),
@@ -135,6 +137,7 @@ fn parse_host_usage(read: &impl Fn(&Path) -> String) -> ResourceUsageSample {
     let free = field(&memory, "MemAvailable:").unwrap_or(total);
     let pages = read(Path::new("/proc/vmstat"));
     ResourceUsageSample {
+        average: None,
         cpu_us: ticks * TICK_US,
         memory_bytes: total.saturating_sub(free) << 10,
         read_bytes: field(&pages, "pgpgin").unwrap_or(0) << 10,
@@ -178,6 +181,7 @@ mod tests {
             ),
         ]);
         let expected = ResourceUsageSample {
+            average: None,
             cpu_us: 1_500,
             memory_bytes: 4_000,
             read_bytes: 11,
@@ -243,6 +247,7 @@ mod tests {
         ]);
         let usage = parse_host_usage(&|path: &Path| proc(path.to_str().unwrap()));
         let expected = ResourceUsageSample {
+            average: None,
             cpu_us: 270_000,
             memory_bytes: 40 << 10,
             read_bytes: 3 << 10,
