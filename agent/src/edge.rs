@@ -34,6 +34,8 @@ pub(crate) mod mesos_api;
 
 pub(crate) mod shutdown;
 
+pub(crate) mod standby;
+
 pub(crate) mod runner;
 
 pub(crate) mod reset;

@@ -11,6 +11,7 @@ use manifests::kinds::Reserved;
 use manifests::resources::Resources;
 use network::NetworkOptions;
 use runtime::LogRotation;
+use services::{DnsConfig, IngressConfig};
 
 /// The options of an agent.
 #[derive(Clone, Debug)]
@@ -40,6 +41,13 @@ pub struct Options {
     pub ingress_http: Option<SocketAddr>,
     /// Where the built-in Ingress listens for HTTPS.
     pub ingress_https: Option<SocketAddr>,
+    /// Further settings of the Ingress.
+    pub ingress: IngressConfig,
+    /// Further settings of DNS.
+    pub dns: DnsConfig,
+    /// The program and arguments that run [`crate::standby`]. If there are none, DNS and the Ingress stop
+    /// while the agent restarts.
+    pub standby: Vec<String>,
     /// The program and arguments that run [`crate::supervise`].
     pub supervisor: Vec<String>,
     /// The heartbeat interval. If the agent's server is partitioned from the other servers, the
@@ -86,6 +94,9 @@ impl Default for Options {
             advertise: None,
             ingress_http: None,
             ingress_https: None,
+            ingress: IngressConfig::default(),
+            dns: DnsConfig::default(),
+            standby: Vec::new(),
             supervisor: Vec::new(),
             heartbeat_ms: 4_000,
             retention_ms: 3_600_000,

@@ -2,6 +2,7 @@
 
 pub(crate) mod registry;
 mod stop;
+mod traffic;
 
 use std::path::PathBuf;
 
@@ -79,6 +80,8 @@ pub(crate) struct Args {
     /// Serve Ingresses over HTTPS at this address, e.g. 0.0.0.0:443
     #[arg(long, env = "STOA_INGRESS_HTTPS", value_name = "HOST:PORT")]
     ingress_https: Option<String>,
+    #[command(flatten)]
+    traffic: traffic::TrafficFlags,
     /// Time between heartbeats
     #[arg(
         long,
@@ -355,6 +358,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
     validate_reservations(&args.reserve, args.resources.as_ref())?;
     let name = args.name.or_else(|| ::agent::joined_name(&args.data_dir));
     let name = name.map_or_else(host_name, Ok)?;
+    let (ingress, dns) = args.traffic.into_configs()?;
     let optional = |flag, text: Option<String>| text.map(|text| resolve_address(flag, &text));
     Ok(::agent::Options {
         name,
@@ -369,6 +373,12 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         advertise: args.advertise,
         ingress_http: optional("--ingress-http", args.ingress_http).transpose()?,
         ingress_https: optional("--ingress-https", args.ingress_https).transpose()?,
+        ingress,
+        dns,
+        standby: vec![
+            program.display().to_string(),
+            ::agent::STANDBY_VERB.to_owned(),
+        ],
         supervisor: vec![program.display().to_string(), "supervise".to_owned()],
         heartbeat_ms: args.heartbeat.ms(),
         log_rotation: LogRotation {

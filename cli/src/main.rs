@@ -96,6 +96,9 @@ fn main() -> ExitCode {
         return ::agent::supervise(words);
     }
     ::agent::unblock_signals();
+    if verb == ::agent::STANDBY_VERB {
+        return ::agent::standby();
+    }
     if verb == up::rootless::VERB {
         return up::rootless::main(words);
     }

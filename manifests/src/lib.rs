@@ -53,6 +53,10 @@ pub mod storage;
 
 pub mod csi;
 
+pub mod ingress;
+
+pub mod mesos_dns;
+
 pub mod wire;
 
 pub mod token;

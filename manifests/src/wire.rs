@@ -14,8 +14,9 @@ pub use config::{
 };
 pub use csi::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 pub use ingress::{
-    INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
-    IngressSecretsResponse, is_builtin_ingress,
+    BUILTIN_INGRESS_CONTROLLER, CLASS_ALIAS_ANNOTATION, INGRESS_SECRETS_MAX, IngressSecretRef,
+    IngressSecretResult, IngressSecretsRequest, IngressSecretsResponse, class_alias, ingress_class,
+    is_builtin_ingress,
 };
 pub use mesos_access::{
     MESOS_AUTHORIZATION_HEADER, MesosAccessRequest, MesosAccessResponse, MesosGrant,

@@ -9,6 +9,9 @@ use crate::route::{EndpointScope, RouteEndpoint, ServicePortRoute};
 /// Maximum number of clients with an affinity to one Service port. Further ones get none.
 const CLIENTS_MAX: usize = 16_384;
 
+/// How long a silent endpoint gets nothing that another could serve. Each new try delays a request.
+const SILENT_FOR: Duration = Duration::from_secs(15);
+
 /// What a connection or request needs from its endpoint.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EndpointDemand {
@@ -17,6 +20,8 @@ pub(crate) struct EndpointDemand {
     pub(crate) client: Option<IpAddr>,
     /// The endpoints that have already failed for it.
     pub(crate) failed: Vec<SocketAddrV4>,
+    /// The [`RouteEndpoint::cookie`] that the client has sent.
+    pub(crate) pinned: Option<u64>,
 }
 
 /// The balancing state of one Service port.
@@ -26,9 +31,47 @@ pub(crate) struct EndpointBalancer {
     last: Option<SocketAddrV4>,
     /// Each client's endpoint, and when that affinity expires.
     affinities: BTreeMap<IpAddr, (SocketAddrV4, Instant)>,
+    /// The endpoints that have not answered, and when they are tried again.
+    silent: Vec<(SocketAddrV4, Instant)>,
 }
 
 impl EndpointBalancer {
+    /// Remembers that an endpoint has neither accepted nor refused a connection, or has lost one.
+    pub(crate) fn mark_silent(&mut self, address: SocketAddrV4, now: Instant) {
+        self.silent.retain(|(known, _)| *known != address);
+        self.silent.push((address, now + SILENT_FOR));
+    }
+
+    /// Drops the silent endpoints, and then those on the node of one that this request has found silent,
+    /// unless that leaves none.
+    fn avoid_silent(
+        &mut self,
+        usable: &mut Vec<&RouteEndpoint>,
+        route: &ServicePortRoute,
+        demand: &EndpointDemand,
+        now: Instant,
+    ) {
+        self.silent.retain(|(_, until)| *until > now);
+        let is_silent =
+            |address: &SocketAddrV4| self.silent.iter().any(|(known, _)| known == address);
+        let failed = demand.failed.iter().filter(|address| is_silent(address));
+        let nodes: Vec<_> = failed
+            .filter_map(|address| route.endpoint(*address)?.host.node.as_ref())
+            .collect();
+        let mut avoid = |is_suspect: &dyn Fn(&RouteEndpoint) -> bool| {
+            if !usable.iter().all(|one| is_suspect(one)) {
+                usable.retain(|one| !is_suspect(one));
+            }
+        };
+        avoid(&|one| is_silent(&one.address));
+        avoid(&|one| {
+            one.host
+                .node
+                .as_ref()
+                .is_some_and(|node| nodes.contains(&node))
+        });
+    }
+
     /// Returns the next endpoint, or `None` if no usable one is left.
     pub(crate) fn choose<'a>(
         &mut self,
@@ -38,6 +81,15 @@ impl EndpointBalancer {
     ) -> Option<&'a RouteEndpoint> {
         let mut usable = route.selected(demand.scope);
         usable.retain(|endpoint| !demand.failed.contains(&endpoint.address));
+        if !self.silent.is_empty() {
+            self.avoid_silent(&mut usable, route, demand, now);
+        }
+        if let Some(pinned) = demand
+            .pinned
+            .and_then(|cookie| usable.iter().find(|one| one.cookie() == cookie))
+        {
+            return Some(pinned);
+        }
         let affinity = demand.client.zip(route.frontend.affinity_timeout_s);
         let kept = affinity
             .and_then(|(client, _)| self.affinities.get(&client))
@@ -88,6 +140,7 @@ mod tests {
                 scope: EndpointScope::Cluster,
                 client: client.map(|last| [192, 0, 2, last].into()),
                 failed: failed.iter().map(address).collect(),
+                pinned: None,
             };
             let chosen = balancer.choose(route, &demand, start + Duration::from_secs(seconds));
             chosen.map_or(0, |endpoint| endpoint.host.ip.octets()[3])
@@ -98,5 +151,39 @@ mod tests {
         assert_eq!(choose(Some(1), &[3], 29), 1, "its endpoint failed");
         assert_eq!(choose(Some(1), &[], 30), 1);
         assert_eq!(choose(None, &[1, 2, 3], 30), 0);
+    }
+
+    #[test]
+    fn a_silent_endpoint_is_avoided_for_a_time_and_its_node_in_a_retry() {
+        let spec = json!({"clusterIP": "10.96.0.5", "ports": [{"port": 80}]});
+        let table = table(
+            [service("web", spec)],
+            [slice(
+                "web-1",
+                80,
+                &["10.0.0.1 remote", "10.0.0.2 remote", "10.0.0.3"],
+            )],
+        );
+        let route = table.routes().next().unwrap();
+        let (mut balancer, start) = (EndpointBalancer::default(), crate::edge::ambient::now());
+        let silent = route.endpoints[0].address;
+        balancer.mark_silent(silent, start);
+        let mut choose = |failed: &[SocketAddrV4], at| {
+            let demand = EndpointDemand {
+                failed: failed.to_vec(),
+                ..EndpointDemand::default()
+            };
+            [0; 3].map(|_| {
+                balancer
+                    .choose(route, &demand, at)
+                    .unwrap()
+                    .host
+                    .ip
+                    .octets()[3]
+            })
+        };
+        assert_eq!(choose(&[], start), [2, 3, 2]);
+        assert_eq!(choose(&[silent], start), [3, 3, 3]);
+        assert_eq!(choose(&[], start + SILENT_FOR), [1, 2, 3]);
     }
 }

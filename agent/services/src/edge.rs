@@ -4,9 +4,13 @@ pub(crate) mod ambient;
 
 mod net;
 
+mod idle_stream;
+
 mod limiter;
 
 pub(crate) mod handle;
+
+pub(crate) mod handover;
 
 pub(crate) mod watch;
 

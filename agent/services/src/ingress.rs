@@ -1,5 +1,11 @@
-//! The Ingress's decisions: `hosts.rs` finds the backend and the certificate for a host,
-//! `request.rs` and `path.rs` rewrite a request, and `warnings.rs` explains what is not served.
+//! The Ingress's decisions: `hosts.rs` finds the rule and the certificate for a host, `request.rs` and
+//! `path.rs` rewrite a request, `policy.rs` and `passwords.rs` apply the annotations, and `warnings.rs`
+//! explains what is not served.
+
+use std::path::PathBuf;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 pub(crate) mod path;
 
@@ -9,7 +15,34 @@ pub(crate) mod rules;
 
 pub(crate) mod hosts;
 
+pub(crate) mod policy;
+
+pub(crate) mod passwords;
+
+pub(crate) mod rate_limit;
+
+pub(crate) mod counters;
+
 pub(crate) mod warnings;
+
+/// What the operator of an agent decides about its Ingress.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct IngressConfig {
+    /// The proxies in front, which are believed when they name a client.
+    pub trusted_proxies: Vec<IpNet>,
+    /// Whether those proxies do so with the PROXY protocol, instead of with headers.
+    pub proxy_protocol: bool,
+    /// The file that gets a line for each request.
+    pub access_log: Option<PathBuf>,
+}
+
+impl IngressConfig {
+    pub(crate) fn trusts(&self, peer: std::net::IpAddr) -> bool {
+        self.trusted_proxies
+            .iter()
+            .any(|range| range.contains(&peer))
+    }
+}
 
 #[cfg(test)]
 mod tests;

@@ -33,14 +33,16 @@ mod edge;
 #[cfg(test)]
 mod fixtures;
 
-pub use dns::resolver_addresses;
+pub use dns::{DnsConfig, resolver_addresses};
 pub use edge::dns::{DnsOptions, serve_dns};
 pub use edge::events::ServiceEventRecorder;
 pub use edge::forward::PortForward;
 pub use edge::handle::{RouteChanges, RouteSubscription, ServicesHandle};
-pub use edge::ingress::{IngressOptions, run_ingress};
+pub use edge::ingress::{IngressOptions, open_access_log, run_ingress};
 pub use edge::proxy::{ServiceProxyOptions, run_health_checks, run_proxy};
 pub use edge::watch::watch_services;
+pub use ingress::IngressConfig;
+pub use ingress::counters::{DURATION_BUCKETS_MS, IngressStats};
 pub use record::{ServiceLink, ServicePortSpec};
 pub use route::{
     EndpointHost, EndpointProximity, EndpointScope, RouteEndpoint, ServiceFrontend, ServiceId,

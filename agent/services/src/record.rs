@@ -7,6 +7,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use kube::ResourceExt;
+use manifests::ingress::BackendProtocol;
 use manifests::wire::SharedName;
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +71,9 @@ pub(crate) struct ServiceRecord {
     pub(crate) target: ServiceTarget,
     pub(crate) ports: Vec<ServicePortSpec>,
     pub(crate) frontend: Arc<ServiceFrontend>,
+    /// The ports that have an `appProtocol`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) app_protocols: Vec<(u16, BackendProtocol)>,
 }
 
 /// One EndpointSlice.
@@ -110,6 +114,12 @@ impl ServiceRecord {
             target,
             ports: spec.ports.iter().flatten().filter_map(port).collect(),
             frontend: Arc::new(frontend),
+            app_protocols: spec
+                .ports
+                .iter()
+                .flatten()
+                .filter_map(app_protocol)
+                .collect(),
         }
     }
 
@@ -142,6 +152,13 @@ impl SliceRecord {
             hosts: endpoints.filter_map(host).map(Arc::new).collect(),
         }
     }
+}
+
+fn app_protocol(port: &core::ServicePort) -> Option<(u16, BackendProtocol)> {
+    Some((
+        port_number(port.port)?,
+        BackendProtocol::of_app_protocol(port.app_protocol.as_ref()?),
+    ))
 }
 
 fn target(spec: &core::ServiceSpec) -> ServiceTarget {

@@ -132,6 +132,20 @@ impl RoutingTable {
         routes.iter().find(|route| route.id == *id)
     }
 
+    /// Returns the slices that name this Service, which need not exist.
+    pub(crate) fn slices_of(&self, id: &ServiceId) -> impl Iterator<Item = &SliceRecord> {
+        let (namespace, names) = (
+            id.namespace.clone(),
+            self.slice_names.get(id).into_iter().flatten(),
+        );
+        names.filter_map(move |name| {
+            self.slices
+                .records()
+                .get(&(namespace.clone(), name.clone()))
+                .map(Arc::as_ref)
+        })
+    }
+
     pub(crate) fn routes(&self) -> impl Iterator<Item = &Arc<ServicePortRoute>> {
         self.joined.values().flat_map(|service| &service.routes)
     }
@@ -219,16 +233,15 @@ impl RoutingTable {
     }
 
     fn join(&self, id: &ServiceId) -> Option<JoinedService> {
-        let key = |name: &String| (id.namespace.clone(), name.clone());
-        let record = self.services.records().get(&key(&id.name))?;
+        let record = self
+            .services
+            .records()
+            .get(&(id.namespace.clone(), id.name.clone()))?;
         let has_endpoints = match record.target {
             ServiceTarget::ClusterIp(_) | ServiceTarget::Headless => true,
             ServiceTarget::ExternalName(_) | ServiceTarget::Unallocated => false,
         };
-        let names = self.slice_names.get(id).filter(|_| has_endpoints);
-        let slices: Vec<&SliceRecord> = (names.into_iter().flatten())
-            .filter_map(|name| self.slices.records().get(&key(name)).map(Arc::as_ref))
-            .collect();
+        let slices: Vec<&SliceRecord> = self.slices_of(id).filter(|_| has_endpoints).collect();
         let route = |port: &ServicePortSpec| ServicePortRoute {
             id: ServicePortId {
                 service: id.clone(),

@@ -22,7 +22,7 @@ use runtime::edge::files::data_dir::AgentDataDir;
 use runtime::edge::kernel::{clock, host};
 use runtime::edge::process::cgroup::Cgroups;
 use runtime::edge::process::recover;
-use services::IngressOptions;
+
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -39,6 +39,7 @@ use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
 use super::mesos_api::MesosAgentApi;
 use super::prepare::RunPreparer;
 use super::pressure::PressureMonitor;
+use super::service_network::StartingSockets;
 use super::sync::address::AddressTracker;
 use super::sync::disk_space::DiskMonitor;
 use super::sync::heartbeat::HeartbeatState;
@@ -117,7 +118,9 @@ pub struct Service {
     data_dir: Arc<AgentDataDir>,
     endpoint: ExecutorEndpoint,
     listener: TcpListener,
-    ingress: IngressOptions,
+    starting: StartingSockets,
+    /// The addresses of the Ingress's listeners.
+    ingress_listeners: Vec<SocketAddr>,
     heartbeats: tokio::sync::watch::Sender<HeartbeatState>,
     /// The advertised address at the start.
     address: String,
@@ -196,7 +199,9 @@ impl Service {
                 source,
             })?;
             let listener = TcpListener::bind(options.listen).await.map_err(bind)?;
-            let ingress = setup::bind_ingress(&options).await?;
+            let starting = setup::bind_ingress(&options).await?;
+            let listeners = starting.sockets.ingress.iter().flatten();
+            let ingress_listeners = listeners.filter_map(|it| it.local_addr().ok()).collect();
             let bound = listener.local_addr().map_err(bind)?;
             let tracker = AddressTracker::new(&options, bound);
             let address = tracker.address(None);
@@ -214,7 +219,8 @@ impl Service {
                     data_dir: Arc::new(data_dir),
                     endpoint,
                     listener,
-                    ingress,
+                    starting,
+                    ingress_listeners,
                     heartbeats,
                     address,
                     tracker,
@@ -242,8 +248,13 @@ impl Service {
             let streams = Arc::<ExecutorStreams>::default();
             let client = LazyClient::default();
             let pressure = self.limit_runs(&cgroups, &events, &client);
-            let shutdown = AgentShutdown::new(&self.options, shutdown, client.clone());
             let preparer = Arc::new(self.open_preparer(&events, &client)?);
+            let shutdown = AgentShutdown::new(
+                &self.options,
+                shutdown,
+                client.clone(),
+                preparer.services.clone(),
+            );
             let runner = EffectRunner::new(
                 self.data_dir.clone(),
                 cgroups.clone(),

@@ -1,7 +1,8 @@
 //! Services on this agent: runs the watches, the rules or the proxy, DNS and the Ingress, and gives
 //! runs what they need to use Services and to leave them.
 
-mod dns;
+mod handover;
+pub(crate) mod listeners;
 mod programming;
 mod stop_delay;
 
@@ -25,7 +26,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
 
+pub(crate) use self::handover::StartingSockets;
 pub(crate) use self::programming::ServiceNetworkConfig;
+use super::standby::StandbyLink;
 use super::sync::routing::RoutingExchange;
 
 /// How long the start of a run waits for the first list of Services.
@@ -59,6 +62,7 @@ pub(crate) struct ServiceNetwork {
     stats: Mutex<Option<ServiceTableStats>>,
     endpoints: watch::Sender<LocalEndpoints>,
     pub(crate) exchange: Arc<RoutingExchange>,
+    standby: Mutex<Option<StandbyLink>>,
 }
 
 impl fmt::Debug for ServiceNetwork {
@@ -78,6 +82,7 @@ impl Default for ServiceNetwork {
             stats: Mutex::default(),
             endpoints: watch::Sender::default(),
             exchange: Arc::default(),
+            standby: Mutex::default(),
         }
     }
 }

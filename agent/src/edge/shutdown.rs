@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::AsRawFd;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -16,6 +16,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
+
+use super::standby::{self, socket_path};
+
+const SOCKET_NAME: &str = "shutdown.sock";
 
 /// The longest grace period when a host shuts down. `stoa-shutdown.service` allows for it.
 pub const GRACE_MAX_DEFAULT: Duration = Duration::from_secs(300);
@@ -46,22 +50,19 @@ pub fn stop_tasks(data_dir: &Path, grace_max: Duration) -> io::Result<()> {
         Err(error) => warn!(%error, "the agent does not respond; stopping its tasks without it"),
     }
     // The connection also closes if the agent dies.
-    stop_all::stop_runs(data_dir, grace_max_ms)
+    let stopped = stop_all::stop_runs(data_dir, grace_max_ms);
+    standby::dismiss(data_dir);
+    stopped
 }
 
 fn request(data_dir: &Path, grace_max_ms: u64) -> io::Result<()> {
     let dir = File::open(data_dir)?;
-    let mut stream = std::os::unix::net::UnixStream::connect(socket_path(&dir))?;
+    let mut stream = std::os::unix::net::UnixStream::connect(socket_path(&dir, SOCKET_NAME))?;
     stream.write_all(&grace_max_ms.to_be_bytes())?;
     stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     stream.read_exact(&mut [0])?;
     stream.set_read_timeout(Some(Duration::from_millis(grace_max_ms) + AGENT_MARGIN))?;
     stream.read_to_end(&mut Vec::new()).map(drop)
-}
-
-/// The data directory's own path may be too long for a socket's address.
-fn socket_path(data_dir: &File) -> String {
-    format!("/proc/self/fd/{}/shutdown.sock", data_dir.as_raw_fd())
 }
 
 /// The agent's end of the socket. Dropping it completes the request.
@@ -76,7 +77,7 @@ impl ShutdownSocket {
     /// on a disk without free inodes.
     pub(crate) fn bind(data_dir: &Path) -> Self {
         let listener = File::open(data_dir).and_then(|dir| {
-            let path = socket_path(&dir);
+            let path = socket_path(&dir, SOCKET_NAME);
             let _absent = fs::remove_file(&path);
             let listener = UnixListener::bind(&path)?;
             fs::set_permissions(&path, Permissions::from_mode(0o600)).map(|()| listener)

@@ -17,7 +17,7 @@ use registry::draft;
 use registry::ids::IdSequence;
 use registry::kinds::network::claims;
 use registry::kinds::network::endpoints::SERVICE_NAME_LABEL;
-use registry::kinds::network::ingress::{BUILT_IN_CLASS, BUILT_IN_CONTROLLER, DEFAULT_ANNOTATION};
+use registry::kinds::network::ingress::{BUILT_IN_CLASS, DEFAULT_ANNOTATION};
 use registry::kinds::network::service::{HEADLESS, normalize};
 use registry::plugins::service::allocation;
 use registry::service_ranges::{API_SERVICE, DNS_SERVICE, ServiceRangeFlags, ServiceRanges};
@@ -178,7 +178,7 @@ impl<'a> NetworkObjects<'a> {
         {
             let class = json!({
                 "metadata": {"annotations": {DEFAULT_ANNOTATION: "true"}, "generation": 1},
-                "spec": {"controller": BUILT_IN_CONTROLLER},
+                "spec": {"controller": manifests::wire::BUILTIN_INGRESS_CONTROLLER},
             });
             self.put::<IngressClass>(None, BUILT_IN_CLASS, class);
         }

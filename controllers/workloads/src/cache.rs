@@ -11,13 +11,13 @@ use k8s_openapi::api::core::v1::{
     Endpoints, Namespace, Node, PersistentVolumeClaim, Pod, ReplicationController, Service,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use manifests::codec;
-use manifests::kinds::Agent;
 use manifests::kinds::peer_set::PeerSet;
+use manifests::kinds::{Agent, Framework};
 
 use crate::endpoint_task::EndpointTask;
 use crate::kind_store::{KindStore, ObjectVersions};
@@ -36,7 +36,7 @@ pub struct WatchedKind {
 
 macro_rules! watched_kinds {
     ($($field:ident: $kind:ident = $plural:literal,)*) => {
-        /// The cached objects. They have no `managedFields`, Pods lack what [`trim_pod`] removes,
+        /// The cached objects. They have few `managedFields`, Pods lack what [`trim_pod`] removes,
         /// and claims have only their metadata.
         #[derive(Debug, Default)]
         pub(crate) struct WorkloadCache {
@@ -60,7 +60,7 @@ macro_rules! watched_kinds {
             path: || $kind::url_path(&(), None),
             decode: |json| {
                 let mut object: $kind = codec::from_str(json)?;
-                object.meta_mut().managed_fields = None;
+                keep_address_managers(object.meta_mut());
                 Ok(CachedObject::new(TypedObject::$kind(Arc::new(object)), json))
             },
         },)*];
@@ -129,6 +129,8 @@ watched_kinds! {
     endpoints: Endpoints = "endpoints",
     endpoint_slices: EndpointSlice = "endpointslices",
     ingresses: Ingress = "ingresses",
+    ingress_classes: IngressClass = "ingressclasses",
+    frameworks: Framework = "frameworks",
     network_policies: NetworkPolicy = "networkpolicies",
     peer_sets: PeerSet = "peersets",
 }
@@ -151,6 +153,18 @@ impl CachedObject {
         }
         Self(object)
     }
+}
+
+/// Drops all `managedFields` but the names of those who have written the addresses of a load balancer.
+fn keep_address_managers(metadata: &mut ObjectMeta) {
+    let all = metadata.managed_fields.take().into_iter().flatten();
+    let managers = all.filter_map(|mut entry| {
+        let fields = entry.fields_v1.take()?.0;
+        fields["f:status"]["f:loadBalancer"]
+            .get("f:ingress")
+            .map(|_| entry)
+    });
+    metadata.managed_fields = Some(Vec::from_iter(managers)).filter(|all| !all.is_empty());
 }
 
 /// Removes the large parts of a Pod that no controller reads. A cached Pod may be patched, but never

@@ -45,6 +45,7 @@ fn controllers() -> Vec<Box<dyn WorkloadController>> {
         Box::new(crate::endpoints::SliceController::default()),
         Box::new(crate::endpoints::EndpointsController::default()),
         Box::new(crate::endpoints::MirrorController),
+        Box::new(crate::endpoints::MesosNameController::default()),
         Box::new(crate::endpoints::LoadBalancerController::default()),
         Box::new(crate::endpoints::IngressStatusController::default()),
     ]
@@ -107,7 +108,7 @@ impl WorkloadCore {
     }
 
     /// Whether the edge must watch this resource. Tasks change often, and matter only once something
-    /// selects them by their labels.
+    /// selects them by their labels, or a Mesos framework gives them names in DNS.
     #[must_use]
     pub fn needs(&self, plural: &str) -> bool {
         plural != "tasks" || self.needs_tasks
@@ -134,7 +135,10 @@ impl WorkloadCore {
         }
         let mut keys = Vec::new();
         for change in self.cache.apply(plural, update) {
-            if selects_tasks(&change) && !std::mem::replace(&mut self.needs_tasks, true) {
+            let is_of_mesos = matches!(&change, ObjectChange::Framework(own) if own.latest().spec.mesos.is_some());
+            if (is_of_mesos || selects_tasks(&change))
+                && !std::mem::replace(&mut self.needs_tasks, true)
+            {
                 let is_listed = self.revisions.contains_key("tasks");
                 self.listing.extend((!is_listed).then_some("tasks"));
             }

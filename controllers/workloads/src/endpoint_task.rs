@@ -1,14 +1,18 @@
 //! `EndpointTask`: the part of a Task that decides whether, and where, it is an endpoint.
 
 use k8s_openapi::api::core::v1::ContainerPort;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
 use manifests::codec;
 use manifests::kinds::{API_VERSION, GROUP, Task};
 use manifests::lifecycle::{self, TaskState};
+use manifests::resources::Ranges;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
+
+/// An EndpointSlice has no more ports.
+const DISCOVERY_PORTS_MAX: usize = 100;
 
 /// A Task. Decoding skips all other fields, which makes it much cheaper than a whole one.
 #[derive(Debug, Deserialize)]
@@ -23,6 +27,8 @@ pub(crate) struct EndpointTask {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct EndpointTaskSpec {
     pub agent: Option<String>,
+    pub framework: String,
+    resources: PortResources,
     pub network: Option<manifests::kinds::Network>,
     pub killed: bool,
     /// Set if the Task runs the Pod of the same name.
@@ -33,14 +39,21 @@ pub(crate) struct EndpointTaskSpec {
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
+struct PortResources {
+    ports: Value,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
 struct MesosTaskOrigin {
     task: Option<MesosDiscovery>,
 }
 
-/// The part of a `TaskInfo` that names its ports. It is stored as the framework sent it.
+/// The part of a `TaskInfo` that names the task and its ports. It is stored as the framework sent it.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 struct MesosDiscovery {
+    name: String,
     discovery: Value,
 }
 
@@ -61,15 +74,52 @@ impl EndpointTask {
         }
     }
 
+    /// Returns the name by which others find a Mesos task.
+    pub(crate) fn discovery_name(&self) -> Option<&str> {
+        let info = self.spec.mesos.as_ref()?.task.as_ref()?;
+        Some(info.discovery["name"].as_str().unwrap_or(&info.name))
+    }
+
+    /// Returns the names and numbers of the ports in a Mesos task's `DiscoveryInfo`, or else the ports of
+    /// its resources.
+    pub(crate) fn discovery_ports(&self) -> Vec<(&str, u16)> {
+        let info = self.spec.mesos.iter().flat_map(|mesos| &mesos.task);
+        let listed = info
+            .filter_map(|info| info.discovery["ports"]["ports"].as_array())
+            .flatten();
+        let listed = listed.filter_map(|port| {
+            Some((
+                port["name"].as_str().unwrap_or_default(),
+                port["number"].as_u64()?.try_into().ok()?,
+            ))
+        });
+        let mut all: Vec<_> = listed.filter(|(_, number)| *number > 0).collect();
+        if all.is_empty() {
+            let ranges = self
+                .spec
+                .resources
+                .ports
+                .as_str()
+                .and_then(|text| text.parse::<Ranges>().ok());
+            all.extend(
+                ranges
+                    .unwrap_or_default()
+                    .iter()
+                    .take(DISCOVERY_PORTS_MAX)
+                    .map(|number| ("", number)),
+            );
+        }
+        all.truncate(DISCOVERY_PORTS_MAX);
+        all
+    }
+
     /// Returns the number of the port that a Mesos task's `DiscoveryInfo` gives this name.
     pub(crate) fn discovery_port(&self, name: &str) -> Option<i32> {
-        let info = self.spec.mesos.as_ref()?.task.as_ref()?;
-        let mut ports = info.discovery["ports"]["ports"].as_array()?.iter();
-        let number = ports.find(|port| port["name"] == name)?["number"].as_u64()?;
-        u16::try_from(number)
-            .ok()
-            .filter(|port| *port > 0)
-            .map(i32::from)
+        let found = self
+            .discovery_ports()
+            .into_iter()
+            .find(|(own, _)| *own == name);
+        found.map(|(_, number)| number.into())
     }
 }
 
@@ -82,6 +132,7 @@ pub(crate) struct EndpointTaskStatus {
     pub is_outdated: bool,
     pub ready: Option<bool>,
     pub healthy: Option<bool>,
+    pub started_at: Option<Time>,
     pub address: Option<String>,
     pub ports: Vec<ContainerPort>,
 }

@@ -13,6 +13,8 @@ mod legacy;
 
 mod mirror;
 
+mod mesos_names;
+
 mod addresses;
 
 #[cfg(test)]
@@ -20,5 +22,6 @@ mod tests;
 
 pub(crate) use addresses::{IngressStatusController, LoadBalancerController};
 pub(crate) use legacy::EndpointsController;
+pub(crate) use mesos_names::MesosNameController;
 pub(crate) use mirror::MirrorController;
 pub(crate) use slice_controller::SliceController;

@@ -1,7 +1,7 @@
 //! Splits lists and watch events into the JSON text of their objects, whatever their kind.
 //!
-//! `metadata.managedFields` is replaced by `null`. No component of Stoa reads it from a watch, and
-//! as a JSON tree it takes more time and memory than the rest of a task.
+//! `metadata.managedFields` is replaced by `null`: as a JSON tree it takes more time and memory than
+//! the rest of a task. It stays only where it tells who has written the addresses of a load balancer.
 
 use std::io::BufRead;
 
@@ -118,7 +118,8 @@ fn strip_envelope(line: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Returns `object`, which is a part of `buffer`, without managedFields, and its resourceVersion.
 fn trim_object(buffer: &Bytes, object: &[u8]) -> (Bytes, String) {
     let metadata = read_metadata(object).unwrap_or_default();
-    let text = match metadata.managed_fields.map(RawValue::get) {
+    let fields = metadata.managed_fields.map(RawValue::get);
+    let text = match fields.filter(|fields| !fields.contains("f:loadBalancer\"")) {
         Some(fields) => {
             let (before, rest) = object.split_at(fields.as_ptr().addr() - object.as_ptr().addr());
             [before, b"null", &rest[fields.len()..]].concat().into()
@@ -178,6 +179,18 @@ mod tests {
         assert_eq!(page.next.as_deref(), Some("more"));
         let items: Vec<_> = page.items.into_iter().flat_map(decode).collect();
         assert_eq!(items, [wanted, json!({})]);
+    }
+
+    #[test]
+    fn the_managers_of_a_load_balancers_addresses_are_kept() {
+        let fields = json!({"f:status": {"f:loadBalancer": {"f:ingress": {}}}});
+        let object = json!({"metadata": {"managedFields": [{"fieldsV1": fields}]}});
+        let page = split_page(
+            &json!({"items": [object], "metadata": {}})
+                .to_string()
+                .into(),
+        );
+        assert_eq!(page.unwrap().items, [object.to_string()]);
     }
 
     #[test]

@@ -60,6 +60,7 @@ impl DeploymentSources<'_> {
         constraints::convert(&mut pod, &self.placement.get("constraints"));
         self.roles(&mut pod);
         self.failures(&mut pod);
+        pod.mesos_dns_name = id.mesos_dns_name();
         let network = services::manifests(&pod, ports, &self.root.get("labels"));
         let mut annotations = BTreeMap::from([("stoa.dev/marathon-id".to_owned(), id.to_string())]);
         annotations.extend(labels_annotation(&self.root));

@@ -49,6 +49,12 @@ impl MarathonId {
         path_name(&self.0.join("/"))
     }
 
+    /// Returns the app's name in Mesos-DNS, without `.mesos`: `web-shop.marathon`.
+    pub(crate) fn mesos_dns_name(&self) -> Option<String> {
+        let reversed: Vec<&str> = self.0.iter().rev().map(String::as_str).collect();
+        manifests::mesos_dns::task_name(&reversed.join("."), "marathon")
+    }
+
     /// Returns how the ids of the app's tasks start: `shop_web`.
     pub(crate) fn task_prefix(&self) -> String {
         self.0.join("_")

@@ -36,6 +36,8 @@ pub(crate) struct TemplateBuilder {
     /// The labels that select the workload's Pods.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
+    /// A label of the Pods that no selector has, because selectors cannot be changed.
+    pub(crate) mesos_dns_name: Option<String>,
     pub(crate) spec: PodSpec,
     /// False if the containers are processes of the host.
     pub(crate) has_image: bool,
@@ -52,6 +54,7 @@ impl TemplateBuilder {
             labels: [(label.to_owned(), name.clone())].into(),
             name,
             annotations: BTreeMap::new(),
+            mesos_dns_name: None,
             spec: PodSpec::default(),
             has_image,
             uris: Vec::new(),
@@ -77,13 +80,14 @@ impl TemplateBuilder {
         if self.has_image && !self.uris.is_empty() {
             text = text.replace(MESOS_SANDBOX, STOA_SANDBOX);
         }
-        let names = [
-            ".marathon.mesos",
-            "leader.mesos",
-            "master.mesos",
-            ".thisdcos.directory",
-        ];
-        if let Some(name) = names.iter().find(|name| text.contains(**name)) {
+        let names = ["leader.mesos", "master.mesos", ".thisdcos.directory"];
+        // A process of the host uses the host's name servers.
+        let of_apps = Some(".marathon.mesos").filter(|_| !self.has_image);
+        if let Some(name) = names
+            .into_iter()
+            .chain(of_apps)
+            .find(|name| text.contains(name))
+        {
             field.warn(format!(
                 "no name that ends in {name} resolves in Stoa; use the app's Service"
             ));
@@ -285,6 +289,10 @@ impl TemplateBuilder {
                 .contains(&&mount.name)
                 .then(|| SECRET_KEY.to_owned());
         }
+        self.labels.extend(
+            self.mesos_dns_name
+                .map(|name| (manifests::mesos_dns::NAME_LABEL.to_owned(), name)),
+        );
         PodTemplateSpec {
             metadata: Some(ObjectMeta {
                 labels: Some(self.labels),

@@ -242,6 +242,9 @@ pub struct AgentStatus {
     /// The agent's block of the PodNetwork. The agent claims one when it first needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_cidr: Option<String>,
+    /// The addresses on which the agent serves Ingresses, as `IP:PORT`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ingress_listeners: Vec<String>,
     /// The agent's `--pod-routing`: Auto, Direct or Vxlan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_routing: Option<String>,

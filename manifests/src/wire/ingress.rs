@@ -1,7 +1,8 @@
-//! `POST /apis/stoa.dev/v1/agents/NAME/ingresssecrets`: how an agent fetches the certificates that
+//! `POST /apis/stoa.dev/v1/agents/NAME/ingresssecrets`: how an agent fetches the certificates and passwords that
 //! the Ingresses of the built-in class name.
 
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::config::ConfigData;
@@ -50,7 +51,7 @@ pub enum IngressSecretResult {
     Changed {
         /// Changes whenever the Secret changes.
         version: String,
-        /// The keys `tls.crt` and `tls.key`, and no other.
+        /// The keys that the Ingress uses, and no other.
         data: ConfigData,
     },
     /// The Secret does not exist.
@@ -59,11 +60,31 @@ pub enum IngressSecretResult {
     NotNamed,
 }
 
-/// Returns true if the agents serve this Ingress: its class is `stoa`, or it has none.
+/// The `controller` of the IngressClasses that the agents serve.
+pub const BUILTIN_INGRESS_CONTROLLER: &str = "stoa.dev/ingress";
+
+/// The servers set this annotation to the class of an Ingress, if that is another name for `stoa`.
+pub const CLASS_ALIAS_ANNOTATION: &str = "stoa.dev/builtin-class";
+
+/// Returns the class that an Ingress names.
+#[must_use]
+pub fn ingress_class(ingress: &Ingress) -> Option<&str> {
+    let field = || ingress.spec.as_ref()?.ingress_class_name.as_ref();
+    let annotation = ingress.annotations().get("kubernetes.io/ingress.class");
+    annotation.or_else(field).map(String::as_str)
+}
+
+/// Returns the value that [`CLASS_ALIAS_ANNOTATION`] must have. `class` is the IngressClass that it names.
+#[must_use]
+pub fn class_alias(class: Option<&IngressClass>) -> Option<&str> {
+    let controller = class?.spec.as_ref()?.controller.as_deref();
+    let name = class?.metadata.name.as_deref();
+    name.filter(|name| *name != "stoa" && controller == Some(BUILTIN_INGRESS_CONTROLLER))
+}
+
+/// Returns true if the agents serve this Ingress: its class is `stoa` or an alias of that, or it has none.
 #[must_use]
 pub fn is_builtin_ingress(ingress: &Ingress) -> bool {
-    let field = || ingress.spec.as_ref()?.ingress_class_name.as_ref();
-    let annotations = ingress.metadata.annotations.as_ref();
-    let annotation = annotations.and_then(|all| all.get("kubernetes.io/ingress.class"));
-    annotation.or_else(field).is_none_or(|name| name == "stoa")
+    let alias = ingress.annotations().get(CLASS_ALIAS_ANNOTATION);
+    ingress_class(ingress).is_none_or(|name| name == "stoa" || alias.is_some_and(|it| it == name))
 }

@@ -6,7 +6,8 @@ use domain::rdata::AllRecordData;
 use serde_json::json;
 
 use super::message::{DnsPlan, DnsQuery, DnsTransport};
-use super::resolver_addresses;
+use super::zone::ZoneView;
+use super::{DnsConfig, resolver_addresses};
 use crate::fixtures::{service, slice, table};
 use crate::table::RoutingTable;
 
@@ -67,6 +68,8 @@ pub(crate) fn cluster() -> RoutingTable {
             8,
             &["10.0.0.1 =db-0", "10.0.0.2", "10.0.0.3 unready =db-2"],
         ),
+        slice("app.marathon.mesos-1", 8, &["10.0.0.8", "10.0.0.9 unready"]),
+        slice("b/other.marathon.mesos-1", 8, &["10.0.0.7"]),
         slice("portless-1", 8, &["10.0.0.1"]),
         slice("down-1", 8, &["10.0.0.4 unready"]),
         slice(
@@ -80,9 +83,21 @@ pub(crate) fn cluster() -> RoutingTable {
 
 fn respond(table: &RoutingTable, bytes: &[u8], transport: DnsTransport) -> Option<Vec<u8>> {
     let query = DnsQuery::parse(bytes, transport)?;
-    match query.plan(table, 0) {
+    let hosts = vec![("db.corp".to_owned(), [192, 0, 2, 7].into())];
+    let config = DnsConfig {
+        hosts,
+        ..DnsConfig::default()
+    };
+    match query.plan(
+        &ZoneView {
+            table,
+            config: &config,
+            namespace: &|| Some("ns".to_owned()),
+        },
+        0,
+    ) {
         DnsPlan::Reply(reply) => Some(query.respond(&reply)),
-        DnsPlan::Forward | DnsPlan::Follow(..) => None,
+        DnsPlan::Forward(..) => None,
     }
 }
 
@@ -121,6 +136,15 @@ dns-version.cluster.local TXT => NOERROR, \"1.1.0\"
 svc.cluster.local A => NOERROR, SOA
 n.svc.cluster.local A => NXDOMAIN, SOA
 cluster.local AXFR => REFUSED
+cluster.local NS => NOERROR, kube-dns.kube-system.svc.cluster.local.
+outside.~ SRV => forwarded
+DB.corp A => NOERROR, 192.0.2.7
+db.corp AAAA => NOERROR
+app.marathon.mesos A => NOERROR, 10.0.0.8
+app.marathon.mesos.~ A => NOERROR, 10.0.0.8
+_http._app._tcp.marathon.mesos SRV => NOERROR, 0 100 8 10-0-0-8.ns.pod.cluster.local
+other.marathon.mesos A => forwarded
+other.marathon.mesos.~ A => NXDOMAIN, SOA
 example.com A => forwarded
 ";
 

@@ -1,10 +1,13 @@
 //! The records of `cluster.local` and of the reverse zone, by version 1.1.0 of Kubernetes' DNS
 //! specification. As in CoreDNS, a Service's own name also has SRV records, and the endpoints of
-//! every Service have names.
+//! every Service have names. Each namespace also has the names of Mesos-DNS.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use manifests::mesos_dns;
+
+use super::DnsConfig;
 use crate::record::ServiceTarget;
 use crate::route::{EndpointHost, ServiceId, ServicePortRoute};
 use crate::table::{JoinedService, RoutingTable};
@@ -12,11 +15,14 @@ use crate::table::{JoinedService, RoutingTable};
 /// The cluster's zone.
 pub(crate) const ZONE: &str = "cluster.local";
 
+/// The name of its server.
+pub(crate) const NAME_SERVER: &str = "kube-dns.kube-system.svc.cluster.local";
+
 /// The data of one record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ZoneRecord {
     A(Ipv4Addr),
-    /// Only an ExternalName leads to one.
+    /// Only an extra host has one.
     Aaaa(Ipv6Addr),
     Srv {
         port: u16,
@@ -26,6 +32,7 @@ pub(crate) enum ZoneRecord {
     Cname(String),
     Txt(&'static str),
     Soa,
+    Ns,
 }
 
 /// The result of a lookup.
@@ -41,23 +48,93 @@ pub(crate) enum ZoneLookup {
     Found(BTreeSet<ZoneRecord>),
 }
 
-/// Looks up a name, given as its labels in lower case.
-pub(crate) fn lookup(table: &RoutingTable, labels: &[&str]) -> ZoneLookup {
-    match labels {
-        [.., "cluster", "local"] if !table.is_usable() => ZoneLookup::Unavailable,
-        [below @ .., "cluster", "local"] => {
-            in_zone(table, below).map_or(ZoneLookup::Missing, ZoneLookup::Found)
-        }
-        [d, c, b, a, "in-addr", "arpa"] => (format!("{a}.{b}.{c}.{d}").parse().ok())
-            .and_then(|ip| reverse(table, ip))
-            .map_or(ZoneLookup::Outside, ZoneLookup::Found),
-        _ => ZoneLookup::Outside,
+/// The names that one client sees.
+pub(crate) struct ZoneView<'a> {
+    pub(crate) table: &'a RoutingTable,
+    pub(crate) config: &'a DnsConfig,
+    /// Returns the namespace of the client, if it is a Pod or a Task.
+    pub(crate) namespace: &'a dyn Fn() -> Option<String>,
+}
+
+impl ZoneView<'_> {
+    /// Looks up a name, given as its labels in lower case.
+    pub(crate) fn lookup(&self, labels: &[&str]) -> ZoneLookup {
+        let table = self.table;
+        let found = match labels {
+            [.., "cluster", "local"] if !table.is_usable() => return ZoneLookup::Unavailable,
+            [below @ .., "cluster", "local"] => {
+                return in_zone(table, below).map_or(ZoneLookup::Missing, ZoneLookup::Found);
+            }
+            [d, c, b, a, "in-addr", "arpa"] => format!("{a}.{b}.{c}.{d}")
+                .parse()
+                .ok()
+                .and_then(|ip| reverse(table, ip)),
+            // Other such names may be those of a Mesos cluster from which the apps are moving.
+            [below @ .., mesos_dns::DOMAIN] => {
+                (self.namespace)().and_then(|namespace| in_mesos(table, &namespace, below))
+            }
+            _ => None,
+        };
+        found
+            .or_else(|| self.extra_host(labels))
+            .map_or(ZoneLookup::Outside, ZoneLookup::Found)
     }
+
+    fn extra_host(&self, labels: &[&str]) -> Option<BTreeSet<ZoneRecord>> {
+        let own = self
+            .config
+            .hosts
+            .iter()
+            .filter(|(name, _)| name.split('.').eq(labels.iter().copied()));
+        let records = own.map(|(_, ip)| match ip {
+            IpAddr::V4(ip) => ZoneRecord::A(*ip),
+            IpAddr::V6(ip) => ZoneRecord::Aaaa(*ip),
+        });
+        Some(records.collect::<BTreeSet<_>>()).filter(|records| !records.is_empty())
+    }
+}
+
+/// Looks up `TASK.FRAMEWORK`, or `[_PORT.]_TASK._PROTOCOL.FRAMEWORK`.
+fn in_mesos(
+    table: &RoutingTable,
+    namespace: &str,
+    labels: &[&str],
+) -> Option<BTreeSet<ZoneRecord>> {
+    let (port, task, framework) = match labels {
+        [task, "_tcp" | "_udp", framework @ ..] => (Some(None), task.strip_prefix('_')?, framework),
+        [port, task, "_tcp" | "_udp", framework @ ..] => (
+            Some(Some(port.strip_prefix('_')?)),
+            task.strip_prefix('_')?,
+            framework,
+        ),
+        [task, framework @ ..] => (None, *task, framework),
+        [] => return None,
+    };
+    let name = format!("{task}.{}.{}", framework.join("."), mesos_dns::DOMAIN);
+    let mut records = BTreeSet::new();
+    for slice in table.slices_of(&ServiceId::new(namespace, &name)) {
+        for host in slice.hosts.iter().filter(|host| host.is_ready) {
+            let Some(wanted) = port else {
+                records.insert(ZoneRecord::A(host.ip));
+                continue;
+            };
+            let ports = slice
+                .ports
+                .iter()
+                .filter(|own| wanted.is_none_or(|name| name == own.name));
+            let target = format!("{}.{namespace}.pod.{ZONE}", dashed(host));
+            records.extend(ports.map(|own| ZoneRecord::Srv {
+                port: own.port,
+                target: target.clone(),
+            }));
+        }
+    }
+    (!records.is_empty()).then_some(records)
 }
 
 fn in_zone(table: &RoutingTable, labels: &[&str]) -> Option<BTreeSet<ZoneRecord>> {
     match labels {
-        [] => Some([ZoneRecord::Soa].into()),
+        [] => Some([ZoneRecord::Soa, ZoneRecord::Ns].into()),
         ["dns-version"] => Some([ZoneRecord::Txt("1.1.0")].into()),
         ["svc" | "pod"] | [_, "pod"] => Some(BTreeSet::new()),
         [address, _, "pod"] => {
@@ -69,8 +146,13 @@ fn in_zone(table: &RoutingTable, labels: &[&str]) -> Option<BTreeSet<ZoneRecord>
             has_services.then(BTreeSet::new)
         }
         [below @ .., name, namespace, "svc"] => {
-            let id = ServiceId::new(namespace, name);
-            in_service(table.service(&id)?, below)
+            let of_service = table
+                .service(&ServiceId::new(namespace, name))
+                .and_then(|service| in_service(service, below));
+            // A Pod's search path leads here from `TASK.FRAMEWORK.mesos`.
+            of_service.or_else(|| {
+                (*name == mesos_dns::DOMAIN).then(|| in_mesos(table, namespace, below))?
+            })
         }
         _ => None,
     }

@@ -1,29 +1,33 @@
-//! Serves DNS on a UDP and a TCP socket, and forwards other names to the host's resolvers.
+//! Serves DNS on a UDP and a TCP socket, and forwards other names to other resolvers.
 
-use std::net::{IpAddr, SocketAddr};
+use std::io::{self, PipeReader};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
+use std::{fmt, thread};
 
-use client::random_u64;
 use client::recorder::EventReport;
-use domain::base::iana::{OptRcode, Rcode};
+use domain::base::iana::OptRcode;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ObjectReference;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use rustix::event::{PollFd, PollFlags, poll};
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
+use self::upstream::{Upstreams, read_framed, write_framed};
 use super::events::ServiceEventRecorder;
 use super::handle::ServicesHandle;
 use super::limiter::{SHARE_EXCEEDED, ShareLimiter, SharePermit};
 use super::net::{self, AcceptedStream, DATAGRAM_BYTES_MAX, ERROR_PAUSE, TaskScope};
-use crate::dns::message::{DnsPlan, DnsQuery, DnsReply, DnsTransport, response_code};
+use crate::dns::DnsConfig;
+use crate::dns::message::{DnsPlan, DnsQuery, DnsReply, DnsTransport};
+use crate::dns::zone::ZoneView;
 use crate::fair_share::ShareHolder;
 use crate::route::SourceRange;
 
-/// How long one resolver may take. Two attempts fit into a client's usual timeout of five seconds.
-const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
+mod upstream;
 
 /// Maximum number of queries that wait for a resolver. Each holds a socket. One namespace gets at
 /// most half.
@@ -35,18 +39,23 @@ const CONNECTIONS_MAX: usize = 512;
 /// How long a TCP client may take to send a query or to read a response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How many queries are answered between two checks for a stop.
+const QUERIES_PER_POLL: usize = 64;
+
 type ResolverSource = Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>;
 
 type TaskLookup = Box<dyn Fn(IpAddr) -> Option<ObjectReference> + Send + Sync>;
 
 /// The sockets and neighbours of a DNS server.
 pub struct DnsOptions {
-    /// It must be bound to one address, from which the responses then come.
+    /// It must not block, and must be bound to one address, from which the responses then come.
     pub udp: UdpSocket,
     /// The listener on the same address.
     pub tcp: TcpListener,
     /// Returns the current resolvers for names outside the cluster, in order of preference.
     pub upstreams: ResolverSource,
+    /// The operator's settings.
+    pub config: DnsConfig,
     /// Who may query, besides loopback addresses and the server's own.
     pub clients: Vec<SourceRange>,
     /// Returns the Pod or Task that has an address. Any other client has a share of its own.
@@ -65,7 +74,9 @@ struct DnsServer {
     handle: ServicesHandle,
     udp: UdpSocket,
     own_ip: Option<IpAddr>,
-    upstreams: ResolverSource,
+    host_resolvers: ResolverSource,
+    upstreams: Arc<Upstreams>,
+    config: DnsConfig,
     clients: Vec<SourceRange>,
     task_at: TaskLookup,
     events: ServiceEventRecorder,
@@ -79,19 +90,23 @@ pub fn serve_dns(handle: ServicesHandle, options: DnsOptions) -> BoxFuture<'stat
         let (scope, _guard) = TaskScope::new();
         let (server, listener) = DnsServer::new(handle, options);
         let tcp = async {
+            let listener = listener;
             let admit = |client| {
                 let is_allowed = server.allows(client);
                 is_allowed.then(|| server.admit(&server.connections, client))?
             };
             loop {
                 let accepted = net::accept_with(&listener, admit).await;
-                scope.spawn(Arc::clone(&server).serve_connection(accepted));
+                let connection = Arc::clone(&server).serve_connection(accepted);
+                scope.spawn(server.handle.listeners().in_flight.track_future(connection));
             }
         };
-        tokio::select! {
-            () = server.serve_udp(&scope) => {}
-            () = tcp => {}
-        }
+        server
+            .handle
+            .while_listening(async { _ = tokio::join!(server.serve_udp(&scope), tcp) })
+            .await;
+        // The scope's tasks finish the last queries.
+        std::future::pending().await
     })
 }
 
@@ -101,7 +116,9 @@ impl DnsServer {
         let server = Self {
             udp: options.udp,
             own_ip: own.map(|address| address.ip()),
-            upstreams: options.upstreams,
+            host_resolvers: options.upstreams,
+            upstreams: Arc::default(),
+            config: options.config,
             clients: options.clients,
             task_at: options.task_at,
             events: options.events,
@@ -136,29 +153,60 @@ impl DnsServer {
             || matches!(client, IpAddr::V4(ip) if is_listed(ip))
     }
 
+    /// Serves until the future is dropped. A thread of its own answers without waiting for the agent's
+    /// other work, and costs less for each query than a task.
     async fn serve_udp(self: &Arc<Self>, scope: &TaskScope) {
-        let mut buffer = Vec::with_capacity(DATAGRAM_BYTES_MAX);
         loop {
-            buffer.clear();
-            let Ok((_, client)) = self.udp.recv_buf_from(&mut buffer).await else {
-                sleep(ERROR_PAUSE).await;
-                continue;
-            };
-            let Some(query) = DnsQuery::parse(&buffer, DnsTransport::Udp) else {
-                continue;
-            };
-            match self.plan(&query, client.ip().to_canonical()) {
-                (DnsPlan::Reply(reply), _) => {
-                    let _lost = self.udp.send_to(&query.respond(&reply), client).await;
+            let (server, scope, runtime) = (Arc::clone(self), scope.clone(), Handle::current());
+            let started = io::pipe().and_then(|(stop, keep_running)| {
+                thread::Builder::new()
+                    .name("dns".to_owned())
+                    .spawn(move || {
+                        let _runtime = runtime.enter();
+                        server.answer_until(&stop, &scope);
+                    })?;
+                Ok(keep_running)
+            });
+            match started {
+                Ok(_keep_running) => return std::future::pending().await,
+                Err(error) => warn!(%error, "cannot start the thread for DNS queries"),
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    fn answer_until(self: &Arc<Self>, stop: &PipeReader, scope: &TaskScope) {
+        // A handover waits for it, so no query that has been read is lost.
+        let _in_flight = self.handle.listeners().in_flight.token();
+        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+        let mut files = [
+            PollFd::new(stop, PollFlags::IN),
+            PollFd::new(&self.udp, PollFlags::IN),
+        ];
+        while poll(&mut files, None).is_err() || files[0].revents().is_empty() {
+            for _ in 0..QUERIES_PER_POLL {
+                let Ok((length, client)) = self.udp.recv_from(&mut buffer) else {
+                    break;
+                };
+                if let Some(query) = DnsQuery::parse(&buffer[..length], DnsTransport::Udp) {
+                    self.answer(query, client, scope);
                 }
-                (plan @ (DnsPlan::Forward | DnsPlan::Follow(..)), permit) => {
-                    let server = Arc::clone(self);
-                    scope.spawn(async move {
-                        let response = server.complete(&query, plan).await;
-                        drop(permit);
-                        let _lost = server.udp.send_to(&response, client).await;
-                    });
-                }
+            }
+        }
+    }
+
+    fn answer(self: &Arc<Self>, query: DnsQuery, client: SocketAddr, scope: &TaskScope) {
+        match self.plan(&query, client.ip().to_canonical()) {
+            (DnsPlan::Reply(reply), _) => {
+                let _lost = self.udp.send_to(&query.respond(&reply), client);
+            }
+            (plan @ DnsPlan::Forward(..), permit) => {
+                let server = Arc::clone(self);
+                scope.spawn(self.handle.listeners().in_flight.track_future(async move {
+                    let response = server.complete(&query, plan).await;
+                    drop(permit);
+                    let _lost = server.udp.send_to(&response, client);
+                }));
             }
         }
     }
@@ -177,6 +225,12 @@ impl DnsServer {
             let response = self.complete(&query, plan).await;
             drop(permit);
             timeout(CLIENT_TIMEOUT, write_framed(&mut stream, &response)).await??;
+            // A client may send a second query at once, for the other type of address.
+            if self.handle.listeners().closing.is_cancelled()
+                && timeout(ERROR_PAUSE, stream.peek(&mut [0])).await.is_err()
+            {
+                return Ok(());
+            }
         }
     }
 
@@ -186,10 +240,25 @@ impl DnsServer {
         if !self.allows(client) {
             return failure(OptRcode::REFUSED);
         }
-        let plan = query.plan(&self.handle.table(), random_u64() as usize);
-        if matches!(plan, DnsPlan::Reply(_)) {
-            return (plan, None);
-        }
+        let namespace = || (self.task_at)(client)?.namespace;
+        let seed = rand::random_range(..usize::from(u16::MAX));
+        let plan = query.plan(
+            &ZoneView {
+                table: &self.handle.table(),
+                config: &self.config,
+                namespace: &namespace,
+            },
+            seed,
+        );
+        let plan = match plan {
+            plan @ DnsPlan::Reply(_) => return (plan, None),
+            DnsPlan::Forward(reply, question) => {
+                match self.upstreams.cached(&question, &(self.host_resolvers)()) {
+                    None => DnsPlan::Forward(reply, question),
+                    cached => return (DnsPlan::Reply(reply.complete(cached)), None),
+                }
+            }
+        };
         match self.admit(&self.forwards, client) {
             None => failure(OptRcode::SERVFAIL),
             permit => (plan, permit),
@@ -199,72 +268,20 @@ impl DnsServer {
     async fn complete(&self, query: &DnsQuery, plan: DnsPlan) -> Vec<u8> {
         match plan {
             DnsPlan::Reply(reply) => query.respond(&reply),
-            DnsPlan::Forward => {
-                let response = self.forward(query.as_bytes(), query.transport).await;
-                response.unwrap_or_else(|| query.respond(&DnsReply::empty(OptRcode::SERVFAIL)))
-            }
-            DnsPlan::Follow(mut reply, target_query) => {
-                if let Some(response) = self.forward(&target_query, query.transport).await {
-                    reply.add_addresses(&response);
+            DnsPlan::Forward(reply, question) => {
+                let mut resolvers = self
+                    .config
+                    .stub_resolvers(&question.name.to_string().to_ascii_lowercase());
+                if resolvers.is_empty() {
+                    resolvers = (self.host_resolvers)();
                 }
-                query.respond(&reply)
+                // A host that uses this server as its resolver would make it forward to itself.
+                let own = self.udp.local_addr().ok();
+                resolvers.retain(|resolver| Some(*resolver) != own);
+                query.respond(&reply.complete(self.upstreams.resolve(question, resolvers).await))
             }
         }
     }
-
-    /// Returns the first useful response of a resolver.
-    async fn forward(&self, query: &[u8], transport: DnsTransport) -> Option<Vec<u8>> {
-        let (mut upstreams, own) = ((self.upstreams)(), self.udp.local_addr().ok());
-        // A host that uses this server as its resolver would make it forward to itself.
-        upstreams.retain(|upstream| Some(*upstream) != own);
-        for upstream in &upstreams {
-            // A client with predictable ids must not make forged responses easier.
-            let mut sent = query.to_vec();
-            sent[..2].copy_from_slice(&random_u64().to_be_bytes()[..2]);
-            let attempt = timeout(UPSTREAM_TIMEOUT, exchange(*upstream, &sent, transport));
-            let Ok(Ok(mut response)) = attempt.await else {
-                continue;
-            };
-            let code = response_code(&sent, &response);
-            if code.is_some_and(|code| code != Rcode::SERVFAIL && code != Rcode::REFUSED) {
-                response[..2].copy_from_slice(&query[..2]);
-                return Some(response);
-            }
-        }
-        None
-    }
-}
-
-async fn exchange(
-    upstream: SocketAddr,
-    query: &[u8],
-    transport: DnsTransport,
-) -> io::Result<Vec<u8>> {
-    if transport == DnsTransport::Tcp {
-        let mut stream = TcpStream::connect(upstream).await?;
-        write_framed(&mut stream, query).await?;
-        return read_framed(&mut stream).await;
-    }
-    let socket = net::connect_udp(upstream).await?;
-    socket.send(query).await?;
-    let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
-    while response_code(query, &response).is_none() {
-        response.clear();
-        socket.recv_buf(&mut response).await?;
-    }
-    Ok(response)
-}
-
-async fn read_framed(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-async fn write_framed(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    let framed = [&length.to_be_bytes()[..], message].concat();
-    stream.write_all(&framed).await
 }
 
 #[cfg(test)]

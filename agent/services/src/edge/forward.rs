@@ -58,7 +58,7 @@ async fn forward_tcp(listener: TcpListener, to: SocketAddrV4) {
         let mut accepted = net::accept(&listener, &permits).await;
         tokio::spawn(async move {
             let _permit = accepted.permit;
-            match net::connect(to).await {
+            match net::connect(to.into(), net::CONNECT_TIMEOUT).await {
                 Ok(mut backend) => copy_bidirectional(&mut accepted.stream, &mut backend)
                     .await
                     .map(drop),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -10,7 +10,9 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::ambient::{lock, now};
+use super::handover::ListenerState;
 use crate::balancer::{EndpointBalancer, EndpointDemand};
+use crate::ingress::counters::{IngressCounters, IngressStats};
 use crate::record::ServiceLink;
 use crate::route::{RouteEndpoint, ServicePortId, ServicePortRoute};
 use crate::table::RoutingTable;
@@ -64,6 +66,9 @@ struct SharedRouting {
     leases: Mutex<OpenLeases>,
     /// By resource and namespace.
     rejections: Mutex<BTreeMap<(&'static str, String), u64>>,
+    /// By the namespace and name of the Ingress.
+    requests: Mutex<BTreeMap<(String, String), Arc<IngressCounters>>>,
+    listeners: ListenerState,
 }
 
 #[derive(Debug, Default)]
@@ -76,9 +81,8 @@ struct OpenLeases {
 struct OpenLease {
     route: Arc<ServicePortRoute>,
     address: SocketAddrV4,
-    released: CancellationToken,
-    /// Set when somebody first waits for it.
-    deadline: Option<Instant>,
+    /// Set when somebody first waits for it: what its release cancels, and until when they wait.
+    awaited: Option<(CancellationToken, Instant)>,
 }
 
 impl ServicesHandle {
@@ -91,6 +95,8 @@ impl ServicesHandle {
             subscribers: Mutex::default(),
             leases: Mutex::default(),
             rejections: Mutex::default(),
+            requests: Mutex::default(),
+            listeners: ListenerState::default(),
         }))
     }
 
@@ -165,6 +171,25 @@ impl ServicesHandle {
             .collect()
     }
 
+    /// Returns the requests of each Ingress that has had one, by its namespace and name.
+    #[must_use]
+    pub fn ingress_stats(&self) -> Vec<((String, String), IngressStats)> {
+        lock(&self.0.requests)
+            .iter()
+            .map(|(key, counters)| (key.clone(), counters.read()))
+            .collect()
+    }
+
+    pub(super) fn ingress_counters(
+        &self,
+    ) -> MutexGuard<'_, BTreeMap<(String, String), Arc<IngressCounters>>> {
+        lock(&self.0.requests)
+    }
+
+    pub(super) fn listeners(&self) -> &ListenerState {
+        &self.0.listeners
+    }
+
     pub(super) fn count_rejection(&self, resource: &'static str, namespace: String) {
         *lock(&self.0.rejections)
             .entry((resource, namespace))
@@ -181,7 +206,11 @@ impl ServicesHandle {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         let mut leases = lock(&self.0.leases);
         (leases.by_id.values_mut().filter(|lease| !is_ready(lease)))
-            .map(|one| (one.released.clone(), *one.deadline.get_or_insert(deadline)))
+            .map(|one| {
+                one.awaited
+                    .get_or_insert_with(|| (CancellationToken::new(), deadline))
+                    .clone()
+            })
             .collect()
     }
 
@@ -235,8 +264,7 @@ impl ServicesHandle {
         let lease = OpenLease {
             route: Arc::clone(route),
             address: endpoint.address,
-            released: CancellationToken::new(),
-            deadline: None,
+            awaited: None,
         };
         let mut leases = lock(&self.0.leases);
         let id = leases.next_id;
@@ -285,8 +313,9 @@ impl RouteSubscription {
 
 impl Drop for EndpointLease {
     fn drop(&mut self) {
-        if let Some(lease) = lock(&self.handle.0.leases).by_id.remove(&self.id) {
-            lease.released.cancel();
+        let lease = lock(&self.handle.0.leases).by_id.remove(&self.id);
+        if let Some((released, _)) = lease.and_then(|lease| lease.awaited) {
+            released.cancel();
         }
     }
 }

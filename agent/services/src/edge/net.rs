@@ -1,26 +1,25 @@
 //! What all listeners share: tasks that stop with their owner, a bound on connections, and
-//! timeouts.
+//! connections to endpoints.
 
-use std::io;
-use std::net::{IpAddr, SocketAddrV4};
-use std::pin::Pin;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use runtime::edge::kernel::dial::connect_for_task;
 pub(super) use runtime::edge::kernel::dial::connect_udp;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::idle_stream::set_probing;
 
 /// The largest UDP datagram.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
 
 /// How long an endpoint may take to accept. It allows for one lost SYN.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause after a socket error, such as a lack of file descriptors.
 pub(super) const ERROR_PAUSE: Duration = Duration::from_millis(50);
@@ -35,16 +34,6 @@ pub(super) struct AcceptedStream<P = OwnedSemaphorePermit> {
     pub(super) stream: TcpStream,
     pub(super) client: IpAddr,
     pub(super) permit: P,
-}
-
-/// A connection that fails once no byte has moved in either direction for a time. It holds a permit.
-#[derive(Debug)]
-pub(super) struct IdleLimitedStream<P> {
-    stream: TcpStream,
-    timeout: Duration,
-    last_active: Instant,
-    timer: Pin<Box<Sleep>>,
-    _permit: P,
 }
 
 impl TaskScope {
@@ -85,67 +74,18 @@ pub(super) async fn accept_with<P>(
     }
 }
 
-/// Connects to an endpoint.
-pub(super) async fn connect(address: SocketAddrV4) -> io::Result<TcpStream> {
-    let stream = timeout(CONNECT_TIMEOUT, connect_for_task(address.into())).await??;
+/// Connects to an endpoint. The connection fails within half a minute if the peer's host falls silent.
+pub(super) async fn connect(address: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
+    let stream = timeout(limit, connect_for_task(address)).await??;
     stream.set_nodelay(true)?;
+    set_probing(&stream, false)?;
     Ok(stream)
 }
 
-impl<P> IdleLimitedStream<P> {
-    pub(super) fn new(stream: TcpStream, timeout: Duration, permit: P) -> Self {
-        Self {
-            stream,
-            timeout,
-            last_active: Instant::now(),
-            timer: Box::pin(sleep(timeout)),
-            _permit: permit,
-        }
-    }
-
-    /// The timer is moved only when it fires, so that busy connections do not pay for it.
-    fn limit<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if poll.is_ready() {
-            self.last_active = Instant::now();
-            return poll;
-        }
-        loop {
-            ready!(self.timer.as_mut().poll(cx));
-            let deadline = self.last_active + self.timeout;
-            if deadline <= Instant::now() {
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
-            self.timer.as_mut().reset(deadline);
-        }
-    }
-}
-
-impl<P: Unpin> AsyncRead for IdleLimitedStream<P> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let poll = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        self.limit(cx, poll)
-    }
-}
-
-impl<P: Unpin> AsyncWrite for IdleLimitedStream<P> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let poll = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.limit(cx, poll)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
+/// Whether an error shows that the peer's host does not answer at all.
+pub(super) fn is_silence(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable
+    )
 }

@@ -205,6 +205,7 @@ impl ProxyListener {
         let table = self.context.handle.table();
         let route = table.route(&self.frontend.port)?;
         Some(EndpointDemand {
+            pinned: None,
             scope: self.frontend.scope(route, client)?,
             client: Some(client),
             failed: Vec::new(),

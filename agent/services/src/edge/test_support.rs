@@ -70,7 +70,13 @@ impl MockCluster {
                 lock(&self.events).push(event.clone());
                 event
             }
-            "ingresssecrets" => json!({"secrets": [*lock(&self.secret)]}),
+            "ingresssecrets" => {
+                let count = serde_json::from_slice::<Value>(&body).unwrap()["secrets"]
+                    .as_array()
+                    .unwrap()
+                    .len();
+                json!({"secrets": vec![lock(&self.secret).clone(); count]})
+            }
             resource => {
                 let mut lists = self.lists.subscribe();
                 let items = lists.borrow_and_update().get(resource).cloned();

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use client::ListWatchUpdate;
 use client::reflector::{Reflector, WatchedKey};
 use k8s_openapi::api::networking::v1::Ingress;
+use manifests::ingress::{BasicAuth, ProblemEffect};
 use manifests::wire::{ANY_HOST, DEFAULT_HOST};
 
-use super::rules::{IngressPathRule, IngressRecord, IngressTarget};
+use super::path;
+use super::rules::{IngressPathRule, IngressRecord, PathKind};
 
 /// The Ingresses of the built-in class. An update recomputes only the hosts that it touches.
 #[derive(Debug, Default)]
@@ -27,10 +29,21 @@ pub(crate) struct IngressTable {
 pub(super) struct VirtualHost {
     pub(super) namespace: String,
     /// In order of precedence.
-    pub(super) paths: Vec<IngressPathRule>,
-    pub(super) default_backend: Option<IngressTarget>,
+    pub(super) paths: Vec<Arc<IngressPathRule>>,
+    default_backend: Option<Arc<IngressPathRule>>,
+    /// A rule of an Ingress whose problem closes the whole host. It then matches every path.
+    closing: Option<Arc<IngressPathRule>>,
     /// The name of each Secret with that of its Ingress, oldest first.
     secrets: Vec<(String, String)>,
+}
+
+/// A Secret, and what it is used as.
+pub(crate) type SecretKey = (WatchedKey, SecretUse);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SecretUse {
+    Certificate,
+    Passwords { is_map: bool },
 }
 
 impl IngressTable {
@@ -72,30 +85,57 @@ impl IngressTable {
         self.ingresses.is_synced()
     }
 
-    /// Returns the namespace and the backend for a request. `path` is in normal form.
-    pub(crate) fn backend(&self, host: &str, path: &str) -> Option<(&str, &IngressTarget)> {
-        let hosts = self.matching(host);
-        let mut rules = hosts.iter().flat_map(|host| &host.paths);
-        let by_path = rules.find(|rule| rule.matches(path));
-        let by_default = || hosts.iter().find_map(|host| host.default_backend.as_ref());
-        let backend = by_path.map(|rule| &rule.backend).or_else(by_default)?;
-        Some((&hosts.first()?.namespace, backend))
+    /// Returns the rule for a request. `path` is in normal form.
+    pub(crate) fn rule(&self, host: &str, path: &str) -> Option<&Arc<IngressPathRule>> {
+        let find = |path: &str| {
+            let by_path = self.matching(host).find_map(|host| {
+                host.closing
+                    .as_ref()
+                    .or_else(|| host.paths.iter().find(|rule| rule.matches(path)))
+            });
+            by_path.or_else(|| {
+                self.matching(host)
+                    .find_map(|host| host.default_backend.as_ref())
+            })
+        };
+        // A backend may merge slashes and drop parameters, and must not then see a path that is restricted.
+        let restricted = path::with_plain_slashes(path).and_then(|path| find(&path));
+        restricted
+            .filter(|rule| rule.origin.is_restricted())
+            .or_else(|| find(path))
+    }
+
+    /// Whether an Ingress names this host, or a wildcard for it.
+    pub(crate) fn names(&self, host: &str) -> bool {
+        self.hosts.contains_key(host)
+            || wildcard(host).is_some_and(|name| self.hosts.contains_key(&name))
     }
 
     /// Returns the Secrets that may hold the certificate for a host, best first.
     pub(crate) fn secrets_of(&self, host: &str) -> impl Iterator<Item = WatchedKey> {
-        self.matching(host).into_iter().flat_map(|host| {
+        self.matching(host).flat_map(|host| {
             let secrets = host.secrets.iter();
             secrets.map(|(secret, _)| (host.namespace.clone(), secret.clone()))
         })
     }
 
     /// Returns every Secret in use, with the name of an Ingress that names it.
-    pub(crate) fn secrets(&self) -> BTreeMap<WatchedKey, String> {
+    pub(crate) fn secrets(&self) -> BTreeMap<SecretKey, String> {
         let mut all = BTreeMap::new();
         for host in self.hosts.values() {
             for (secret, ingress) in &host.secrets {
-                all.insert((host.namespace.clone(), secret.clone()), ingress.clone());
+                all.insert(
+                    (
+                        (host.namespace.clone(), secret.clone()),
+                        SecretUse::Certificate,
+                    ),
+                    ingress.clone(),
+                );
+            }
+        }
+        for ((namespace, name), record) in self.ingresses.records() {
+            if let Some(auth) = &record.origin.settings.access.basic {
+                all.insert(SecretUse::passwords(namespace, auth), name.clone());
             }
         }
         all
@@ -103,21 +143,15 @@ impl IngressTable {
 
     /// Returns the entries that apply to a host, most specific first. A request never falls through
     /// to another namespace, which would then see its cookies.
-    fn matching(&self, host: &str) -> Vec<&VirtualHost> {
-        let parent = host.split_once('.').filter(|(label, _)| !label.is_empty());
-        let wildcard = parent.map(|(_, parent)| format!("*.{parent}"));
-        let names = [
-            Some(host),
-            wildcard.as_deref(),
-            Some(ANY_HOST),
-            Some(DEFAULT_HOST),
-        ];
-        let found = names.into_iter().filter_map(|name| self.hosts.get(name?));
-        let mut found: Vec<&VirtualHost> = found.collect();
-        if let Some(first) = found.first().copied() {
-            found.retain(|host| host.namespace == first.namespace);
-        }
-        found
+    fn matching<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a VirtualHost> {
+        let found = (0..4).filter_map(move |step| match step {
+            0 => self.hosts.get(host),
+            1 => self.hosts.get(&wildcard(host)?),
+            2 => self.hosts.get(ANY_HOST),
+            _ => self.hosts.get(DEFAULT_HOST),
+        });
+        let mut owner = None;
+        found.filter(move |host| *owner.get_or_insert(&host.namespace) == &host.namespace)
     }
 
     fn merge(&self, host: &str) -> Option<VirtualHost> {
@@ -127,18 +161,72 @@ impl IngressTable {
             namespace: owner.clone(),
             ..VirtualHost::default()
         };
+        let mut canaries = Vec::new();
         for (_, key) in claims.iter().filter(|(_, key)| key.0 == *owner) {
             let record = self.ingresses.records().get(key)?;
-            let paths = record.paths.iter().filter(|rule| rule.host == host);
-            merged.paths.extend(paths.cloned());
+            let (settings, paths) = (
+                &record.origin.settings,
+                record.paths.iter().filter(|rule| rule.host == host),
+            );
+            if settings.effect() == Some(ProblemEffect::HostsClosed) {
+                merged.closing = Some(Arc::new(IngressPathRule::without_backend(&record.origin)));
+            }
+            let secrets = record.certificates.iter().filter(|(own, _)| own == host);
+            merged
+                .secrets
+                .extend(secrets.map(|(_, secret)| (secret.clone(), key.1.clone())));
+            if settings.canary.is_some() {
+                canaries.extend(paths);
+                continue;
+            }
+            merged.paths.extend(paths.cloned().map(Arc::new));
             if merged.default_backend.is_none() {
                 merged.default_backend.clone_from(&record.default_backend);
             }
-            let secrets = record.certificates.iter().filter(|(own, _)| own == host);
-            (merged.secrets).extend(secrets.map(|(_, secret)| (secret.clone(), key.1.clone())));
+        }
+        if merged
+            .paths
+            .iter()
+            .any(|rule| rule.origin.settings.has_regex_paths)
+        {
+            merged
+                .paths
+                .iter_mut()
+                .for_each(|rule| Arc::make_mut(rule).widen_to_regex());
         }
         // The sort is stable, so the oldest of equal rules comes first.
-        (merged.paths).sort_by_key(|rule| Reverse((rule.is_exact, rule.path.len())));
+        merged
+            .paths
+            .sort_by_key(|rule| Reverse((rule.kind == PathKind::Exact, rule.path.len())));
+        for canary in canaries {
+            if let Some(rule) = merged
+                .paths
+                .iter_mut()
+                .find(|rule| rule.has_path_of(canary))
+            {
+                Arc::make_mut(rule)
+                    .canary
+                    .get_or_insert_with(|| Box::new(canary.clone()));
+            }
+        }
         Some(merged)
     }
+}
+
+impl SecretUse {
+    pub(crate) fn passwords(namespace: &str, auth: &BasicAuth) -> SecretKey {
+        (
+            (namespace.to_owned(), auth.secret.clone()),
+            Self::Passwords {
+                is_map: auth.is_map,
+            },
+        )
+    }
+}
+
+fn wildcard(host: &str) -> Option<String> {
+    let (_, parent) = host
+        .split_once('.')
+        .filter(|(label, _)| !label.is_empty())?;
+    Some(format!("*.{parent}"))
 }

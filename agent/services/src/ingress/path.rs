@@ -26,6 +26,26 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
     Some(format!("/{}", kept.join("/")))
 }
 
+/// Whether [`normalize`] returns the path as it is. Nearly all paths are that simple.
+pub(crate) fn is_plain(path: &str) -> bool {
+    path.starts_with('/') && !path.contains('%') && !path.contains("..") && !path.contains("/.")
+}
+
+/// Decodes and merges slashes and backslashes, and drops `;` parameters, as some backends do. Returns
+/// `None` if that changes nothing.
+pub(crate) fn with_plain_slashes(path: &str) -> Option<String> {
+    if !path.contains(['%', '\\', ';']) && !path.contains("//") {
+        return None;
+    }
+    let escapes = ["%2F", "%2f", "%5C", "%5c", "\\"].into_iter();
+    let decoded = escapes.fold(path.to_owned(), |path, escape| path.replace(escape, "/"));
+    let names = elements(&decoded).filter_map(|element| element.split(';').next());
+    let kept = names.filter(|name| !["", "."].contains(name));
+    let mut merged: String = kept.flat_map(|element| ["/", element]).collect();
+    merged.extend(decoded.ends_with('/').then_some('/'));
+    Some(merged).filter(|merged| merged != path)
+}
+
 /// Returns the elements by which `Prefix` compares paths.
 pub(crate) fn elements(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|element| !element.is_empty())

@@ -1,42 +1,80 @@
 //! The rules of one Ingress, and the Service port that a backend names.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
+use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use client::recorder::{EventReport, object_reference};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
 use kube::ResourceExt;
+use manifests::ingress::{
+    AccessRules, BackendProtocol, IngressSettings, ProblemEffect, path_regex,
+};
 use manifests::wire::{
     ANY_HOST, SharedName, ingress_certificates, ingress_conflicts, ingress_hosts,
     is_builtin_ingress,
 };
+use regex::bytes::Regex;
 
+use super::counters::RequestState;
 use super::path;
 use crate::record::ServiceTarget;
-use crate::route::{ServiceId, ServicePortId, ServiceProtocol};
+use crate::route::{ServiceId, ServicePortRoute, ServiceProtocol};
 use crate::table::RoutingTable;
 
 /// One Ingress of the built-in class.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct IngressRecord {
-    pub(crate) uid: String,
+    pub(crate) origin: Arc<RuleOrigin>,
     pub(crate) created_s: i64,
     /// The hosts that it claims and does not wait for.
     pub(crate) hosts: BTreeSet<String>,
     /// The hosts that it needs and waits for.
     pub(crate) conflicts: Vec<SharedName>,
     pub(crate) paths: Vec<IngressPathRule>,
-    pub(crate) default_backend: Option<IngressTarget>,
+    pub(crate) default_backend: Option<Arc<IngressPathRule>>,
     /// Each host with the name of its Secret.
     pub(crate) certificates: Vec<(String, String)>,
 }
 
+/// The Ingress that a rule belongs to.
+#[derive(Debug, PartialEq)]
+pub(crate) struct RuleOrigin {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    uid: String,
+    pub(crate) settings: IngressSettings,
+    pub(crate) state: RequestState,
+}
+
 /// One path of one host.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct IngressPathRule {
     pub(crate) host: String,
-    /// In normal form. A prefix has no final slash.
+    /// In normal form, unless it is a regular expression. A prefix has no final slash.
     pub(crate) path: String,
-    pub(crate) is_exact: bool,
+    pub(crate) kind: PathKind,
     pub(crate) backend: IngressTarget,
+    pub(crate) origin: Arc<RuleOrigin>,
+    /// The rule of a canary for the same path. Only the rules of a host have one.
+    pub(crate) canary: Option<Box<IngressPathRule>>,
+}
+
+/// How a rule's path is compared with a request's.
+#[derive(Clone, Debug)]
+pub(crate) enum PathKind {
+    Exact,
+    Prefix,
+    /// The request's path starts with the same characters.
+    Start,
+    Regex(Regex),
+}
+
+/// The rule's path has the text of a regular expression.
+impl PartialEq for PathKind {
+    fn eq(&self, other: &Self) -> bool {
+        discriminant(self) == discriminant(other)
+    }
 }
 
 /// A backend, in the namespace of its Ingress.
@@ -62,35 +100,45 @@ impl IngressRecord {
     pub(crate) fn new(ingress: &Ingress) -> Option<Self> {
         let spec = ingress.spec.as_ref();
         let spec = spec.filter(|_| is_builtin_ingress(ingress))?;
+        let origin = Arc::new(RuleOrigin {
+            namespace: ingress.namespace().unwrap_or_default(),
+            name: ingress.name_any(),
+            uid: ingress.uid().unwrap_or_default(),
+            settings: IngressSettings::new(ingress),
+            state: RequestState::default(),
+        });
+        let rule = |host: &str, (path, kind), backend| IngressPathRule {
+            host: host.to_owned(),
+            path,
+            kind,
+            backend: IngressTarget::new(backend),
+            origin: Arc::clone(&origin),
+            canary: None,
+        };
         let mut paths = Vec::new();
-        for rule in spec.rules.iter().flatten() {
-            let host = rule.host.as_deref().unwrap_or(ANY_HOST);
-            for one in rule.http.iter().flat_map(|http| &http.paths) {
-                let text = one.path.as_deref().unwrap_or_default();
-                let text = path::normalize(text).unwrap_or_else(|| text.to_owned());
-                let is_exact = one.path_type == "Exact";
-                let prefix = || path::elements(&text).flat_map(|one| ["/", one]).collect();
-                paths.push(IngressPathRule {
-                    host: host.to_owned(),
-                    path: if is_exact { text.clone() } else { prefix() },
-                    is_exact,
-                    backend: IngressTarget::new(&one.backend),
-                });
-            }
+        for own in spec.rules.iter().flatten() {
+            let host = own.host.as_deref().unwrap_or(ANY_HOST);
+            let all = own.http.iter().flat_map(|http| &http.paths);
+            paths.extend(
+                all.filter_map(|one| Some(rule(host, compared(one, &origin)?, &one.backend))),
+            );
         }
+        let default_backend = spec.default_backend.as_ref();
+        let default_backend = default_backend
+            .map(|backend| Arc::new(rule(ANY_HOST, (String::new(), PathKind::Prefix), backend)));
         let awaited = SharedName::awaited_by(&ingress.metadata);
         let hosts = ingress_hosts(ingress).into_iter().map(str::to_owned);
         let hosts = hosts.filter(|host| !awaited.contains(&SharedName::Host(host.clone())));
         let certificates = ingress_certificates(spec).into_iter();
         Some(Self {
-            uid: ingress.uid().unwrap_or_default(),
+            origin,
             created_s: ingress
                 .creation_timestamp()
                 .map_or(0, |at| at.0.as_second()),
             hosts: hosts.collect(),
             conflicts: ingress_conflicts(ingress),
             paths,
-            default_backend: spec.default_backend.as_ref().map(IngressTarget::new),
+            default_backend,
             certificates: certificates
                 .map(|(host, secret)| (host.to_owned(), secret.to_owned()))
                 .collect(),
@@ -98,14 +146,98 @@ impl IngressRecord {
     }
 }
 
+/// Returns `None` for an invalid regular expression.
+fn compared(rule: &HTTPIngressPath, origin: &RuleOrigin) -> Option<(String, PathKind)> {
+    let text = rule.path.as_deref().unwrap_or_default();
+    if origin.settings.is_regex(&rule.path_type) {
+        return Some((text.to_owned(), PathKind::Regex(path_regex(text)?)));
+    }
+    let text = path::normalize(text).unwrap_or_else(|| text.to_owned());
+    Some(match &*rule.path_type {
+        "Exact" => (text, PathKind::Exact),
+        // Its author expects it to cover all that it does in nginx.
+        "ImplementationSpecific" if origin.is_restricted() && !text.ends_with('/') => {
+            (text, PathKind::Start)
+        }
+        _ => (
+            path::elements(&text).flat_map(|one| ["/", one]).collect(),
+            PathKind::Prefix,
+        ),
+    })
+}
+
+impl RuleOrigin {
+    pub(crate) fn warning(&self, reason: &'static str, message: String) -> EventReport {
+        let about = object_reference(
+            ("networking.k8s.io/v1", "Ingress"),
+            (&self.namespace, &self.name),
+            &self.uid,
+        );
+        EventReport {
+            about,
+            is_warning: true,
+            reason,
+            message,
+        }
+    }
+
+    /// Whether it serves only some clients, or none.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.settings.access != AccessRules::default() || self.is_closed()
+    }
+
+    /// Whether it has an access rule that is not enforced.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.settings.effect() > Some(ProblemEffect::Ignored)
+    }
+}
+
 impl IngressPathRule {
+    /// Returns a rule that matches every path.
+    pub(super) fn without_backend(origin: &Arc<RuleOrigin>) -> Self {
+        Self {
+            host: String::new(),
+            path: String::new(),
+            kind: PathKind::Prefix,
+            backend: IngressTarget::Resource,
+            origin: Arc::clone(origin),
+            canary: None,
+        }
+    }
+
+    /// In nginx, one Ingress with regular expressions turns all paths of its host into them. A restricted
+    /// path must then cover no less than there.
+    pub(super) fn widen_to_regex(&mut self) {
+        if matches!(self.kind, PathKind::Prefix | PathKind::Start)
+            && self.origin.is_restricted()
+            && let Some(regex) = path_regex(&self.path)
+        {
+            self.kind = PathKind::Regex(regex);
+        }
+    }
+
     /// `path` is in normal form.
     pub(crate) fn matches(&self, path: &str) -> bool {
-        if self.is_exact {
-            return self.path == path;
+        match &self.kind {
+            PathKind::Exact => self.path == path,
+            PathKind::Start => path.starts_with(&self.path),
+            PathKind::Regex(regex) => regex.is_match(path.as_bytes()),
+            PathKind::Prefix => {
+                let mut requested = path::elements(path);
+                path::elements(&self.path).all(|element| requested.next() == Some(element))
+            }
         }
-        let mut requested = path::elements(path);
-        path::elements(&self.path).all(|element| requested.next() == Some(element))
+    }
+
+    /// Whether both are for the same path. A canary does not repeat the annotation that makes it a
+    /// regular expression.
+    pub(crate) fn has_path_of(&self, other: &Self) -> bool {
+        match (&self.kind, &other.kind) {
+            (PathKind::Exact, _) | (_, PathKind::Exact) => {
+                self.kind == other.kind && self.path == other.path
+            }
+            _ => path::elements(&self.path).eq(path::elements(&other.path)),
+        }
     }
 }
 
@@ -125,7 +257,15 @@ impl IngressTarget {
         }
     }
 
-    /// Returns the TCP port of the Service.
+    /// Returns the name of the Service, or an empty one.
+    pub(crate) fn service(&self) -> &str {
+        match self {
+            Self::NamedPort { service, .. } | Self::NumberedPort { service, .. } => service,
+            Self::Resource => "",
+        }
+    }
+
+    /// Returns the TCP port of the Service, and the protocol that its `appProtocol` names.
     ///
     /// # Errors
     /// There is no such port.
@@ -133,7 +273,7 @@ impl IngressTarget {
         &self,
         namespace: &str,
         table: &RoutingTable,
-    ) -> Result<ServicePortId, BackendProblem> {
+    ) -> Result<(Arc<ServicePortRoute>, BackendProtocol), BackendProblem> {
         let (Self::NamedPort { service, .. } | Self::NumberedPort { service, .. }) = self else {
             return Err(BackendProblem::Resource);
         };
@@ -149,7 +289,16 @@ impl IngressTarget {
             Self::NumberedPort { number, .. } => i32::from(route.id.port) == *number,
             Self::Resource => false,
         });
-        Ok(route.ok_or(BackendProblem::NoPort)?.id.clone())
+        let route = route.ok_or(BackendProblem::NoPort)?;
+        let protocol = service
+            .record
+            .app_protocols
+            .iter()
+            .find(|(port, _)| *port == route.id.port);
+        Ok((
+            Arc::clone(route),
+            protocol.map(|(_, protocol)| *protocol).unwrap_or_default(),
+        ))
     }
 }
 

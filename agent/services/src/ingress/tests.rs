@@ -20,7 +20,10 @@ fn ingresses(all: impl IntoIterator<Item = Ingress>) -> IngressTable {
 
 fn served_by(table: &IngressTable, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
-    match table.backend(host, path) {
+    match table
+        .rule(host, path)
+        .map(|rule| (&rule.origin.namespace, &rule.backend))
+    {
         Some((ns, IngressTarget::NumberedPort { service, .. })) => format!("{ns}/{service}"),
         Some(other) => panic!("{other:?}"),
         None => String::new(),
@@ -129,7 +132,7 @@ fn every_part_that_is_not_served_has_a_warning() {
         ingress("other/first", 1, &["a/ web:80"], json!({})),
         waiting(ingress("mine", 2, &rules, tls), &json!({"host": "a"})),
     ]);
-    let found = warnings(&all, &table([web, alias], []), "ns", |_| Some("bad".into()));
+    let found = warnings(&all, &table([web, alias], []), "ns", |_| Some("bad"));
     let expected = [
         "BackendUnavailable backend alias:80: a Service of type ExternalName",
         "BackendUnavailable backend gone:80: the Service does not exist",
@@ -165,14 +168,16 @@ fn paths_have_one_normal_form() {
     }
 }
 
-fn rewritten(request: http::request::Builder) -> Result<String, StatusCode> {
+fn rewritten(request: http::request::Builder, trusted: &[&str]) -> Result<String, StatusCode> {
     let (mut head, ()) = request.body(()).unwrap().into_parts();
-    let origin = ClientOrigin {
-        ip: [192, 0, 2, 1].into(),
-        port: 443,
-        is_tls: true,
+    let origin = ClientOrigin::new([192, 0, 2, 1].into(), 443, true);
+    let config = super::IngressConfig {
+        trusted_proxies: trusted.iter().map(|text| text.parse().unwrap()).collect(),
+        ..Default::default()
     };
-    let host = rewrite(&mut head, origin, true).map_err(|refusal| refusal.0)?;
+    let host = rewrite(&mut head, &origin, &config, true)
+        .map_err(|refusal| refusal.0)?
+        .host;
     let mut lines: Vec<String> = (head.headers.iter())
         .map(|(name, value)| format!("{name}={}", value.to_str().unwrap()))
         .collect();
@@ -194,7 +199,7 @@ fn a_client_cannot_set_or_remove_the_forwarding_headers() {
     let expected = "a.test /y?z=/../ cookie=a=1; b=2 host=A.test.:8443 x-forwarded-for=192.0.2.1 \
         x-forwarded-host=A.test.:8443 x-forwarded-port=443 x-forwarded-proto=https \
         x-real-ip=192.0.2.1";
-    assert_eq!(rewritten(request).unwrap(), expected);
+    assert_eq!(rewritten(request, &[]).unwrap(), expected);
     for (request, status) in [
         (Request::get("/"), 400),
         (
@@ -204,6 +209,16 @@ fn a_client_cannot_set_or_remove_the_forwarding_headers() {
         (Request::get("/").header("host", "user@a"), 400),
         (Request::connect("a.test:22"), 405),
     ] {
-        assert_eq!(rewritten(request).unwrap_err(), status);
+        assert_eq!(rewritten(request, &[]).unwrap_err(), status);
     }
+}
+
+#[test]
+fn only_the_addresses_that_trusted_proxies_report_count() {
+    let request = Request::get("http://a.test/")
+        .header("x-forwarded-for", "10.9.9.9, 198.51.100.7, 192.0.2.2")
+        .header("x-forwarded-proto", "http");
+    let expected = "a.test / host=a.test x-forwarded-for=198.51.100.7, 192.0.2.2, 192.0.2.1 x-forwarded-host=a.test \
+        x-forwarded-port=80 x-forwarded-proto=http x-real-ip=198.51.100.7";
+    assert_eq!(rewritten(request, &["192.0.2.0/24"]).unwrap(), expected);
 }

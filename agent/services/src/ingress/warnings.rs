@@ -2,30 +2,52 @@
 
 use std::collections::BTreeSet;
 
-use client::recorder::{EventReport, object_reference};
+use client::recorder::EventReport;
 
-use super::hosts::IngressTable;
+use super::hosts::{IngressTable, SecretKey, SecretUse};
 use super::rules::{IngressRecord, IngressTarget};
 use crate::table::RoutingTable;
 
 /// A reason and a message.
 type IngressProblem = (&'static str, String);
 
-/// Returns the warnings about the Ingresses of a namespace. `secret_problem` returns why the Secret
-/// of a name is unusable.
+/// Returns the warnings about the Ingresses of a namespace. `secret_problem` returns why a Secret is
+/// unusable.
 pub(crate) fn warnings(
     table: &IngressTable,
     services: &RoutingTable,
     namespace: &str,
-    secret_problem: impl Fn(&str) -> Option<String>,
+    secret_problem: impl Fn(&SecretKey) -> Option<&'static str>,
 ) -> Vec<EventReport> {
     let from = (table.ingresses.records()).range((namespace.to_owned(), String::new())..);
     let mut all = Vec::new();
-    for ((_, name), record) in from.take_while(|(key, _)| key.0 == namespace) {
-        let secrets = record.certificates.iter().filter_map(|(_, secret)| {
-            let message = format!("Secret \"{secret}\": {}", secret_problem(secret)?);
-            Some(("CertificateUnavailable", message))
+    for (_, record) in from.take_while(|(key, _)| key.0 == namespace) {
+        let settings = &record.origin.settings;
+        let certificates = record.certificates.iter().map(|(_, secret)| {
+            (
+                "CertificateUnavailable",
+                (
+                    (namespace.to_owned(), secret.clone()),
+                    SecretUse::Certificate,
+                ),
+            )
         });
+        let passwords = settings.access.basic.iter().map(|auth| {
+            (
+                "PasswordsUnavailable",
+                SecretUse::passwords(namespace, auth),
+            )
+        });
+        let secrets = certificates.chain(passwords).filter_map(|(reason, key)| {
+            Some((
+                reason,
+                format!("Secret \"{}\": {}", key.0.1, secret_problem(&key)?),
+            ))
+        });
+        let annotations = settings
+            .problems
+            .iter()
+            .map(|it| (it.effect.reason(), it.message.clone()));
         let hosts = record
             .conflicts
             .iter()
@@ -34,17 +56,13 @@ pub(crate) fn warnings(
             .chain(path_conflicts(table, namespace, record))
             .chain(backend_problems(services, namespace, record))
             .chain(secrets)
+            .chain(annotations)
             .collect();
-        all.extend(problems.into_iter().map(|(reason, message)| EventReport {
-            about: object_reference(
-                ("networking.k8s.io/v1", "Ingress"),
-                (namespace, name),
-                &record.uid,
-            ),
-            is_warning: true,
-            reason,
-            message,
-        }));
+        all.extend(
+            problems
+                .into_iter()
+                .map(|(reason, message)| record.origin.warning(reason, message)),
+        );
     }
     all
 }
@@ -56,13 +74,29 @@ fn path_conflicts(
 ) -> impl Iterator<Item = IngressProblem> {
     record.paths.iter().filter_map(move |rule| {
         let host = (table.hosts.get(&rule.host)).filter(|host| host.namespace == namespace)?;
-        let mut rules = host.paths.iter();
-        let first = rules.find(|one| one.path == rule.path && one.is_exact == rule.is_exact)?;
-        (first.backend != rule.backend).then(|| {
-            let url = format!("{}/{}", rule.host, rule.path.trim_start_matches('/'));
-            let message = format!("an earlier rule already serves {url}; remove one of the two");
-            ("PathConflict", message)
-        })
+        let url = || format!("{}/{}", rule.host, rule.path.trim_start_matches('/'));
+        let first = host.paths.iter().find(|one| one.has_path_of(rule));
+        let serving = match record.origin.settings.canary {
+            None => first.map(|first| &**first),
+            Some(_) => first.and_then(|first| first.canary.as_deref()),
+        };
+        let message = match serving {
+            None => format!(
+                "the canary for {} needs another Ingress with the same host and path",
+                url()
+            ),
+            Some(other)
+                if other.backend == rule.backend
+                    && other.origin.settings == rule.origin.settings =>
+            {
+                return None;
+            }
+            Some(_) => format!(
+                "an earlier rule already serves {}; remove one of the two",
+                url()
+            ),
+        };
+        Some(("PathConflict", message))
     })
 }
 
@@ -71,8 +105,8 @@ fn backend_problems(
     namespace: &str,
     record: &IngressRecord,
 ) -> impl Iterator<Item = IngressProblem> {
-    let backends = record.paths.iter().map(|rule| &rule.backend);
-    (backends.chain(&record.default_backend)).filter_map(move |backend| {
+    let rules = record.paths.iter().chain(record.default_backend.as_deref());
+    rules.map(|rule| &rule.backend).filter_map(move |backend| {
         let problem = backend.resolve(namespace, services).err()?.text();
         let message = match backend {
             IngressTarget::NamedPort { service, name } => {

@@ -83,7 +83,7 @@ async fn get_readiness(url: String) -> io::Result<(Response<()>, Option<i64>)> {
     let address = server_host_port(&url);
     let stream = TcpStream::connect(address.as_str()).await?;
     let ip = stream.peer_addr()?.ip();
-    let stream = dialler::unverified_tls(Box::new(stream), ip).await?;
+    let stream = dialler::unverified_tls(Box::new(stream), ip, None).await?;
     let sent = Timestamp::now();
     let response = dialler::get(stream, (&address, "/readyz"), "stoa-doctor", &[]).await?;
     let date = response.headers().get(DATE);

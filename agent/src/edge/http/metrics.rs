@@ -89,6 +89,7 @@ async fn metrics(State(state): State<AgentMetricsState>) -> impl IntoResponse {
         add_service_rules(&mut page, stats);
     }
     add_share_rejections(&mut page, &state.services);
+    add_ingress_requests(&mut page, &state.services);
     ([(header::CONTENT_TYPE, MEDIA_TYPE)], page.0)
 }
 
@@ -106,6 +107,50 @@ fn add_share_rejections(page: &mut AgentMetricsText, services: &ServiceNetwork) 
     if !values.is_empty() {
         let help = "Connections and DNS queries rejected because their namespace had its share";
         page.add("share_rejections_total", "counter", help, &values);
+    }
+}
+
+fn add_ingress_requests(page: &mut AgentMetricsText, services: &ServiceNetwork) {
+    let (mut responses, mut durations) = (Vec::new(), String::new());
+    for ((namespace, name), stats) in services.routes.ingress_stats() {
+        let labels = format!(
+            "namespace=\"{}\",ingress=\"{}\"",
+            escape_label(&namespace),
+            escape_label(&name)
+        );
+        let classes = (1..).zip(stats.responses).filter(|(_, count)| *count > 0);
+        responses.extend(
+            classes.map(|(class, count)| (format!("{labels},status=\"{class}xx\""), count)),
+        );
+        let mut add = |suffix: &str, more: &str, value: &dyn Display| {
+            durations += &format!(
+                "stoa_agent_ingress_response_seconds_{suffix}{{{labels}{more}}} {value}\n"
+            );
+        };
+        let mut within = 0;
+        for (ms, count) in services::DURATION_BUCKETS_MS
+            .into_iter()
+            .zip(stats.durations)
+        {
+            within += count;
+            add("bucket", &format!(",le=\"{}\"", ms as f64 / 1e3), &within);
+        }
+        let count = stats.responses.iter().sum::<u64>().max(within);
+        add("bucket", ",le=\"+Inf\"", &count);
+        add("sum", "", &(stats.total_us as f64 / 1e6));
+        add("count", "", &count);
+    }
+    if !responses.is_empty() {
+        let values: Vec<_> = responses.iter().map(|(labels, n)| (&**labels, n)).collect();
+        page.add(
+            "ingress_requests_total",
+            "counter",
+            "Requests that matched an Ingress",
+            &values,
+        );
+        let help = "Time from a request to the start of its response";
+        page.add("ingress_response_seconds", "histogram", help, &[("", 0); 0]);
+        page.0 += &durations;
     }
 }
 

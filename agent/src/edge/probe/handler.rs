@@ -165,7 +165,7 @@ impl ProbeTarget {
                 .await?;
             let mut stream: Box<dyn DialledStream> = Box::new(stream);
             if url.is_secure {
-                let secured = dialler::unverified_tls(stream, self.endpoint.address).await;
+                let secured = dialler::unverified_tls(stream, self.endpoint.address, None).await;
                 stream = secured
                     .map_err(|error| format!("TLS handshake failed: {}", error_chain(&error)))?;
             }

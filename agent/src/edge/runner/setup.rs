@@ -1,7 +1,7 @@
 //! Host-dependent setup of the agent's components at startup.
 
 use std::io;
-use std::net::SocketAddr;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use runtime::edge::process::cgroup;
 use runtime::edge::process::cgroup::Cgroups;
 use runtime::edge::process::cgroup::allocatable::AllocatableLimits;
 use runtime::{CgroupVersion, detect};
-use services::IngressOptions;
+
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -26,7 +26,10 @@ use crate::edge::event_writer::PodEventWriter;
 use crate::edge::http::metrics::{self, AgentMetricsState};
 use crate::edge::prepare::{PreparerConfig, RunPreparer};
 use crate::edge::pressure::{PressureMonitor, RunEvictor};
+use crate::edge::service_network::StartingSockets;
+use crate::edge::service_network::listeners::ListenerSettings;
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
+use crate::edge::standby::{StandbyLink, TrafficSockets};
 use crate::edge::sync::disk_offer;
 use crate::edge::sync::identity::joined_name;
 use crate::edge::sync::inventory::RunListQuery;
@@ -70,12 +73,19 @@ impl Service {
         ServiceNetworkConfig {
             networks: preparer.networks.clone(),
             servers: servers.clone(),
-            dir: self.data_dir.root().to_owned(),
+            listeners: ListenerSettings {
+                dir: self.data_dir.root().to_owned(),
+                ingress: self.options.ingress.clone(),
+                dns: self.options.dns.clone(),
+            },
+            pki_dir: self.data_dir.pki(),
             agent: agent.clone(),
             listen_ip: self.options.listen.ip(),
-            ingress: IngressOptions {
-                http: self.ingress.http.take(),
-                https: self.ingress.https.take(),
+            starting: std::mem::take(&mut self.starting),
+            standby: if self.options.stops_tasks_on_exit() {
+                Vec::new()
+            } else {
+                self.options.standby.clone()
             },
         }
     }
@@ -158,11 +168,7 @@ impl Service {
             address: self.tracker.clone(),
             boot_id: clock::uuid().map_err(AgentRunError::Recover)?,
             not_enforced,
-            serves_ingress: self
-                .options
-                .ingress_http
-                .or(self.options.ingress_https)
-                .is_some(),
+            ingress_listeners: self.ingress_listeners.clone(),
         })
     }
 
@@ -208,19 +214,59 @@ pub(super) fn detects_disk(options: &Options) -> bool {
     configured.all(|(name, _)| name != DISK)
 }
 
-/// Binds the addresses of the Ingress.
-pub(super) async fn bind_ingress(options: &Options) -> Result<IngressOptions, AgentStartError> {
-    let bind = async |address: Option<SocketAddr>| match address {
-        Some(address) => match TcpListener::bind(address).await {
-            Ok(listener) => Ok(Some(listener)),
-            Err(source) => Err(AgentStartError::Listen { address, source }),
-        },
-        None => Ok(None),
+/// Binds the addresses of the Ingress, unless the standby of the previous agent process has them.
+pub(super) async fn bind_ingress(options: &Options) -> Result<StartingSockets, AgentStartError> {
+    if let Some(path) = &options.ingress.access_log
+        && let Err(error) = services::open_access_log(path)
+    {
+        return Err(AgentStartError::Option(format!(
+            "cannot open the access log {}: {error}",
+            path.display()
+        )));
+    }
+    let (addresses, dir) = (
+        [options.ingress_http, options.ingress_https],
+        options.data_dir.clone(),
+    );
+    let inherit = move || {
+        let (predecessor, sockets) = StandbyLink::inherit(&dir)?;
+        if sockets.suits(addresses) {
+            return Some(StartingSockets {
+                sockets,
+                predecessor: Some(predecessor),
+            });
+        }
+        predecessor.dismiss();
+        Some(StartingSockets {
+            sockets: TrafficSockets {
+                dns: sockets.dns,
+                ..TrafficSockets::default()
+            },
+            predecessor: None,
+        })
     };
-    Ok(IngressOptions {
-        http: bind(options.ingress_http).await?,
-        https: bind(options.ingress_https).await?,
-    })
+    let inherited = tokio::task::spawn_blocking(inherit).await.ok().flatten();
+    // A dismissed standby closes its listeners a moment after it has answered.
+    let tries = if inherited.is_some() { 40 } else { 0 };
+    let mut starting = inherited.unwrap_or_default();
+    for (listener, address) in starting.sockets.ingress.iter_mut().zip(addresses) {
+        let Some(address) = address.filter(|_| listener.is_none()) else {
+            continue;
+        };
+        let mut bound = TcpListener::bind(address).await;
+        for _ in 0..tries {
+            if bound.is_err() {
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                bound = TcpListener::bind(address).await;
+            }
+        }
+        *listener = Some(
+            bound
+                .and_then(TcpListener::into_std)
+                .map_err(|source| AgentStartError::Listen { address, source })?,
+        );
+    }
+    Ok(starting)
 }
 
 pub(super) fn validate_options(options: &Options) -> Result<(), AgentStartError> {

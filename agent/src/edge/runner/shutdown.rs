@@ -10,6 +10,7 @@ use tracing::info;
 use super::AgentRunError;
 use crate::edge::executor::objects::ExecutorObjects;
 use crate::edge::prepare::RunPreparer;
+use crate::edge::service_network::ServiceNetwork;
 use crate::edge::shutdown::ShutdownSocket;
 use crate::edge::sync::shutdown_notice;
 use crate::edge::volume::LazyClient;
@@ -37,6 +38,7 @@ pub(super) struct ShutdownPlan {
 pub(super) struct AgentShutdown {
     exit: CancellationToken,
     kills_on_exit: bool,
+    services: Arc<ServiceNetwork>,
     socket: ShutdownSocket,
     client: LazyClient,
     name: String,
@@ -44,12 +46,24 @@ pub(super) struct AgentShutdown {
     pub(super) executors: Arc<OnceLock<ExecutorObjects>>,
 }
 
+impl Options {
+    /// The exit of a container's PID 1 stops that container, and therefore all tasks.
+    pub(super) fn stops_tasks_on_exit(&self) -> bool {
+        self.kill_tasks_on_exit || std::process::id() == 1
+    }
+}
+
 impl AgentShutdown {
-    pub(super) fn new(options: &Options, exit: CancellationToken, client: LazyClient) -> Self {
+    pub(super) fn new(
+        options: &Options,
+        exit: CancellationToken,
+        client: LazyClient,
+        services: Arc<ServiceNetwork>,
+    ) -> Self {
         Self {
             exit,
-            // The exit of a container's PID 1 stops that container, and therefore all tasks.
-            kills_on_exit: options.kill_tasks_on_exit || std::process::id() == 1,
+            kills_on_exit: options.stops_tasks_on_exit(),
+            services,
             socket: ShutdownSocket::bind(&options.data_dir),
             client,
             name: options.name.clone(),
@@ -60,7 +74,11 @@ impl AgentShutdown {
     /// Waits for a shutdown and announces it. Returns `None` if the tasks keep running.
     pub(super) async fn begin(&self) -> Option<ShutdownPlan> {
         let requested = self.exit.run_until_cancelled(self.socket.accept()).await;
-        let grace_max_ms = requested.or(self.kills_on_exit.then_some(EXIT_GRACE_MAX_MS))?;
+        let Some(grace_max_ms) = requested.or(self.kills_on_exit.then_some(EXIT_GRACE_MAX_MS))
+        else {
+            self.services.hand_over().await;
+            return None;
+        };
         info!(grace_max_ms, "stopping all tasks");
         let is_announced = match self.client.get() {
             Some(client) => {
@@ -93,7 +111,8 @@ impl AgentShutdown {
         // No heartbeat may follow the last notice.
         components.shutdown().await;
         if self.kills_on_exit || is_requested {
-            preparer.services.remove_rules().await;
+            self.services.dismiss_standby().await;
+            self.services.remove_rules().await;
         }
         if outcome? {
             if let Some(client) = self.client.get() {

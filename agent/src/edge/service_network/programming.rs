@@ -1,5 +1,6 @@
 //! Chooses between nftables and the proxy, and passes every change of the routes on.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,13 +15,15 @@ use network::edge::service_table::{ServiceTable, can_program_nftables};
 use network::service_rules::ServiceHost;
 use network::subnet::Subnet;
 use runtime::edge::kernel::{clock, rootless};
-use services::{IngressOptions, RouteChanges, ServiceEventRecorder, ServiceProxyOptions};
+use services::{RouteChanges, ServiceEventRecorder, ServiceProxyOptions};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tracing::{debug, info, warn};
 
-use super::{ServiceMode, ServiceNetwork, dns, lock};
+use super::listeners::{ListenerSettings, bind_dns};
+use super::{ServiceMode, ServiceNetwork, StartingSockets, lock};
+use crate::edge::standby::StandbyConfig;
 use crate::edge::sync::address::AddressTracker;
 use crate::edge::sync::register::AgentRegistration;
 
@@ -34,43 +37,37 @@ const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long requests in flight to removed endpoints can hold back the agent's revision.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long the previous standby serves alone while this agent cannot list the Services. Neither then
+/// reaches a server.
+const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(3_600);
+
 /// What the routing of Services needs from the agent.
 pub(crate) struct ServiceNetworkConfig {
     pub(crate) networks: NetworkManager,
     pub(crate) servers: SharedServerList,
-    /// The agent's data directory.
-    pub(crate) dir: PathBuf,
+    pub(crate) listeners: ListenerSettings,
+    pub(crate) pki_dir: PathBuf,
     pub(crate) agent: AgentRegistration,
     /// The address on which the agent's own API listens.
     pub(crate) listen_ip: IpAddr,
-    pub(crate) ingress: IngressOptions,
+    pub(crate) starting: StartingSockets,
+    /// The command that starts the standby, if there is to be one.
+    pub(crate) standby: Vec<String>,
 }
 
 impl ServiceNetwork {
     /// Serves Services until it is dropped. Returns only if a part has stopped.
-    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, config: ServiceNetworkConfig) {
-        let _first = self.servers.set(config.servers);
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        client: kube::Client,
+        mut config: ServiceNetworkConfig,
+    ) {
+        let _first = self.servers.set(config.servers.clone());
         let (routes, mut parts) = (&self.routes, JoinSet::new());
-        let state_file = Some(config.dir.join("services.json"));
-        parts.spawn(services::watch_services(
-            routes.clone(),
-            client.clone(),
-            state_file,
-        ));
-        if config.ingress.http.is_some() || config.ingress.https.is_some() {
-            parts.spawn(services::run_ingress(
-                routes.clone(),
-                client.clone(),
-                config.ingress,
-            ));
-        }
         // DNS and the proxy start before the first request, since they also work without servers.
-        let dns_port = match can_program_nftables() {
-            true => {
-                let networks = config.networks.clone();
-                dns::serve_on_loopback(routes, &client, networks, &config.dir, &mut parts)
-            }
-            false => None,
+        let dns_port = match self.start_listeners(&client, &mut config, &mut parts) {
+            Ok(port) => port,
+            Err(error) => return warn!(%error, "cannot start DNS and the Ingress"),
         };
         let proxy = || ServiceProxyOptions {
             node_port_ip: config.listen_ip,
@@ -105,6 +102,53 @@ impl ServiceNetwork {
                 .follow_routes(table, range, address, programmed),
         );
         parts.join_next().await;
+    }
+
+    /// Returns the port of DNS, if this agent serves it.
+    fn start_listeners(
+        self: &Arc<Self>,
+        client: &kube::Client,
+        config: &mut ServiceNetworkConfig,
+        parts: &mut JoinSet<()>,
+    ) -> io::Result<Option<u16>> {
+        let (mut starting, settings) = (std::mem::take(&mut config.starting), &config.listeners);
+        let sockets = &mut starting.sockets;
+        if sockets.dns.is_none() && can_program_nftables() {
+            sockets.dns = bind_dns(&settings.dir);
+        }
+        if starting.predecessor.is_some() {
+            self.routes
+                .delay_listeners(PREDECESSOR_WAIT_MAX, sockets.has_ingress());
+        }
+        settings.spawn(
+            (&self.routes, client),
+            sockets,
+            Some(config.networks.clone()),
+            parts,
+        )?;
+        let dns = sockets
+            .dns
+            .as_ref()
+            .map(|(udp, _)| udp.local_addr())
+            .transpose()?;
+        let standby = StandbyConfig {
+            name: config.agent.name.clone(),
+            data_dir: std::path::absolute(&settings.dir)?,
+            pki_dir: std::path::absolute(&config.pki_dir)?,
+            servers: Vec::new(),
+            ingress: settings.ingress.clone(),
+            dns: settings.dns.clone(),
+        };
+        let servers = config.servers.clone();
+        let standby = move || StandbyConfig {
+            servers: servers.all(),
+            ..standby
+        };
+        let takeover = self
+            .clone()
+            .take_over(starting, config.standby.clone(), standby);
+        parts.spawn(takeover.then(|()| std::future::pending()));
+        Ok(dns.map(|address| address.port()))
     }
 
     /// Retries until a server has the range of cluster IPs.

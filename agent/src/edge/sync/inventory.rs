@@ -239,7 +239,7 @@ mod tests {
                 address: Default::default(),
                 boot_id: String::new(),
                 not_enforced: Vec::new(),
-                serves_ingress: false,
+                ingress_listeners: Vec::new(),
             };
             let (run_queries, _requested) = mpsc::channel(1);
             let inventory = InventoryUploader::open(data_dir.path(), registration, run_queries);

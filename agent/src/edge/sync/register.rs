@@ -22,7 +22,7 @@ pub(crate) struct AgentRegistration {
     pub(crate) address: AddressTracker,
     pub(crate) boot_id: String,
     pub(crate) not_enforced: Vec<String>,
-    pub(crate) serves_ingress: bool,
+    pub(crate) ingress_listeners: Vec<std::net::SocketAddr>,
 }
 
 /// Creates the Agent object if it is missing, and updates its attributes, reserved resources and
@@ -96,7 +96,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
         json!(registration.not_enforced)
     };
     let mut abilities = host::features().abilities();
-    abilities.extend(registration.serves_ingress.then_some("Ingress"));
+    abilities.extend(registration.ingress_listeners.first().map(|_| "Ingress"));
     json!({
         "capacity": resources_patch(capacity, &wanted),
         "allocatable": resources_patch(allocatable, &wanted),
@@ -105,6 +105,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
         "bootId": registration.boot_id,
         "notEnforced": not_enforced,
         "abilities": abilities,
+        "ingressListeners": Some(&registration.ingress_listeners).filter(|all| !all.is_empty()),
     })
 }
 

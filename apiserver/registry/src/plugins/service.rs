@@ -7,6 +7,11 @@ pub(crate) mod permissions;
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use manifests::ingress::IngressSettings;
+use manifests::wire::{
+    BUILTIN_INGRESS_CONTROLLER, CLASS_ALIAS_ANNOTATION, class_alias, ingress_class,
+    is_builtin_ingress,
+};
 use objects::status::StatusError;
 use objects::{keys, object};
 
@@ -60,6 +65,46 @@ pub(crate) fn default_ingress_class(
         .edit(|ingress| set_default_class(request.staged, ingress))
 }
 
+/// Marks an Ingress whose class is an alias of the built-in one, and warns if its class does not exist.
+pub(crate) fn resolve_ingress_class(
+    request: &mut AdmissionAttributes<'_>,
+) -> Result<(), StatusError> {
+    let (staged, warnings) = (&*request.staged, &mut request.warnings);
+    request.object.edit(|ingress: &mut Ingress| {
+        let name = ingress_class(ingress).filter(|name| *name != BUILT_IN_CLASS);
+        let class = name.and_then(|name| {
+            let class = classes(staged).find(|(_, it)| it.metadata.name.as_deref() == Some(name));
+            if class.is_none() {
+                warnings.push(format!(
+                    "the IngressClass {name} does not exist. For the agents to serve this Ingress, use the class \
+                     stoa, or create {name} with the controller {BUILTIN_INGRESS_CONTROLLER}"
+                ));
+            }
+            Some(class?.1)
+        });
+        let all = &mut ingress.metadata.annotations;
+        match class_alias(class.as_ref()) {
+            Some(alias) => all.get_or_insert_default().insert(CLASS_ALIAS_ANNOTATION.to_owned(), alias.to_owned()),
+            None => all.as_mut().and_then(|all| all.remove(CLASS_ALIAS_ANNOTATION)),
+        };
+    })
+}
+
+/// Warns about the annotations that the built-in Ingress does not honour.
+pub(crate) fn warn_of_annotations(
+    request: &mut AdmissionAttributes<'_>,
+) -> Result<(), StatusError> {
+    let ingress = manifests::codec::from_value::<Ingress>(&request.object).ok();
+    let settings = ingress
+        .filter(is_builtin_ingress)
+        .map(|it| IngressSettings::new(&it));
+    let problems = settings.into_iter().flat_map(|settings| settings.problems);
+    request
+        .warnings
+        .extend(problems.map(|problem| problem.message));
+    Ok(())
+}
+
 fn set_default_class(staged: &StagedTxn, ingress: &mut Ingress) {
     let annotations = ingress.metadata.annotations.as_ref();
     let is_annotated = annotations.is_some_and(|all| all.contains_key(CLASS_ANNOTATION));
@@ -67,13 +112,21 @@ fn set_default_class(staged: &StagedTxn, ingress: &mut Ingress) {
     if is_annotated || spec.ingress_class_name.is_some() {
         return;
     }
-    let prefix = keys::resource_prefix(IngressClass::GROUP, IngressClass::URL_PATH_SEGMENT);
-    let classes = staged.view().prefix(&prefix);
-    let classes = classes.filter_map(|item| {
-        let class = object::decode_as::<IngressClass>(&item.value)?.metadata;
-        let is_default = class.annotations?.get(DEFAULT_ANNOTATION)? == "true";
-        let name = class.name.filter(|_| is_default)?;
-        Some((name != BUILT_IN_CLASS, item.create_revision, name))
+    let defaults = classes(staged).filter_map(|(created, class)| {
+        let is_default = class.metadata.annotations?.get(DEFAULT_ANNOTATION)? == "true";
+        let name = class.metadata.name.filter(|_| is_default)?;
+        (name != BUILT_IN_CLASS).then_some((created, name))
     });
-    spec.ingress_class_name = classes.max().map(|(_, _, name)| name);
+    // The agents serve an Ingress without a class until another class becomes the default.
+    spec.ingress_class_name = defaults.max().map(|(_, name)| name);
+}
+
+/// Returns every IngressClass with the revision that created it.
+fn classes(staged: &StagedTxn) -> impl Iterator<Item = (impl Ord, IngressClass)> {
+    let prefix = keys::resource_prefix(IngressClass::GROUP, IngressClass::URL_PATH_SEGMENT);
+    let items = staged.view().prefix(&prefix);
+    Vec::from_iter(
+        items.filter_map(|item| Some((item.create_revision, object::decode_as(&item.value)?))),
+    )
+    .into_iter()
 }

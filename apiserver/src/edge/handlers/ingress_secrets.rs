@@ -1,4 +1,4 @@
-//! `POST …/agents/NAME/ingresssecrets` gives an agent the certificates that the Ingresses of the
+//! `POST …/agents/NAME/ingresssecrets` gives an agent the certificates and passwords that the Ingresses of the
 //! built-in class name, and no other Secret or key.
 
 use std::collections::BTreeMap;
@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use k8s_openapi::api::networking::v1::Ingress;
 use manifests::codec;
+use manifests::ingress::BasicAuth;
 use manifests::wire::{
     INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
     IngressSecretsResponse, config_key, is_builtin_ingress,
@@ -59,9 +60,9 @@ pub(crate) async fn handle(
 }
 
 fn lookup(view: &StoreView, vault: &Vault, wanted: &IngressSecretRef) -> IngressSecretResult {
-    if !is_named(view, wanted) {
+    let Some(is_used) = used_keys(view, wanted) else {
         return IngressSecretResult::NotNamed;
-    }
+    };
     let key = keys::object("", "secrets", Some(&wanted.namespace), &wanted.secret);
     let version = view.revision_of(&key).unwrap_or_default().to_string();
     let Some(item) = view.get(&key) else {
@@ -71,21 +72,27 @@ fn lookup(view: &StoreView, vault: &Vault, wanted: &IngressSecretRef) -> Ingress
         return IngressSecretResult::Unchanged;
     }
     let mut data = agent_config::config_data("secrets", &object::decode(&vault.open(item)));
-    data.bytes.retain(|name, value| {
-        matches!(name.as_str(), "tls.crt" | "tls.key") && value.0.len() <= VALUE_BYTES_MAX
-    });
+    data.bytes
+        .retain(|name, value| is_used(name) && value.0.len() <= VALUE_BYTES_MAX);
     IngressSecretResult::Changed { version, data }
 }
 
-fn is_named(view: &StoreView, wanted: &IngressSecretRef) -> bool {
+/// Returns which of the Secret's keys the Ingress uses, or `None` if it does not name the Secret.
+fn used_keys(view: &StoreView, wanted: &IngressSecretRef) -> Option<impl Fn(&str) -> bool + use<>> {
     let namespace = Some(wanted.namespace.as_str());
     let key = keys::object("networking.k8s.io", "ingresses", namespace, &wanted.ingress);
     let stored = view.get(&key).map(|item| object::decode(&item));
     let ingress = stored.and_then(|value| codec::from_value::<Ingress>(&value).ok());
     // Comparing the namespace also rules out a key that was composed differently.
     let ingress = ingress.filter(|one| one.metadata.namespace.as_deref() == namespace);
-    let tls = ingress
-        .filter(is_builtin_ingress)
-        .and_then(|one| one.spec?.tls);
-    (tls.iter().flatten()).any(|tls| tls.secret_name.as_ref() == Some(&wanted.secret))
+    let ingress = ingress.filter(is_builtin_ingress)?;
+    let basic = BasicAuth::of(&ingress.metadata).filter(|auth| auth.secret == wanted.secret);
+    let mut tls = ingress.spec?.tls.into_iter().flatten();
+    let is_certificate = tls.any(|tls| tls.secret_name.as_ref() == Some(&wanted.secret));
+    (is_certificate || basic.is_some()).then_some(move |key: &str| {
+        is_certificate && matches!(key, "tls.crt" | "tls.key")
+            || basic
+                .as_ref()
+                .is_some_and(|auth| auth.is_map || key == "auth")
+    })
 }

@@ -8,6 +8,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressServiceBackend};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use manifests::ingress::{AnnotationProblem, BackendProtocol, IngressSettings, ProblemEffect};
+use manifests::wire::ingress_hosts;
 
 use super::count;
 
@@ -221,11 +223,59 @@ pub(crate) fn backend_problem(
     let mut words = described.iter().flat_map(|text| text.split('-'));
     let is_tls = words.any(|word| matches!(word, "https" | "tls" | "ssl"))
         || (described.is_none() && found.port == 443);
-    let is_built_in = manifests::wire::is_builtin_ingress(ingress);
-    (is_tls && is_built_in).then(|| {
-        let text = format!("port {port} of service/{name} appears to use TLS, but the Ingress sends plain HTTP; choose another port, or set its appProtocol to http");
+    let by_port = found
+        .app_protocol
+        .as_deref()
+        .map(BackendProtocol::of_app_protocol);
+    let protocol = IngressSettings::new(ingress)
+        .protocol
+        .or(by_port)
+        .unwrap_or_default();
+    (is_tls && !protocol.is_tls && manifests::wire::is_builtin_ingress(ingress)).then(|| {
+        let text = format!("port {port} of service/{name} appears to use TLS, but the Ingress sends plain HTTP; choose another port, or set its appProtocol to https or http");
         ("BackendUsesTls", text)
     })
+}
+
+/// Returns the annotations that the built-in Ingress does not honour, the gravest first.
+pub(crate) fn annotation_problems(ingress: &Ingress) -> Vec<AnnotationProblem> {
+    let settings =
+        manifests::wire::is_builtin_ingress(ingress).then(|| IngressSettings::new(ingress));
+    let mut problems = settings.unwrap_or_default().problems;
+    problems.sort_by_key(|problem| std::cmp::Reverse(problem.effect));
+    problems
+}
+
+/// The name of an Ingress that closes a host, by namespace and host.
+pub(crate) type HostClosers<'a> = BTreeMap<(Option<&'a str>, &'a str), &'a str>;
+
+pub(crate) fn host_closers(all: &[Ingress]) -> HostClosers<'_> {
+    let closes = |one: &&Ingress| {
+        annotation_problems(one)
+            .iter()
+            .any(|it| it.effect == ProblemEffect::HostsClosed)
+    };
+    let hosts = all.iter().filter(closes).flat_map(|one| {
+        let (namespace, name) = (
+            one.metadata.namespace.as_deref(),
+            one.metadata.name.as_deref(),
+        );
+        ingress_hosts(one)
+            .into_iter()
+            .map(move |host| ((namespace, host), name.unwrap_or_default()))
+    });
+    hosts.collect()
+}
+
+/// Returns a line for each host of an Ingress that another one closes.
+pub(crate) fn closed_hosts(own: &Ingress, closers: &HostClosers<'_>) -> Vec<String> {
+    let line = |host| {
+        let name = *closers.get(&(own.metadata.namespace.as_deref(), host))?;
+        (own.metadata.name.as_deref() != Some(name)).then(|| {
+            format!("the host {host} answers 503, because ingress/{name} has an access rule for all of it that is not enforced")
+        })
+    };
+    ingress_hosts(own).into_iter().filter_map(line).collect()
 }
 
 #[cfg(test)]
@@ -271,6 +321,7 @@ mod tests {
             stoa | {port: 443} | BackendUsesTls
             stoa | {port: 443, name: proxy-tls} | BackendUsesTls
             stoa | {port: 443, name: https, appProtocol: http} |
+            stoa | {port: 443, appProtocol: https} |
             nginx | {port: 443} |";
         for [class, port, wanted] in rows(table) {
             let backend = "{service: {name: web, port: {number: 443}}}";
@@ -284,6 +335,20 @@ mod tests {
             );
             assert_eq!(found.map_or("", |(reason, _)| reason), wanted, "{port}");
         }
+    }
+
+    #[test]
+    fn an_ingress_is_told_which_other_one_closes_its_host() {
+        let all: Vec<Ingress> = read(
+            "
+            - {metadata: {name: a, annotations: {nginx.ingress.kubernetes.io/auth-tls-secret: ca}}, spec: {rules: [{host: x}]}}
+            - {metadata: {name: b}, spec: {rules: [{host: x}, {host: z}]}}
+            - {metadata: {name: c, namespace: other}, spec: {rules: [{host: x}]}}",
+        );
+        let lines = all.iter().map(|own| closed_hosts(own, &host_closers(&all)));
+        let lines: Vec<_> = lines.collect();
+        assert_eq!(Vec::from_iter(lines.iter().map(Vec::len)), [0, 1, 0]);
+        assert!(lines[1][0].starts_with("the host x answers 503, because ingress/a "));
     }
 
     #[test]

@@ -1,14 +1,19 @@
-//! Writes the agents' addresses into the status of LoadBalancer Services and of Ingresses.
+//! Writes the agents' addresses into the status of LoadBalancer Services and of Ingresses, and leaves
+//! both to another controller that takes them.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::Ingress;
 use manifests::kinds::Agent;
-use manifests::wire::{SharedName, is_builtin_ingress};
+use manifests::wire::{
+    CLASS_ALIAS_ANNOTATION, SharedName, class_alias, ingress_class, is_builtin_ingress,
+};
 use serde_json::json;
 
 use super::selected::ready_address;
+use super::slices::SERVICE_LABEL;
 use crate::cache::{ObjectChange, WorkloadCache};
 use crate::controller::{SyncContext, WorkloadController};
 use crate::object::{ApiObject, NamespacedName};
@@ -42,14 +47,22 @@ impl AgentAddresses {
     }
 
     fn listed(&self) -> Vec<String> {
-        let lowest = self.0.iter().take(ADDRESSES_MAX);
+        self.listed_of(|_agent| true)
+    }
+
+    fn listed_of(&self, serves: impl Fn(&str) -> bool) -> Vec<String> {
+        let lowest = self
+            .0
+            .iter()
+            .filter(|(_, agent)| serves(agent))
+            .take(ADDRESSES_MAX);
         let mut listed: Vec<_> = lowest.map(|(address, _)| address.to_string()).collect();
         listed.dedup();
         listed
     }
 }
 
-/// Plans a patch of `status.loadBalancer`, unless it has these addresses.
+/// Plans a patch of `status.loadBalancer`, unless it has these addresses or those of another controller.
 fn publish<'a>(
     object: &impl ApiObject,
     stored: impl Iterator<Item = Option<&'a String>>,
@@ -57,7 +70,9 @@ fn publish<'a>(
 ) -> WritePlan {
     let mut plan = WritePlan::default();
     let stored: Vec<_> = stored.collect();
-    if stored != wanted.iter().map(Some).collect::<Vec<_>>() {
+    // The cache keeps only the managers of this field, and the built-in controllers are never recorded.
+    let is_foreign = !stored.is_empty() && object.meta().managed_fields.is_some();
+    if !is_foreign && stored != wanted.iter().map(Some).collect::<Vec<_>>() {
         let entries: Vec<_> = wanted.iter().map(|ip| json!({ "ip": ip })).collect();
         let entries = (!entries.is_empty()).then_some(entries);
         plan.patch_status(object, &json!({ "loadBalancer": { "ingress": entries } }));
@@ -83,6 +98,40 @@ fn is_builtin_balancer(service: &Service) -> bool {
     })
 }
 
+fn is_local(service: &Service) -> bool {
+    service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
+}
+
+fn ingress_listeners(agent: &Agent) -> Vec<SocketAddr> {
+    let all = agent
+        .status
+        .iter()
+        .flat_map(|status| &status.ingress_listeners);
+    all.filter_map(|text| text.parse().ok()).collect()
+}
+
+/// Whether the agent's Ingress listens on each port of the Service.
+fn holds_all_ports(agent: &Agent, service: &Service) -> bool {
+    let mut listeners = ingress_listeners(agent);
+    listeners.retain(|own| {
+        own.ip().is_unspecified() || Some(own.ip()) == ready_address(agent).map(Into::into)
+    });
+    let mut ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
+    !listeners.is_empty()
+        && ports.all(|port| {
+            port.protocol.as_deref().is_none_or(|name| name == "TCP")
+                && listeners
+                    .iter()
+                    .any(|own| i32::from(own.port()) == port.port)
+        })
+}
+
 fn requested_address(service: &Service) -> Option<&str> {
     let address = service.spec.as_ref()?.load_balancer_ip.as_deref();
     address.filter(|text| !text.is_empty())
@@ -101,16 +150,25 @@ impl WorkloadController for LoadBalancerController {
     ) {
         let is_relisted = self.agents.observe(change, ready_address);
         if let ObjectChange::Agent(agent) = change
-            && (is_relisted || agent.differs(ready_address))
+            && (is_relisted || agent.differs(ready_address) || agent.differs(ingress_listeners))
         {
             let balancers = self
                 .balancers
                 .iter()
                 .filter_map(|key| cache.services.get(key));
-            let affected = balancers.filter(|it| is_relisted || requested_address(it).is_some());
-            queue.extend(affected.map(|service| service.key()));
+            queue.extend(balancers.map(|service| service.key()));
+        } else if let ObjectChange::EndpointSlice(slice) = change {
+            let slice = slice.latest();
+            let service = slice
+                .label(SERVICE_LABEL)
+                .and_then(|name| cache.services.get(&slice.key().sibling(name)));
+            queue.extend(
+                service
+                    .filter(|it| is_local(it) && is_builtin_balancer(it))
+                    .map(ApiObject::key),
+            );
         } else if let ObjectChange::Service(service) = change
-            // A status that another controller has written stays, so that the two do not fight.
+            // Another controller may remove the addresses, and the two must not fight.
             && (service.differs(|service| &service.spec) || service.differs(awaited_ports))
         {
             let key = service.latest().key();
@@ -127,7 +185,7 @@ impl WorkloadController for LoadBalancerController {
             return WritePlan::default();
         };
         let mut plan = match is_builtin_balancer(service) {
-            true => self.plan_status(service),
+            true => self.plan_status(service, context.cache),
             false => WritePlan::default(),
         };
         for port in awaited_ports(service) {
@@ -138,7 +196,30 @@ impl WorkloadController for LoadBalancerController {
 }
 
 impl LoadBalancerController {
-    fn plan_status(&self, service: &Service) -> WritePlan {
+    /// Returns the addresses of the agents that lead a client from another host to an endpoint.
+    fn serving_addresses(&self, service: &Service, cache: &WorkloadCache) -> Vec<String> {
+        let slices =
+            cache
+                .endpoint_slices
+                .with_label(service.namespace(), SERVICE_LABEL, service.name());
+        let endpoints = slices
+            .filter(|_| is_local(service))
+            .flat_map(|slice| slice.endpoints.iter().flatten());
+        let ready = endpoints.filter(|one| {
+            one.conditions
+                .as_ref()
+                .is_none_or(|all| all.ready != Some(false))
+        });
+        let nodes: BTreeSet<&str> = ready.filter_map(|one| one.node_name.as_deref()).collect();
+        self.agents.listed_of(|name| {
+            let agent = cache.agents.get(&NamespacedName::new("", name));
+            // Without any endpoint, an address still tells clients and DNS records where to wait.
+            (nodes.is_empty() || nodes.contains(name))
+                && !agent.is_some_and(|agent| holds_all_ports(agent, service))
+        })
+    }
+
+    fn plan_status(&self, service: &Service, cache: &WorkloadCache) -> WritePlan {
         let mut awaited = awaited_ports(service).into_iter();
         let is_waiting = awaited.any(|port| matches!(port, SharedName::LoadBalancer(_)));
         let requested = requested_address(service);
@@ -147,7 +228,7 @@ impl LoadBalancerController {
         let wanted = match requested {
             _ if is_waiting || missing.is_some() => Vec::new(),
             Some(address) => vec![address.to_owned()],
-            None => self.agents.listed(),
+            None => self.serving_addresses(service, cache),
         };
         let status = service.status.as_ref();
         let stored = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
@@ -161,6 +242,9 @@ impl LoadBalancerController {
                 "no Ready agent has the loadBalancerIP {address}; remove the field, or use externalIPs for an address that is routed to the agents"
             );
             plan.warn(service, "AddressUnavailable", text);
+        } else if wanted.is_empty() && !is_waiting && !self.agents.0.is_empty() {
+            let text = "the agents' own Ingress has all its ports; choose others, or start the agents without --ingress-http and --ingress-https";
+            plan.warn(service, "AddressUnavailable", text.to_owned());
         }
         plan
     }
@@ -172,9 +256,47 @@ pub(crate) struct IngressStatusController {
     agents: AgentAddresses,
 }
 
+/// Returns the address at which clients reach an agent's Ingress.
 fn ingress_address(agent: &Agent) -> Option<Ipv4Addr> {
     let mut abilities = agent.status.as_ref()?.abilities.iter().flatten();
-    ready_address(agent).filter(|_| abilities.any(|name| name == "Ingress"))
+    let own = ready_address(agent).filter(|_| abilities.any(|name| name == "Ingress"))?;
+    let listeners = ingress_listeners(agent);
+    let address = |listener: &SocketAddr| match listener {
+        _ if listener.ip().is_unspecified() => Some(own),
+        SocketAddr::V4(it) => Some(*it.ip()).filter(|ip| own.is_loopback() || !ip.is_loopback()),
+        SocketAddr::V6(_) => None,
+    };
+    // An agent of release 0.1.0 lists none.
+    listeners
+        .iter()
+        .find_map(address)
+        .or(listeners.is_empty().then_some(own))
+}
+
+/// Returns the newest default class of another controller, if the Ingress has no class.
+fn adopting_class<'a>(ingress: &Ingress, cache: &'a WorkloadCache) -> Option<&'a str> {
+    let has_class = ingress_class(ingress).is_some();
+    let defaults = cache.ingress_classes.all().filter(|class| {
+        !has_class
+            && class.name() != "stoa"
+            && class.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true")
+    });
+    defaults
+        .max_by_key(|class| class.created())
+        .map(ApiObject::name)
+}
+
+/// Returns the patch that an Ingress needs because the classes have changed since it was written.
+fn class_patch(ingress: &Ingress, cache: &WorkloadCache) -> Option<serde_json::Value> {
+    if let Some(class) = adopting_class(ingress, cache) {
+        return Some(json!({ "spec": { "ingressClassName": class } }));
+    }
+    let class = cache
+        .ingress_classes
+        .get(&NamespacedName::new("", ingress_class(ingress)?));
+    let alias = class_alias(class);
+    (alias != ingress.annotation(CLASS_ALIAS_ANNOTATION))
+        .then(|| json!({ "metadata": { "annotations": { CLASS_ALIAS_ANNOTATION: alias } } }))
 }
 
 impl WorkloadController for IngressStatusController {
@@ -188,29 +310,43 @@ impl WorkloadController for IngressStatusController {
         cache: &WorkloadCache,
         queue: &mut Vec<NamespacedName>,
     ) {
-        if self.agents.observe(change, ingress_address) {
+        if self.agents.observe(change, ingress_address)
+            || matches!(change, ObjectChange::IngressClass(class) if class.differs(|it| (&it.spec, &it.metadata.annotations)))
+        {
             queue.extend(cache.ingresses.all().map(ApiObject::key));
         } else if let ObjectChange::Ingress(ingress) = change
-            && ingress.differs(is_builtin_ingress)
-            && ingress.new.is_some()
+            && ingress.new.as_deref().is_some_and(|new| {
+                ingress.differs(is_builtin_ingress) || class_patch(new, cache).is_some()
+            })
         {
             queue.push(ingress.latest().key());
         }
     }
 
     fn reconcile(&mut self, key: &NamespacedName, context: &SyncContext<'_>) -> WritePlan {
-        let (ingress, wanted) = (context.cache.ingresses.get(key), self.agents.listed());
-        // Where no agent serves Ingresses, another controller may serve those without a class.
-        let Some(ingress) = ingress.filter(|it| is_builtin_ingress(it) && !wanted.is_empty())
-        else {
+        let Some(ingress) = context.cache.ingresses.get(key) else {
             return WritePlan::default();
         };
-        let status = ingress.status.as_ref();
-        let stored = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        publish(
-            ingress,
-            stored.into_iter().flatten().map(|it| it.ip.as_ref()),
-            &wanted,
-        )
+        let mut plan = WritePlan::default();
+        if let Some(patch) =
+            class_patch(ingress, context.cache).filter(|_| context.failure.is_none())
+        {
+            plan.patch(ingress, patch);
+            return plan;
+        }
+        let status = ingress
+            .status
+            .as_ref()
+            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let stored = || status.into_iter().flatten().map(|it| it.ip.as_ref());
+        let listed = self.agents.listed();
+        // While no agent is ready, the last addresses stay, and with them the DNS records that follow them.
+        if is_builtin_ingress(ingress) && !listed.is_empty() {
+            plan = publish(ingress, stored(), &listed);
+        } else if stored().all(|ip| ip.is_some_and(|ip| listed.contains(ip))) {
+            // It has gone to another class.
+            plan = publish(ingress, stored(), &[]);
+        }
+        plan
     }
 }

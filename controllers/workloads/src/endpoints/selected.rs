@@ -30,7 +30,7 @@ pub(super) struct ResolvedPort {
 pub(super) type EndpointGroups = BTreeMap<Vec<ResolvedPort>, Vec<Endpoint>>;
 
 /// What a Pod or a Task contributes to an endpoint.
-struct SelectedTarget<'a> {
+pub(super) struct SelectedTarget<'a> {
     reference: ObjectReference,
     address: Ipv4Addr,
     node: Option<&'a str>,
@@ -74,7 +74,7 @@ pub(super) fn endpoints(service: &Service, cache: &WorkloadCache) -> EndpointGro
         groups.entry(ports).or_default().push(endpoint);
     };
     for pod in cache.pods.with_labels(service.namespace(), labels) {
-        if let Some(target) = pod_target(pod, service, cache) {
+        if let Some(target) = pod_target(pod, service.name(), cache) {
             add(target, &|port| pod_port(pod, port, cache));
         }
     }
@@ -86,7 +86,11 @@ pub(super) fn endpoints(service: &Service, cache: &WorkloadCache) -> EndpointGro
     groups
 }
 
-fn to_endpoint(target: SelectedTarget<'_>, publishes_all: bool, cache: &WorkloadCache) -> Endpoint {
+pub(super) fn to_endpoint(
+    target: SelectedTarget<'_>,
+    publishes_all: bool,
+    cache: &WorkloadCache,
+) -> Endpoint {
     let node = target.node.map(|name| NamespacedName::new("", name));
     let zone = node.and_then(|key| cache.nodes.get(&key)?.label(ZONE_LABEL));
     Endpoint {
@@ -104,13 +108,13 @@ fn to_endpoint(target: SelectedTarget<'_>, publishes_all: bool, cache: &Workload
     }
 }
 
-fn pod_target<'a>(
+pub(super) fn pod_target<'a>(
     pod: &'a Pod,
-    service: &Service,
+    service: &str,
     cache: &WorkloadCache,
 ) -> Option<SelectedTarget<'a>> {
     let spec = pod.spec.as_ref().filter(|_| !pods::is_finished(pod))?;
-    let is_in_domain = spec.subdomain.as_deref() == Some(service.name());
+    let is_in_domain = spec.subdomain.as_deref() == Some(service);
     let address = match &pod.status.as_ref()?.pod_ip {
         Some(address) => address.parse().ok()?,
         // A Pod on the host's network has no address if its agent advertises a host name.
@@ -144,7 +148,10 @@ pub(super) fn pod_state(pod: &Pod) -> (bool, bool) {
     (pods::ready_since(pod).is_some(), pod.is_terminating())
 }
 
-fn task_target<'a>(task: &'a EndpointTask, cache: &WorkloadCache) -> Option<SelectedTarget<'a>> {
+pub(super) fn task_target<'a>(
+    task: &'a EndpointTask,
+    cache: &WorkloadCache,
+) -> Option<SelectedTarget<'a>> {
     let status = &task.status;
     let is_up = matches!(status.state, TaskState::Running | TaskState::Killing);
     let node = task.spec.agent.as_deref();
@@ -206,7 +213,7 @@ fn is_target(declared: &ContainerPort, port: &ServicePort) -> bool {
 
 /// Returns the number of a Service's port on a Pod. On the host's network the allocator may have
 /// chosen another number than the declared one, which only the Pod's Task shows.
-fn pod_port(pod: &Pod, port: &ServicePort, cache: &WorkloadCache) -> Option<i32> {
+pub(super) fn pod_port(pod: &Pod, port: &ServicePort, cache: &WorkloadCache) -> Option<i32> {
     let spec = pod.spec.as_ref()?;
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|container| container.restart_policy.is_some());

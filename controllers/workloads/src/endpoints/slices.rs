@@ -12,9 +12,9 @@ use crate::controller::SyncContext;
 use crate::object::{ApiObject, NamespacedName};
 use crate::plan::WritePlan;
 
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
-const MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
+pub(super) const MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 
 /// Most endpoints in one slice, as in Kubernetes.
 const SLICE_SIZE_MAX: usize = 100;

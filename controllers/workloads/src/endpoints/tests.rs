@@ -229,3 +229,100 @@ fn a_pod_that_stops_with_its_node_is_terminating() {
         );
     }
 }
+
+fn listed(plan: &crate::plan::WritePlan) -> &Value {
+    &plan.operations[0].body["status"]["loadBalancer"]["ingress"]
+}
+
+#[test]
+fn a_load_balancer_lists_only_agents_that_serve_it_and_keeps_anothers_address() {
+    let mut fixture = with_service(LoadBalancerController::default(), &json!(9));
+    let status = json!({ "phase": "Ready", "address": "192.0.2.2:5051", "ingressListeners": ["0.0.0.0:80"] });
+    fixture.put(
+        "agents",
+        json!({ "metadata": { "name": "n2" }, "spec": {}, "status": status }),
+    );
+    let mut service = json!({ "metadata": { "name": "lb" }, "spec": { "type": "LoadBalancer", "ports": [{ "port": 80 }] } });
+    fixture.put("services", service.clone());
+    assert_eq!(
+        *listed(&fixture.reconcile("lb")),
+        json!([{ "ip": "192.0.2.1" }])
+    );
+
+    service["metadata"]["resourceVersion"] = "2".into();
+    service["spec"] = json!({ "type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{ "port": 81 }] });
+    fixture.put("services", service.clone());
+    let metadata = json!({ "name": "lb-1", "labels": { "kubernetes.io/service-name": "lb" } });
+    let endpoints = json!([{ "addresses": ["10.0.0.1"], "nodeName": "n2" }]);
+    fixture.put(
+        "endpointslices",
+        json!({ "metadata": metadata, "addressType": "IPv4", "endpoints": endpoints }),
+    );
+    assert_eq!(
+        *listed(&fixture.reconcile("lb")),
+        json!([{ "ip": "192.0.2.2" }])
+    );
+
+    let fields = json!({ "f:status": { "f:loadBalancer": { "f:ingress": {} } } });
+    service["metadata"] = json!({ "name": "lb", "resourceVersion": "3", "managedFields": [{ "manager": "metallb", "fieldsV1": fields }] });
+    service["status"] = json!({ "loadBalancer": { "ingress": [{ "ip": "198.51.100.1" }] } });
+    fixture.put("services", service);
+    assert!(fixture.reconcile("lb").is_empty());
+}
+
+#[test]
+fn another_default_class_gets_the_ingresses_without_one() {
+    let mut fixture = ControllerFixture::new(IngressStatusController::default());
+    fixture.put(
+        "ingresses",
+        json!({ "metadata": { "name": "none" }, "spec": {} }),
+    );
+    fixture.put(
+        "ingresses",
+        json!({ "metadata": { "name": "own" }, "spec": { "ingressClassName": "stoa" } }),
+    );
+    for (name, is_adopted) in [("stoa", false), ("traefik", true)] {
+        let annotations = json!({ "ingressclass.kubernetes.io/is-default-class": "true" });
+        fixture.put(
+            "ingressclasses",
+            json!({ "metadata": { "name": name, "annotations": annotations } }),
+        );
+        let plan = fixture.reconcile("none");
+        let class = plan
+            .operations
+            .first()
+            .map(|it| &it.body["spec"]["ingressClassName"]);
+        assert_eq!(class, is_adopted.then_some(&json!(name)));
+        assert!(fixture.reconcile("own").is_empty());
+    }
+}
+
+#[test]
+fn mesos_tasks_and_converted_apps_share_a_name() {
+    let mut fixture = with_service(MesosNameController::default(), &json!(9));
+    let mut app = pod(1, "True");
+    app["metadata"]["labels"] = json!({ "stoa.dev/mesos-dns": "db-prod.marathon" });
+    fixture.put("pods", app);
+    let spec = json!({ "agent": "n1", "framework": "f-1", "resources": { "ports": "31000-31001" }, "mesos": { "task": { "name": "db.prod" } } });
+    fixture.put(
+        "tasks",
+        json!({ "metadata": { "name": "t" }, "spec": spec, "status": { "state": "Running" } }),
+    );
+    fixture.put("frameworks", json!({ "metadata": { "name": "f-1" }, "spec": { "pool": "p", "mesos": { "name": "marathon" } } }));
+    assert!(fixture.queued.contains("db-prod.marathon.mesos"));
+    let plan = fixture.reconcile("db-prod.marathon.mesos");
+    let slice = |body: &Value| {
+        format!(
+            "{} {}",
+            body["endpoints"][0]["addresses"][0],
+            body["ports"].as_array().unwrap().last().unwrap()["port"]
+        )
+    };
+    let slices: Vec<_> = plan.operations.iter().map(|it| slice(&it.body)).collect();
+    assert!(
+        slices.len() == 2
+            && slices[0].starts_with("\"10.0.0.1\"")
+            && slices[1] == "\"192.0.2.1\" 31001",
+        "{slices:?}"
+    );
+}

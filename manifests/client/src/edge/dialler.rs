@@ -105,17 +105,21 @@ pub async fn get(
 }
 
 /// Starts TLS to a container and accepts any certificate, as Kubernetes does for probes, hooks and
-/// proxied requests: no CA is known for a container.
+/// proxied requests: no CA is known for a container. `protocol` is offered by ALPN.
 ///
 /// # Errors
 /// The handshake failed.
 pub async fn unverified_tls(
     stream: Box<dyn DialledStream>,
     address: IpAddr,
+    protocol: Option<&[u8]>,
 ) -> io::Result<Box<dyn DialledStream>> {
     let config = CONFIG.clone();
     let config = config.ok_or_else(|| io::Error::other("TLS is not available"))?;
-    let stream = TlsConnector::from(config).connect(address.into(), stream);
+    let connector = TlsConnector::from(config);
+    let stream = connector
+        .with_alpn(Vec::from_iter(protocol.map(<[u8]>::to_vec)))
+        .connect(address.into(), stream);
     Ok(Box::new(stream.await?))
 }
 

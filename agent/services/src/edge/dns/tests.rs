@@ -1,10 +1,12 @@
 //! Tests of the DNS server over sockets.
 
 use client::recorder::object_reference;
-use domain::base::iana::Rtype;
+use domain::base::iana::Rcode;
 use domain::base::{Message, MessageBuilder};
 use domain::rdata::A;
+use tokio::net::UdpSocket;
 
+use super::upstream::exchange;
 use super::*;
 use crate::dns::tests::{cluster, query, summary};
 use crate::edge::test_support::{MockCluster, handle, soon};
@@ -20,21 +22,27 @@ async fn sockets() -> (UdpSocket, TcpListener, SocketAddr) {
     }
 }
 
-/// Starts a resolver that responds to every query with this code and one address.
+/// Starts a resolver that responds to every query with this code and one address. A name that starts
+/// with `many` has 100, which it sends only over TCP.
 async fn resolver(code: Rcode) -> SocketAddr {
     let (udp, tcp, address) = sockets().await;
-    let respond = move |query: &[u8]| {
+    let respond = move |query: &[u8], is_tcp: bool| {
         let query = Message::from_octets(query).unwrap();
-        let question = query.sole_question().unwrap();
-        assert_eq!(question.qtype(), Rtype::A);
+        let name = query.sole_question().unwrap().into_qname();
         let mut writer = MessageBuilder::new_vec().start_error(&query, code);
-        (writer.push((question.qname(), 60, A::from_octets(192, 0, 2, 1)))).unwrap();
+        let has_many = name.to_string().starts_with("many");
+        writer.header_mut().set_tc(has_many && !is_tcp);
+        for last in 1..=if has_many && is_tcp { 100 } else { 1 } {
+            writer
+                .push((&name, 60, A::from_octets(192, 0, 2, last)))
+                .unwrap();
+        }
         writer.finish()
     };
     tokio::spawn(async move {
         let mut buffer = [0; 512];
         while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
-            let response = respond(&buffer[..length]);
+            let response = respond(&buffer[..length], false);
             let mut stray = response.clone();
             stray[0] ^= 1;
             *stray.last_mut().unwrap() = 66;
@@ -46,7 +54,9 @@ async fn resolver(code: Rcode) -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = tcp.accept().await {
             let query = read_framed(&mut stream).await.unwrap();
-            write_framed(&mut stream, &respond(&query)).await.unwrap();
+            write_framed(&mut stream, &respond(&query, true))
+                .await
+                .unwrap();
         }
     });
     address
@@ -57,9 +67,10 @@ async fn options(upstreams: ResolverSource) -> (DnsOptions, Arc<MockCluster>) {
     let ((udp, tcp, _), (servers, client)) = (sockets().await, MockCluster::start().await);
     let pod = object_reference(("v1", "Pod"), ("busy", "flood"), "uid");
     let options = DnsOptions {
-        udp,
+        udp: udp.into_std().unwrap(),
         tcp,
         upstreams,
+        config: DnsConfig::default(),
         clients: Vec::new(),
         task_at: Box::new(move |ip| ip.to_string().starts_with("127.0.1.").then(|| pod.clone())),
         events: ServiceEventRecorder::spawn(handle(cluster()), client),
@@ -90,8 +101,9 @@ async fn names_resolve_over_both_transports() {
         ),
         (connected, "example.com A", "NOERROR, 192.0.2.1"),
         (connected, alias, "NOERROR, db.example.com., 192.0.2.1"),
-        (isolated, "example.com A", "SERVFAIL"),
-        (isolated, alias, "NOERROR, db.example.com."),
+        (isolated, "example.com A", "SERVFAIL, 192.0.2.1"),
+        (isolated, alias, "SERVFAIL, db.example.com., 192.0.2.1"),
+        (start(Vec::new()).await, alias, "SERVFAIL"),
     ] {
         for transport in [DnsTransport::Udp, DnsTransport::Tcp] {
             let response = soon(exchange(server, &query(question, None), transport)).await;
@@ -127,10 +139,42 @@ async fn a_new_resolver_gets_the_next_query() {
     let (resolvers, current) = tokio::sync::watch::channel(Vec::<SocketAddr>::new());
     let (options, _) = options(Box::new(move || current.borrow().clone())).await;
     let (server, _) = DnsServer::new(handle(cluster()), options);
-    let query = query("example.com A", None);
-    assert!(server.forward(&query, DnsTransport::Udp).await.is_none());
+    assert_eq!(ask(&server, "example.com A").await, "SERVFAIL");
     resolvers.send_replace(vec![resolver(Rcode::NOERROR).await]);
-    assert!(server.forward(&query, DnsTransport::Udp).await.is_some());
+    assert_eq!(ask(&server, "example.com A").await, "NOERROR, 192.0.2.1");
+    resolvers.send_replace(vec![resolver(Rcode::NXDOMAIN).await]);
+    assert_eq!(ask(&server, "example.com A").await, "NXDOMAIN, 192.0.2.1");
+}
+
+async fn ask(server: &DnsServer, question: &str) -> String {
+    let query = DnsQuery::parse(&query(question, None), DnsTransport::Tcp).unwrap();
+    let (plan, _permit) = server.plan(&query, [127, 0, 0, 1].into());
+    summary(&soon(Box::pin(server.complete(&query, plan))).await)
+}
+
+#[tokio::test]
+async fn a_silent_resolver_is_asked_last_and_responses_are_cached() {
+    let (_silent, _, silent) = sockets().await;
+    let resolvers = vec![silent, resolver(Rcode::NOERROR).await];
+    let (mut options, _) = options(Box::new(move || resolvers.clone())).await;
+    options.config.stub_domains = vec![("consul".to_owned(), resolver(Rcode::NXDOMAIN).await)];
+    let (server, _) = DnsServer::new(handle(cluster()), options);
+    assert_eq!(ask(&server, "first.test A").await, "NOERROR, 192.0.2.1");
+    let began = crate::edge::ambient::now();
+    for number in 0..20 {
+        ask(&server, &format!("n{number}.notconsul A")).await;
+    }
+    assert!(
+        began.elapsed() < Duration::from_secs(20),
+        "each waits for the silent resolver"
+    );
+    let again = DnsQuery::parse(&query("FIRST.test A", None), DnsTransport::Udp).unwrap();
+    assert!(matches!(
+        server.plan(&again, [127, 0, 0, 1].into()),
+        (DnsPlan::Reply(_), None)
+    ));
+    assert_eq!(ask(&server, "db.Consul A").await, "NXDOMAIN, 192.0.2.1");
+    assert_eq!(ask(&server, "many.test A").await.split(", ").count(), 101);
 }
 
 #[tokio::test]

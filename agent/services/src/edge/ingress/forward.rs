@@ -1,186 +1,366 @@
-//! Forwards one request to an endpoint, and to another one if that is safe.
+//! Answers one request: finds its rule, applies the annotations, and passes it to a backend.
 
-use std::error::Error;
-use std::io;
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 
-use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
+use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN, SET_COOKIE, UPGRADE};
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, StatusCode, Version};
-use http_body_util::{Either, Full};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use http_body_util::{Either, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::copy_bidirectional;
 
-use super::pool::{BackendPool, IngressBody};
-use super::{IngressConnection, IngressContext};
-use crate::balancer::EndpointDemand;
-use crate::edge::ambient::lock;
-use crate::ingress::request::{IngressRefusal, rewrite, strip_hop_by_hop};
-use crate::route::ServicePortId;
-
-/// Maximum number of attempts for one request.
-const ATTEMPTS_MAX: usize = 4;
+use super::backend::{BackendExchange, ResponseBody};
+use super::connection::IngressConnection;
+use super::send::{BROKEN, BackendTarget, OVER_SHARE, TOO_LARGE, send, unavailable};
+use super::{IngressContext, auth};
+use crate::edge::ambient::{lock, now};
+use crate::ingress::policy::{self, IngressReply, SourceVerdict};
+use crate::ingress::request::{ClientRequest, IngressRefusal, rewrite, strip_hop_by_hop};
+use crate::ingress::rules::IngressPathRule;
+use crate::route::EndpointScope;
 
 const STARTING: IngressRefusal = unavailable("the agent has not read the Ingresses yet");
+
+const CLOSED: IngressRefusal = unavailable(
+    "the Ingress has an access rule that Stoa does not enforce; see `stoa why ingress/NAME`",
+);
 
 const NO_RULE: IngressRefusal = IngressRefusal(
     StatusCode::NOT_FOUND,
     "no Ingress has a rule for this host and path",
 );
 
-const NO_ENDPOINT: IngressRefusal = unavailable("the Service has no ready endpoint");
-
-const OVER_SHARE: IngressRefusal =
-    unavailable("the namespace of this host uses its whole share of the Ingress's connections");
-
-const UNREACHABLE: IngressRefusal = IngressRefusal(
-    StatusCode::BAD_GATEWAY,
-    "cannot connect to an endpoint of the Service",
+const FORBIDDEN_SOURCE: IngressRefusal = IngressRefusal(
+    StatusCode::FORBIDDEN,
+    "the Ingress does not allow this client's address",
 );
 
-const BROKEN: IngressRefusal = IngressRefusal(
-    StatusCode::BAD_GATEWAY,
-    "the endpoint closed the connection or sent an invalid response",
+const OTHER_SCHEME: IngressRefusal = IngressRefusal(
+    StatusCode::NOT_FOUND,
+    "the Ingress is served on only one of HTTP and HTTPS, and this is the other",
 );
 
-const SILENT: IngressRefusal = IngressRefusal(
-    StatusCode::GATEWAY_TIMEOUT,
-    "the endpoint did not respond in time",
-);
+const OVER_RATE: IngressRefusal =
+    unavailable("this client is above the Ingress's limit-rps or limit-rpm");
 
-const fn unavailable(text: &'static str) -> IngressRefusal {
-    IngressRefusal(StatusCode::SERVICE_UNAVAILABLE, text)
+const PREFLIGHT: IngressRefusal = IngressRefusal(StatusCode::NO_CONTENT, "");
+
+/// What has been learnt about a request, for its response, the log and the metrics.
+#[derive(Default)]
+pub(super) struct RequestProgress {
+    pub(super) request: Option<ClientRequest>,
+    pub(super) rule: Option<Arc<IngressPathRule>>,
+    pub(super) endpoint: Option<SocketAddrV4>,
 }
 
 pub(super) async fn respond(
     context: &IngressContext,
     request: Request<Incoming>,
     connection: &IngressConnection,
-) -> Response<IngressBody> {
-    let is_http1 = request.version() < Version::HTTP_2;
-    let forwarded = Box::pin(forward(context, request, connection)).await;
-    forwarded.unwrap_or_else(|IngressRefusal(status, text)| {
-        let mut response = Response::new(Either::Right(Full::from(format!("{status}: {text}\n"))));
-        *response.status_mut() = status;
-        let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-        response.headers_mut().insert(CONTENT_TYPE, plain);
-        // It would count against its address, which the clients of other namespaces may share.
-        if !connection.has_namespace() {
-            connection.closing.cancel();
-            if is_http1 {
-                let close = HeaderValue::from_static("close");
-                response.headers_mut().insert(CONNECTION, close);
+) -> Response<ResponseBody> {
+    let (began, version) = (now(), request.version());
+    let origin = request.headers().get(ORIGIN).cloned();
+    let log_entry = context
+        .access_log
+        .as_ref()
+        .map(|log| log.begin(&request, connection.origin.ip, began));
+    let mut progress = RequestProgress::default();
+    let mut response = match forward(context, request, connection, &mut progress).await {
+        Ok(response) => response,
+        Err(reply) => {
+            // It would count against its address, which the clients of other namespaces may share.
+            if !connection.has_namespace() {
+                connection.closing.cancel();
             }
+            own_response(reply)
         }
+    };
+    if let Some(ingress) = progress.rule.as_ref().map(|rule| &rule.origin) {
+        if let Some(cors) = &ingress.settings.cors {
+            policy::add_cors(cors, origin.as_ref(), response.headers_mut());
+        }
+        let key = || (ingress.namespace.clone(), ingress.name.clone());
+        let counters = ingress.state.counters.get_or_init(|| {
+            Arc::clone(context.handle.ingress_counters().entry(key()).or_default())
+        });
+        counters.count(response.status(), now() - began);
+    }
+    // Only the end of the connection can tell such a client where the body ends.
+    if version == Version::HTTP_10 && response.body().size_hint().exact().is_none() {
+        *response.version_mut() = version;
+    }
+    if version < Version::HTTP_2
+        && response.status() != StatusCode::SWITCHING_PROTOCOLS
+        && connection.closing.is_cancelled()
+    {
         response
-    })
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response.body_mut().log_entry =
+        log_entry.map(|entry| entry.with_outcome(&progress, response.status()));
+    response
+}
+
+fn own_response(IngressReply { refusal, headers }: IngressReply) -> Response<ResponseBody> {
+    let IngressRefusal(status, text) = refusal;
+    let body = if text.is_empty() {
+        String::new()
+    } else {
+        format!("{status}: {text}\n")
+    };
+    let mut response = Response::new(ResponseBody::of_text(body));
+    *response.status_mut() = status;
+    response.headers_mut().extend(headers);
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
+    response
 }
 
 async fn forward(
     context: &IngressContext,
     request: Request<Incoming>,
     connection: &IngressConnection,
-) -> Result<Response<IngressBody>, IngressRefusal> {
+    progress: &mut RequestProgress,
+) -> Result<Response<ResponseBody>, IngressReply> {
     let (mut head, body) = request.into_parts();
     let client_upgrade = head.extensions.remove::<OnUpgrade>();
-    let is_sized = body.is_end_stream() || body.size_hint().exact().is_some();
-    let host = rewrite(&mut head, connection.origin, is_sized)?;
-    let port = route(context, &host, head.uri.path())?;
+    let length = if body.is_end_stream() {
+        Some(0)
+    } else {
+        body.size_hint().exact()
+    };
+    let request = &*progress.request.insert(rewrite(
+        &mut head,
+        &connection.origin,
+        &context.config,
+        length.is_some(),
+    )?);
+    let main = &**progress
+        .rule
+        .insert(find_rule(context, &request.host, request.target.path())?);
+    let settings = &main.origin.settings;
     if !connection.has_namespace() {
-        let permit = context
-            .events
-            .acquire_or_warn(&context.connections, &port.service);
-        *lock(&connection.permit) = permit.ok_or(OVER_SHARE)?;
+        *lock(&connection.permit) = context
+            .permit(&context.connections, main)
+            .ok_or(OVER_SHARE)?;
     }
-    let pool = context.pools.pool(port);
-    let mut response = send(context, pool, &head, body).await?;
+    let pinned = settings
+        .affinity
+        .as_ref()
+        .and_then(|affinity| policy::pinned_endpoint(affinity, &head.headers));
+    let canary = chosen_canary(context, main, &head, pinned);
+    let mut cookies = admit(context, (main, canary), request, (&mut head, connection)).await?;
+    let bytes_max = settings.body_bytes_max.unwrap_or(u64::MAX);
+    if length.is_some_and(|bytes| bytes > bytes_max) {
+        return Err(TOO_LARGE.into());
+    }
+    policy::rewrite_for_backend(&mut head, main, request)?;
+    let target = BackendTarget {
+        pinned,
+        takes_trailers: request.takes_trailers,
+        ..target(context, main, canary)?
+    };
+    settings
+        .idle_timeout
+        .into_iter()
+        .for_each(|timeout| connection.allow_silence(timeout));
+    let client_upgrade = client_upgrade.filter(|_| head.headers.contains_key(UPGRADE));
+    let body = Either::Left(Limited::new(
+        body,
+        bytes_max.try_into().unwrap_or(usize::MAX),
+    ));
+    let (mut response, exchange) = send(context, target, head, body).await?;
+    let endpoint = &exchange.lease.endpoint;
+    progress.endpoint = Some(endpoint.address);
+    if let Some(affinity) = settings
+        .affinity
+        .as_ref()
+        .filter(|_| pinned != Some(endpoint.cookie()))
+    {
+        cookies.extend(policy::affinity_cookie(
+            affinity,
+            main,
+            request,
+            endpoint.cookie(),
+        ));
+    }
+    for cookie in cookies {
+        response.headers_mut().append(SET_COOKIE, cookie);
+    }
+    Ok(pass_on(context, response, exchange, client_upgrade)?)
+}
+
+/// Turns a backend's response into the client's. An upgrade starts the tunnel.
+fn pass_on(
+    context: &IngressContext,
+    mut response: Response<Incoming>,
+    mut exchange: Box<BackendExchange>,
+    client_upgrade: Option<OnUpgrade>,
+) -> Result<Response<ResponseBody>, IngressRefusal> {
     let mut protocol = None;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let client = client_upgrade.filter(|_| head.headers.contains_key(UPGRADE));
-        let (client, backend) = (client.ok_or(BROKEN)?, hyper::upgrade::on(&mut response));
+        let (client, backend) = (
+            client_upgrade.ok_or(BROKEN)?,
+            hyper::upgrade::on(&mut response),
+        );
         protocol = response.headers().get(UPGRADE).cloned();
+        exchange
+            .connection
+            .take()
+            .into_iter()
+            .for_each(|mut it| it.detach(&context.scope));
         context.scope.spawn(tunnel(client, backend));
     }
     strip_hop_by_hop(response.headers_mut(), protocol);
     // A backend that speaks HTTP/1.0 must not end the client's connection.
     *response.version_mut() = Version::HTTP_11;
-    Ok(response.map(Either::Left))
+    Ok(response.map(|body| ResponseBody::of_backend(body, exchange)))
 }
 
-fn route(
+pub(super) fn find_rule(
     context: &IngressContext,
     host: &str,
     path: &str,
-) -> Result<ServicePortId, IngressRefusal> {
+) -> Result<Arc<IngressPathRule>, IngressRefusal> {
     let ingresses = lock(&context.table);
-    let services = context.handle.table();
-    if !ingresses.is_synced() || !services.is_usable() {
+    if !ingresses.is_synced() {
         return Err(STARTING);
     }
-    let (namespace, backend) = ingresses.backend(host, path).ok_or(NO_RULE)?;
-    let port = backend.resolve(namespace, &services);
-    port.map_err(|problem| unavailable(problem.text()))
+    ingresses.rule(host, path).cloned().ok_or(NO_RULE)
 }
 
-/// Tries again if nothing was sent, or if the request is idempotent and has no body.
-async fn send(
+/// Applies the access rules and the redirects, and returns the cookies for the client.
+async fn admit(
     context: &IngressContext,
-    pool: Arc<BackendPool>,
-    head: &Parts,
-    body: Incoming,
-) -> Result<Response<Incoming>, IngressRefusal> {
-    let is_repeatable = head.method.is_idempotent() && body.is_end_stream();
-    let mut unsent = Some(Either::Left(body));
-    let (mut demand, mut refusal) = (EndpointDemand::default(), NO_ENDPOINT);
-    for attempt in 0..ATTEMPTS_MAX {
-        let lease = context.handle.lease(&pool.port, &pool.balancer, &demand);
-        let lease = lease.ok_or(refusal)?;
-        let address = lease.endpoint.address;
-        // If one idle connection was stale, the others may be too.
-        let idle = (attempt == 0).then(|| pool.take_idle(&lease.endpoint));
-        let mut sender = if let Some(sender) = idle.flatten() {
-            sender
-        } else {
-            demand.failed.push(address);
-            refusal = UNREACHABLE;
-            let (limiter, service) = (&context.backend_connections, &pool.port.service);
-            let permit = context
-                .events
-                .acquire_or_warn(limiter, service)
-                .ok_or(OVER_SHARE)?;
-            let Ok(sender) = context.pools.connect(address, permit).await else {
-                continue;
-            };
-            sender
-        };
-        let body = unsent.take().unwrap_or(Either::Right(Full::default()));
-        let request = Request::from_parts(head.clone(), body);
-        let mut failure = match sender.try_send_request(request).await {
-            Ok(response) => {
-                context.pools.recycle(pool, sender, lease);
-                return Ok(response);
-            }
-            Err(failure) => failure,
-        };
-        unsent = failure.take_message().map(Request::into_body);
-        refusal = BROKEN;
-        if is_timeout(failure.error()) && unsent.is_none() {
-            return Err(SILENT);
-        }
-        if unsent.is_none() && (!is_repeatable || failure.error().is_parse()) {
-            break;
+    (main, canary): (&IngressPathRule, Option<&IngressPathRule>),
+    request: &ClientRequest,
+    (head, connection): (&mut Parts, &IngressConnection),
+) -> Result<Vec<HeaderValue>, IngressReply> {
+    let has_own_rules = |canary: &&IngressPathRule| {
+        canary.origin.is_closed() || canary.origin.settings.access != main.origin.settings.access
+    };
+    let mut cookies = Vec::new();
+    for rule in [Some(main), canary.filter(has_own_rules)]
+        .into_iter()
+        .flatten()
+    {
+        let verdict = check(context, rule, request, (head, connection))?;
+        auth::remove_identity_headers(&rule.origin.settings.access, head);
+        if verdict == SourceVerdict::NeedsAuthentication {
+            cookies.extend(Box::pin(auth::authenticate(context, rule, request, head)).await?);
         }
     }
-    Err(refusal)
+    Ok(cookies)
 }
 
-fn is_timeout(error: &hyper::Error) -> bool {
-    let cause = error
-        .source()
-        .and_then(|one| one.downcast_ref::<io::Error>());
-    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::TimedOut)
+/// Applies the annotations that need no other party.
+fn check(
+    context: &IngressContext,
+    rule: &IngressPathRule,
+    request: &ClientRequest,
+    (head, connection): (&Parts, &IngressConnection),
+) -> Result<SourceVerdict, IngressReply> {
+    let settings = &rule.origin.settings;
+    if rule.origin.is_closed() {
+        return Err(CLOSED.into());
+    }
+    let has_certificate = || {
+        lock(&context.table)
+            .secrets_of(&request.host)
+            .next()
+            .is_some()
+    };
+    let ports = (connection.origin.port, context.https_port);
+    policy::https_redirect(&settings.redirects, request, ports, has_certificate)
+        .map_or(Ok(()), Err)?;
+    let is_acme = || {
+        request.target.path().starts_with(policy::ACME_PATH)
+            && rule.path.starts_with(policy::ACME_PATH)
+    };
+    if settings.only_https == Some(!request.is_https) && !is_acme() {
+        return Err(OTHER_SCHEME.into());
+    }
+    let verdict = match policy::check_source(&settings.access, request.client) {
+        SourceVerdict::Denied => return Err(FORBIDDEN_SOURCE.into()),
+        // cert-manager adds a rule for a challenge to the Ingress itself.
+        SourceVerdict::NeedsAuthentication if !is_acme() => SourceVerdict::NeedsAuthentication,
+        SourceVerdict::NeedsAuthentication | SourceVerdict::Allowed => SourceVerdict::Allowed,
+    };
+    if let Some(limit) = &settings.rate_limit
+        && !lock(&rule.origin.state.rates).admit(limit, request.client, now())
+    {
+        return Err(OVER_RATE.into());
+    }
+    // A browser sends a preflight request without credentials.
+    if settings.cors.is_some()
+        && head.method == Method::OPTIONS
+        && head.headers.contains_key(ORIGIN)
+    {
+        return Err(PREFLIGHT.into());
+    }
+    policy::other_redirect(rule, request).map_or(Ok(verdict), Err)
+}
+
+/// Returns the rule of the canary, if it gets the request. A client stays where its cookie leads.
+fn chosen_canary<'a>(
+    context: &IngressContext,
+    main: &'a IngressPathRule,
+    head: &Parts,
+    pinned: Option<u64>,
+) -> Option<&'a IngressPathRule> {
+    let rule = main.canary.as_deref()?;
+    let canary = rule.origin.settings.canary.as_ref()?;
+    let endpoints = |rule: &IngressPathRule| {
+        let (route, _) = rule
+            .backend
+            .resolve(&rule.origin.namespace, &context.handle.table())
+            .ok()?;
+        Some(Vec::from_iter(
+            route
+                .selected(EndpointScope::Cluster)
+                .iter()
+                .map(|it| it.cookie()),
+        ))
+    };
+    let own = endpoints(rule).filter(|all| !all.is_empty())?;
+    let by_cookie = pinned.and_then(|cookie| {
+        (own.contains(&cookie) || endpoints(main)?.contains(&cookie)).then(|| own.contains(&cookie))
+    });
+    let by_chance = || rand::random_range(..canary.total) < canary.weight;
+    policy::wants_canary(canary, &head.headers)
+        .or(by_cookie)
+        .unwrap_or_else(by_chance)
+        .then_some(rule)
+}
+
+/// Returns the Service port of the rule, or of its canary.
+pub(super) fn target<'a>(
+    context: &IngressContext,
+    main: &'a IngressPathRule,
+    canary: Option<&IngressPathRule>,
+) -> Result<BackendTarget<'a>, IngressRefusal> {
+    let (services, settings) = (context.handle.table(), &main.origin.settings);
+    if !services.is_usable() {
+        return Err(STARTING);
+    }
+    let resolved = canary
+        .unwrap_or(main)
+        .backend
+        .resolve(&main.origin.namespace, &services);
+    let (route, of_port) = resolved.map_err(|problem| unavailable(problem.text()))?;
+    Ok(BackendTarget {
+        route,
+        protocol: settings.protocol.unwrap_or(of_port),
+        settings,
+        pinned: None,
+        takes_trailers: false,
+    })
 }
 
 async fn tunnel(client: OnUpgrade, backend: OnUpgrade) {

@@ -1,129 +1,192 @@
-//! Connections to backends. One is reused only for the Pod or Task that it was opened to, and is
+//! Idle connections to backends. One is reused only for the Pod or Task that it was opened to, and is
 //! closed when that stops being an endpoint.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::fmt;
 use std::net::SocketAddrV4;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use bytes::Bytes;
-use client::edge::dialler;
-use http_body_util::{Either, Full};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::SendRequest;
+use manifests::ingress::BackendProtocol;
 
-use super::BACKEND_IDLE_TIMEOUT;
+use super::backend::BackendConnection;
 use crate::balancer::EndpointBalancer;
-use crate::edge::ambient::lock;
-use crate::edge::handle::{EndpointLease, ServicesHandle};
-use crate::edge::limiter::SharePermit;
-use crate::edge::net::{self, IdleLimitedStream, TaskScope};
+use crate::edge::ambient::{lock, now};
+use crate::edge::idle_stream::EndpointFate;
 use crate::route::{EndpointScope, RouteEndpoint, ServicePortId, ServicePortRoute};
 
-/// Maximum number of idle connections to the endpoints of one Service port.
+/// How often idle connections are checked, since nothing polls them.
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a connection is kept without a request.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum number of idle connections to one endpoint.
 const IDLE_MAX: usize = 128;
 
-/// A body that is passed through, or one that the Ingress made.
-pub(super) type IngressBody = Either<Incoming, Full<Bytes>>;
+/// Maximum number of requests on one HTTP/2 connection. No common server allows fewer.
+const STREAMS_MAX: usize = 100;
 
 /// The pools of all Service ports that have had a request.
-#[derive(Debug)]
-pub(super) struct BackendPools {
-    handle: ServicesHandle,
-    scope: TaskScope,
-    pools: Mutex<BTreeMap<ServicePortId, Arc<BackendPool>>>,
-}
+#[derive(Debug, Default)]
+pub(super) struct BackendPools(Mutex<BTreeMap<ServicePortId, Arc<BackendPool>>>);
 
 /// The state of one Service port.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BackendPool {
-    pub(super) port: ServicePortId,
     pub(super) balancer: Mutex<EndpointBalancer>,
-    /// The most recently used is last.
-    idle: Mutex<Vec<(RouteEndpoint, SendRequest<IngressBody>)>>,
+    endpoints: Mutex<BTreeMap<SocketAddrV4, Arc<EndpointPool>>>,
+}
+
+/// The connections to one endpoint.
+pub(super) struct EndpointPool {
+    endpoint: RouteEndpoint,
+    pub(super) fate: Arc<EndpointFate>,
+    /// The most recently used is last. It is `None` while the endpoint gets no new requests.
+    idle: Mutex<Option<Vec<(BackendProtocol, BackendConnection)>>>,
+}
+
+/// Where the connections of one protocol to one endpoint are kept.
+pub(super) struct EndpointConnections {
+    pub(super) pool: Arc<EndpointPool>,
+    pub(super) protocol: BackendProtocol,
+}
+
+impl fmt::Debug for EndpointPool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EndpointPool").finish_non_exhaustive()
+    }
 }
 
 impl BackendPools {
-    pub(super) fn new(handle: ServicesHandle, scope: TaskScope) -> Self {
-        Self {
-            handle,
-            scope,
-            pools: Mutex::default(),
+    pub(super) fn pool(&self, port: &ServicePortId) -> Arc<BackendPool> {
+        let mut pools = lock(&self.0);
+        match pools.get(port) {
+            Some(pool) => Arc::clone(pool),
+            None => Arc::clone(pools.entry(port.clone()).or_default()),
         }
     }
 
-    pub(super) fn pool(&self, port: ServicePortId) -> Arc<BackendPool> {
-        let mut pools = lock(&self.pools);
-        Arc::clone(pools.entry(port).or_insert_with_key(|port| {
-            Arc::new(BackendPool {
-                port: port.clone(),
-                balancer: Mutex::default(),
-                idle: Mutex::default(),
-            })
-        }))
-    }
-
-    /// Closes the idle connections to removed endpoints, whose shutdown may be waiting for them.
+    /// Closes the idle connections to endpoints that get no new requests, whose shutdown may be waiting
+    /// for them. Tells the other connections if their endpoint is removed.
     pub(super) fn prune(&self, port: &ServicePortId, route: Option<&ServicePortRoute>) {
-        let mut pools = lock(&self.pools);
-        let Some(route) = route else {
-            pools.remove(port);
-            return;
+        let pool = match route {
+            Some(_) => lock(&self.0).get(port).cloned(),
+            None => lock(&self.0).remove(port),
         };
-        if let Some(pool) = pools.get(port) {
-            lock(&pool.idle)
-                .retain(|(endpoint, _)| route.selects(EndpointScope::Cluster, endpoint));
-        }
-    }
-
-    pub(super) async fn connect(
-        &self,
-        address: SocketAddrV4,
-        permit: SharePermit,
-    ) -> io::Result<SendRequest<IngressBody>> {
-        let stream = net::connect(address).await?;
-        let stream = IdleLimitedStream::new(stream, BACKEND_IDLE_TIMEOUT, permit);
-        let handshake = dialler::handshake(Box::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(io::Error::other)?;
-        self.scope.spawn(connection);
-        sender.ready().await.map_err(io::Error::other)?;
-        Ok(sender)
-    }
-
-    /// Once the response has been read to its end, releases the lease and keeps the connection.
-    pub(super) fn recycle(
-        &self,
-        pool: Arc<BackendPool>,
-        mut sender: SendRequest<IngressBody>,
-        lease: EndpointLease,
-    ) {
-        let handle = self.handle.clone();
-        self.scope.spawn(async move {
-            let is_open = sender.ready().await.is_ok();
-            // With the table locked, a removal is either seen here or pruned afterwards.
-            let table = handle.table();
-            let route = table.route(&pool.port).filter(|_| is_open);
-            if route.is_some_and(|route| route.selects(EndpointScope::Cluster, &lease.endpoint)) {
-                let mut idle = lock(&pool.idle);
-                idle.retain(|(_, sender)| !sender.is_closed());
-                if idle.len() >= IDLE_MAX {
-                    idle.remove(0);
-                }
-                idle.push((lease.endpoint.clone(), sender));
-            }
-            drop(lease);
+        let Some(pool) = pool else { return };
+        let has_others =
+            route.is_some_and(|route| !route.selected(EndpointScope::Cluster).is_empty());
+        lock(&pool.endpoints).retain(|address, own| {
+            let current = route
+                .and_then(|route| route.endpoint(*address))
+                .filter(|it| own.is_for(it));
+            let is_removed = current.is_none_or(|it| {
+                !it.host.is_ready && !it.host.is_serving && !it.host.is_terminating
+            });
+            own.fate.is_removed.store(is_removed, Relaxed);
+            own.fate
+                .is_replaced
+                .store(is_removed && has_others, Relaxed);
+            let is_selected =
+                route.is_some_and(|route| route.selects(EndpointScope::Cluster, &own.endpoint));
+            let mut idle = lock(&own.idle);
+            *idle = is_selected.then(|| idle.take().unwrap_or_default());
+            current.is_some()
         });
+    }
+
+    /// Closes the idle connections that their backends have closed, or that are no longer needed.
+    pub(super) fn close_unused(&self) {
+        let (pools, now) = (Vec::from_iter(lock(&self.0).values().cloned()), now());
+        for endpoint in pools
+            .iter()
+            .flat_map(|pool| Vec::from_iter(lock(&pool.endpoints).values().cloned()))
+        {
+            if let Some(idle) = &mut *lock(&endpoint.idle) {
+                idle.retain_mut(|(_, one)| now - one.last_used < UNUSED_MAX && one.is_ready());
+            }
+        }
     }
 }
 
 impl BackendPool {
-    pub(super) fn take_idle(&self, endpoint: &RouteEndpoint) -> Option<SendRequest<IngressBody>> {
-        let mut idle = lock(&self.idle);
-        let found = idle.iter().rposition(|(own, sender)| {
-            own.address == endpoint.address
-                && own.host.target_uid == endpoint.host.target_uid
-                && sender.is_ready()
-        });
-        Some(idle.remove(found?).1)
+    pub(super) fn connections(
+        &self,
+        endpoint: &RouteEndpoint,
+        protocol: BackendProtocol,
+    ) -> EndpointConnections {
+        let new = || {
+            Arc::new(EndpointPool {
+                endpoint: endpoint.clone(),
+                fate: Arc::default(),
+                idle: Mutex::new(Some(Vec::new())),
+            })
+        };
+        let mut endpoints = lock(&self.endpoints);
+        let pool = endpoints.entry(endpoint.address).or_insert_with(new);
+        if !pool.is_for(endpoint) {
+            pool.fate.is_removed.store(true, Relaxed);
+            *pool = new();
+        }
+        EndpointConnections {
+            pool: Arc::clone(pool),
+            protocol,
+        }
+    }
+}
+
+impl EndpointPool {
+    fn is_for(&self, endpoint: &RouteEndpoint) -> bool {
+        Arc::ptr_eq(&self.endpoint.host, &endpoint.host)
+            || self.endpoint.host.target_uid == endpoint.host.target_uid
+    }
+}
+
+impl EndpointConnections {
+    /// Returns an idle connection, or one of HTTP/2 that can take a further request.
+    pub(super) fn take(&self) -> Option<BackendConnection> {
+        let mut idle = lock(&self.pool.idle);
+        let idle = idle.as_mut()?;
+        if self.protocol.is_http2 {
+            let mut own = idle
+                .iter_mut()
+                .filter(|(protocol, _)| *protocol == self.protocol);
+            return own.find_map(|(_, connection)| connection.share(STREAMS_MAX));
+        }
+        loop {
+            let (_, mut connection) = idle.remove(
+                idle.iter()
+                    .rposition(|(protocol, _)| *protocol == self.protocol)?,
+            );
+            if connection.is_ready() {
+                return Some(connection);
+            }
+        }
+    }
+
+    /// Lets other requests use a new connection, if it is one of HTTP/2.
+    pub(super) fn offer(&self, connection: &mut BackendConnection) {
+        if let Some(shared) = connection.share(STREAMS_MAX) {
+            self.keep(shared);
+        }
+    }
+
+    /// Keeps an HTTP/1.1 connection whose response has been read to its end.
+    pub(super) fn give_back(&self, mut connection: BackendConnection) {
+        if !connection.is_http2() && connection.is_ready() {
+            connection.last_used = now();
+            self.keep(connection);
+        }
+    }
+
+    fn keep(&self, connection: BackendConnection) {
+        if let Some(idle) = lock(&self.pool.idle)
+            .as_mut()
+            .filter(|idle| idle.len() < IDLE_MAX)
+        {
+            idle.push((self.protocol, connection));
+        }
     }
 }

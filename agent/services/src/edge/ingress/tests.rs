@@ -5,6 +5,7 @@ use futures::FutureExt;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::ByteString;
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::json;
@@ -15,15 +16,19 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::DropGuard;
 
 use super::*;
+use crate::edge::idle_stream::{IdleLimitedStream, PeerWatch};
 use crate::edge::test_support::{
     MockCluster, eventually, handle, listener, reserved_port, serve_http, set_slice, soon,
 };
 use crate::fixtures::{ingress, list, service, slice, table};
 
+mod annotations;
+
 /// An Ingress that sends `a.test` to the Service `web`.
 struct IngressRig {
     cluster: Arc<MockCluster>,
     handle: ServicesHandle,
+    context: Arc<IngressContext>,
     http: u16,
     https: u16,
     _guard: DropGuard,
@@ -34,8 +39,12 @@ impl IngressRig {
         Self::with_limit(endpoints, CONNECTIONS_MAX).await
     }
 
-    /// It also sends `b.test` to another namespace, which responds with `b`.
     async fn with_limit(endpoints: &[u16], connections_max: usize) -> Self {
+        Self::with(endpoints, connections_max, IngressConfig::default()).await
+    }
+
+    /// It also sends `b.test` to another namespace, which responds with `b`.
+    async fn with(endpoints: &[u16], connections_max: usize, config: IngressConfig) -> Self {
         let (cluster, client) = MockCluster::start().await;
         *lock(&cluster.secret) = json!({"type": "missing"});
         let spec = json!({"clusterIP": "None", "ports": [{"name": "http", "port": 80}]});
@@ -47,6 +56,7 @@ impl IngressRig {
         let options = IngressOptions {
             http: Some(plain),
             https: Some(secure),
+            config,
         };
         let (scope, guard) = TaskScope::new();
         let context =
@@ -58,6 +68,7 @@ impl IngressRig {
         Self {
             cluster,
             handle,
+            context,
             http,
             https,
             _guard: guard,
@@ -180,7 +191,7 @@ async fn only_an_idempotent_request_is_repeated() {
         }
     });
     let rig = IngressRig::start(&[port, echo("a").await]).await;
-    for (method, body, expected) in [("GET", "", "200"), ("POST", "", "502"), ("PUT", "x", "502")] {
+    for (method, body, expected) in [("GET", "", "200"), ("POST", "", "502"), ("PUT", "x", "200")] {
         let first = rig.request(method, "a.test", body).await;
         let worst = first.max(rig.request(method, "a.test", body).await);
         assert!(worst.starts_with(expected), "{method}: {worst}");
@@ -341,7 +352,82 @@ async fn a_backend_that_hangs_uses_up_only_the_share_of_its_namespace() {
 async fn a_silent_connection_times_out() {
     let (_silent, port) = listener().await;
     let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    let mut stream = IdleLimitedStream::new(stream, Duration::from_millis(20), ());
+    let mut stream =
+        IdleLimitedStream::new(stream, PeerWatch::new(Duration::from_millis(20), None), ());
     let error = soon(stream.read_u8()).await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
+}
+
+#[tokio::test]
+async fn removing_an_endpoint_ends_the_wait_for_it() {
+    let (backend, port) = listener().await;
+    let other = echo("other").await;
+    let rig = IngressRig::start(&[port, other]).await;
+    rig.set_endpoint(other, "unready");
+    let mut client = rig.send("GET / HTTP/1.1\r\nHost: a.test\r\n\r\n").await;
+    let _hung = accept(&backend).await;
+    rig.set_endpoint(other, "");
+    rig.set_endpoint(port, "unready");
+    assert!(
+        read_until(&mut client, "other")
+            .await
+            .starts_with("HTTP/1.1 200")
+    );
+}
+
+#[tokio::test]
+async fn a_stopping_ingress_finishes_its_requests() {
+    let (backend, port) = listener().await;
+    let rig = IngressRig::start(&[port]).await;
+    let mut client = rig.send("GET / HTTP/1.1\r\nHost: a.test\r\n\r\n").await;
+    let (mut server, _) = accept(&backend).await;
+    rig.handle.close_listeners();
+    eventually(async || TcpStream::connect(("127.0.0.1", rig.http)).await.is_err()).await;
+    assert_eq!(rig.handle.requests_ended().now_or_never(), None);
+    write(&mut server, "HTTP/1.1 204 OK\r\n\r\n").await;
+    assert!(
+        read_until(&mut client, "\r\n\r\n")
+            .await
+            .contains("connection: close")
+    );
+    soon(rig.handle.requests_ended()).await;
+}
+
+#[tokio::test]
+async fn the_proxy_protocol_names_the_client_for_the_backend_and_the_log() {
+    let ((backend, port), dir) = (listener().await, tempfile::tempdir().unwrap());
+    let log = dir.path().join("access.log");
+    let config = IngressConfig {
+        trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()],
+        proxy_protocol: true,
+        access_log: Some(log.clone()),
+    };
+    let rig = IngressRig::with(&[port], CONNECTIONS_MAX, config).await;
+    let mut client = rig.send("PROXY TCP4 198.51.100.7 192.0.2.1 ").await;
+    write(
+        &mut client,
+        "5000 80\r\nGET /x?secret HTTP/1.1\r\nHost: a.test\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n",
+    )
+    .await;
+    let (mut server, head) = accept(&backend).await;
+    assert!(
+        head.contains("x-forwarded-for: 198.51.100.7\r\n")
+            && head.contains("x-forwarded-port: 80\r\n"),
+        "{head}"
+    );
+    write(
+        &mut server,
+        "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
+    )
+    .await;
+    let wanted = r#""client":"198.51.100.7","method":"GET","host":"a.test","path":"/x","status":200,"bytes":2,"#;
+    eventually(async || std::fs::read_to_string(&log).is_ok_and(|text| text.contains(wanted)))
+        .await;
+    let stats = rig.handle.ingress_stats();
+    assert_eq!(
+        (&*stats[0].0.1, stats[0].1.responses),
+        ("site", [0, 1, 0, 0, 0])
+    );
+    let mut direct = rig.send("GET / HTTP/1.1\r\nHost: a.test\r\n\r\n").await;
+    assert!(soon(direct.read_u8()).await.is_err());
 }

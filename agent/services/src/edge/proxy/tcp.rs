@@ -9,9 +9,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::ProxyListener;
+use crate::edge::ambient::{lock, now};
 use crate::edge::handle::EndpointLease;
+use crate::edge::idle_stream::{IdleLimitedStream, PeerWatch};
 use crate::edge::limiter::SharePermit;
-use crate::edge::net::{self, AcceptedStream, IdleLimitedStream};
+use crate::edge::net::{self, AcceptedStream};
 
 /// Maximum number of endpoints that one connection tries.
 const ATTEMPTS_MAX: usize = 4;
@@ -37,7 +39,11 @@ async fn forward(listener: Arc<ProxyListener>, accepted: AcceptedStream<SharePer
         let _closed_anyway = accepted.stream.set_zero_linger();
         return;
     };
-    let mut client = IdleLimitedStream::new(accepted.stream, IDLE_TIMEOUT, accepted.permit);
+    let mut client = IdleLimitedStream::new(
+        accepted.stream,
+        PeerWatch::new(IDLE_TIMEOUT, None),
+        accepted.permit,
+    );
     let mut copy = pin!(copy_bidirectional(&mut client, &mut backend));
     if timeout(LEASE_DURATION, &mut copy).await.is_err() {
         drop(lease);
@@ -53,10 +59,15 @@ async fn connect(
     let mut demand = listener.demand(accepted.client)?;
     while demand.failed.len() < ATTEMPTS_MAX {
         let lease = handle.lease(port, &listener.balancer, &demand)?;
-        match net::connect(lease.endpoint.address).await {
+        let address = lease.endpoint.address;
+        match net::connect(address.into(), net::CONNECT_TIMEOUT).await {
             Ok(stream) => return Some((stream, lease)),
-            Err(_) => demand.failed.push(lease.endpoint.address),
+            Err(error) if net::is_silence(&error) => {
+                lock(&listener.balancer).mark_silent(address, now())
+            }
+            Err(_refused) => {}
         }
+        demand.failed.push(address);
     }
     None
 }

@@ -187,7 +187,9 @@ async fn the_health_check_counts_local_endpoints() {
 async fn a_connection_to_an_endpoint_is_marked_as_a_tasks() {
     let (_listener, port) = listener().await;
     let address = SocketAddrV4::new([127, 0, 0, 1].into(), port);
-    let stream = connect(address).await.unwrap();
+    let stream = connect(address.into(), crate::edge::net::CONNECT_TIMEOUT)
+        .await
+        .unwrap();
     let file = std::fs::File::from(stream.as_fd().try_clone_to_owned().unwrap());
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0);
 }

@@ -18,9 +18,6 @@ use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy};
 /// The name of the IngressClass that the agents serve.
 pub const BUILT_IN_CLASS: &str = "stoa";
 
-/// The controller of [`BUILT_IN_CLASS`].
-pub const BUILT_IN_CONTROLLER: &str = "stoa.dev/ingress";
-
 /// The annotation that named the class of an Ingress before `ingressClassName` existed.
 pub(crate) const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
@@ -212,7 +209,7 @@ impl KindStrategy for IngressClass {
         const PATH: &str = "spec.parameters";
         causes.required_name("spec.controller", controller(self), controller_name);
         let Some(own) = parameters(self) else { return };
-        let is_built_in = controller(self) == BUILT_IN_CONTROLLER;
+        let is_built_in = controller(self) == manifests::wire::BUILTIN_INGRESS_CONTROLLER;
         causes.unsupported(
             PATH,
             is_built_in,

@@ -8,8 +8,11 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use kube::ResourceExt;
 use kube::core::PartialObjectMeta;
+use manifests::ingress::{BasicAuth, ProblemEffect};
 use manifests::kinds::Task;
-use manifests::wire::{SharedName, ingress_conflicts};
+use manifests::wire::{
+    BUILTIN_INGRESS_CONTROLLER, SharedName, ingress_class, ingress_conflicts, ingress_hosts,
+};
 
 use super::{CAUSES_MAX, Diagnosis, nested};
 use crate::edge::read::{self, ReadResult, error_text};
@@ -17,9 +20,6 @@ use crate::explain::reachability::{ReachabilityNote, SampleEndpoint};
 use crate::explain::{self, pod, service};
 use crate::url::path_segment;
 use crate::workload::{PodOwnerKind, WorkloadView};
-
-/// The controller of the built-in IngressClass.
-const INGRESS_CONTROLLER: &str = "stoa.dev/ingress";
 
 impl Diagnosis<'_> {
     /// Returns the number of a Service's ready endpoints.
@@ -89,22 +89,33 @@ impl Diagnosis<'_> {
         all.await.unwrap_or_default()
     }
 
-    /// Returns the TLS Secrets of an Ingress that do not exist.
-    pub(in crate::edge) async fn missing_certificates(self, own: &Ingress) -> Vec<String> {
+    /// Returns a reason and a text for each Secret of an Ingress that does not exist.
+    pub(in crate::edge) async fn missing_secrets(
+        self,
+        own: &Ingress,
+    ) -> Vec<(&'static str, String)> {
         let entries = own.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-        let names: BTreeSet<_> = entries.filter_map(|tls| tls.secret_name.as_ref()).collect();
-        let mut lines = Vec::new();
-        for name in names {
+        let certificates = entries.filter_map(|tls| tls.secret_name.clone());
+        let mut all: BTreeSet<_> = certificates
+            .map(|name| ("CertificateUnavailable", "TLS certificate", name))
+            .collect();
+        all.extend(
+            BasicAuth::of(&own.metadata)
+                .map(|auth| ("PasswordsUnavailable", "auth-secret", auth.secret)),
+        );
+        let mut missing = Vec::new();
+        for (reason, purpose, name) in all {
             if matches!(
-                self.get::<Secret>("api/v1", "secrets", name).await,
+                self.get::<Secret>("api/v1", "secrets", &name).await,
                 Ok(None)
             ) {
-                lines.push(format!(
-                    "secret/{name}, its TLS certificate, does not exist"
+                missing.push((
+                    reason,
+                    format!("secret/{name}, its {purpose}, does not exist"),
                 ));
             }
         }
-        lines
+        missing
     }
 
     async fn reachability_of(
@@ -212,16 +223,39 @@ impl Diagnosis<'_> {
     }
 
     pub(in crate::edge) async fn ingress(self, own: &Ingress) -> Vec<String> {
-        let mut lines = self.ingress_address(own).await;
-        let awaited = ingress_conflicts(own);
+        let problems = service::annotation_problems(own);
+        let (awaited, missing) = (ingress_conflicts(own), self.missing_secrets(own).await);
+        let others = self
+            .list("apis/networking.k8s.io/v1", "ingresses", "")
+            .await
+            .unwrap_or_default();
+        let closers = service::host_closers(&others);
+        let closed = service::closed_hosts(own, &closers);
+        let is_closed = problems.iter().any(|it| it.effect > ProblemEffect::Ignored)
+            || missing
+                .iter()
+                .any(|(reason, _)| *reason == "PasswordsUnavailable")
+            || closed.len() + awaited.len() >= ingress_hosts(own).len().max(1);
+        let mut lines = match is_closed {
+            true => vec![format!("ingress/{} is not served", own.name_any())],
+            false => self.ingress_address(own).await,
+        };
+        lines.extend(
+            problems
+                .into_iter()
+                .map(|problem| problem.message)
+                .chain(closed),
+        );
         lines.extend(
             awaited
                 .iter()
                 .map(|host| pod::one_line(&host.conflict_message())),
         );
         let warnings = self.warnings(&own.metadata).await;
-        lines.extend(pod::latest_warnings(warnings, |it| it != "HostConflict"));
-        lines.extend(self.missing_certificates(own).await);
+        lines.extend(pod::latest_warnings(warnings, |it| {
+            !["HostConflict", "AnnotationIgnored", "AccessRuleNotEnforced"].contains(&it)
+        }));
+        lines.extend(missing.into_iter().map(|(_, text)| text));
         let backends = service::backends(own);
         let names: BTreeSet<_> = backends.iter().map(|backend| &backend.name).collect();
         for name in names {
@@ -258,11 +292,7 @@ impl Diagnosis<'_> {
                 addresses.join(", ")
             )];
         }
-        let class = own
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.ingress_class_name.as_deref());
-        let class = class.unwrap_or("stoa");
+        let class = ingress_class(own).unwrap_or("stoa");
         let path = format!(
             "/apis/networking.k8s.io/v1/ingressclasses/{}",
             path_segment(class)
@@ -271,9 +301,11 @@ impl Diagnosis<'_> {
         let controller = found.map(|found| found?.spec?.controller);
         let cause = match controller {
             Ok(None) => {
-                format!("its IngressClass {class} does not exist; the built-in one is stoa")
+                format!(
+                    "its IngressClass {class} does not exist; the built-in one is stoa, and so is any with the controller {BUILTIN_INGRESS_CONTROLLER}"
+                )
             }
-            Ok(Some(other)) if other != INGRESS_CONTROLLER => {
+            Ok(Some(other)) if other != BUILTIN_INGRESS_CONTROLLER => {
                 format!(
                     "its IngressClass {class} needs the controller {other}, which has reported no address"
                 )

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use kube::{Client, ResourceExt};
+use manifests::ingress::ProblemEffect;
 
 use super::ScopedLister;
 use crate::edge::diagnose::Diagnosis;
@@ -96,20 +97,24 @@ async fn add_ingresses(
     all: Vec<Ingress>,
     services: &BTreeMap<(String, String), Vec<Service>>,
 ) {
-    for (index, own) in all.into_iter().enumerate() {
+    let closers = service::host_closers(&all);
+    for (index, own) in all.iter().enumerate() {
         let (namespace, mut reason) = (
             own.namespace().unwrap_or_default(),
-            ingress_problem(&own, services),
+            service::closed_hosts(own, &closers)
+                .first()
+                .map(|_| ProblemEffect::HostsClosed.reason())
+                .or_else(|| ingress_problem(own, services)),
         );
         if reason.is_none() && index < SERVICES_MAX {
             let missing = Diagnosis::new(client, &namespace)
-                .missing_certificates(&own)
+                .missing_secrets(own)
                 .await;
-            reason = missing.first().map(|_| "CertificateUnavailable");
+            reason = missing.first().map(|(reason, _)| *reason);
         }
         if let Some(reason) = reason {
             let subject = format!("ingress/{}", own.name_any());
-            let example = ProblemExample::Ingress(Box::new(own));
+            let example = ProblemExample::Ingress(Box::new(own.clone()));
             groups.add(
                 (namespace, subject.clone()),
                 subject,
@@ -141,5 +146,11 @@ fn ingress_problem(
         .first()
         .map(|_| "HostConflict");
     let pending = balancer.is_none_or(Vec::is_empty).then_some("Pending");
-    conflict.or(of_backends).or(pending)
+    let effect = service::annotation_problems(own)
+        .first()
+        .map(|problem| problem.effect);
+    let closed = effect
+        .filter(|effect| *effect > ProblemEffect::Ignored)
+        .map(ProblemEffect::reason);
+    closed.or(conflict).or(of_backends).or(pending)
 }

@@ -58,7 +58,7 @@ async fn get(
     hook: &HttpHook,
 ) -> io::Result<()> {
     if hook.is_secure {
-        stream = dialler::unverified_tls(stream, address.ip()).await?;
+        stream = dialler::unverified_tls(stream, address.ip(), None).await?;
     }
     let host = if hook.host.contains(':') {
         format!("[{}]:{}", hook.host, hook.port)

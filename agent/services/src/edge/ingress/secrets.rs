@@ -1,0 +1,175 @@
+//! The Secrets of the Ingress: fetched from the servers, and held only in memory.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::reflector::WatchedKey;
+use http::Request;
+use http::header::CONTENT_TYPE;
+use log_throttle::LogThrottle;
+use manifests::wire::{
+    INGRESS_SECRETS_MAX, IngressSecretRef, IngressSecretResult, IngressSecretsRequest,
+    IngressSecretsResponse,
+};
+use rustls::sign::CertifiedKey;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::IngressContext;
+use super::auth::PasswordChecks;
+use super::certificates::certified_key;
+use crate::edge::ambient::{lock, now};
+use crate::ingress::hosts::{SecretKey, SecretUse};
+use crate::ingress::passwords::PasswordFile;
+
+/// How often the agent checks the Secrets for changes. An unchanged one costs only its version.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The pause after each check, which combines the changes of many Ingresses.
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// Timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The Secrets that the Ingresses name.
+#[derive(Debug, Default)]
+pub(super) struct IngressSecrets {
+    secrets: Mutex<BTreeMap<SecretKey, LoadedSecret>>,
+    /// Notified when an Ingress has changed.
+    pub(super) changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct LoadedSecret {
+    version: String,
+    /// The last valid content, so that a bad update does not take a site down.
+    certificate: Option<Arc<CertifiedKey>>,
+    passwords: Option<Arc<PasswordChecks>>,
+    problem: Option<&'static str>,
+}
+
+impl IngressSecrets {
+    pub(super) fn certificate(&self, name: WatchedKey) -> Option<Arc<CertifiedKey>> {
+        lock(&self.secrets)
+            .get(&(name, SecretUse::Certificate))?
+            .certificate
+            .clone()
+    }
+
+    pub(super) fn passwords(&self, key: &SecretKey) -> Option<Arc<PasswordChecks>> {
+        lock(&self.secrets).get(key)?.passwords.clone()
+    }
+
+    /// Returns why a Secret is unusable.
+    pub(super) fn problem(&self, key: &SecretKey) -> Option<&'static str> {
+        lock(&self.secrets).get(key)?.problem
+    }
+
+    /// Returns true if the Secret has a problem that it did not have before.
+    fn store(&self, key: &SecretKey, result: IngressSecretResult) -> bool {
+        let mut new = LoadedSecret::default();
+        match (result, key.1) {
+            (IngressSecretResult::Unchanged | IngressSecretResult::NotNamed, _) => return false,
+            (IngressSecretResult::Missing, SecretUse::Certificate) => {
+                new.problem = Some("it does not exist; create it with `kubectl create secret tls`");
+            }
+            (IngressSecretResult::Missing, SecretUse::Passwords { .. }) => {
+                new.problem = Some(
+                    "it does not exist; create it with `kubectl create secret generic --from-file=auth`",
+                );
+            }
+            (IngressSecretResult::Changed { version, data }, SecretUse::Certificate) => {
+                let parsed = certified_key(&data).map(Arc::new);
+                (new.version, new.problem) = (version, parsed.as_ref().err().copied());
+                new.certificate = parsed.ok().or_else(|| self.certificate(key.0.clone()));
+            }
+            (IngressSecretResult::Changed { version, data }, SecretUse::Passwords { is_map }) => {
+                let file = PasswordFile::parse(&data, is_map);
+                (new.version, new.problem) = (version, file.problem());
+                new.passwords = Some(Arc::new(PasswordChecks::new(file)));
+            }
+        }
+        let problem = new.problem;
+        let old = lock(&self.secrets).insert(key.clone(), new);
+        problem.is_some() && problem != old.and_then(|old| old.problem)
+    }
+}
+
+pub(super) async fn keep_loaded(context: Arc<IngressContext>, client: kube::Client, node: String) {
+    let (changed, mut throttle) = (&context.secrets.changed, LogThrottle::new());
+    loop {
+        let mut is_complete = lock(&context.table).is_synced();
+        let (keys, wanted): (Vec<_>, Vec<_>) = wanted(&context).into_iter().unzip();
+        for (keys, batch) in keys
+            .chunks(INGRESS_SECRETS_MAX)
+            .zip(wanted.chunks(INGRESS_SECRETS_MAX))
+        {
+            let results = match fetch(&client, &node, batch).await {
+                Ok(response) => response.secrets,
+                Err(error) => {
+                    if throttle.observe((), now()).is_some() {
+                        warn!(%error, "cannot check the Ingress's Secrets; keeping the last");
+                    }
+                    is_complete = false;
+                    break;
+                }
+            };
+            throttle.clear(now());
+            for (key, result) in keys.iter().zip(results) {
+                if context.secrets.store(key, result) {
+                    context.check_later([key.0.0.clone()]);
+                }
+            }
+        }
+        if is_complete {
+            context.handle.listeners().ingress_loaded.cancel();
+        }
+        sleep(POLL_PAUSE).await;
+        if wanted.is_empty() {
+            changed.notified().await;
+        } else {
+            let _due = timeout(POLL_INTERVAL, changed.notified()).await;
+        }
+    }
+}
+
+/// Forgets the Secrets that no Ingress names any more, and returns the others.
+fn wanted(context: &IngressContext) -> Vec<(SecretKey, IngressSecretRef)> {
+    let mut named = lock(&context.table).secrets();
+    named.retain(|(_, used_as), _| {
+        context.https_port.is_some() || *used_as != SecretUse::Certificate
+    });
+    let mut secrets = lock(&context.secrets.secrets);
+    secrets.retain(|key, _| named.contains_key(key));
+    let reference = |(key, ingress): (SecretKey, String)| {
+        let (seen, (namespace, secret)) = (
+            secrets.get(&key).map(|one| one.version.clone()),
+            key.0.clone(),
+        );
+        (
+            key,
+            IngressSecretRef {
+                namespace,
+                ingress,
+                secret,
+                seen: seen.unwrap_or_default(),
+            },
+        )
+    };
+    named.into_iter().map(reference).collect()
+}
+
+async fn fetch(
+    client: &kube::Client,
+    node: &str,
+    secrets: &[IngressSecretRef],
+) -> Result<IngressSecretsResponse, Box<dyn Error + Send + Sync>> {
+    let secrets = secrets.to_vec();
+    let request = Request::post(format!("/apis/stoa.dev/v1/agents/{node}/ingresssecrets"))
+        .header(CONTENT_TYPE, "application/json")
+        .body(serde_json::to_vec(&IngressSecretsRequest { secrets })?)?;
+    Ok(timeout(REQUEST_TIMEOUT, Box::pin(client.request(request))).await??)
+}

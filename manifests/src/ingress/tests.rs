@@ -1,0 +1,168 @@
+//! Tests of how annotations are classified. The agent's tests show what the honoured ones do.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+fn settings(annotations: &str, path: &str) -> IngressSettings {
+    let annotations = annotations.split_whitespace().map(|pair| {
+        let (key, value) = pair.split_once('=').unwrap();
+        (key.replace("~", "nginx.ingress.kubernetes.io/"), value)
+    });
+    let paths = json!([{"path": path, "pathType": "Prefix", "backend": {}}]);
+    let metadata = json!({"namespace": "ns", "annotations": Value::from_iter(annotations)});
+    let ingress = json!({"metadata": metadata, "spec": {"rules": [{"http": {"paths": paths}}]}});
+    IngressSettings::new(&serde_json::from_value(ingress).unwrap())
+}
+
+#[test]
+fn an_access_rule_is_enforced_or_closes_the_ingress() {
+    use ProblemEffect::{HostsClosed, Ignored, PathsClosed};
+    for (annotations, wanted) in [
+        (
+            "cert-manager.io/cluster-issuer=a kubernetes.io/tls-acme=true",
+            None,
+        ),
+        (
+            "~auth-type=basic ~auth-secret=ns/users ~auth-realm=Hi",
+            None,
+        ),
+        (
+            "~auth-url=https://$host/oauth2/auth ~auth-signin=https://$host/start?rd=$escaped_request_uri",
+            None,
+        ),
+        (
+            "~whitelist-source-range=10.0.0.0/8,::1 ~proxy-buffering=off ~configuration-snippet=",
+            None,
+        ),
+        ("~limit-connections=5", Some(Ignored)),
+        ("~cors-allow-methods=GET ~limit-rps=5", Some(Ignored)),
+        (
+            "traefik.ingress.kubernetes.io/router.entrypoints=web,websecure",
+            None,
+        ),
+        (
+            "traefik.ingress.kubernetes.io/router.entrypoints=office",
+            Some(PathsClosed),
+        ),
+        (
+            "haproxy.router.openshift.io/ip_whitelist=10.0.0.1",
+            Some(PathsClosed),
+        ),
+        (
+            "alb.ingress.kubernetes.io/scheme=internal",
+            Some(PathsClosed),
+        ),
+        (
+            "appgw.ingress.kubernetes.io/use-private-ip=false",
+            Some(Ignored),
+        ),
+        ("~ssl-passthrough=true", Some(PathsClosed)),
+        ("~proxy-body-size=8mb", Some(Ignored)),
+        ("~auth-url=http://a ~auth-cache-key=x", Some(Ignored)),
+        (
+            "traefik.ingress.kubernetes.io/router.priority=1",
+            Some(Ignored),
+        ),
+        ("~auth-type=basic", Some(PathsClosed)),
+        ("~auth-type=digest ~auth-secret=users", Some(PathsClosed)),
+        (
+            "~auth-type=basic ~auth-secret=other/users",
+            Some(PathsClosed),
+        ),
+        ("~auth-url=http://$uri.example.com/", Some(PathsClosed)),
+        ("~auth-url=http://a@b/", Some(PathsClosed)),
+        ("~whitelist-source-range=10.0.0.0/33", Some(PathsClosed)),
+        ("~white-list-source-range=10.0.0.0/8", Some(PathsClosed)),
+        ("~configuration-snippet=deny", Some(PathsClosed)),
+        ("~proxy-ssl-verify=on", Some(PathsClosed)),
+        ("ingress.kubernetes.io/auth-type=basic", Some(PathsClosed)),
+        (
+            "traefik.ingress.kubernetes.io/router.middlewares=a",
+            Some(PathsClosed),
+        ),
+        (
+            "traefik.ingress.kubernetes.io/router.tls.options=a",
+            Some(PathsClosed),
+        ),
+        ("traefik.frontend.auth.basic=a", Some(PathsClosed)),
+        ("haproxy.org/allow-list=10.0.0.1", Some(PathsClosed)),
+        (
+            "haproxy-ingress.github.io/oauth=oauth2_proxy",
+            Some(PathsClosed),
+        ),
+        (
+            "alb.ingress.kubernetes.io/inbound-cidrs=10.0.0.0/8",
+            Some(PathsClosed),
+        ),
+        ("~auth-tls-secret=ns/ca", Some(HostsClosed)),
+        ("~server-snippet=deny", Some(HostsClosed)),
+    ] {
+        let found = settings(annotations, "/");
+        assert_eq!(
+            found.effect(),
+            wanted,
+            "{annotations}: {:?}",
+            found.problems
+        );
+    }
+}
+
+#[test]
+fn a_restricted_path_that_cannot_match_closes_its_host() {
+    let effect = |annotations| settings(annotations, "/admin(?!/x)").effect();
+    assert_eq!(effect("~use-regex=true"), Some(ProblemEffect::Ignored));
+    assert_eq!(
+        effect("~use-regex=true ~whitelist-source-range=::1"),
+        Some(ProblemEffect::HostsClosed)
+    );
+}
+
+#[test]
+fn entry_points_choose_the_listeners() {
+    for (annotations, wanted) in [
+        (
+            "traefik.ingress.kubernetes.io/router.entrypoints=web",
+            Some(false),
+        ),
+        (
+            "traefik.ingress.kubernetes.io/router.entrypoints=websecure",
+            Some(true),
+        ),
+        (
+            "traefik.ingress.kubernetes.io/router.entrypoints=web,websecure",
+            None,
+        ),
+        ("traefik.ingress.kubernetes.io/router.tls=true", Some(true)),
+        ("kubernetes.io/ingress.allow-http=false", Some(true)),
+    ] {
+        assert_eq!(
+            settings(annotations, "/").only_https,
+            wanted,
+            "{annotations}"
+        );
+    }
+}
+
+#[test]
+fn a_wildcard_origin_stands_for_one_label() {
+    let cors = settings(
+        "~enable-cors=true ~cors-allow-origin=https://*.a.test,http://b.test",
+        "/",
+    )
+    .cors
+    .unwrap();
+    for (origin, is_allowed) in [
+        ("https://x.a.test", true),
+        ("http://B.test", true),
+        ("https://x.y.a.test", false),
+        ("https://evil.test/.a.test", false),
+        ("http://b.test.evil.test", false),
+    ] {
+        assert_eq!(
+            cors.allowed_origin(Some(origin)).is_some(),
+            is_allowed,
+            "{origin}"
+        );
+    }
+}
