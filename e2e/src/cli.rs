@@ -9,6 +9,7 @@ pub(crate) mod bench_console;
 pub(crate) mod bench_mesos;
 pub(crate) mod bench_pods;
 pub(crate) mod bench_store;
+pub(crate) mod bench_traffic;
 pub(crate) mod bench_workloads;
 pub(crate) mod campaign;
 pub(crate) mod compare;

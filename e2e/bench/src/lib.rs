@@ -19,7 +19,9 @@ mod memory;
 pub mod mesos_api;
 pub mod pods;
 pub mod store;
+pub mod traffic;
 mod usage;
+
 pub mod workloads;
 
 use harness::{ClusterConfig, Measurement, TestCluster, TestResult, objects};

@@ -64,6 +64,9 @@ pub enum MultiHostScenario {
     /// One tenant uses up each resource of the agents in turn, and another must not notice; needs a
     /// static busybox
     Neighbours,
+    /// Under HTTP and DNS load, restart each of three agents, and silence a host and a name server; needs
+    /// a static busybox
+    Traffic,
 }
 
 /// Options of the multi-host scenarios.
@@ -87,13 +90,16 @@ impl MultiHostScenario {
     pub fn skip_reason(self, options: &Options) -> Option<&'static str> {
         match self {
             Self::Upgrade if options.old.is_none() => Some("needs an older binary: pass --old"),
-            Self::Services | Self::Shutdown | Self::Neighbours if !services::has_web_server() => {
+            Self::Services | Self::Shutdown | Self::Neighbours | Self::Traffic
+                if !services::has_web_server() =>
+            {
                 Some("needs a static busybox")
             }
             Self::BringUp
             | Self::Services
             | Self::Shutdown
             | Self::Neighbours
+            | Self::Traffic
             | Self::Rolling
             | Self::Upgrade
             | Self::LostServer
@@ -122,6 +128,7 @@ impl MultiHostScenario {
             Self::Restore => Box::pin(restore::run(options)).await,
             Self::Services => Box::pin(services::run(options)).await,
             Self::Neighbours => Box::pin(services::neighbours::run(options)).await,
+            Self::Traffic => Box::pin(services::failures::run(options)).await,
             Self::Shutdown => Box::pin(services::shutdown::run(options)).await,
         }
     }

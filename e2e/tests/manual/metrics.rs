@@ -25,7 +25,22 @@ struct UnscrapedMetrics {
     names_and_help: &'static [(&'static str, &'static str)],
 }
 
-const UNSCRAPED: [UnscrapedMetrics; 3] = [
+const UNSCRAPED: [UnscrapedMetrics; 5] = [
+    UnscrapedMetrics {
+        source: "agent/src/edge/http/metrics.rs",
+        prefix: "stoa_agent_",
+        labels: "ingress, namespace, status",
+        names_and_help: &[("ingress_requests_total", "Requests that matched an Ingress")],
+    },
+    UnscrapedMetrics {
+        source: "agent/src/edge/http/metrics.rs",
+        prefix: "stoa_agent_",
+        labels: "ingress, namespace",
+        names_and_help: &[(
+            "ingress_response_seconds",
+            "Time from a request to the start of its response",
+        )],
+    },
     UnscrapedMetrics {
         source: "agent/src/edge/http/metrics.rs",
         prefix: "stoa_agent_",
@@ -121,7 +136,11 @@ fn unscraped() -> TestResult<MetricRows> {
                 })?;
             }
             let name = format!("{}{name}", group.prefix);
-            let kind = counter.map_or("gauge", |_| "counter");
+            let kind = match counter {
+                Some(_) => "counter",
+                None if source.contains(&format!("{name}_{{suffix}}")) => "histogram",
+                None => "gauge",
+            };
             let line = row(&[&code(&name), kind, &code(group.labels), help]);
             rows.insert(name, line);
         }

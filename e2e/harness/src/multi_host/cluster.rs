@@ -111,7 +111,7 @@ impl MultiHostCluster {
             if let Some(size) = settings.agent_disk {
                 let dir = cluster.root.join(host_of(agent));
                 let dir = dir.display();
-                run_tool(&format!("mkfs.ext4 -q -N 20000 {dir}.ext4 {size}"))?;
+                run_tool(&format!("mkfs.ext4 -q -N 40000 {dir}.ext4 {size}"))?;
                 run_tool(&format!("mount -o loop {dir}.ext4 {dir}"))?;
             }
             let args = cluster.agent_args(agent)?;
@@ -188,6 +188,16 @@ impl MultiHostCluster {
         self.nodes
             .insert(name.to_owned(), MultiHostNode { process, args });
         Ok(())
+    }
+
+    /// Starts a further agent, on the host that its number names.
+    ///
+    /// # Errors
+    /// Fails if it does not run a task in time.
+    pub(super) async fn add_agent(&mut self, name: &str) -> TestResult<()> {
+        let args = self.agent_args(name)?;
+        self.launch(name, args)?;
+        self.run_probe_task(name).await.map(drop)
     }
 
     /// Returns how long it took for all servers and agents to become ready.

@@ -7,6 +7,7 @@
 
 mod deployment;
 mod endpoint;
+pub(super) mod failures;
 pub(super) mod neighbours;
 mod policies;
 mod reachability;

@@ -2,7 +2,7 @@
 
 use super::deployment::WebDeployment;
 use super::endpoint::NetworkEndpoint;
-use super::{INGRESS_PORT, start_cluster, start_traffic};
+use super::{INGRESS_PORT, all_clients, start_cluster, start_traffic};
 use crate::TestResult;
 use crate::fault_test::TestReport;
 use crate::multi_host::{Options, rolling};
@@ -15,13 +15,20 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
     let staying = NetworkEndpoint::host(&cluster, "a4")?;
     let leaving = NetworkEndpoint::host(&cluster, "a5")?;
 
-    // An agent's DNS server and Ingress are down while it restarts.
-    let without_dns = NetworkEndpoint {
-        name_server: None,
-        ..pod.clone()
+    let clients = match options.old {
+        None => all_clients(&cluster, &web, &pod)?,
+        // The DNS server and the Ingress of release 0.1.0 are down while its agent restarts.
+        Some(_) => {
+            let without_dns = NetworkEndpoint {
+                name_server: None,
+                ..pod.clone()
+            };
+            [without_dns, staying.clone(), leaving]
+                .map(|client| (client, web.service))
+                .into()
+        }
     };
-    let clients = [without_dns, staying.clone(), leaving].map(|client| (client, web.service));
-    let traffic = start_traffic(clients.into()).await?;
+    let traffic = start_traffic(clients).await?;
     for node in rolling::UPGRADE_ORDER {
         rolling::roll_out(&mut cluster, &options.stoa, [node]).await?;
         traffic.check(&format!("the restart of {node}")).await?;
