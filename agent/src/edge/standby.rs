@@ -115,17 +115,49 @@ pub(crate) fn dismiss(data_dir: &Path) {
 }
 
 impl TrafficSockets {
-    /// Whether the Ingress's listeners have these addresses, as far as there are listeners.
-    pub(crate) fn suits(&self, addresses: [Option<SocketAddr>; 2]) -> bool {
-        let mut pairs = self.ingress.iter().zip(addresses);
-        pairs.all(|(own, wanted)| {
-            own.as_ref()
-                .is_none_or(|own| own.local_addr().ok() == wanted)
-        })
+    /// Drops the Ingress's listeners that do not have these addresses. Returns true if one of them had a
+    /// port that is still needed, which is free only when the standby has closed it too.
+    pub(crate) fn keep_only(&mut self, addresses: [Option<SocketAddr>; 2]) -> bool {
+        let mut is_in_the_way = false;
+        for (own, wanted) in self.ingress.iter_mut().zip(addresses) {
+            let bound = own.as_ref().and_then(|own| own.local_addr().ok());
+            if let Some(bound) = bound.filter(|bound| Some(*bound) != wanted) {
+                is_in_the_way |= addresses
+                    .iter()
+                    .flatten()
+                    .any(|it| it.port() == bound.port());
+                *own = None;
+            }
+        }
+        is_in_the_way
     }
 }
 
 /// The data directory's own path may be too long for a socket's address.
 pub(super) fn socket_path(data_dir: &File, name: &str) -> String {
     format!("/proc/self/fd/{}/{name}", data_dir.as_raw_fd())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn only_a_changed_address_with_the_same_port_needs_the_standby_to_exit_first() {
+        let bind = || TcpListener::bind("127.0.0.1:0").ok();
+        let mut sockets = TrafficSockets {
+            ingress: [bind(), bind()],
+            dns: None,
+        };
+        let http = sockets.ingress[0].as_ref().unwrap().local_addr().unwrap();
+        assert!(!sockets.keep_only([Some(http), None]));
+        assert_eq!(
+            sockets.ingress.each_ref().map(Option::is_some),
+            [true, false]
+        );
+        assert!(sockets.keep_only([Some(([0; 4], http.port()).into()), None]));
+        assert!(!sockets.has_ingress());
+    }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -21,6 +22,20 @@ pub(super) fn list_runs(networks: &Path) -> io::Result<Vec<RunId>> {
     let entries = fs::read_dir(networks)?.flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     Ok(names.filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Reads the addresses of the runs on the bridge from their records in `networks`.
+#[must_use]
+pub fn recorded_addresses(networks: &Path) -> BTreeMap<Ipv4Addr, RunId> {
+    let address = |id: RunId| match NetworkDir(networks.join(id.to_string())).read().ok()?? {
+        NetworkRecord::Bridged { address, .. } => Some((address, id)),
+        NetworkRecord::LoopbackOnly | NetworkRecord::Cni { .. } => None,
+    };
+    list_runs(networks)
+        .into_iter()
+        .flatten()
+        .filter_map(address)
+        .collect()
 }
 
 /// The network directory of one run.

@@ -29,7 +29,7 @@ use crate::edge::pressure::{PressureMonitor, RunEvictor};
 use crate::edge::service_network::StartingSockets;
 use crate::edge::service_network::listeners::ListenerSettings;
 use crate::edge::service_network::{ServiceNetwork, ServiceNetworkConfig};
-use crate::edge::standby::{StandbyLink, TrafficSockets};
+use crate::edge::standby::StandbyLink;
 use crate::edge::sync::disk_offer;
 use crate::edge::sync::identity::joined_name;
 use crate::edge::sync::inventory::RunListQuery;
@@ -229,25 +229,29 @@ pub(super) async fn bind_ingress(options: &Options) -> Result<StartingSockets, A
         options.data_dir.clone(),
     );
     let inherit = move || {
-        let (predecessor, sockets) = StandbyLink::inherit(&dir)?;
-        if sockets.suits(addresses) {
-            return Some(StartingSockets {
-                sockets,
-                predecessor: Some(predecessor),
-            });
+        let (predecessor, mut sockets) = StandbyLink::inherit(&dir)?;
+        let mut predecessor = Some(predecessor);
+        if sockets.keep_only(addresses) {
+            predecessor
+                .take()
+                .into_iter()
+                .for_each(StandbyLink::dismiss);
         }
-        predecessor.dismiss();
         Some(StartingSockets {
-            sockets: TrafficSockets {
-                dns: sockets.dns,
-                ..TrafficSockets::default()
-            },
-            predecessor: None,
+            sockets,
+            predecessor,
         })
     };
     let inherited = tokio::task::spawn_blocking(inherit).await.ok().flatten();
     // A dismissed standby closes its listeners a moment after it has answered.
-    let tries = if inherited.is_some() { 40 } else { 0 };
+    let tries = if inherited
+        .as_ref()
+        .is_some_and(|it| it.predecessor.is_none())
+    {
+        40
+    } else {
+        0
+    };
     let mut starting = inherited.unwrap_or_default();
     for (listener, address) in starting.sockets.ingress.iter_mut().zip(addresses) {
         let Some(address) = address.filter(|_| listener.is_none()) else {

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, io, net};
 
-use network::edge::NetworkManager;
+use k8s_openapi::api::core::v1::ObjectReference;
 use runtime::edge::files::write_atomic;
 use runtime::edge::kernel::rootless::in_bridge_namespace;
 use services::{
@@ -37,12 +37,12 @@ pub(crate) struct ListenerSettings {
 }
 
 impl ListenerSettings {
-    /// Starts the watch of Services, and serves on copies of the sockets. `networks` knows the clients.
+    /// Starts the watch of Services, and serves on copies of the sockets. `task_at` finds a client.
     pub(crate) fn spawn(
         &self,
         (routes, client): (&ServicesHandle, &kube::Client),
         sockets: &TrafficSockets,
-        networks: Option<NetworkManager>,
+        task_at: impl Fn(Ipv4Addr) -> Option<ObjectReference> + Send + Sync + 'static,
         parts: &mut JoinSet<()>,
     ) -> io::Result<()> {
         let copy = |listener: &net::TcpListener| TcpListener::from_std(listener.try_clone()?);
@@ -76,7 +76,7 @@ impl ListenerSettings {
                 // Only the host and the agent's bridge can reach the address.
                 clients: vec![SourceRange::around(Ipv4Addr::UNSPECIFIED, 0)],
                 task_at: Box::new(move |client| match client {
-                    IpAddr::V4(address) => networks.as_ref()?.task_at(address),
+                    IpAddr::V4(address) => task_at(address),
                     IpAddr::V6(_) => None,
                 }),
                 events: ServiceEventRecorder::spawn(routes.clone(), client.clone()),

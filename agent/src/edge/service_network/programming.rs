@@ -120,10 +120,11 @@ impl ServiceNetwork {
             self.routes
                 .delay_listeners(PREDECESSOR_WAIT_MAX, sockets.has_ingress());
         }
+        let networks = config.networks.clone();
         settings.spawn(
             (&self.routes, client),
             sockets,
-            Some(config.networks.clone()),
+            move |address| networks.task_at(address),
             parts,
         )?;
         let dns = sockets

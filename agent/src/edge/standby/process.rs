@@ -1,12 +1,18 @@
 //! The standby process. It starts no runtime until it has to serve.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use client::SharedServerList;
+use k8s_openapi::api::core::v1::ObjectReference;
+use network::edge::recorded_addresses;
+use runtime::edge::files::run::RunDir;
 use services::ServicesHandle;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
@@ -77,7 +83,13 @@ async fn serve(
         ingress: config.ingress,
         dns: config.dns,
     };
-    settings.spawn((&routes, &client), &sockets, None, &mut parts)?;
+    let tasks = tasks_by_address(&settings.dir);
+    settings.spawn(
+        (&routes, &client),
+        &sockets,
+        move |address| tasks.get(&address).cloned(),
+        &mut parts,
+    )?;
     let serving = routes.clone();
     parts.spawn(async move {
         serving.listening().await;
@@ -91,10 +103,28 @@ async fn serve(
     Ok(())
 }
 
+/// Returns the namespace of each client of DNS. No task starts while there is no agent.
+fn tasks_by_address(data_dir: &Path) -> BTreeMap<Ipv4Addr, ObjectReference> {
+    let addresses = recorded_addresses(&data_dir.join("networks")).into_iter();
+    let tasks = addresses.filter_map(|(address, id)| {
+        let spec = RunDir::new(data_dir.join("tasks").join(id.to_string()))
+            .spec()
+            .ok()??;
+        Some((
+            address,
+            ObjectReference {
+                namespace: Some(spec.namespace),
+                ..ObjectReference::default()
+            },
+        ))
+    });
+    tasks.collect()
+}
+
 /// Gives the sockets to each agent that asks. Returns the connection of the one that dismisses this
 /// process, or `None` if none is going to.
 async fn wait_for_successor(
-    path: &std::path::Path,
+    path: &Path,
     listener: UnixListener,
     sockets: &TrafficSockets,
 ) -> Option<tokio::net::UnixStream> {
