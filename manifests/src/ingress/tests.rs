@@ -15,96 +15,52 @@ fn settings(annotations: &str, path: &str) -> IngressSettings {
     IngressSettings::new(&serde_json::from_value(ingress).unwrap())
 }
 
+/// The gravest effect, and the annotations that have it. `~` is the prefix of ingress-nginx.
+const EFFECTS: &str = "
+None cert-manager.io/cluster-issuer=a kubernetes.io/tls-acme=true
+None ~auth-type=basic ~auth-secret=ns/users ~auth-realm=Hi
+None ~auth-url=https://$host/oauth2/auth ~auth-signin=https://$host/start?rd=$escaped_request_uri
+None ~whitelist-source-range=10.0.0.0/8,::1 ~proxy-buffering=off ~configuration-snippet=
+Ignored ~limit-connections=5
+Ignored ~cors-allow-methods=GET ~limit-rps=5
+None traefik.ingress.kubernetes.io/router.entrypoints=web,websecure
+PathsClosed traefik.ingress.kubernetes.io/router.entrypoints=office
+PathsClosed haproxy.router.openshift.io/ip_whitelist=10.0.0.1
+PathsClosed alb.ingress.kubernetes.io/scheme=internal
+Ignored appgw.ingress.kubernetes.io/use-private-ip=false
+PathsClosed ~ssl-passthrough=true
+Ignored ~proxy-body-size=8mb
+Ignored ~auth-url=http://a ~auth-cache-key=x
+Ignored traefik.ingress.kubernetes.io/router.priority=1
+PathsClosed ~auth-type=basic
+PathsClosed ~auth-type=digest ~auth-secret=users
+PathsClosed ~auth-type=basic ~auth-secret=other/users
+PathsClosed ~auth-url=http://$uri.example.com/
+PathsClosed ~auth-url=http://a@b/
+PathsClosed ~whitelist-source-range=10.0.0.0/33
+PathsClosed ~white-list-source-range=10.0.0.0/8
+PathsClosed ~configuration-snippet=deny
+PathsClosed ~proxy-ssl-verify=on
+PathsClosed ingress.kubernetes.io/auth-type=basic
+PathsClosed traefik.ingress.kubernetes.io/router.middlewares=a
+PathsClosed traefik.ingress.kubernetes.io/router.tls.options=a
+PathsClosed traefik.frontend.auth.basic=a
+PathsClosed haproxy.org/allow-list=10.0.0.1
+PathsClosed haproxy-ingress.github.io/oauth=oauth2_proxy
+PathsClosed alb.ingress.kubernetes.io/inbound-cidrs=10.0.0.0/8
+HostsClosed ~auth-tls-secret=ns/ca
+HostsClosed ~server-snippet=deny
+";
+
 #[test]
 fn an_access_rule_is_enforced_or_closes_the_ingress() {
-    use ProblemEffect::{HostsClosed, Ignored, PathsClosed};
-    for (annotations, wanted) in [
-        (
-            "cert-manager.io/cluster-issuer=a kubernetes.io/tls-acme=true",
-            None,
-        ),
-        (
-            "~auth-type=basic ~auth-secret=ns/users ~auth-realm=Hi",
-            None,
-        ),
-        (
-            "~auth-url=https://$host/oauth2/auth ~auth-signin=https://$host/start?rd=$escaped_request_uri",
-            None,
-        ),
-        (
-            "~whitelist-source-range=10.0.0.0/8,::1 ~proxy-buffering=off ~configuration-snippet=",
-            None,
-        ),
-        ("~limit-connections=5", Some(Ignored)),
-        ("~cors-allow-methods=GET ~limit-rps=5", Some(Ignored)),
-        (
-            "traefik.ingress.kubernetes.io/router.entrypoints=web,websecure",
-            None,
-        ),
-        (
-            "traefik.ingress.kubernetes.io/router.entrypoints=office",
-            Some(PathsClosed),
-        ),
-        (
-            "haproxy.router.openshift.io/ip_whitelist=10.0.0.1",
-            Some(PathsClosed),
-        ),
-        (
-            "alb.ingress.kubernetes.io/scheme=internal",
-            Some(PathsClosed),
-        ),
-        (
-            "appgw.ingress.kubernetes.io/use-private-ip=false",
-            Some(Ignored),
-        ),
-        ("~ssl-passthrough=true", Some(PathsClosed)),
-        ("~proxy-body-size=8mb", Some(Ignored)),
-        ("~auth-url=http://a ~auth-cache-key=x", Some(Ignored)),
-        (
-            "traefik.ingress.kubernetes.io/router.priority=1",
-            Some(Ignored),
-        ),
-        ("~auth-type=basic", Some(PathsClosed)),
-        ("~auth-type=digest ~auth-secret=users", Some(PathsClosed)),
-        (
-            "~auth-type=basic ~auth-secret=other/users",
-            Some(PathsClosed),
-        ),
-        ("~auth-url=http://$uri.example.com/", Some(PathsClosed)),
-        ("~auth-url=http://a@b/", Some(PathsClosed)),
-        ("~whitelist-source-range=10.0.0.0/33", Some(PathsClosed)),
-        ("~white-list-source-range=10.0.0.0/8", Some(PathsClosed)),
-        ("~configuration-snippet=deny", Some(PathsClosed)),
-        ("~proxy-ssl-verify=on", Some(PathsClosed)),
-        ("ingress.kubernetes.io/auth-type=basic", Some(PathsClosed)),
-        (
-            "traefik.ingress.kubernetes.io/router.middlewares=a",
-            Some(PathsClosed),
-        ),
-        (
-            "traefik.ingress.kubernetes.io/router.tls.options=a",
-            Some(PathsClosed),
-        ),
-        ("traefik.frontend.auth.basic=a", Some(PathsClosed)),
-        ("haproxy.org/allow-list=10.0.0.1", Some(PathsClosed)),
-        (
-            "haproxy-ingress.github.io/oauth=oauth2_proxy",
-            Some(PathsClosed),
-        ),
-        (
-            "alb.ingress.kubernetes.io/inbound-cidrs=10.0.0.0/8",
-            Some(PathsClosed),
-        ),
-        ("~auth-tls-secret=ns/ca", Some(HostsClosed)),
-        ("~server-snippet=deny", Some(HostsClosed)),
-    ] {
+    for line in EFFECTS.trim().lines() {
+        let (wanted, annotations) = line.split_once(' ').unwrap();
         let found = settings(annotations, "/");
-        assert_eq!(
-            found.effect(),
-            wanted,
-            "{annotations}: {:?}",
-            found.problems
-        );
+        let effect = found
+            .effect()
+            .map_or("None".to_owned(), |it| format!("{it:?}"));
+        assert_eq!(effect, wanted, "{annotations}: {:?}", found.problems);
     }
 }
 

@@ -289,13 +289,31 @@ async fn an_ingress_gets_the_default_class() {
         let ingress = json!({"metadata": metadata, "spec": {"rules": [{"host": "a.b"}]}});
         rig.create("ingresses", ingress).await.unwrap()["spec"]["ingressClassName"].take()
     };
-    assert_eq!(class_of(json!({"name": "a"})).await, "stoa");
+    assert_eq!(class_of(json!({"name": "a"})).await, Value::Null);
     let annotated = json!({"name": "b", "annotations": {"kubernetes.io/ingress.class": "x"}});
     assert_eq!(class_of(annotated).await, Value::Null);
     let metadata = json!({"name": "own", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}});
     let class = json!({"metadata": metadata, "spec": {"controller": "a.io/b"}});
     rig.create("ingressclasses", class).await.unwrap();
     assert_eq!(class_of(json!({"name": "c"})).await, "own");
+}
+
+#[tokio::test]
+async fn only_the_servers_mark_a_class_as_built_in() {
+    let rig = EngineFixture::start().await;
+    let class = json!({"metadata": {"name": "nginx"}, "spec": {"controller": "stoa.dev/ingress"}});
+    rig.create("ingressclasses", class).await.unwrap();
+    for (class, wanted) in [("nginx", json!("nginx")), ("other", Value::Null)] {
+        let metadata = json!({"name": class, "annotations": {"stoa.dev/builtin-class": "other"}});
+        let spec = json!({"ingressClassName": class, "rules": [{"host": "a.b"}]});
+        let created = rig
+            .create("ingresses", json!({"metadata": metadata, "spec": spec}))
+            .await;
+        assert_eq!(
+            created.unwrap()["metadata"]["annotations"]["stoa.dev/builtin-class"],
+            wanted
+        );
+    }
 }
 
 /// Lets Jane write Services and their endpoints in `default`.

@@ -298,6 +298,25 @@ fn another_default_class_gets_the_ingresses_without_one() {
 }
 
 #[test]
+fn a_class_with_the_built_in_controller_is_an_alias() {
+    let mut fixture = ControllerFixture::new(IngressStatusController::default());
+    fixture.put(
+        "ingresses",
+        json!({ "metadata": { "name": "web" }, "spec": { "ingressClassName": "nginx" } }),
+    );
+    assert!(fixture.reconcile("web").is_empty());
+    fixture.put(
+        "ingressclasses",
+        json!({ "metadata": { "name": "nginx" }, "spec": { "controller": "stoa.dev/ingress" } }),
+    );
+    let plan = fixture.reconcile("web");
+    assert_eq!(
+        plan.operations[0].body["metadata"]["annotations"],
+        json!({ "stoa.dev/builtin-class": "nginx" })
+    );
+}
+
+#[test]
 fn mesos_tasks_and_converted_apps_share_a_name() {
     let mut fixture = with_service(MesosNameController::default(), &json!(9));
     let mut app = pod(1, "True");
