@@ -122,6 +122,15 @@ impl IngressSettings {
             problems: from.finish(),
         };
         settings.check_paths(ingress);
+        if settings.only_https == Some(true)
+            && ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_none())
+        {
+            settings.problems.push(AnnotationProblem {
+                message: "its annotations allow only HTTPS, and it names no certificate; add spec.tls, unless another \
+                          Ingress has one for its hosts".to_owned(),
+                effect: ProblemEffect::Ignored,
+            });
+        }
         settings
     }
 

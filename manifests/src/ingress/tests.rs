@@ -21,6 +21,7 @@ None cert-manager.io/cluster-issuer=a kubernetes.io/tls-acme=true
 None ~auth-type=basic ~auth-secret=ns/users ~auth-realm=Hi
 None ~auth-url=https://$host/oauth2/auth ~auth-signin=https://$host/start?rd=$escaped_request_uri
 None ~whitelist-source-range=10.0.0.0/8,::1 ~proxy-buffering=off ~configuration-snippet=
+Ignored traefik.ingress.kubernetes.io/router.tls=true
 Ignored ~limit-connections=5
 Ignored ~cors-allow-methods=GET ~limit-rps=5
 None traefik.ingress.kubernetes.io/router.entrypoints=web,websecure
