@@ -36,6 +36,8 @@ pub(crate) mod shutdown;
 
 pub(crate) mod standby;
 
+pub(crate) mod standby_process;
+
 pub(crate) mod runner;
 
 pub(crate) mod reset;

@@ -33,7 +33,7 @@ pub use edge::doctor::DoctorPlan;
 pub use edge::reset::{AgentResetError, ResetVolumes, has_agent_state, reset};
 pub use edge::runner::{AgentRunError, AgentStartError, Handle, Service};
 pub use edge::shutdown::{GRACE_MAX_DEFAULT, stop_tasks};
-pub use edge::standby::process::{STANDBY_VERB, standby};
+pub use edge::standby_process::{STANDBY_VERB, standby};
 pub use edge::sync::heartbeat::HeartbeatState;
 pub use edge::sync::identity::joined_name;
 pub use finding::{FindingLevel, HostFinding};

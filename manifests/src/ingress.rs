@@ -1,4 +1,4 @@
-//! What the annotations of an Ingress ask of the built-in controller. It honours the common ones of
+//! What the annotations of an Ingress request of the built-in controller. It honours the common ones of
 //! ingress-nginx. Every other annotation of a known controller is a problem: if it may restrict access,
 //! the Ingress is not served, and otherwise its author gets a warning.
 
@@ -13,7 +13,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use regex::bytes::{Regex, RegexBuilder};
 
 use self::access::read_only_https;
-pub use self::access::{AccessRules, AuthAuthority, AuthUrl, BasicAuth, ExternalAuth, RateLimit};
+pub use self::access::{AccessRules, AuthHost, AuthUrl, BasicAuth, ClientRateLimit, ExternalAuth};
 pub use self::reader::{AnnotationProblem, ProblemEffect};
 use self::reader::{AnnotationReader, flag, header_text, number, size, token};
 pub use self::responses::{CookieAffinity, CorsPolicy, HttpsRedirect, Redirects};
@@ -30,7 +30,7 @@ pub struct IngressSettings {
     /// If set, it is served only over HTTPS, or only over plain HTTP.
     pub only_https: Option<bool>,
     /// How many requests one client may send.
-    pub rate_limit: Option<RateLimit>,
+    pub rate_limit: Option<ClientRateLimit>,
     /// The requests that get a redirect.
     pub redirects: Redirects,
     /// Whether the paths that are not `Exact` are regular expressions.
@@ -105,7 +105,7 @@ impl IngressSettings {
             redirects: Redirects::read(&mut from, access.has_authentication()),
             access,
             only_https: read_only_https(&mut from),
-            rate_limit: RateLimit::read(&mut from),
+            rate_limit: ClientRateLimit::read(&mut from),
             has_regex_paths: is_regex || rewrite.is_some(),
             rewrite,
             body_bytes_max: from

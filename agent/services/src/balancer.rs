@@ -31,7 +31,7 @@ pub(crate) struct EndpointBalancer {
     last: Option<SocketAddrV4>,
     /// Each client's endpoint, and when that affinity expires.
     affinities: BTreeMap<IpAddr, (SocketAddrV4, Instant)>,
-    /// The endpoints that have not answered, and when they are tried again.
+    /// The endpoints that have not responded, and when they are tried again.
     silent: Vec<(SocketAddrV4, Instant)>,
 }
 

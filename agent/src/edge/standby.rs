@@ -3,10 +3,10 @@
 //! The agent starts a *standby* process, which holds copies of their sockets and sleeps. When the agent
 //! stops or dies, the standby serves. The next agent gets the sockets from it, waits until it can serve
 //! too, starts a standby of its own, and dismisses the old one. No socket is closed in between, so the
-//! kernel queues whatever arrives while neither reads. This file is the agent's side.
+//! kernel queues whatever arrives while neither reads. This file is the agent's side, and
+//! `standby_process.rs` the other.
 
-mod channel;
-pub(crate) mod process;
+pub(super) mod channel;
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
@@ -26,9 +26,9 @@ use self::channel::{DISMISS, SERVE};
 pub(crate) use self::channel::{StandbyConfig, TrafficSockets};
 
 /// The socket in the data directory on which a standby waits for the next agent.
-const SOCKET_NAME: &str = "standby.sock";
+pub(super) const SOCKET_NAME: &str = "standby.sock";
 
-/// How long a standby may take to answer. It may first have to list the Services.
+/// How long a standby may take to respond. It may first have to list the Services.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to a standby process.
@@ -83,22 +83,22 @@ impl StandbyLink {
         Ok(Self(own))
     }
 
-    /// Tells the standby to serve. Returns true once it does, and false if it has nothing to serve.
+    /// Makes the standby serve. Returns true once it does, and false if it has nothing to serve.
     pub(crate) async fn activate(mut self) -> bool {
-        let answer = spawn_blocking(move || {
+        let response = spawn_blocking(move || {
             self.0
                 .write_all(&[SERVE])
                 .and_then(|()| self.0.read(&mut [0]))
         });
-        let answer = answer.await.map_err(io::Error::other).flatten();
-        answer
+        let response = response.await.map_err(io::Error::other).flatten();
+        response
             .inspect_err(
                 |error| warn!(%error, "the standby for DNS and the Ingress does not respond"),
             )
             .is_ok_and(|count| count > 0)
     }
 
-    /// Tells the standby to finish its requests and exit. Blocks until it has closed its sockets.
+    /// Makes the standby finish its requests and exit. Blocks until it has closed its sockets.
     pub(crate) fn dismiss(mut self) {
         let _has_exited = self
             .0

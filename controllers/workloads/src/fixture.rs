@@ -29,7 +29,7 @@ pub(crate) fn decode(plural: &str, mut object: Value) -> CachedObject {
     let uid = format!("uid-{}", metadata["name"].as_str().unwrap());
     metadata.entry("uid").or_insert(json!(uid));
     metadata.entry("resourceVersion").or_insert(json!("1"));
-    if !matches!(plural, "nodes" | "agents" | "namespaces") {
+    if !matches!(plural, "nodes" | "agents" | "namespaces" | "ingressclasses") {
         metadata.entry("namespace").or_insert(json!("default"));
     }
     let kind = WATCHED_KINDS.iter().find(|kind| kind.plural == plural);

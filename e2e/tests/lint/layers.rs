@@ -167,7 +167,15 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src",
         &[
-            &["options", "failback", "task", "probe", "gpu", "pressure"],
+            &[
+                "options",
+                "failback",
+                "task",
+                "probe",
+                "gpu",
+                "pressure",
+                "cpu_average",
+            ],
             &["executor", "volume", "lifecycle", "finding"],
             &["edge"],
         ],
@@ -223,14 +231,14 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src/edge",
         &[
-            &["event_writer"],
+            &["event_writer", "standby"],
             &["sync", "probe", "volume", "gpu", "pressure"],
             &["service_network"],
             &["http", "executor", "prepare"],
             &["streaming", "lifecycle"],
             &["mesos_api", "shutdown"],
             &["runner"],
-            &["reset", "doctor"],
+            &["reset", "doctor", "standby_process"],
         ],
     ),
 ];

@@ -1,7 +1,7 @@
 //! Splits lists and watch events into the JSON text of their objects, whatever their kind.
 //!
 //! `metadata.managedFields` is replaced by `null`: as a JSON tree it takes more time and memory than
-//! the rest of a task. It stays only where it tells who has written the addresses of a load balancer.
+//! the rest of a task. It stays only where it shows who has written the addresses of a load balancer.
 
 use std::io::BufRead;
 

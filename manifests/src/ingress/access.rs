@@ -57,7 +57,7 @@ pub struct AuthUrl {
     /// Whether its scheme is `https`.
     pub is_tls: bool,
     /// Its host.
-    pub authority: AuthAuthority,
+    pub host: AuthHost,
     /// Its port, or the scheme's.
     pub port: u16,
     /// Its path and query.
@@ -66,7 +66,7 @@ pub struct AuthUrl {
 
 /// The host of an [`AuthUrl`]. No part of a request can lead to another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthAuthority {
+pub enum AuthHost {
     /// The host of the request.
     Requested,
     /// A name in lower case, or an address.
@@ -75,14 +75,14 @@ pub enum AuthAuthority {
 
 /// The rates of requests that each client address may have at one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RateLimit {
+pub struct ClientRateLimit {
     /// For `limit-rps` and `limit-rpm`: the time that one request uses up, and how many may come early.
     pub rates: [Option<(Duration, u32)>; 2],
     /// The clients without a limit.
     pub exempt: Vec<IpNet>,
 }
 
-impl RateLimit {
+impl ClientRateLimit {
     pub(super) fn read(from: &mut AnnotationReader<'_>) -> Option<Self> {
         let multiplier = from.take("limit-burst-multiplier", number).unwrap_or(5);
         let rates = [("limit-rps", 1), ("limit-rpm", 60)].map(|(name, seconds)| {
@@ -210,24 +210,22 @@ impl AuthUrl {
         const FORM: &str =
             "must be an http or https URL whose host is a name, an IPv4 address or $host";
         let (scheme, rest) = text.split_once("://").ok_or(FORM)?;
-        let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let (host, port) = authority
+        let (host_port, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let (host, port) = host_port
             .split_once(':')
-            .map_or((authority, None), |(host, port)| (host, Some(port)));
+            .map_or((host_port, None), |(host, port)| (host, Some(port)));
         let name = host.trim_end_matches('.').to_ascii_lowercase();
-        let authority = match (scheme, host) {
+        let host = match (scheme, host) {
             ("http" | "https" | "$scheme", "$host" | "$http_host" | "$best_http_host") => {
-                AuthAuthority::Requested
+                AuthHost::Requested
             }
-            ("http" | "https", _) if names::dns_subdomain(&name).is_none() => {
-                AuthAuthority::Named(name)
-            }
+            ("http" | "https", _) if names::dns_subdomain(&name).is_none() => AuthHost::Named(name),
             _ => return Err(FORM),
         };
         let is_tls = scheme == "https";
         Ok(Self {
             is_tls,
-            authority,
+            host,
             port: port
                 .map_or(Some(if is_tls { 443 } else { 80 }), |port| {
                     port.parse().ok()

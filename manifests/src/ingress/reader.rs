@@ -87,7 +87,7 @@ const HARMLESS: &[&str] = &[
     "retry-policy",
 ];
 
-/// The annotations of ingress-nginx that ask for what the Ingress always does, with the value that does.
+/// The annotations of ingress-nginx that request what the Ingress always does, with the value that does.
 /// It streams bodies without buffers, and accepts response heads of 400 KiB.
 const ALWAYS_MET: [(&str, Option<&str>); 14] = [
     ("client-body-buffer-size", None),
@@ -172,7 +172,7 @@ impl AnnotationProblem {
         let message = match closed {
             None => format!("annotation {key} has no effect: {cause}"),
             Some(paths) => format!(
-                "annotation {key}: {cause}. It may restrict access, so {paths} answer 503; change it, or use \
+                "annotation {key}: {cause}. It may restrict access, so {paths} return 503; change it, or use \
                  another Ingress controller"
             ),
         };

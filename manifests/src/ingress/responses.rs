@@ -52,11 +52,11 @@ impl Redirects {
     /// Credentials stay off plain HTTP unless an annotation says otherwise.
     pub(super) fn read(from: &mut AnnotationReader<'_>, has_authentication: bool) -> Self {
         // Several controllers read these two under the older prefix.
-        let asked = ["force-ssl-redirect", "ssl-redirect"].map(|name| {
+        let requested = ["force-ssl-redirect", "ssl-redirect"].map(|name| {
             let older = from.take_key(&format!("ingress.kubernetes.io/{name}"), flag);
             from.take(name, flag).or(older)
         });
-        let https = match asked {
+        let https = match requested {
             [Some(true), _] => HttpsRedirect::Always,
             [_, redirect] if redirect.unwrap_or(has_authentication) => {
                 HttpsRedirect::WithCertificate

@@ -25,7 +25,7 @@ Ignored traefik.ingress.kubernetes.io/router.tls=true
 Ignored ~limit-connections=5
 Ignored ~cors-allow-methods=GET ~limit-rps=5
 None traefik.ingress.kubernetes.io/router.entrypoints=web,websecure
-PathsClosed traefik.ingress.kubernetes.io/router.entrypoints=office
+PathsClosed traefik.ingress.kubernetes.io/router.entrypoints=internal
 PathsClosed haproxy.router.openshift.io/ip_whitelist=10.0.0.1
 PathsClosed alb.ingress.kubernetes.io/scheme=internal
 Ignored appgw.ingress.kubernetes.io/use-private-ip=false

@@ -8,7 +8,7 @@ use domain::base::Message;
 use domain::base::iana::Rcode;
 use domain::rdata::Soa;
 
-use super::message::{UpstreamAnswer, UpstreamQuestion};
+use super::message::{UpstreamQuestion, UpstreamResponse};
 
 /// The longest time that a response is kept, as in Kubernetes' configuration of CoreDNS.
 const LIFETIME_MAX_S: u32 = 30;
@@ -34,11 +34,15 @@ struct CacheEntry {
 }
 
 impl DnsCache {
-    pub(crate) fn get(&self, question: &UpstreamQuestion, now: Instant) -> Option<UpstreamAnswer> {
+    pub(crate) fn get(
+        &self,
+        question: &UpstreamQuestion,
+        now: Instant,
+    ) -> Option<UpstreamResponse> {
         let entry = self.generations.iter().find_map(|all| all.get(question))?;
         let age = Some(now.saturating_duration_since(entry.stored))
             .filter(|age| *age < entry.lifetime)?;
-        Some(UpstreamAnswer {
+        Some(UpstreamResponse {
             message: Arc::clone(&entry.message),
             age_s: age.as_secs().try_into().ok()?,
         })
@@ -78,7 +82,7 @@ fn lifetime_s(message: &Message<Vec<u8>>) -> Option<u32> {
     if header.tc() || ![Rcode::NOERROR, Rcode::NXDOMAIN].contains(&header.rcode()) {
         return None;
     }
-    let answers = message
+    let records = message
         .answer()
         .ok()?
         .map_while(Result::ok)
@@ -88,7 +92,7 @@ fn lifetime_s(message: &Message<Vec<u8>>) -> Option<u32> {
         .ok()?
         .limit_to::<Soa<_>>()
         .map_while(Result::ok);
-    let shortest = answers
+    let shortest = records
         .chain(zones.map(|record| record.ttl().min(record.data().minimum())))
         .min()?;
     Some(shortest.as_secs().min(LIFETIME_MAX_S)).filter(|seconds| *seconds > 0)
@@ -122,7 +126,7 @@ mod tests {
             cache.put(question(0), &response(ttl), start);
             let ages =
                 (0..60).filter_map(|at| cache.get(&question(0), start + Duration::from_secs(at)));
-            assert!(ages.map(|answer| answer.age_s).eq(0..kept_s), "{ttl}");
+            assert!(ages.map(|response| response.age_s).eq(0..kept_s), "{ttl}");
         }
         let message = response(60);
         (1..50_000).for_each(|number| cache.put(question(number), &message, start));

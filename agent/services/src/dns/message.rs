@@ -57,7 +57,7 @@ pub(crate) struct DnsReply {
     /// The addresses of the targets of SRV records.
     additional: Vec<(DnsName, ZoneRecord)>,
     /// The response whose records follow those of the zone.
-    upstream: Option<UpstreamAnswer>,
+    upstream: Option<UpstreamResponse>,
 }
 
 /// A question for another resolver. Nothing else of a client's query is passed on.
@@ -72,7 +72,7 @@ pub(crate) struct UpstreamQuestion {
 
 /// The response of another resolver.
 #[derive(Debug)]
-pub(crate) struct UpstreamAnswer {
+pub(crate) struct UpstreamResponse {
     pub(crate) message: Arc<Message<Vec<u8>>>,
     /// How long it has been in the cache.
     pub(crate) age_s: u32,
@@ -82,7 +82,7 @@ pub(crate) struct UpstreamAnswer {
 #[derive(Debug)]
 pub(crate) enum DnsPlan {
     Reply(DnsReply),
-    /// Ask other resolvers, and complete the reply with their response. The reply has the CNAME records
+    /// Query other resolvers, and complete the reply with their response. The reply has the CNAME records
     /// that lead out of the cluster, if any: stub resolvers do not follow them.
     Forward(DnsReply, UpstreamQuestion),
 }
@@ -141,10 +141,10 @@ impl DnsQuery {
         header.set_tc(written.is_err() || upstream.is_some_and(|it| it.message.header().tc()));
         header.set_aa(reply.is_negative || !reply.records.is_empty());
         header.set_ra(true);
-        let asks_for_validation =
+        let wants_validation =
             self.message.header().ad() || opt.as_ref().is_some_and(|opt| opt.dnssec_ok());
         header.set_ad(
-            asks_for_validation
+            wants_validation
                 && reply.records.is_empty()
                 && upstream.is_some_and(|it| it.message.header().ad()),
         );
@@ -162,9 +162,9 @@ impl DnsQuery {
             .try_for_each(|(name, record)| push(&mut writer, name, record));
         let _optional = upstream.map(|it| it.copy(it.message.additional().ok(), &mut writer));
         writer.clear_push_limit();
-        if let Some(asked) = opt {
+        if let Some(of_query) = opt {
             let _unlimited = writer.opt(|opt| {
-                opt.set_dnssec_ok(asked.dnssec_ok());
+                opt.set_dnssec_ok(of_query.dnssec_ok());
                 opt.set_udp_payload_size(UDP_BYTES_MAX);
                 opt.set_rcode(reply.code);
                 Ok(())
@@ -188,11 +188,11 @@ impl DnsReply {
 
     /// Adds the response of another resolver, whose code then is the reply's (RFC 6604). Without a
     /// response, the reply is a failure.
-    pub(crate) fn complete(mut self, upstream: Option<UpstreamAnswer>) -> Self {
-        let Some(answer) = &upstream else {
+    pub(crate) fn complete(mut self, upstream: Option<UpstreamResponse>) -> Self {
+        let Some(response) = &upstream else {
             return Self::empty(OptRcode::SERVFAIL);
         };
-        (self.code, self.upstream) = (answer.message.header().rcode().into(), upstream);
+        (self.code, self.upstream) = (response.message.header().rcode().into(), upstream);
         self
     }
 }
@@ -219,7 +219,7 @@ impl UpstreamQuestion {
     }
 }
 
-impl UpstreamAnswer {
+impl UpstreamResponse {
     /// Copies the records of a section, with what is left of their TTLs.
     fn copy(
         &self,

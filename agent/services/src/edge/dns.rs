@@ -39,7 +39,7 @@ const CONNECTIONS_MAX: usize = 512;
 /// How long a TCP client may take to send a query or to read a response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many queries are answered between two checks for a stop.
+/// How many queries are served between two checks for a stop.
 const QUERIES_PER_POLL: usize = 64;
 
 type ResolverSource = Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>;
@@ -153,7 +153,7 @@ impl DnsServer {
             || matches!(client, IpAddr::V4(ip) if is_listed(ip))
     }
 
-    /// Serves until the future is dropped. A thread of its own answers without waiting for the agent's
+    /// Serves until the future is dropped. A thread of its own responds without waiting for the agent's
     /// other work, and costs less for each query than a task.
     async fn serve_udp(self: &Arc<Self>, scope: &TaskScope) {
         loop {
@@ -163,7 +163,7 @@ impl DnsServer {
                     .name("dns".to_owned())
                     .spawn(move || {
                         let _runtime = runtime.enter();
-                        server.answer_until(&stop, &scope);
+                        server.respond_until(&stop, &scope);
                     })?;
                 Ok(keep_running)
             });
@@ -175,7 +175,7 @@ impl DnsServer {
         }
     }
 
-    fn answer_until(self: &Arc<Self>, stop: &PipeReader, scope: &TaskScope) {
+    fn respond_until(self: &Arc<Self>, stop: &PipeReader, scope: &TaskScope) {
         // A handover waits for it, so no query that has been read is lost.
         let _in_flight = self.handle.listeners().in_flight.token();
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
@@ -189,13 +189,13 @@ impl DnsServer {
                     break;
                 };
                 if let Some(query) = DnsQuery::parse(&buffer[..length], DnsTransport::Udp) {
-                    self.answer(query, client, scope);
+                    self.respond(query, client, scope);
                 }
             }
         }
     }
 
-    fn answer(self: &Arc<Self>, query: DnsQuery, client: SocketAddr, scope: &TaskScope) {
+    fn respond(self: &Arc<Self>, query: DnsQuery, client: SocketAddr, scope: &TaskScope) {
         match self.plan(&query, client.ip().to_canonical()) {
             (DnsPlan::Reply(reply), _) => {
                 let _lost = self.udp.send_to(&query.respond(&reply), client);

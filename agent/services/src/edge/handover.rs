@@ -46,7 +46,7 @@ impl ServicesHandle {
         self.listeners().in_flight.close();
     }
 
-    /// Waits until the listeners are closed, and the queries and requests that they took are answered.
+    /// Waits until the listeners are closed, and the queries and requests that they took have their responses.
     pub async fn requests_ended(&self) {
         self.listeners().in_flight.wait().await;
     }

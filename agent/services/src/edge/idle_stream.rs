@@ -1,6 +1,6 @@
 //! `IdleLimitedStream`: a connection that gives up a silent peer.
 //!
-//! A slow program and a lost host look alike at first. The kernel can tell them apart, because a host
+//! A slow program and a lost host look alike at first. The kernel can distinguish them, because a host
 //! acknowledges keepalive probes. Frequent probes are used only while giving up early helps a request.
 
 use std::io::{self, ErrorKind};
@@ -26,7 +26,7 @@ const PROBING_TIMEOUT_MS: u32 = 2_500;
 
 /// What the routing table says about the endpoint of a connection.
 #[derive(Debug, Default)]
-pub(super) struct EndpointFate {
+pub(super) struct EndpointRemoval {
     /// It no longer serves, and is not in the middle of a graceful stop.
     pub(super) is_removed: AtomicBool,
     /// It is removed, and there are others.
@@ -40,7 +40,7 @@ pub(super) struct PeerWatch {
     /// Whether the request that waits could go to another endpoint.
     is_repeatable: AtomicBool,
     has_new_request: AtomicBool,
-    fate: Option<Arc<EndpointFate>>,
+    removal: Option<Arc<EndpointRemoval>>,
 }
 
 /// A connection that fails once no byte has moved in either direction for a time. It holds a permit.
@@ -60,12 +60,12 @@ pub(super) struct IdleLimitedStream<P> {
 pub(super) struct IdleTimeout;
 
 impl PeerWatch {
-    pub(super) fn new(timeout: Duration, fate: Option<Arc<EndpointFate>>) -> Arc<Self> {
+    pub(super) fn new(timeout: Duration, removal: Option<Arc<EndpointRemoval>>) -> Arc<Self> {
         Arc::new(Self {
             timeout_ms: millis(timeout).into(),
             is_repeatable: false.into(),
             has_new_request: false.into(),
-            fate,
+            removal,
         })
     }
 
@@ -91,7 +91,7 @@ fn millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-/// Sets how quickly the kernel gives up a host that does not answer.
+/// Sets how quickly the kernel gives up a host that does not respond.
 pub(super) fn set_probing(stream: &TcpStream, is_quick: bool) -> io::Result<()> {
     let (idle_s, interval_s) = if is_quick { (1, 1) } else { (15, 5) };
     sockopt::set_socket_keepalive(stream, true)?;
@@ -149,15 +149,15 @@ impl<P> IdleLimitedStream<P> {
         if left.is_zero() {
             return Err(io::Error::new(ErrorKind::TimedOut, IdleTimeout));
         }
-        let Some(fate) = &self.watch.fate else {
+        let Some(removal) = &self.watch.removal else {
             return Ok(left);
         };
         let is_repeatable = self.watch.is_repeatable.load(Relaxed);
         if silence >= CHECK_AFTER {
-            if is_repeatable && fate.is_replaced.load(Relaxed) {
+            if is_repeatable && removal.is_replaced.load(Relaxed) {
                 return Err(ErrorKind::ConnectionAborted.into());
             }
-            if !self.is_probing && (is_repeatable || fate.is_removed.load(Relaxed)) {
+            if !self.is_probing && (is_repeatable || removal.is_removed.load(Relaxed)) {
                 self.is_probing = true;
                 set_probing(&self.stream, true)?;
             }
@@ -192,7 +192,8 @@ impl<P: Unpin> AsyncWrite for IdleLimitedStream<P> {
                 ErrorKind::BrokenPipe | ErrorKind::ConnectionReset
             )
         };
-        if matches!(&poll, Poll::Ready(Err(error)) if is_closed(error)) && self.watch.fate.is_some()
+        if matches!(&poll, Poll::Ready(Err(error)) if is_closed(error))
+            && self.watch.removal.is_some()
         {
             poll = Poll::Pending;
         }

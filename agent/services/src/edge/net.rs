@@ -82,7 +82,7 @@ pub(super) async fn connect(address: SocketAddr, limit: Duration) -> io::Result<
     Ok(stream)
 }
 
-/// Whether an error shows that the peer's host does not answer at all.
+/// Whether an error shows that the peer's host does not respond at all.
 pub(super) fn is_silence(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -22,7 +22,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// Certificate authorities fetch these paths over plain HTTP.
+/// CAs fetch these paths over plain HTTP.
 pub(crate) const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
 /// A response of the Ingress itself, with headers.
@@ -94,7 +94,7 @@ pub(crate) fn https_redirect(
         };
     (is_wanted && !request.target.path().starts_with(ACME_PATH)).then(|| {
         let is_direct = request
-            .authority
+            .host_header
             .as_bytes()
             .ends_with(format!(":{}", ports.0).as_bytes());
         let port = ports
@@ -136,7 +136,7 @@ pub(crate) fn other_redirect(
     ))
 }
 
-/// Returns the redirect to the page for signing in, which is told where to return to.
+/// Returns the redirect to the page for signing in, with the URL to return to.
 pub(crate) fn sign_in_redirect(
     auth: &ExternalAuth,
     rule: &IngressPathRule,
@@ -162,7 +162,7 @@ pub(crate) fn original_url(request: &ClientRequest) -> String {
     format!(
         "{}://{}{}",
         request.scheme(),
-        request.authority.to_str().unwrap_or_default(),
+        request.host_header.to_str().unwrap_or_default(),
         request.target
     )
 }
@@ -186,7 +186,7 @@ pub(crate) fn expand(
     template.expand(|variable, text| match variable {
         UrlVariable::Scheme => *text += request.scheme(),
         UrlVariable::Host => *text += &request.host,
-        UrlVariable::HttpHost => *text += request.authority.to_str().unwrap_or_default(),
+        UrlVariable::HttpHost => *text += request.host_header.to_str().unwrap_or_default(),
         UrlVariable::Path => *text += target.path(),
         UrlVariable::Query => *text += target.query().unwrap_or_default(),
         UrlVariable::QueryMark => text.extend(target.query().map(|_| '?')),
@@ -268,7 +268,7 @@ pub(crate) fn add_cors(cors: &CorsPolicy, origin: Option<&HeaderValue>, response
     }
 }
 
-/// Whether the request asks for the canary, or for the main backend. `None` leaves it to chance.
+/// Whether the request chooses the canary, or the main backend. `None` leaves it to chance.
 pub(crate) fn wants_canary(canary: &Canary, headers: &HeaderMap) -> Option<bool> {
     let by_word = |text| match text {
         "always" => Some(true),

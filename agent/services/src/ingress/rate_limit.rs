@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Instant;
 
-use manifests::ingress::RateLimit;
+use manifests::ingress::ClientRateLimit;
 
 /// Maximum number of clients that are remembered. Further ones share one limit.
 const CLIENTS_MAX: usize = 10_000;
@@ -18,7 +18,7 @@ pub(crate) struct ClientRates {
 
 impl ClientRates {
     /// Counts a request, unless it is over the limit.
-    pub(crate) fn admit(&mut self, limit: &RateLimit, client: IpAddr, now: Instant) -> bool {
+    pub(crate) fn admit(&mut self, limit: &ClientRateLimit, client: IpAddr, now: Instant) -> bool {
         if limit.exempt.iter().any(|range| range.contains(&client)) {
             return true;
         }
@@ -28,11 +28,11 @@ impl ClientRates {
             self.used_until
                 .retain(|_, times| times.iter().any(|until| *until > now));
         }
-        let has_room =
+        let is_tracked =
             self.used_until.len() < CLIENTS_MAX || self.used_until.contains_key(&Some(client));
         let stored = self
             .used_until
-            .entry(has_room.then_some(client))
+            .entry(is_tracked.then_some(client))
             .or_insert([now; 2]);
         let mut next = *stored;
         for (until, rate) in next.iter_mut().zip(limit.rates) {
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_client_gets_its_burst_and_then_its_rate() {
-        let limit = RateLimit {
+        let limit = ClientRateLimit {
             rates: [Some((Duration::from_millis(500), 10)), None],
             exempt: vec!["10.0.0.3/32".parse().unwrap()],
         };

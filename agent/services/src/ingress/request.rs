@@ -33,7 +33,7 @@ pub(crate) struct ClientRequest {
     /// In lower case, and without a port.
     pub(crate) host: String,
     /// The value of `Host`.
-    pub(crate) authority: HeaderValue,
+    pub(crate) host_header: HeaderValue,
     /// The path and the query.
     pub(crate) target: Uri,
     /// The client, also behind trusted proxies.
@@ -74,7 +74,7 @@ pub(crate) fn rewrite(
         return Err(IngressRefusal(StatusCode::METHOD_NOT_ALLOWED, text));
     }
     let invalid = |text| IngressRefusal(StatusCode::BAD_REQUEST, text);
-    let (host, authority) = host(head).ok_or(invalid("the request needs one valid Host"))?;
+    let (host, host_header) = host(head).ok_or(invalid("the request needs one valid Host"))?;
     head.uri = normal_target(&head.uri).ok_or(invalid(
         "the path is not absolute, or has an ambiguous `..`",
     ))?;
@@ -83,7 +83,7 @@ pub(crate) fn rewrite(
     let headers = &mut head.headers;
     let mut request = ClientRequest {
         host,
-        authority,
+        host_header,
         target: head.uri.clone(),
         client: origin.ip,
         is_https: origin.is_tls,
@@ -105,8 +105,8 @@ pub(crate) fn rewrite(
     headers.insert(REAL_IP, ip);
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(request.scheme()));
     headers.insert(FORWARDED_PORT, port);
-    headers.insert(FORWARDED_HOST, request.authority.clone());
-    headers.insert(HOST, request.authority.clone());
+    headers.insert(FORWARDED_HOST, request.host_header.clone());
+    headers.insert(HOST, request.host_header.clone());
     for (name, value) in reported.into_iter().flatten() {
         headers.insert(name, value);
     }

@@ -243,7 +243,7 @@ pub(super) async fn bind_ingress(options: &Options) -> Result<StartingSockets, A
         })
     };
     let inherited = tokio::task::spawn_blocking(inherit).await.ok().flatten();
-    // A dismissed standby closes its listeners a moment after it has answered.
+    // A dismissed standby closes its listeners a moment after it has responded.
     let tries = if inherited
         .as_ref()
         .is_some_and(|it| it.predecessor.is_none())

@@ -17,10 +17,10 @@ use serde::de::DeserializeOwned;
 use services::{DnsConfig, IngressConfig};
 
 /// From the agent: start to serve. From the standby: it does.
-pub(super) const SERVE: u8 = b'S';
+pub(crate) const SERVE: u8 = b'S';
 
 /// From an agent: close the sockets, finish the requests, and exit.
-pub(super) const DISMISS: u8 = b'X';
+pub(crate) const DISMISS: u8 = b'X';
 
 /// The sockets, and the listener for the next agent.
 const DESCRIPTORS_MAX: usize = 5;
@@ -52,7 +52,7 @@ impl TrafficSockets {
 }
 
 /// Sends a byte whose bits say which descriptors come with it, a length, and that much JSON.
-pub(super) fn send(
+pub(crate) fn send(
     mut stream: &UnixStream,
     value: &impl Serialize,
     sockets: &TrafficSockets,
@@ -87,7 +87,7 @@ pub(super) fn send(
 }
 
 /// Receives what [`send`] has sent.
-pub(super) fn receive<T: DeserializeOwned>(
+pub(crate) fn receive<T: DeserializeOwned>(
     mut stream: &UnixStream,
 ) -> io::Result<(T, TrafficSockets, Option<OwnedFd>)> {
     let (mut bits, mut length) = ([0_u8], [0; 8]);

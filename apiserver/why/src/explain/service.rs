@@ -272,7 +272,7 @@ pub(crate) fn closed_hosts(own: &Ingress, closers: &HostClosers<'_>) -> Vec<Stri
     let line = |host| {
         let name = *closers.get(&(own.metadata.namespace.as_deref(), host))?;
         (own.metadata.name.as_deref() != Some(name)).then(|| {
-            format!("the host {host} answers 503, because ingress/{name} has an access rule for all of it that is not enforced")
+            format!("the host {host} returns 503, because ingress/{name} has an access rule for all of it that is not enforced")
         })
     };
     ingress_hosts(own).into_iter().filter_map(line).collect()
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ingress_is_told_which_other_one_closes_its_host() {
+    fn the_ingress_that_closes_anothers_host_is_named() {
         let all: Vec<Ingress> = read(
             "
             - {metadata: {name: a, annotations: {nginx.ingress.kubernetes.io/auth-tls-secret: ca}}, spec: {rules: [{host: x}]}}
@@ -348,7 +348,7 @@ mod tests {
         let lines = all.iter().map(|own| closed_hosts(own, &host_closers(&all)));
         let lines: Vec<_> = lines.collect();
         assert_eq!(Vec::from_iter(lines.iter().map(Vec::len)), [0, 1, 0]);
-        assert!(lines[1][0].starts_with("the host x answers 503, because ingress/a "));
+        assert!(lines[1][0].starts_with("the host x returns 503, because ingress/a "));
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl LoadBalancerController {
         let nodes: BTreeSet<&str> = ready.filter_map(|one| one.node_name.as_deref()).collect();
         self.agents.listed_of(|name| {
             let agent = cache.agents.get(&NamespacedName::new("", name));
-            // Without any endpoint, an address still tells clients and DNS records where to wait.
+            // Without any endpoint, an address still shows clients and DNS records where to wait.
             (nodes.is_empty() || nodes.contains(name))
                 && !agent.is_some_and(|agent| holds_all_ports(agent, service))
         })

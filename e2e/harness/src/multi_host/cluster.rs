@@ -4,6 +4,7 @@
 
 mod command_lines;
 mod ready;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,6 +20,7 @@ use crate::process::{self, ProcessSpec, TestProcess};
 use crate::{TestError, TestResult, command, connect, error, objects};
 
 pub(super) use ready::ensure_created;
+pub(super) use settings::ClusterSettings;
 
 /// The pool and the framework of all tasks here.
 pub(super) const TENANT: &str = "people";
@@ -37,30 +39,6 @@ struct MultiHostNode {
     process: TestProcess,
     /// Arguments of `stoa`.
     args: Vec<String>,
-}
-
-/// What a scenario changes in the cluster's setup.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ClusterSettings {
-    /// The servers' `--agent-timeout`.
-    pub(super) agent_timeout: &'static str,
-    /// The resources that each agent advertises, regardless of the host's.
-    pub(super) resources: &'static str,
-    pub(super) server_flags: &'static [&'static str],
-    pub(super) agent_flags: &'static [&'static str],
-    /// The size of a file system of its own for each agent, as `mkfs.ext4` takes it.
-    pub(super) agent_disk: Option<&'static str>,
-}
-
-impl ClusterSettings {
-    /// With a short agent timeout, so that scenarios need not wait for the default of 75 s.
-    pub(super) const DEFAULT: Self = Self {
-        agent_timeout: "5s",
-        resources: "cpus=8;mem=8Gi;disk=8Gi;ports=[31000-32000]",
-        server_flags: &[],
-        agent_flags: &[],
-        agent_disk: None,
-    };
 }
 
 /// A cluster on five simulated hosts. If dropped without [`MultiHostCluster::finish`], it keeps its

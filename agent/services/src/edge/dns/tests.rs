@@ -139,30 +139,36 @@ async fn a_new_resolver_gets_the_next_query() {
     let (resolvers, current) = tokio::sync::watch::channel(Vec::<SocketAddr>::new());
     let (options, _) = options(Box::new(move || current.borrow().clone())).await;
     let (server, _) = DnsServer::new(handle(cluster()), options);
-    assert_eq!(ask(&server, "example.com A").await, "SERVFAIL");
+    assert_eq!(resolve(&server, "example.com A").await, "SERVFAIL");
     resolvers.send_replace(vec![resolver(Rcode::NOERROR).await]);
-    assert_eq!(ask(&server, "example.com A").await, "NOERROR, 192.0.2.1");
+    assert_eq!(
+        resolve(&server, "example.com A").await,
+        "NOERROR, 192.0.2.1"
+    );
     resolvers.send_replace(vec![resolver(Rcode::NXDOMAIN).await]);
-    assert_eq!(ask(&server, "example.com A").await, "NXDOMAIN, 192.0.2.1");
+    assert_eq!(
+        resolve(&server, "example.com A").await,
+        "NXDOMAIN, 192.0.2.1"
+    );
 }
 
-async fn ask(server: &DnsServer, question: &str) -> String {
+async fn resolve(server: &DnsServer, question: &str) -> String {
     let query = DnsQuery::parse(&query(question, None), DnsTransport::Tcp).unwrap();
     let (plan, _permit) = server.plan(&query, [127, 0, 0, 1].into());
     summary(&soon(Box::pin(server.complete(&query, plan))).await)
 }
 
 #[tokio::test]
-async fn a_silent_resolver_is_asked_last_and_responses_are_cached() {
+async fn a_silent_resolver_is_tried_last_and_responses_are_cached() {
     let (_silent, _, silent) = sockets().await;
     let resolvers = vec![silent, resolver(Rcode::NOERROR).await];
     let (mut options, _) = options(Box::new(move || resolvers.clone())).await;
     options.config.stub_domains = vec![("consul".to_owned(), resolver(Rcode::NXDOMAIN).await)];
     let (server, _) = DnsServer::new(handle(cluster()), options);
-    assert_eq!(ask(&server, "first.test A").await, "NOERROR, 192.0.2.1");
+    assert_eq!(resolve(&server, "first.test A").await, "NOERROR, 192.0.2.1");
     let began = crate::edge::ambient::now();
     for number in 0..20 {
-        ask(&server, &format!("n{number}.notconsul A")).await;
+        resolve(&server, &format!("n{number}.notconsul A")).await;
     }
     assert!(
         began.elapsed() < Duration::from_secs(20),
@@ -173,8 +179,11 @@ async fn a_silent_resolver_is_asked_last_and_responses_are_cached() {
         server.plan(&again, [127, 0, 0, 1].into()),
         (DnsPlan::Reply(_), None)
     ));
-    assert_eq!(ask(&server, "db.Consul A").await, "NXDOMAIN, 192.0.2.1");
-    assert_eq!(ask(&server, "many.test A").await.split(", ").count(), 101);
+    assert_eq!(resolve(&server, "db.Consul A").await, "NXDOMAIN, 192.0.2.1");
+    assert_eq!(
+        resolve(&server, "many.test A").await.split(", ").count(),
+        101
+    );
 }
 
 #[tokio::test]

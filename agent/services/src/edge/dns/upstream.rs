@@ -1,4 +1,4 @@
-//! Asks other resolvers. One that has not responded is asked last until it does again.
+//! Queries other resolvers. One that has not responded is tried last until it does again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::dns::cache::DnsCache;
-use crate::dns::message::{DnsTransport, UpstreamAnswer, UpstreamQuestion, response_code};
+use crate::dns::message::{DnsTransport, UpstreamQuestion, UpstreamResponse, response_code};
 use crate::edge::ambient::{lock, now};
 use crate::edge::net::{self, DATAGRAM_BYTES_MAX};
 
@@ -44,7 +44,7 @@ impl Upstreams {
         &self,
         question: &UpstreamQuestion,
         of_host: &[SocketAddr],
-    ) -> Option<UpstreamAnswer> {
+    ) -> Option<UpstreamResponse> {
         let mut cache = lock(&self.cache);
         if cache.0 != of_host {
             *cache = (of_host.to_vec(), DnsCache::default());
@@ -57,7 +57,7 @@ impl Upstreams {
         self: &Arc<Self>,
         question: UpstreamQuestion,
         resolvers: Vec<SocketAddr>,
-    ) -> Option<UpstreamAnswer> {
+    ) -> Option<UpstreamResponse> {
         let is_silent = |resolver: &SocketAddr| {
             matches!(
                 lock(&self.states).get(resolver),
@@ -74,7 +74,7 @@ impl Upstreams {
             if last.is_some() && silent.contains(resolver) {
                 break;
             }
-            last = Box::pin(self.ask(*resolver, &question))
+            last = Box::pin(self.query(*resolver, &question))
                 .await
                 .map(Arc::new)
                 .or(last);
@@ -87,7 +87,7 @@ impl Upstreams {
         }
         let message = last?;
         lock(&self.cache).1.put(question, &message, now());
-        Some(UpstreamAnswer { message, age_s: 0 })
+        Some(UpstreamResponse { message, age_s: 0 })
     }
 
     fn probe_if_due(self: &Arc<Self>, resolver: SocketAddr, question: &UpstreamQuestion) {
@@ -96,17 +96,17 @@ impl Upstreams {
         {
             *probe_at = now() + PROBE_INTERVAL;
             let (this, question) = (Arc::clone(self), question.clone());
-            tokio::spawn(async move { this.ask(resolver, &question).await });
+            tokio::spawn(async move { this.query(resolver, &question).await });
         }
     }
 
-    async fn ask(
+    async fn query(
         &self,
         resolver: SocketAddr,
         question: &UpstreamQuestion,
     ) -> Option<Message<Vec<u8>>> {
         let began = now();
-        let response = ask_fully(resolver, question).await;
+        let response = query_fully(resolver, question).await;
         let mut states = lock(&self.states);
         match (&response, states.get(&resolver)) {
             (Some(_), _) => _ = states.insert(resolver, ResolverState::Responded { at: now() }),
@@ -127,7 +127,10 @@ impl Upstreams {
 }
 
 /// Repeats a query without EDNS if the resolver rejects that, and over TCP if the response is too large.
-async fn ask_fully(resolver: SocketAddr, question: &UpstreamQuestion) -> Option<Message<Vec<u8>>> {
+async fn query_fully(
+    resolver: SocketAddr,
+    question: &UpstreamQuestion,
+) -> Option<Message<Vec<u8>>> {
     let attempt = async |has_edns, transport| {
         let query = question.query(random_u64() as u16, has_edns);
         let response = timeout(UPSTREAM_TIMEOUT, exchange(resolver, &query, transport))

@@ -1,4 +1,4 @@
-//! Authenticates a request: by a password, or by asking another service.
+//! Authenticates a request: by a password, or by a request to another service.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use http::header::{
 };
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use manifests::ingress::{AccessRules, AuthAuthority, BasicAuth, ExternalAuth};
+use manifests::ingress::{AccessRules, AuthHost, BasicAuth, ExternalAuth};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -124,7 +124,7 @@ pub(super) async fn authenticate(
         .as_ref()
         .filter(|_| !(access.needs_only_one && is_verified))
     {
-        cookies = Box::pin(ask_service(context, rule, external, (request, head))).await?;
+        cookies = Box::pin(check_with_service(context, rule, external, (request, head))).await?;
     }
     // As in ingress-nginx, the backend does not get the password.
     if is_verified
@@ -179,7 +179,7 @@ async fn check_password(
     Ok(())
 }
 
-async fn ask_service(
+async fn check_with_service(
     context: &IngressContext,
     rule: &IngressPathRule,
     auth: &ExternalAuth,
@@ -194,9 +194,9 @@ async fn ask_service(
     };
     let question =
         question(rule, auth, request, head).ok_or_else(|| fail("it is not a valid URL"))?;
-    let answer = timeout(
+    let response = timeout(
         EXTERNAL_TIMEOUT,
-        Box::pin(auth_target::ask(
+        Box::pin(auth_target::send_request(
             context,
             rule,
             (&auth.url, request),
@@ -204,9 +204,11 @@ async fn ask_service(
         )),
     )
     .await;
-    let answer = answer.unwrap_or(Err("it does not respond")).map_err(fail)?;
-    let values = |name: &str| Vec::from_iter(answer.headers.get_all(name).iter().cloned());
-    let mut refusal = match answer.status {
+    let response = response
+        .unwrap_or(Err("it does not respond"))
+        .map_err(fail)?;
+    let values = |name: &str| Vec::from_iter(response.headers.get_all(name).iter().cloned());
+    let mut refusal = match response.status {
         StatusCode::UNAUTHORIZED => {
             policy::sign_in_redirect(auth, rule, request).unwrap_or_else(|| UNAUTHORIZED.into())
         }
@@ -257,7 +259,7 @@ fn question(
     for name in [CONTENT_LENGTH, TRANSFER_ENCODING, CONNECTION, UPGRADE] {
         head.headers.remove(name);
     }
-    if let AuthAuthority::Named(host) = &auth.url.authority {
+    if let AuthHost::Named(host) = &auth.url.host {
         let is_default = auth.url.port == if auth.url.is_tls { 443 } else { 80 };
         let text = if is_default {
             host.clone()

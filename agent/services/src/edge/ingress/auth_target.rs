@@ -12,7 +12,7 @@ use http::{Request, response};
 use http_body_util::{BodyExt, Either, Full, Limited};
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
-use manifests::ingress::{AuthAuthority, AuthUrl, BackendProtocol};
+use manifests::ingress::{AuthHost, AuthUrl, BackendProtocol};
 use manifests::kinds::pod_network::PodNetwork;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
@@ -124,21 +124,21 @@ impl NetworkRestrictions {
 }
 
 /// Returns the head of the response, or why there is none.
-pub(super) async fn ask(
+pub(super) async fn send_request(
     context: &IngressContext,
     rule: &IngressPathRule,
     (url, request): (&AuthUrl, &ClientRequest),
     mut head: Parts,
 ) -> Result<response::Parts, &'static str> {
     let (own, restrictions) = (&rule.origin.namespace, &context.restrictions);
-    let host = match &url.authority {
-        AuthAuthority::Requested => &request.host,
-        AuthAuthority::Named(host) => host,
+    let host = match &url.host {
+        AuthHost::Requested => &request.host,
+        AuthHost::Named(host) => host,
     };
     let served;
-    let target = match (&url.authority, &Vec::from_iter(host.split('.'))[..]) {
+    let target = match (&url.host, &Vec::from_iter(host.split('.'))[..]) {
         (
-            AuthAuthority::Named(_),
+            AuthHost::Named(_),
             [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"],
         ) => {
             if namespace != own {
@@ -165,13 +165,13 @@ pub(super) async fn ask(
                 takes_trailers: false,
             }
         }
-        (AuthAuthority::Named(_), _)
+        (AuthHost::Named(_), _)
             if ![80, 443].contains(&url.port) || !lock(&context.table).names(host) =>
         {
             restrictions
                 .ensure_no_policy(own, "Egress", EGRESS_POLICY)
                 .await?;
-            return Box::pin(ask_outside(context, rule, (host, url), head)).await;
+            return Box::pin(send_outside(context, rule, (host, url), head)).await;
         }
         _ => {
             served = served_rule(context, host, request, &mut head)?;
@@ -214,7 +214,7 @@ fn served_rule(
     Ok(served)
 }
 
-async fn ask_outside(
+async fn send_outside(
     context: &IngressContext,
     rule: &IngressPathRule,
     (host, url): (&str, &AuthUrl),

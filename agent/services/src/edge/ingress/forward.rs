@@ -1,4 +1,4 @@
-//! Answers one request: finds its rule, applies the annotations, and passes it to a backend.
+//! Serves one request: finds its rule, applies the annotations, and passes it to a backend.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ pub(super) async fn respond(
         });
         counters.count(response.status(), now() - began);
     }
-    // Only the end of the connection can tell such a client where the body ends.
+    // Only the end of the connection shows such a client where the body ends.
     if version == Version::HTTP_10 && response.body().size_hint().exact().is_none() {
         *response.version_mut() = version;
     }

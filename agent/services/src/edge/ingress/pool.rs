@@ -13,7 +13,7 @@ use manifests::ingress::BackendProtocol;
 use super::backend::BackendConnection;
 use crate::balancer::EndpointBalancer;
 use crate::edge::ambient::{lock, now};
-use crate::edge::idle_stream::EndpointFate;
+use crate::edge::idle_stream::EndpointRemoval;
 use crate::route::{EndpointScope, RouteEndpoint, ServicePortId, ServicePortRoute};
 
 /// How often idle connections are checked, since nothing polls them.
@@ -42,7 +42,7 @@ pub(super) struct BackendPool {
 /// The connections to one endpoint.
 pub(super) struct EndpointPool {
     endpoint: RouteEndpoint,
-    pub(super) fate: Arc<EndpointFate>,
+    pub(super) removal: Arc<EndpointRemoval>,
     /// The most recently used is last. It is `None` while the endpoint gets no new requests.
     idle: Mutex<Option<Vec<(BackendProtocol, BackendConnection)>>>,
 }
@@ -69,7 +69,7 @@ impl BackendPools {
     }
 
     /// Closes the idle connections to endpoints that get no new requests, whose shutdown may be waiting
-    /// for them. Tells the other connections if their endpoint is removed.
+    /// for them. Notifies the other connections if their endpoint is removed.
     pub(super) fn prune(&self, port: &ServicePortId, route: Option<&ServicePortRoute>) {
         let pool = match route {
             Some(_) => lock(&self.0).get(port).cloned(),
@@ -85,8 +85,8 @@ impl BackendPools {
             let is_removed = current.is_none_or(|it| {
                 !it.host.is_ready && !it.host.is_serving && !it.host.is_terminating
             });
-            own.fate.is_removed.store(is_removed, Relaxed);
-            own.fate
+            own.removal.is_removed.store(is_removed, Relaxed);
+            own.removal
                 .is_replaced
                 .store(is_removed && has_others, Relaxed);
             let is_selected =
@@ -120,14 +120,14 @@ impl BackendPool {
         let new = || {
             Arc::new(EndpointPool {
                 endpoint: endpoint.clone(),
-                fate: Arc::default(),
+                removal: Arc::default(),
                 idle: Mutex::new(Some(Vec::new())),
             })
         };
         let mut endpoints = lock(&self.endpoints);
         let pool = endpoints.entry(endpoint.address).or_insert_with(new);
         if !pool.is_for(endpoint) {
-            pool.fate.is_removed.store(true, Relaxed);
+            pool.removal.is_removed.store(true, Relaxed);
             *pool = new();
         }
         EndpointConnections {

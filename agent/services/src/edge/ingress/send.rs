@@ -229,7 +229,7 @@ async fn connect(
         .connect_timeout
         .unwrap_or(net::CONNECT_TIMEOUT);
     let stream = net::connect(address.into(), limit).await?;
-    let watch = PeerWatch::new(BACKEND_IDLE_TIMEOUT, Some(Arc::clone(&home.pool.fate)));
+    let watch = PeerWatch::new(BACKEND_IDLE_TIMEOUT, Some(Arc::clone(&home.pool.removal)));
     let mut stream: Box<dyn DialledStream> =
         Box::new(IdleLimitedStream::new(stream, Arc::clone(&watch), permit));
     if target.protocol.is_tls {

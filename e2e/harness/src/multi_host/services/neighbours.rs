@@ -106,8 +106,8 @@ pub(in crate::multi_host) async fn run(options: &Options) -> TestResult<TestRepo
     })
     .await?;
     let writer = HttpTraffic::start_with(vec![(outside.clone(), ingress)], |_, ingress, number| {
-        let answer = records(ingress, &format!("/cgi-bin/write?{number}"))?;
-        error::ensure(answer.contains("synced"), || answer.clone())
+        let response = records(ingress, &format!("/cgi-bin/write?{number}"))?;
+        error::ensure(response.contains("synced"), || response.clone())
     });
 
     let (before, mut measurements) = (alpha.runs().await?, Vec::new());

@@ -76,7 +76,7 @@ certified a.test/tls>web:80 ssl-redirect=true
 moved moved.test/>web:80 permanent-redirect=https://new.test$request_uri
 api a.test/api(/|$)(.*)>web:80 rewrite-target=/$2
 files a.test/files(.*)>web:80 rewrite-target=/public/$1?from=files
-office a.test/admin>web:80 whitelist-source-range=10.0.0.0/8
+staff a.test/admin>web:80 whitelist-source-range=10.0.0.0/8
 local a.test/local>web:80 allowlist-source-range=127.0.0.1 proxy-body-size=1k
 blocked a.test/blocked>web:80 denylist-source-range=127.0.0.0/8
 snippet a.test/snippet>web:80 configuration-snippet=deny

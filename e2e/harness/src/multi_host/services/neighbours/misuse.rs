@@ -1,4 +1,4 @@
-//! How the careless tenant uses up each resource, and what it must be told.
+//! How the careless tenant uses up each resource, and the message that it must get.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
@@ -51,7 +51,7 @@ pub(super) struct HeldResources {
 }
 
 impl SharedResource {
-    /// Returns the number of Pods, their script, and a part of what the tenant is told.
+    /// Returns the number of Pods, their script, and a part of the message for the tenant.
     const fn workload(self) -> (u32, &'static str, &'static str) {
         match self {
             Self::Disk => (2, "dd if=/dev/zero of=/tmp/x bs=1M", "ephemeral-storage"),
@@ -77,24 +77,24 @@ impl SharedResource {
         }
     }
 
-    /// Uses up the resource, and waits until the tenant is told so.
+    /// Uses up the resource, and waits until the tenant gets its message.
     pub(super) async fn use_up(
         self,
         tenant: Tenant<'_>,
         ingress: (&NetworkEndpoint, SocketAddrV4),
     ) -> TestResult<HeldResources> {
-        let (replicas, script, told) = self.workload();
+        let (replicas, script, expected) = self.workload();
         tenant.apply(&manifests(replicas, script)).await?;
-        let question = match told {
+        let question = match expected {
             "stopped" => "logs deployment/hog --tail=1",
             _ => "why deployment/hog",
         };
-        wait::until("the tenant to be told", STEP_TIMEOUT, async || {
-            let answer = tenant
+        wait::until("the message for the tenant", STEP_TIMEOUT, async || {
+            let output = tenant
                 .stoa(question)
                 .await
                 .unwrap_or_else(|e| e.to_string());
-            error::ensure(answer.contains(told), || answer.clone())
+            error::ensure(output.contains(expected), || output.clone())
         })
         .await?;
         let mut held = HeldResources::default();
@@ -143,7 +143,7 @@ fn manifests(replicas: u32, script: &str) -> String {
     all.map(|it| it.to_string()).join("\n---\n")
 }
 
-/// Sends requests to a backend that never answers, until the Ingress refuses one.
+/// Sends requests to a backend that never responds, until the Ingress refuses one.
 async fn open_connections(
     (client, ingress): (&NetworkEndpoint, SocketAddrV4),
 ) -> TestResult<Vec<TcpStream>> {

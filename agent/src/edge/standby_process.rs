@@ -18,8 +18,8 @@ use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::SOCKET_NAME;
-use super::channel::{self, DISMISS, SERVE, StandbyConfig, TrafficSockets};
+use super::standby::SOCKET_NAME;
+use super::standby::channel::{self, DISMISS, SERVE, StandbyConfig, TrafficSockets};
 use crate::edge::pressure::live_runs;
 use crate::edge::service_network::listeners::ListenerSettings;
 use crate::edge::sync::identity;
@@ -121,7 +121,7 @@ fn tasks_by_address(data_dir: &Path) -> BTreeMap<Ipv4Addr, ObjectReference> {
     tasks.collect()
 }
 
-/// Gives the sockets to each agent that asks. Returns the connection of the one that dismisses this
+/// Gives the sockets to each agent that connects. Returns the connection of the one that dismisses this
 /// process, or `None` if none is going to.
 async fn wait_for_successor(
     path: &Path,
