@@ -24,7 +24,8 @@ version=$(cat "$cache/version")
 
 # The VM cannot load modules later, so this lists all that disks, images and networks need.
 modules="virtio_pci virtio_blk 9pnet_virtio 9p crc32c_generic ext4 overlay loop veth bridge nf_tables nft_nat nft_masq
-    nft_chain_nat nft_ct nft_fib_inet nf_conntrack_netlink"
+    nft_chain_nat nft_ct nft_fib_inet nf_conntrack_netlink nft_numgen nft_hash nft_reject_inet nft_reject_ipv4 nft_redir
+    nft_limit br_netfilter vxlan"
 mkdir -p "$work/ram/bin" "$work/ram/modules"
 cp "$(command -v busybox)" "$work/ram/bin/busybox"
 # shellcheck disable=SC2086
@@ -59,6 +60,7 @@ mount -t sysfs none /new/sys
 mount -t cgroup2 none /new/sys/fs/cgroup
 # As systemd does.
 echo +cpu +memory +pids > /new/sys/fs/cgroup/cgroup.subtree_control
+ulimit -H -n 524288
 mount -t tmpfs none /new/run
 mount --move /dev /new/dev
 mkdir -p /new/dev/pts

@@ -89,7 +89,8 @@ impl SharedResource {
             "stopped" => "logs deployment/hog --tail=1",
             _ => "why deployment/hog",
         };
-        wait::until("the message for the tenant", STEP_TIMEOUT, async || {
+        // An emulated CPU takes minutes to fill a disk.
+        wait::until("the message for the tenant", STEP_TIMEOUT * 4, async || {
             let output = tenant
                 .stoa(question)
                 .await
