@@ -115,10 +115,9 @@ fn set_default_class(staged: &StagedTxn, ingress: &mut Ingress) {
     let defaults = classes(staged).filter_map(|(created, class)| {
         let is_default = class.metadata.annotations?.get(DEFAULT_ANNOTATION)? == "true";
         let name = class.metadata.name.filter(|_| is_default)?;
-        (name != BUILT_IN_CLASS).then_some((created, name))
+        Some((name != BUILT_IN_CLASS, created, name))
     });
-    // The agents serve an Ingress without a class until another class becomes the default.
-    spec.ingress_class_name = defaults.max().map(|(_, name)| name);
+    spec.ingress_class_name = defaults.max().map(|(_, _, name)| name);
 }
 
 /// Returns every IngressClass with the revision that created it.

@@ -289,7 +289,7 @@ async fn an_ingress_gets_the_default_class() {
         let ingress = json!({"metadata": metadata, "spec": {"rules": [{"host": "a.b"}]}});
         rig.create("ingresses", ingress).await.unwrap()["spec"]["ingressClassName"].take()
     };
-    assert_eq!(class_of(json!({"name": "a"})).await, Value::Null);
+    assert_eq!(class_of(json!({"name": "a"})).await, "stoa");
     let annotated = json!({"name": "b", "annotations": {"kubernetes.io/ingress.class": "x"}});
     assert_eq!(class_of(annotated).await, Value::Null);
     let metadata = json!({"name": "own", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}});
