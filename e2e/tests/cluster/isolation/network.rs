@@ -1,6 +1,7 @@
-//! Node ports, hosts, endpoints, PeerSets and the agent's DNS port: B cannot take or list what is A's.
+//! Node ports, hosts, passwords, endpoints, PeerSets and the agent's sockets: B cannot take or list what is A's.
 
 use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use harness::{TestCluster, TestResult, connect, error, wait};
@@ -66,11 +67,46 @@ pub(super) async fn check(
     for (method, namespace) in [("GET", A), ("DELETE", A), ("DELETE", B)] {
         send(method, peers(namespace), &Value::Null, 403).await?;
     }
+    check_passwords(admin, b).await?;
+    // The socket hands over the listeners of all namespaces.
+    if let Ok(socket) = std::fs::metadata(cluster.data_dir("a1").join("standby.sock")) {
+        error::ensure(socket.mode() & 0o077 == 0, || format!("{socket:?}"))?;
+    }
     // Only an agent that may change nftables serves DNS.
     match std::fs::read_to_string(cluster.data_dir("a1").join("dns-port")) {
         Ok(port) => check_dns(port.parse()?).await,
         Err(_) => Ok(()),
     }
+}
+
+/// B can neither read A's Secret as an agent does, nor have the agents use it for its own Ingress.
+async fn check_passwords(admin: &kube::Client, b: &IsolationClient) -> TestResult<()> {
+    let annotations = json!({
+        "nginx.ingress.kubernetes.io/auth-type": "basic",
+        "nginx.ingress.kubernetes.io/auth-secret": format!("{A}/x"),
+    });
+    let metadata = json!({"name": "locked", "annotations": annotations});
+    let ingress = json!({"metadata": metadata, "spec": {"rules": [{"host": "locked.example"}]}});
+    let path = format!("/apis/networking.k8s.io/v1/namespaces/{B}/ingresses");
+    let (code, response) = b
+        .send(&IsolationRequest::new("POST", path, &ingress))
+        .await?;
+    error::ensure(code == 201, || response)?;
+    let wanted = [(A, "x".to_owned()), (B, "x".to_owned()), (B, format!("{A}/x"))]
+        .map(|(namespace, secret)| json!({"namespace": namespace, "ingress": "locked", "secret": secret}));
+    let (path, body) = (
+        "/apis/stoa.dev/v1/agents/a1/ingresssecrets",
+        json!({"secrets": wanted}),
+    );
+    let (code, response) = b
+        .send(&IsolationRequest::new("POST", path.to_owned(), &body))
+        .await?;
+    error::ensure(code == 403, || response)?;
+    let given = tenant::create(admin, path, &body).await?;
+    error::ensure(
+        given["secrets"] == json!(vec![json!({"type": "notNamed"}); 3]),
+        || given.to_string(),
+    )
 }
 
 /// As in Kubernetes, whoever knows the name of a Service can resolve it. Nobody can list the names.
@@ -80,7 +116,16 @@ async fn check_dns(port: u16) -> TestResult<()> {
         error::ensure(query(port, &own, 1).await?[7] == 1, || "no record".into())
     })
     .await?;
-    for prefix in ["", "svc.", "team-a.svc.", "*.team-a.svc.", "any.any.svc."] {
+    for prefix in [
+        "",
+        "svc.",
+        "team-a.svc.",
+        "*.team-a.svc.",
+        "any.any.svc.",
+        "mesos.team-a.svc.",
+        "*.x.mesos.team-a.svc.",
+        "_tcp.x.mesos.team-a.svc.",
+    ] {
         for record_type in RECORD_TYPES {
             let name = format!("{prefix}cluster.local");
             let response = query(port, &name, record_type).await?;
