@@ -73,7 +73,8 @@ chmod +x "$work/ram/init"
 truncate -s 16G "$work/disk"
 mkfs.ext4 -q -E lazy_itable_init=1,lazy_journal_init=1 "$work/disk"
 
-qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 4G -nic none -no-reboot \
+# With these two features the kernel copies memory byte by byte, which is slow to emulate.
+qemu-system-x86_64 -accel tcg -cpu max,-erms,-fsrm -smp 2 -m 4G -nic none -no-reboot \
     -display none -monitor none -serial stdio \
     -kernel "$cache/boot/vmlinuz-$version" -initrd "$work/initrd" -append 'console=ttyS0 loglevel=1 panic=-1' \
     -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
