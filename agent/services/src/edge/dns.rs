@@ -19,7 +19,7 @@ use tracing::warn;
 use self::upstream::{Upstreams, read_framed, write_framed};
 use super::events::ServiceEventRecorder;
 use super::handle::ServicesHandle;
-use super::limiter::{SHARE_EXCEEDED, ShareLimiter, SharePermit};
+use super::limiter::{SHARE_EXCEEDED, ShareLimiter, SharePermit, SocketCapacity};
 use super::net::{self, AcceptedStream, DATAGRAM_BYTES_MAX, ERROR_PAUSE, TaskScope};
 use crate::dns::DnsConfig;
 use crate::dns::message::{DnsPlan, DnsQuery, DnsReply, DnsTransport};
@@ -31,10 +31,16 @@ mod upstream;
 
 /// Maximum number of queries that wait for a resolver. Each holds a socket. One namespace gets at
 /// most half.
-const FORWARDS_MAX: usize = 1_024;
+pub(super) const FORWARDS: SocketCapacity = SocketCapacity {
+    max: 1_024,
+    divisor: 16,
+};
 
 /// Maximum number of TCP clients. One namespace gets at most half.
-const CONNECTIONS_MAX: usize = 512;
+pub(super) const CONNECTIONS: SocketCapacity = SocketCapacity {
+    max: 512,
+    divisor: 32,
+};
 
 /// How long a TCP client may take to send a query or to read a response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -122,8 +128,8 @@ impl DnsServer {
             clients: options.clients,
             task_at: options.task_at,
             events: options.events,
-            forwards: ShareLimiter::new("forwarded DNS queries", FORWARDS_MAX, &handle),
-            connections: ShareLimiter::new("DNS connections", CONNECTIONS_MAX, &handle),
+            forwards: ShareLimiter::new("forwarded DNS queries", FORWARDS.get(), &handle),
+            connections: ShareLimiter::new("DNS connections", CONNECTIONS.get(), &handle),
             handle,
         };
         (Arc::new(server), options.tcp)

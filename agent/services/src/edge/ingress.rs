@@ -20,7 +20,7 @@ use self::secrets::IngressSecrets;
 use super::ambient::lock;
 use super::events::{REPEAT_INTERVAL, ServiceEventRecorder};
 use super::handle::ServicesHandle;
-use super::limiter::{ShareLimiter, SharePermit};
+use super::limiter::{ShareLimiter, SharePermit, SocketCapacity};
 use super::net::TaskScope;
 use super::watch::follow;
 use crate::ingress::IngressConfig;
@@ -37,15 +37,19 @@ mod backend;
 mod certificates;
 mod connection;
 mod forward;
+mod interim;
 mod pool;
 mod secrets;
 mod send;
 
 /// Maximum number of clients of both listeners. One namespace gets at most half.
-const CONNECTIONS_MAX: usize = 16_384;
+pub(super) const CONNECTIONS: SocketCapacity = SocketCapacity {
+    max: 16_384,
+    divisor: 8,
+};
 
 /// How many connections to backends there may be for each of those: HTTP/2 clients need several.
-const BACKENDS_PER_CONNECTION: usize = 2;
+pub(super) const BACKENDS_PER_CONNECTION: usize = 2;
 
 /// Maximum number of passwords that are hashed at a time. One namespace gets at most half.
 const PASSWORD_CHECKS_MAX: usize = 256;
@@ -101,7 +105,7 @@ pub fn run_ingress(
         }
         let (scope, _guard) = TaskScope::new();
         let context =
-            IngressContext::start(handle, scope, client.clone(), options, CONNECTIONS_MAX);
+            IngressContext::start(handle, scope, client.clone(), options, CONNECTIONS.get());
         Box::pin(follow(&client, |update| context.apply(update))).await;
     })
 }

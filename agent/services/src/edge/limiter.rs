@@ -2,12 +2,34 @@
 
 use std::sync::{Arc, Mutex};
 
+use rustix::process::{Resource, getrlimit};
+
 use super::ambient::lock;
 use super::handle::ServicesHandle;
 use crate::fair_share::{ShareHolder, ShareLedger};
 
 /// The reason of the event for a namespace that has its share.
 pub(super) const SHARE_EXCEEDED: &str = "FairShareExceeded";
+
+/// A capacity whose units hold file descriptors. The parts of all of them leave the agent a quarter of its limit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SocketCapacity {
+    pub(super) max: usize,
+    /// The capacity is at most the limit on open files divided by this.
+    pub(super) divisor: u64,
+}
+
+impl SocketCapacity {
+    /// Returns the capacity for this process.
+    pub(super) fn get(self) -> usize {
+        self.within(getrlimit(Resource::Nofile).current)
+    }
+
+    fn within(self, open_files_max: Option<u64>) -> usize {
+        let part = open_files_max.and_then(|limit| usize::try_from(limit / self.divisor).ok());
+        part.map_or(self.max, |part| part.min(self.max))
+    }
+}
 
 /// Bounds one kind of connection or query.
 #[derive(Debug)]
@@ -61,5 +83,26 @@ impl ShareLimiter {
 impl Drop for SharePermit {
     fn drop(&mut self) {
         lock(&self.shares).release(&self.holder);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{dns, ingress, proxy};
+
+    #[test]
+    fn the_shares_leave_the_agent_a_quarter_of_its_open_files() {
+        // Each capacity, and the descriptors of one unit.
+        let all = [
+            (ingress::CONNECTIONS, 1 + ingress::BACKENDS_PER_CONNECTION),
+            (proxy::CONNECTIONS, 2),
+            (dns::FORWARDS, 1),
+            (dns::CONNECTIONS, 1),
+        ];
+        let total = |limit| -> usize { all.iter().map(|(it, each)| it.within(limit) * each).sum() };
+        for limit in [1_024, 4_096, 65_536] {
+            assert!(total(Some(limit as u64)) <= limit * 3 / 4, "{limit}");
+        }
+        assert_eq!(total(Some(131_072)), total(None));
     }
 }

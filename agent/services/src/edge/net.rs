@@ -6,6 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use runtime::edge::kernel::dial::connect_for_task;
 pub(super) use runtime::edge::kernel::dial::connect_udp;
 use tokio::net::{TcpListener, TcpStream};
@@ -43,7 +45,22 @@ impl TaskScope {
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
-        tokio::spawn(self.0.child_token().run_until_cancelled_owned(task));
+        let (token, task) = (self.0.clone(), Box::pin(task));
+        tokio::spawn(async move { until_cancelled(&token, task).await });
+    }
+}
+
+/// Runs `work` until the token is cancelled. Unlike `run_until_cancelled`, it takes no lock for each poll.
+pub(super) async fn until_cancelled<T>(
+    token: &CancellationToken,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    // This polls a future only after that future has been woken.
+    let mut cancelled = FuturesUnordered::from_iter([token.cancelled()]);
+    tokio::select! {
+        biased;
+        _ = cancelled.next() => None,
+        output = work => Some(output),
     }
 }
 

@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::events::ServiceEventRecorder;
 use super::handle::ServicesHandle;
-use super::limiter::{ShareLimiter, SharePermit};
+use super::limiter::{ShareLimiter, SharePermit, SocketCapacity};
 use super::net::TaskScope;
 use crate::balancer::{EndpointBalancer, EndpointDemand};
 use crate::proxy::{FrontendKind, ProxyFrontend, frontends};
@@ -28,7 +28,10 @@ pub(super) mod udp;
 
 /// Maximum number of TCP connections and UDP flows of all listeners together. One namespace gets
 /// at most half.
-const CONNECTIONS_MAX: usize = 16_384;
+pub(super) const CONNECTIONS: SocketCapacity = SocketCapacity {
+    max: 16_384,
+    divisor: 8,
+};
 
 /// The backoff after a failure to listen. Its maximum is how long a takeover from a stopped agent
 /// on the same host can take.
@@ -100,7 +103,7 @@ async fn run(
     let mut subscription = handle.subscribe_when(RoutingTable::is_usable);
     let context = Arc::new(ProxyContext {
         warnings: ServiceEventRecorder::spawn(handle.clone(), client),
-        connections: ShareLimiter::new("proxy connections", CONNECTIONS_MAX, &handle),
+        connections: ShareLimiter::new("proxy connections", CONNECTIONS.get(), &handle),
         handle,
         node_ip: options.node_port_ip,
         scope,

@@ -198,9 +198,9 @@ async fn the_pods_of_a_namespace_have_one_share_of_the_resolvers() {
         }
     };
     let (outside, inside) = ("example.com A", "web.ns.svc.cluster.local A");
-    let pods = (1..=200).cycle().take(FORWARDS_MAX);
+    let pods = (1..=200).cycle().take(FORWARDS.get());
     let waiting: Vec<_> = pods.flat_map(|n| plan(outside, [127, 0, 1, n])).collect();
-    assert_eq!(waiting.len(), FORWARDS_MAX / 2);
+    assert_eq!(waiting.len(), FORWARDS.get().div_ceil(2));
     assert_eq!(plan(outside, [127, 0, 1, 201]).unwrap_err(), "SERVFAIL");
     assert_eq!(
         plan(inside, [127, 0, 1, 1]).unwrap_err(),

@@ -163,6 +163,7 @@ pub(super) async fn send_request(
                 settings: &rule.origin.settings,
                 pinned: None,
                 takes_trailers: false,
+                interim: None,
             }
         }
         (AuthHost::Named(_), _)

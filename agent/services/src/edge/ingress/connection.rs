@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+use super::interim::{InterimQueue, InterimStream};
 use super::{BACKEND_IDLE_TIMEOUT, IngressContext, forward};
 use crate::edge::ambient::lock;
 use crate::edge::idle_stream::{IdleLimitedStream, PeerWatch};
@@ -54,6 +55,7 @@ pub(super) struct IngressConnection {
     /// That of the client's address, until a request shows which namespace the connection is for.
     pub(super) permit: Mutex<SharePermit>,
     pub(super) closing: CancellationToken,
+    pub(super) interim: InterimQueue,
     watch: Arc<PeerWatch>,
 }
 
@@ -105,6 +107,7 @@ impl IngressContext {
             origin: ClientOrigin::new(ip, port, tls.is_some()),
             permit: Mutex::new(permit),
             closing: self.handle.listeners().closing.child_token(),
+            interim: InterimQueue::default(),
             watch: PeerWatch::new(BACKEND_IDLE_TIMEOUT + CLIENT_IDLE_MARGIN, None),
         });
         // An upgraded stream outlives `serve`, and keeps the permit.
@@ -128,6 +131,7 @@ impl IngressContext {
             client.closing.clone(),
             self.handle.listeners().closing.clone(),
         );
+        let stream = InterimStream::new(stream, client.interim.clone());
         let service = service_fn(move |request| {
             let (context, client) = (Arc::clone(&self), Arc::clone(&client));
             Box::pin(async move {
@@ -143,7 +147,10 @@ impl IngressContext {
             .max_header_list_size(HEAD_BYTES_MAX);
         let mut connection =
             Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-        if closing.run_until_cancelled(&mut connection).await.is_some() {
+        if net::until_cancelled(&closing, &mut connection)
+            .await
+            .is_some()
+        {
             return;
         }
         let is_stopping = stopping.is_cancelled();

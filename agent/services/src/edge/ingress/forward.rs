@@ -78,6 +78,7 @@ pub(super) async fn respond(
             own_response(reply)
         }
     };
+    connection.interim.finish().await;
     if let Some(ingress) = progress.rule.as_ref().map(|rule| &rule.origin) {
         if let Some(cors) = &ingress.settings.cors {
             policy::add_cors(cors, origin.as_ref(), response.headers_mut());
@@ -128,6 +129,7 @@ async fn forward(
     connection: &IngressConnection,
     progress: &mut RequestProgress,
 ) -> Result<Response<ResponseBody>, IngressReply> {
+    let interim = (request.version() == Version::HTTP_11).then_some(&connection.interim);
     let (mut head, body) = request.into_parts();
     let client_upgrade = head.extensions.remove::<OnUpgrade>();
     let length = if body.is_end_stream() {
@@ -164,6 +166,7 @@ async fn forward(
     let target = BackendTarget {
         pinned,
         takes_trailers: request.takes_trailers,
+        interim,
         ..target(context, main, canary)?
     };
     settings
@@ -360,6 +363,7 @@ pub(super) fn target<'a>(
         settings,
         pinned: None,
         takes_trailers: false,
+        interim: None,
     })
 }
 

@@ -17,6 +17,7 @@ use manifests::ingress::{BackendProtocol, IngressSettings};
 use tokio::time::timeout;
 
 use super::backend::{BackendConnection, BackendExchange, RequestBody, SendResult};
+use super::interim::InterimQueue;
 use super::pool::{BackendPool, EndpointConnections};
 use super::{BACKEND_IDLE_TIMEOUT, IngressContext};
 use crate::balancer::EndpointDemand;
@@ -76,6 +77,8 @@ pub(super) struct BackendTarget<'a> {
     /// The endpoint that the client's cookie names.
     pub(super) pinned: Option<u64>,
     pub(super) takes_trailers: bool,
+    /// Where informational responses go, if the client can get them.
+    pub(super) interim: Option<&'a InterimQueue>,
 }
 
 /// Tries again if nothing was sent, or if the request is idempotent and has at most a small body.
@@ -114,21 +117,21 @@ pub(super) async fn send(
             continue;
         };
         let again = || Either::Right(Full::new(kept.clone().unwrap_or_default()));
-        let request = Request::from_parts(head.clone(), unsent.take().unwrap_or_else(again));
+        let mut request = Request::from_parts(head.clone(), unsent.take().unwrap_or_else(again));
+        target
+            .interim
+            .inspect(|queue| queue.subscribe(&mut request));
         // Probing the endpoint helps only if another could take the request.
         let is_repeatable = kept.is_some() && target.route.endpoints.len() > 1;
         let mut failure =
             match exchange(&mut connection, request, idle_timeout, is_repeatable).await? {
                 Ok(response) => {
-                    let connection = Some(connection);
-                    return Ok((
-                        response,
-                        Box::new(BackendExchange {
-                            connection,
-                            home,
-                            lease,
-                        }),
-                    ));
+                    let exchange = BackendExchange {
+                        connection: Some(connection),
+                        home,
+                        lease,
+                    };
+                    return Ok((response, Box::new(exchange)));
                 }
                 Err(failure) => failure,
             };

@@ -23,6 +23,7 @@ use crate::edge::test_support::{
 use crate::fixtures::{ingress, list, service, slice, table};
 
 mod annotations;
+mod interim;
 
 /// An Ingress that sends `a.test` to the Service `web`.
 struct IngressRig {
@@ -36,7 +37,7 @@ struct IngressRig {
 
 impl IngressRig {
     async fn start(endpoints: &[u16]) -> Self {
-        Self::with_limit(endpoints, CONNECTIONS_MAX).await
+        Self::with_limit(endpoints, CONNECTIONS.max).await
     }
 
     async fn with_limit(endpoints: &[u16], connections_max: usize) -> Self {
@@ -402,7 +403,7 @@ async fn the_proxy_protocol_names_the_client_for_the_backend_and_the_log() {
         proxy_protocol: true,
         access_log: Some(log.clone()),
     };
-    let rig = IngressRig::with(&[port], CONNECTIONS_MAX, config).await;
+    let rig = IngressRig::with(&[port], CONNECTIONS.max, config).await;
     let mut client = rig.send("PROXY TCP4 198.51.100.7 192.0.2.1 ").await;
     write(
         &mut client,
