@@ -3,6 +3,7 @@
 pub(crate) mod compress;
 pub(crate) mod connection_limits;
 pub(crate) mod deadline_body;
+mod drained_body;
 pub(crate) mod http2;
 pub(crate) mod in_process_client;
 pub(crate) mod join_client;

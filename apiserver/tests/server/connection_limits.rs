@@ -1,4 +1,4 @@
-//! The per-address limit on unauthenticated connections.
+//! The per-address limit on unauthenticated connections, and what keeps a connection open.
 
 use apiserver::pki::CertSubject;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -58,5 +58,20 @@ async fn unauthenticated_connections_are_limited_per_address() {
     let again = async { while is_served(&anonymous, "").await.is_none() {} };
     tokio::time::timeout(TIMEOUT, again).await.unwrap();
     drop(known);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_stays_open_after_a_request_whose_body_was_not_read() {
+    let server = TestApiServer::start().await;
+    let body = " ".repeat(1 << 20);
+    let requests = format!(
+        "POST /api/v1/namespaces HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}\
+         {REQUEST}Connection: close\r\n\r\n",
+        body.len()
+    );
+    let agent = RawDialer::for_subject(&server, &CertSubject::Agent("a1".to_owned()));
+    let responses = agent.send_request(requests.as_bytes()).await;
+    assert_eq!(responses.codes(), [403, 200]);
     server.stop().await;
 }

@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connection_limits::{UnauthenticatedConnections, UnauthenticatedSlot};
+use super::drained_body::DrainedBody;
 use super::http2::{self, ConnectionHandler, ConnectionTimeouts};
 use super::socket_fetch;
 use super::upgrade::{ClientStream, ConnectionLease, UpgradableConnection};
@@ -249,9 +250,13 @@ impl ConnectionAcceptor {
         lease: ConnectionLease,
     ) {
         let stream = CoalescingStream::new(stream);
-        let unbuffered = stream.unbuffered();
+        let (unbuffered, body_timeout) = (stream.unbuffered(), self.limits.body_timeout);
         let service = service_fn(move |request: http::Request<Incoming>| {
-            let mut request = request.map(Body::new);
+            // Reading would make a client that waits for `100 Continue` send its body after all.
+            let mut request = match request.headers().contains_key(http::header::EXPECT) {
+                true => request.map(Body::new),
+                false => request.map(|body| Body::new(DrainedBody::new(body, body_timeout))),
+            };
             if request.headers().contains_key(UPGRADE) {
                 request.extensions_mut().insert(UpgradableConnection {
                     stream: unbuffered.clone(),

@@ -1,0 +1,73 @@
+//! The body of an HTTP/1 request that is read to its end even if the handler rejects the request. hyper would
+//! otherwise close the connection without notice, and the client's next request would get no response.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout_at};
+
+/// The connection of a larger rest is closed.
+const DRAINED_BYTES_MAX: usize = 4 << 20;
+
+pub(super) struct DrainedBody {
+    /// `None` once it has ended.
+    rest: Option<Incoming>,
+    deadline: Instant,
+}
+
+impl DrainedBody {
+    pub(super) fn new(body: Incoming, limit: Duration) -> Self {
+        Self {
+            rest: Some(body),
+            deadline: Instant::now() + limit,
+        }
+    }
+}
+
+impl Body for DrainedBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let Some(rest) = &mut self.rest else {
+            return Poll::Ready(None);
+        };
+        let frame = ready!(Pin::new(rest).poll_frame(cx));
+        self.rest.take_if(|_| !matches!(frame, Some(Ok(_))));
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.rest
+            .as_ref()
+            .map_or(SizeHint::with_exact(0), Incoming::size_hint)
+    }
+}
+
+impl Drop for DrainedBody {
+    fn drop(&mut self) {
+        let is_drained = |rest: &Incoming| {
+            !rest.is_end_stream() && rest.size_hint().lower() <= DRAINED_BYTES_MAX as u64
+        };
+        if let Some(rest) = self.rest.take().filter(is_drained)
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let mut rest = Limited::new(rest, DRAINED_BYTES_MAX);
+            runtime.spawn(timeout_at(self.deadline, async move {
+                while let Some(Ok(_)) = rest.frame().await {}
+            }));
+        }
+    }
+}
