@@ -143,7 +143,7 @@ async fn a_websocket_requires_the_watch_permission() {
     let path = format!("{MAPS}?watch=true&resourceVersion=999999999");
     let anonymous = RawDialer::with_certificate(&server, None);
     let admins = RawDialer::for_subject(&server, &CertSubject::Admin);
-    let evil = format!("{HELLO}Origin: https://evil.example\r\n");
+    let evil = format!("{HELLO}Origin: https://evil.example\r\nUser-Agent: Mozilla/5.0\r\n");
     let own = format!("{HELLO}Origin: https://localhost\r\nSec-WebSocket-Protocol: v1.x, v2.x\r\n");
     let half = HELLO.replace("13", "8");
     let list = MAPS.to_owned();

@@ -74,7 +74,8 @@ pub(crate) fn upgrade_request(request: &Request) -> Result<Option<WebSocketUpgra
 
 /// Prevents cross-site WebSocket hijacking. A browser lets any page open a WebSocket to any server
 /// and sends the user's client certificate automatically, but it reports the page's origin. A page
-/// that sends a token may connect, because it was given that token.
+/// that sends a token may connect, because it was given that token. Some libraries send an origin too.
+/// Every browser calls itself Mozilla, which a page cannot change for a WebSocket.
 pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), StatusError> {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return Ok(());
@@ -84,7 +85,10 @@ pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), StatusError> {
         .get(header::HOST)
         .and_then(|host| host.to_str().ok());
     let is_own = site.is_some_and(|(_, site)| host.is_some_and(|host| host == site));
-    match is_own || headers.contains_key(header::AUTHORIZATION) {
+    let is_browser = headers
+        .get(header::USER_AGENT)
+        .is_some_and(|it| it.as_bytes().starts_with(b"Mozilla/"));
+    match is_own || !is_browser || headers.contains_key(header::AUTHORIZATION) {
         true => Ok(()),
         false => Err(StatusError::forbidden_text(
             "a cross-origin WebSocket request requires a bearer token",
@@ -286,7 +290,13 @@ mod tests {
                 true,
             ),
         ] {
-            assert_eq!(check_origin(&headers(lines)).is_ok(), is_good, "{lines:?}");
+            assert!(check_origin(&headers(lines)).is_ok(), "{lines:?}");
+            let of_browser = [lines, &[("user-agent", "Mozilla/5.0")]].concat();
+            assert_eq!(
+                check_origin(&headers(&of_browser)).is_ok(),
+                is_good,
+                "{lines:?}"
+            );
         }
     }
 
