@@ -6,7 +6,7 @@ use objects::task_subresources::SESSION_SUBRESOURCES;
 use objects::user::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED};
 use registry::authorize::DISCOVERY_PATHS;
 use registry::plugins::host_permissions::{
-    AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED, USERS,
+    AGENT_USERS, CAPABILITIES, HOST_NETWORKS, HOST_PATHS, PRIVILEGED,
 };
 use registry::rbac::GROUP;
 use serde::Serialize;
@@ -182,7 +182,7 @@ fn framework_rules() -> Vec<Value> {
     let own = ["frameworks", "tasks", "offers"];
     vec![
         rule(&["stoa.dev"], &own, READ),
-        rule(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
+        rule(&["stoa.dev"], &[HOST_NETWORKS], &["use"]),
         rule(&["stoa.dev"], &["frameworks", "tasks"], WRITE),
         rule(
             &["stoa.dev"],
@@ -314,7 +314,7 @@ fn edit_rules() -> Vec<Value> {
             &["offers/accept", "offers/decline"],
             &["create"],
         ),
-        rule(&["stoa.dev"], &[HOST_NETWORKS, USERS], &["use"]),
+        rule(&["stoa.dev"], &[HOST_NETWORKS], &["use"]),
         rule(&["stoa.dev"], &exec_subresources(), &["create"]),
         rule(&[""], &["services/proxy"], READ),
         rule(&[""], &["services/proxy"], WRITE),

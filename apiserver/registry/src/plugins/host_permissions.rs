@@ -8,7 +8,7 @@ use manifests::kinds::{GROUP, TaskSpec, VERSION};
 use manifests::ports;
 use objects::user::RequestAttributes;
 
-use crate::kinds::task::pod_security::BASELINE_CAPABILITIES;
+use crate::kinds::task::pod_security::{BASELINE_CAPABILITIES, PREFIX};
 use crate::kinds::task::process;
 use crate::write::WriteContext;
 
@@ -24,11 +24,17 @@ pub const CAPABILITIES: &str = "capabilities";
 /// To run an image on the host's network.
 pub const HOST_NETWORKS: &str = "hostnetworks";
 
-/// To choose the user that an image runs as.
-pub const USERS: &str = "users";
-
 /// To run a command without an image as the agent's user, or as another user of the host.
 pub const AGENT_USERS: &str = "agentusers";
+
+/// What the level `privileged` allows without a permission, where a namespace has chosen it.
+pub(super) const HOST_ACCESS: [&str; 5] = [
+    AGENT_USERS,
+    CAPABILITIES,
+    HOST_NETWORKS,
+    HOST_PATHS,
+    PRIVILEGED,
+];
 
 /// Maximum number of findings in one message. A group may have thousands of members.
 const LISTED_MAX: usize = 20;
@@ -45,7 +51,11 @@ pub(super) fn missing_permissions(
         let denied = needs.filter(|(permission, _)| !may_use(namespace, context, permission));
         denied.map(move |(permission, field)| format!("{path}.{field} needs {permission}"))
     });
-    Some(denial(&join_findings(missing)?, namespace, context))
+    let denial = denial(&join_findings(missing)?, namespace, context);
+    Some(format!(
+        "{denial}. To give everyone who runs Pods there full access to the hosts, an administrator runs: \
+         kubectl label namespace {namespace} --overwrite {PREFIX}/enforce=privileged"
+    ))
 }
 
 /// Completes the findings to a message that says how the permissions are granted.
@@ -94,7 +104,7 @@ fn required_permissions(spec: &TaskSpec) -> BTreeMap<&'static str, String> {
         needs.push((CAPABILITIES, process.adds_beyond(is_common)));
         if process.image.is_some() {
             let network = ports::uses_host_network(spec).then(|| "network".to_owned());
-            needs.extend([(HOST_NETWORKS, network), (USERS, process.identity())]);
+            needs.push((HOST_NETWORKS, network));
         }
     }
     if spec.has_host_command() && !spec.runs_as_namespace_user() {
@@ -154,11 +164,8 @@ mod tests {
             ),
             (image(json!({})), ""),
             (image(json!({"network": {}})), "hostnetworks:network"),
-            (image(json!({"user": "root"})), "users:user"),
-            (
-                context(json!({"runAsUser": 0})),
-                "users:securityContext.runAsUser",
-            ),
+            (image(json!({"user": "root"})), ""),
+            (context(json!({"runAsUser": 0})), ""),
             (
                 context(json!({"capabilities": {"add": ["CAP_CHOWN", "kill"]}})),
                 "",
@@ -188,10 +195,9 @@ mod tests {
 
     #[test]
     fn mesos_settings_of_an_image_need_permissions() {
-        let own = json!({"hostPID": true, "ambientCapabilities": ["SETUID"]});
+        let own = json!({"hostPID": true});
         let spec = json!({"image": "i", "mesos": {"container": own}});
         let needs = required_permissions(&serde_json::from_value(spec).unwrap());
         assert_eq!(needs[PRIVILEGED], "mesos.container.hostPID");
-        assert_eq!(needs[USERS], "mesos.container.ambientCapabilities");
     }
 }

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Pod, SeccompProfile};
 use manifests::kinds::TaskSpec;
 use manifests::{codec, lifecycle};
-use objects::keys;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusError;
+use objects::{keys, metadata};
 use serde_json::Value;
 
-use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, PRIVILEGED};
+use super::host_permissions::{self, AGENT_USERS, CAPABILITIES, HOST_ACCESS, PRIVILEGED};
 use super::parent;
 use crate::authorize::is_superuser;
 use crate::kinds::task::pod_security::{self, PodSecurityLevel, PodSecurityLevels};
@@ -124,10 +124,8 @@ pub(super) fn check_template(
     spec: (&str, &TaskSpec),
 ) -> Result<(), StatusError> {
     let (namespace, specs) = (request.namespace(), &[spec]);
-    if let Some(text) = host_permissions::missing_permissions(namespace, request.context, specs) {
-        return Err(request.forbidden(&text));
-    }
     let levels = levels(request.staged, namespace);
+    check_permissions(request, &levels, specs)?;
     let found = violations(levels.enforce, &levels, specs)
         .or_else(|| violations(levels.warn, &levels, specs));
     request
@@ -180,9 +178,7 @@ pub(super) fn check_specs(
 ) -> Result<(), StatusError> {
     let (context, namespace) = (request.context, request.namespace());
     let levels = levels(request.staged, namespace);
-    if let Some(text) = host_permissions::missing_permissions(namespace, context, specs) {
-        return Err(request.forbidden(&text));
-    }
+    check_permissions(request, &levels, specs)?;
     if let Some(text) = violations(levels.audit, &levels, specs)
         && let Some(webhook_calls) = context.admission.webhook_calls
     {
@@ -197,6 +193,44 @@ pub(super) fn check_specs(
         violations(levels.warn, &levels, specs).map(|text| format!("would violate {text}"));
     request.warnings.extend(warning);
     Ok(())
+}
+
+/// Checks that whoever opens a namespace to the hosts has that access.
+///
+/// # Errors
+/// 403, listing the missing permissions.
+pub(crate) fn check_namespace(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let is_open = |namespace: &Value| {
+        let levels = PodSecurityLevels::from_namespace(namespace);
+        levels.waives_permissions && levels.enforce == PodSecurityLevel::Privileged
+    };
+    if !is_open(&request.object) || request.old.is_some_and(is_open) {
+        return Ok(());
+    }
+    let (name, context) = (metadata::text(&request.object, "name"), request.context);
+    let missing = HOST_ACCESS
+        .into_iter()
+        .filter(|permission| !host_permissions::may_use(name, context, permission));
+    match host_permissions::join_findings(missing.map(str::to_owned)) {
+        Some(missing) => {
+            let text = format!("the level privileged needs {missing}");
+            Err(request.forbidden(&host_permissions::denial(&text, name, context)))
+        }
+        None => Ok(()),
+    }
+}
+
+fn check_permissions(
+    request: &AdmissionAttributes<'_>,
+    levels: &PodSecurityLevels,
+    specs: &[(&str, &TaskSpec)],
+) -> Result<(), StatusError> {
+    if levels.waives_permissions {
+        return Ok(());
+    }
+    let missing =
+        host_permissions::missing_permissions(request.namespace(), request.context, specs);
+    missing.map_or(Ok(()), |text| Err(request.forbidden(&text)))
 }
 
 fn levels(staged: &mut StagedTxn, name: &str) -> PodSecurityLevels {

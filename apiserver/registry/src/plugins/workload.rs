@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use k8s_openapi::api::apps::v1::ControllerRevision;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use manifests::codec;
 use manifests::kinds::Author;
@@ -199,7 +199,13 @@ pub(crate) fn admit(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusE
         return Ok(());
     };
     let is_own = context.user.is_system() && context.on_behalf_of.is_none();
-    if old.is_some_and(|old| is_own || keeps_author(&old["spec"], &object["spec"])) {
+    // Anyone can make a Deployment adopt an idle ReplicaSet, so its controller starts none unchecked.
+    let is_started = |old: &Value| context.on_behalf_of.is_some() && old["spec"]["replicas"] == 0;
+    let is_same = |old: &Value| {
+        old["spec"] == object["spec"]
+            || !is_started(old) && keeps_author(&old["spec"], &object["spec"])
+    };
+    if old.is_some_and(|old| is_own || is_same(old)) {
         return Ok(());
     }
     record_author(staged, context, namespace, object);
@@ -254,8 +260,8 @@ fn record_author(
     staged.put(&key, record);
 }
 
-/// Returns true if a change only stops Pods, or adds copies of one that the workload runs already.
-/// An autoscaler or an operator can then scale a workload whose template it could not write.
+/// Returns true if a change only scales, restarts or pauses a workload. An autoscaler or an operator can
+/// then do that to a workload whose template it could not write.
 fn keeps_author(old: &Value, new: &Value) -> bool {
     let mut fields = [old, new]
         .into_iter()
@@ -263,9 +269,22 @@ fn keeps_author(old: &Value, new: &Value) -> bool {
         .flatten();
     fields.all(|(field, _)| {
         old[field] == new[field]
-            || matches!(&**field, "replicas" | "parallelism") && old[field] != 0
+            || matches!(&**field, "replicas" | "parallelism")
             || matches!(&**field, "paused" | "suspend") && new[field] == true
+            || field == "template" && without_restart(&old[field]) == without_restart(&new[field])
     })
+}
+
+/// Returns a template without the annotation of `kubectl rollout restart`.
+fn without_restart(template: &Value) -> Option<PodTemplateSpec> {
+    let mut template: PodTemplateSpec = codec::from_value(template).ok()?;
+    let annotations = template
+        .metadata
+        .get_or_insert_default()
+        .annotations
+        .get_or_insert_default();
+    annotations.remove("kubectl.kubernetes.io/restartedAt");
+    Some(template)
 }
 
 fn template_path(group: &str, plural: &str) -> Option<&'static str> {

@@ -101,6 +101,7 @@ const CHAIN: &[AdmissionStep] = &[
     (&[POOLS], Object, pool::check),
     (&[POOLS], Object, pool_access::check_pool_namespaces),
     (&[id_of::<Namespace>()], All, pool_access::check_namespace),
+    (&[id_of::<Namespace>()], All, security::check_namespace),
     (POOL_USERS, All, pool_access::check_use),
     (&[RESERVATIONS], All, pool_access::check_reservation_sources),
     (&[FRAMEWORKS], Object, framework::check_tolerations),

@@ -80,14 +80,16 @@ async fn a_template_needs_the_permissions_of_its_pods() {
         .await
         .unwrap();
     fixture.user = jane();
-    let restart = json!({"template": {"metadata": {"annotations": {"restarted": "now"}}}});
+    let annotated = |key: &str| json!({"template": {"metadata": {"annotations": {key: "now"}}}});
+
     for (subresource, spec, is_allowed) in [
-        ("", restart, false),
+        ("", annotated("other"), false),
+        ("", annotated("kubectl.kubernetes.io/restartedAt"), true),
         ("scale", json!({"replicas": 2}), true),
         ("", json!({"paused": true}), true),
         ("", json!({"paused": false}), false),
         ("scale", json!({"replicas": 0}), true),
-        ("scale", json!({"replicas": 1}), false),
+        ("scale", json!({"replicas": 1}), true),
     ] {
         let result = fixture
             .merge("deployments", "w", subresource, json!({"spec": spec}))
@@ -97,6 +99,20 @@ async fn a_template_needs_the_permissions_of_its_pods() {
             (!is_allowed).then_some(403),
             "{spec}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_privileged_namespace_grants_the_host_permissions() {
+    let mut fixture = fixture().await;
+    let level =
+        json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "privileged"}}});
+    for (user, expected) in [(jane(), Some(403)), (admin(), None)] {
+        fixture.user = user;
+        let labelled = fixture.merge("namespaces", "default", "", level.clone());
+        assert_eq!(labelled.await.err().map(|failure| failure.code()), expected);
+        let created = fixture.create_as(jane(), "daemonsets", workload("daemonsets", mounting()));
+        assert_eq!(created.await.err().map(|failure| failure.code()), expected);
     }
 }
 

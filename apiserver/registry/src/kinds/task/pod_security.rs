@@ -50,6 +50,8 @@ pub(crate) struct PodSecurityLevels {
     pub(crate) enforce: PodSecurityLevel,
     pub(crate) warn: PodSecurityLevel,
     pub(crate) audit: PodSecurityLevel,
+    /// Whether `enforce` alone decides about host access: in `kube-system`, and with the label `privileged`.
+    pub(crate) waives_permissions: bool,
     /// Each is `HOST`, `HOST:PORT` or `*`.
     pub(crate) uri_hosts: Vec<String>,
 }
@@ -70,6 +72,8 @@ impl PodSecurityLevels {
             enforce,
             warn,
             audit,
+            waives_permissions: namespace["metadata"]["name"] == "kube-system"
+                || label(namespace, "enforce") == "privileged",
             uri_hosts: hosts.map(|host| host.trim().to_owned()).collect(),
         }
     }

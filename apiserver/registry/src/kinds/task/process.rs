@@ -197,19 +197,16 @@ impl<'a> TaskProcessSpec<'a> {
     }
 
     /// The field that chooses its user or groups.
-    pub(crate) fn identity(&self) -> Option<String> {
+    fn identity(&self) -> Option<String> {
         let user = setting!(self, run_as_user, "runAsUser");
         let ids = user.or_else(|| setting!(self, run_as_group, "runAsGroup"));
         let has_groups =
             |task: &Security| task.fs_group.is_some() || !task.supplemental_groups.is_empty();
         let groups = self.shared().is_some_and(has_groups);
-        // With SETUID, the image's user could become any other.
-        let mesos = self.spec.mesos_container().filter(|_| self.image.is_some());
-        let ambient = mesos.is_some_and(|own| !own.ambient_capabilities.is_empty());
+
         ids.map(|(field, _)| field)
             .or_else(|| self.spec.user.as_ref().map(|_| "user".to_owned()))
             .or_else(|| groups.then(|| "securityContext".to_owned()))
-            .or_else(|| ambient.then(|| "mesos.container.ambientCapabilities".to_owned()))
     }
 
     /// Returns the field that requests root.
