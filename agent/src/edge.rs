@@ -8,6 +8,8 @@
 
 pub(crate) mod event_writer;
 
+pub(crate) mod kubelet_dirs;
+
 pub(crate) mod probe;
 
 pub(crate) mod service_network;

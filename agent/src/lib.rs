@@ -18,6 +18,7 @@
 pub mod task;
 
 mod cpu_average;
+
 mod edge;
 mod executor;
 mod failback;
@@ -25,6 +26,7 @@ mod finding;
 mod gpu;
 mod lifecycle;
 mod options;
+mod pod_stats;
 mod pressure;
 mod probe;
 mod volume;

@@ -7,7 +7,7 @@
 
 pub(crate) mod events;
 pub(crate) mod state;
-mod status;
+pub(crate) mod status;
 
 #[cfg(test)]
 mod tests;

@@ -57,6 +57,8 @@ pub struct Options {
     pub retention_ms: u64,
     /// How much of a task's output is kept.
     pub log_rotation: LogRotation,
+    /// Whether the logs of Pods are written to `/var/log/pods` even if no task mounts that.
+    pub export_pod_logs: bool,
     /// Disk space to keep free, capped at a tenth of the disk. While less space is free, the agent
     /// accepts no new tasks.
     pub keep_free_bytes: u64,
@@ -101,6 +103,7 @@ impl Default for Options {
             heartbeat_ms: 4_000,
             retention_ms: 3_600_000,
             log_rotation: LogRotation::default(),
+            export_pod_logs: false,
             keep_free_bytes: 1 << 30,
             csi_timeout: Duration::from_secs(120),
             registries: RegistryOptions::default(),

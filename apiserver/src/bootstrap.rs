@@ -23,6 +23,7 @@ use registry::kinds::pod::{PROCESS_RUNTIME, SYSTEM_PRIORITIES};
 use registry::rbac::GROUP;
 use registry::read::ReadRevision;
 use registry::staged_txn::StagedTxn;
+use registry::verbs::paired::node::LEASE_NAMESPACE;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
@@ -41,6 +42,7 @@ pub(crate) async fn ensure_system_objects(
 ) -> Result<(), StatusError> {
     let namespaces = PROTECTED
         .iter()
+        .chain(&[LEASE_NAMESPACE])
         .map(|name| operation("v1", "namespaces", name, &namespace(name)));
     let definitions = manifests::kinds::definition_texts().map(|text| {
         let body: Value = codec::from_str(text).expect("a definition is JSON");
@@ -66,7 +68,12 @@ pub(crate) async fn ensure_system_objects(
     let roles = roles::objects()
         .into_iter()
         .filter_map(|(plural, name, ours)| {
-            let present = view.get(&keys::object(GROUP, plural, None, &name));
+            let present = view.get(&keys::object(
+                GROUP,
+                plural,
+                ours["metadata"]["namespace"].as_str(),
+                &name,
+            ));
             let body = roles::reconcile(ours, present.as_ref().map(object::decode).as_ref())?;
             Some(operation(&format!("{GROUP}/v1"), plural, &name, &body))
         });
@@ -92,7 +99,10 @@ pub(crate) async fn ensure_system_objects(
 
 /// Returns an operation as text, because the trees of all definitions together take megabytes.
 fn operation(api_version: &str, resource: &str, name: &str, body: &Value) -> Box<RawValue> {
-    let operation = json!({"apiVersion": api_version, "resource": resource, "name": name, "verb": "apply", "body": body});
+    let mut operation = json!({"apiVersion": api_version, "resource": resource, "name": name, "verb": "apply", "body": body});
+    if let Some(namespace) = body["metadata"].get("namespace") {
+        operation["namespace"] = namespace.clone();
+    }
     to_raw_value(&operation).expect("a JSON value encodes")
 }
 

@@ -24,6 +24,8 @@ pub(crate) mod service_backends;
 
 pub(crate) mod webhooks;
 
+pub(crate) mod aggregation;
+
 pub(crate) mod connect;
 
 use std::sync::Arc;

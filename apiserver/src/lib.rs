@@ -68,6 +68,7 @@ mod service;
 
 pub mod backup;
 
+pub use edge::auth::oidc::OidcOptions;
 pub use edge::handlers::console::ConsoleFileFn;
 pub use edge::handlers::explanations::{ExplanationRequest, ExplanationSource};
 pub use edge::handlers::mesos_access::MesosAccessFn;

@@ -11,6 +11,8 @@ mod credential_files;
 mod dates;
 mod files;
 mod kubeconfig;
+
+pub(crate) mod keys;
 mod reloadable_tls;
 mod rotation;
 pub(crate) mod tls;

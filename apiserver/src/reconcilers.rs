@@ -5,6 +5,8 @@
 //! object to reconcile, and what they do depends on the current state alone. So they recover from a
 //! leader change, a failure or a gap in the history in the same way, with a full resync.
 
+mod api_services;
+
 mod certificates;
 
 mod definitions;
@@ -127,6 +129,7 @@ impl StoreReconcilers {
                 cas: ca.clone(),
                 issuer,
             }),
+            Box::new(api_services::ApiServiceReconciler(ca.clone())),
             Box::new(certificates::CsrSigner(ca)),
         ];
         Self::with_reconcilers(engine, all)

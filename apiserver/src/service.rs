@@ -85,6 +85,8 @@ pub struct Options {
     pub extra_sans: Vec<String>,
     /// A file of static tokens, as `kube-apiserver --token-auth-file` reads it.
     pub token_auth_file: Option<PathBuf>,
+    /// The OpenID Connect provider whose tokens are accepted.
+    pub oidc: Option<crate::OidcOptions>,
     /// The issuer URL of service account tokens; must be the same on all replicas.
     pub service_account_issuer: String,
     /// The Pod range of a new cluster.
@@ -121,6 +123,7 @@ impl Default for Options {
             learner: false,
             extra_sans: Vec::new(),
             token_auth_file: None,
+            oidc: None,
             service_account_issuer: crate::authn::issuer::DEFAULT_URL.to_owned(),
             encrypted_kinds: vec!["secrets".to_owned()],
             service_flags: ServiceRangeFlags::default(),

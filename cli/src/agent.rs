@@ -126,6 +126,9 @@ pub(crate) struct Args {
         value_name = "TIME"
     )]
     csi_timeout: Span,
+    /// Write the logs of Pods to /var/log/pods for a collector on the host. A Pod that mounts /var/log has the same effect
+    #[arg(long, env = "STOA_EXPORT_POD_LOGS")]
+    export_pod_logs: bool,
     #[command(flatten)]
     registries: registry::RegistryFlags,
     /// Stay outside the cluster network: tasks with their own network get addresses of this subnet,
@@ -385,6 +388,7 @@ fn options(args: Args) -> CliResult<::agent::Options> {
             file_bytes: args.log_file_size,
             files: args.log_files,
         },
+        export_pod_logs: args.export_pod_logs,
         keep_free_bytes: args.keep_free,
         csi_timeout: std::time::Duration::from_millis(args.csi_timeout.ms()),
         registries: args.registries.into_options(),

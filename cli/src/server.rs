@@ -9,6 +9,8 @@ mod mesos;
 mod readiness;
 mod startup;
 
+mod oidc;
+
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -224,6 +226,8 @@ pub(crate) struct Args {
     #[arg(long, env = "STOA_NO_IDLE_POLL")]
     no_idle_poll: bool,
     #[command(flatten)]
+    oidc: oidc::OidcFlags,
+    #[command(flatten)]
     audit: audit::Args,
     /// Sustained request rate limit per user; bursts may be twice as large [default: no limit]
     #[arg(long, env = "STOA_MAX_REQUESTS_PER_SECOND", value_name = "N")]
@@ -315,6 +319,7 @@ fn options(args: &Args) -> CliResult<apiserver::Options> {
         },
         extra_sans: args.sans.clone(),
         token_auth_file: args.token_auth_file.clone(),
+        oidc: args.oidc.clone().options()?,
         encrypted_kinds: args.sealed.clone(),
         service_account_issuer: args.service_account_issuer.clone(),
         service_flags: apiserver::ServiceRangeFlags {

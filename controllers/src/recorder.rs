@@ -154,7 +154,12 @@ impl EventBatcher {
             reason: record.reason,
             message: record.message,
         };
-        let (source, now) = (event_source(COMPONENT, None), ops::timestamp(now_ms));
+        // Exporters select the scheduler's Events by Kubernetes' name for it.
+        let component = match (record.kind, record.reason) {
+            ("Pod", "Scheduled" | "FailedScheduling" | "Preempted") => "default-scheduler",
+            _ => COMPONENT,
+        };
+        let (source, now) = (event_source(component, None), ops::timestamp(now_ms));
         let event = self.recorder.record(report, source, now)?;
         let verb = match event.count > Some(1) {
             true => TransactionVerb::Patch,

@@ -21,6 +21,36 @@ use crate::storage::{LOCAL_DRIVER, NO_PROVISIONER};
 /// On a claim: the agent of its first task, for which the volume is provisioned.
 pub const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
 
+/// On a claim that no agent can provision: the provisioner that is to. Older ones read the second key.
+pub const PROVISIONER_ANNOTATIONS: [&str; 2] = [
+    "volume.kubernetes.io/storage-provisioner",
+    "volume.beta.kubernetes.io/storage-provisioner",
+];
+
+/// The parameters that give a plugin the claim's name, its namespace, and the volume's name. Drivers name
+/// directories by them, so that without them all claims would share one.
+pub const METADATA_PARAMETERS: [&str; 3] = [
+    "csi.storage.k8s.io/pvc/name",
+    "csi.storage.k8s.io/pvc/namespace",
+    "csi.storage.k8s.io/pv/name",
+];
+
+/// The attributes that describe the task for which a volume is published, after [`RESERVED_PREFIX`].
+pub const TASK_ATTRIBUTES: [&str; 6] = [
+    "pod.name",
+    "pod.namespace",
+    "pod.uid",
+    "serviceAccount.name",
+    "ephemeral",
+    TOKENS_ATTRIBUTE,
+];
+
+/// The attribute with the tokens that a CSIDriver requests, after [`RESERVED_PREFIX`].
+pub const TOKENS_ATTRIBUTE: &str = "serviceAccount.tokens";
+
+/// On a VolumeAttachment: the driver's own attacher sets its status.
+pub const EXTERNAL_ATTACHER_ANNOTATION: &str = "stoa.dev/external-attacher";
+
 /// On a Volume, until its PersistentVolume exists: `namespace/name` of its claim.
 pub const PROVISIONING_ANNOTATION: &str = "stoa.dev/provisioning-for";
 
@@ -110,7 +140,7 @@ impl CsiVolumeSpec {
     }
 }
 
-/// Whether the provisioner of a StorageClass is a CSI driver.
+/// Whether the provisioner of a StorageClass is a CSI driver or an external provisioner.
 #[must_use]
 pub fn is_driver(provisioner: &str) -> bool {
     ![LOCAL_DRIVER, NO_PROVISIONER].contains(&provisioner)
@@ -123,15 +153,21 @@ pub fn driver_label(driver: &str) -> String {
 }
 
 /// Narrows the terms of which an agent must match one to the agents that have the driver. `None`
-/// means any agent.
+/// means any agent. A provisioner with a slash in its name is no CSI driver, and needs no plugin.
 #[must_use]
-pub fn with_driver(terms: Option<Vec<NodeSelectorTerm>>, driver: &str) -> Vec<NodeSelectorTerm> {
+pub fn with_driver(
+    terms: Option<Vec<NodeSelectorTerm>>,
+    driver: &str,
+) -> Option<Vec<NodeSelectorTerm>> {
+    if driver.contains('/') {
+        return terms;
+    }
     let mut terms = terms.unwrap_or_else(|| vec![NodeSelectorTerm::default()]);
     for term in &mut terms {
         let required = term.match_expressions.get_or_insert_default();
         required.push(requirement(driver_label(driver), "true".to_owned()));
     }
-    terms
+    Some(terms)
 }
 
 /// Returns the terms that select the agents in one of these topologies. `None` means any agent.

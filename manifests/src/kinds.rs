@@ -50,7 +50,7 @@ use kube::CustomResourceExt;
 pub use ability::{Ability, AbilitySet};
 pub use agent::{
     Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, HostDescription, Maintenance,
-    Reserved,
+    OUT_OF_SERVICE_TAINT, Reserved,
 };
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};
 pub use container::{Network, SandboxVolume, Security, TaskDnsPolicy, Volume};

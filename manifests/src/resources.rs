@@ -12,7 +12,7 @@ mod ratio;
 mod scalar_map;
 
 pub(crate) use bytes::suspicious_amount_warning;
-pub use exact::{ResourceShortfall, Resources, amount_text};
+pub use exact::{ResourceShortfall, Resources, amount_text, quantity_text};
 pub(crate) use list::Amount;
 pub use list::{ResourceEntryError, ResourceList};
 pub use quantity::{Milli, QuantityError};

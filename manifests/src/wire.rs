@@ -27,6 +27,19 @@ pub use shared_names::{
     ingress_conflicts, ingress_hosts,
 };
 
+/// The kubelet's page that lists the Pods of its node.
+pub const PODS_PAGE: &str = "/pods";
+
+/// The kubelet's pages that Stoa serves, each with the subresource of `nodes` that authorises it on the agent's port.
+pub const KUBELET_PAGES: [(&str, &str); 6] = [
+    ("/healthz", "proxy"),
+    ("/metrics", "metrics"),
+    ("/metrics/cadvisor", "metrics"),
+    ("/metrics/resource", "metrics"),
+    ("/stats/summary", "stats"),
+    (PODS_PAGE, "proxy"),
+];
+
 /// Body of `POST /apis/stoa.dev/v1/join`, authenticated by a bearer join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

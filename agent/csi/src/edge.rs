@@ -21,18 +21,18 @@ use crate::message::CsiCall;
 /// A plugin's message is cut to this length, because it is stored in the status of objects.
 const MESSAGE_CHARS_MAX: usize = 240;
 
-/// Calls the plugin whose socket is `csi.sock` in `dir`.
+/// Calls the plugin that listens on `socket`.
 ///
 /// # Errors
 /// The plugin is unavailable, returns an error, or does not respond within `limit`.
 pub async fn call<C: CsiCall>(
-    dir: &Path,
+    socket: &Path,
     request: C,
     limit: Duration,
 ) -> Result<C::Response, CsiError> {
     let mut request = Request::new(request);
     request.set_timeout(limit);
-    let response = timeout(limit, Box::pin(send(dir, request))).await;
+    let response = timeout(limit, Box::pin(send(socket, request))).await;
     let late = |_elapsed| Status::deadline_exceeded(format!("no response within {limit:?}"));
     response.map_err(late).flatten().map_err(|status| CsiError {
         method: C::METHOD,
@@ -41,11 +41,12 @@ pub async fn call<C: CsiCall>(
     })
 }
 
-async fn send<C: CsiCall>(dir: &Path, request: Request<C>) -> Result<C::Response, Status> {
+async fn send<C: CsiCall>(socket: &Path, request: Request<C>) -> Result<C::Response, Status> {
     let unavailable = |error: &dyn std::error::Error| Status::unavailable(error.to_string());
     // The address of a socket holds only 107 bytes.
-    let dir = File::open(dir).map_err(|error| unavailable(&error))?;
-    let socket = UnixStream::connect(format!("/proc/self/fd/{}/csi.sock", dir.as_raw_fd())).await;
+    let dir = File::open(socket.parent().unwrap_or(socket)).map_err(|error| unavailable(&error))?;
+    let name = socket.file_name().unwrap_or_default().display();
+    let socket = UnixStream::connect(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd())).await;
     let socket = TokioIo::new(socket.map_err(|error| unavailable(&error))?);
     let connected = http2::handshake(TokioExecutor::new(), socket).await;
     let (mut sender, connection) = connected.map_err(|error| unavailable(&error))?;

@@ -5,6 +5,7 @@
 mod controller;
 mod identity;
 mod node;
+mod registration;
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use prost::Message;
 pub use controller::*;
 pub use identity::*;
 pub use node::*;
+pub use registration::*;
 
 pub type StringMap = BTreeMap<String, String>;
 

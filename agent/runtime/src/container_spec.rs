@@ -8,6 +8,7 @@
 
 mod directives;
 mod from_task;
+mod hooks;
 mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ pub use self::directives::{
     ContainerDirective, ContainerHistory, ExitCodeRule, InstanceExit, InstanceExitCause,
     PlanOrigin, RestartRules, RestartScope, RunDirectives, UnhealthyInstance,
 };
+pub use self::hooks::{HookAction, HttpHook, LifecycleHooks};
 pub use self::policy::LifecyclePolicy;
 use super::confine::IsolationStep;
 use super::confine::rootfs::RootfsMount;
@@ -44,6 +46,9 @@ pub struct RunContainers {
     /// The PersistentVolume of each volume that is a claim of a CSI driver.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub csi_claims: BTreeMap<String, String>,
+    /// The volumes whose PersistentVolume has the source `local`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub local_claims: BTreeSet<String>,
     /// The task's ports, as allocated when the task was bound to its agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<ContainerPort>,
@@ -108,10 +113,10 @@ impl RunContainers {
         names.filter(stays).collect()
     }
 
-    /// Whether a CSI plugin provides the volume.
+    /// Whether the servers say how to mount the volume, as they do for CSI and NFS.
     #[must_use]
     pub fn is_csi(&self, volume: &Volume) -> bool {
-        volume.csi.is_some() || self.csi_claims.contains_key(&volume.name)
+        volume.csi.is_some() || volume.nfs.is_some() || self.csi_claims.contains_key(&volume.name)
     }
 
     /// Returns the name of the container that writes to a volume: the first main container with a
@@ -373,52 +378,6 @@ pub enum ProcessRestartPolicy {
     OnFailure,
     /// After every exit, like a sidecar.
     Always,
-}
-
-/// The lifecycle hooks of a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct LifecycleHooks {
-    /// The `postStart` hook. If the hook fails, the process is stopped.
-    pub started: Option<HookAction>,
-    /// The `preStop` hook. The time that it takes counts against the grace period.
-    pub stopping: Option<HookAction>,
-}
-
-/// What a lifecycle hook does.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, rename_all_fields = "camelCase")]
-pub enum HookAction {
-    /// Runs a command inside the container.
-    Command(Vec<String>),
-    /// Sends an HTTP GET from the Pod's network. Any response is a success.
-    Http(HttpHook),
-    /// Waits.
-    Sleep {
-        /// The duration, in milliseconds.
-        sleep_ms: u64,
-    },
-    /// Fails, because the hook's spec is unusable.
-    Invalid {
-        /// What is wrong.
-        problem: String,
-    },
-}
-
-/// The request of an `httpGet` hook.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct HttpHook {
-    /// Whether to use TLS. The certificate is not verified.
-    pub is_secure: bool,
-    /// A host name or an IP address.
-    pub host: String,
-    /// The port.
-    pub port: u16,
-    /// The path and query.
-    pub path: String,
-    /// Additional request headers.
-    pub headers: Vec<(String, String)>,
 }
 
 /// The supervisor's record of one process: `members/NAME.json`.

@@ -1,8 +1,10 @@
-//! The agent's HTTP API for logs, sandbox files and metrics, open only to the cluster's servers.
+//! The agent's HTTP API for logs, sandbox files and metrics, for the cluster's servers. Others get only the pages of
+//! `kubelet_access.rs`.
 //! They reach it through the agent's reverse tunnels (`sync/tunnels.rs`) or its HTTPS endpoint.
 //! Plain HTTP on the same port goes to `mesos_api.rs`.
 
 pub(crate) mod container;
+pub(crate) mod kubelet_access;
 pub(crate) mod logs;
 pub(crate) mod metrics;
 mod sandbox_files;
@@ -54,15 +56,28 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The organization (O) in server certificates.
 const SERVERS_GROUP: &str = "stoa:servers";
 
+/// Maximum number of connections of other clients than servers, and how long each may last. They need no
+/// certificate, and must not take the servers' connections.
+const OTHER_CONNECTIONS_MAX: usize = 256;
+const OTHER_CONNECTION_LIFETIME: Duration = Duration::from_secs(300);
+
+/// What the agent serves, by the client's certificate.
+#[derive(Clone, Debug)]
+pub(crate) struct AgentRouters {
+    pub(crate) servers: Router,
+    pub(crate) others: Router,
+}
+
 /// Serves forever. Each connection uses the TLS configuration that is current when it is accepted.
 /// Connections without TLS go to `plain`.
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-    router: Router,
+    router: AgentRouters,
     plain: mpsc::Sender<(TcpStream, SocketAddr)>,
 ) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let other_slots = Arc::new(Semaphore::new(OTHER_CONNECTIONS_MAX));
     loop {
         let Ok(slot) = slots.clone().acquire_owned().await else {
             return;
@@ -70,7 +85,8 @@ pub(crate) async fn serve(
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
-                let (router, plain) = (router.clone(), plain.clone());
+                let (router, plain, other_slots) =
+                    (router.clone(), plain.clone(), Arc::clone(&other_slots));
                 tokio::spawn(async move {
                     let mut first = [0];
                     let peeked = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first));
@@ -79,7 +95,9 @@ pub(crate) async fn serve(
                     } else if first != [TLS_HANDSHAKE] {
                         // A full queue closes the connection, so that the servers keep their slots.
                         let _full = plain.try_send((stream, peer));
-                    } else if let Err(error) = serve_connection(stream, acceptor, router).await {
+                    } else if let Err(error) =
+                        serve_connection(stream, acceptor, router, &other_slots).await
+                    {
                         debug!(%peer, %error, "connection failed");
                     }
                     drop(slot);
@@ -96,7 +114,8 @@ pub(crate) async fn serve(
 async fn serve_connection(
     stream: TcpStream,
     acceptor: TlsAcceptor,
-    router: Router,
+    routers: AgentRouters,
+    other_slots: &Semaphore,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
@@ -106,26 +125,21 @@ async fn serve_connection(
         .peer_certificates()
         .and_then(<[_]>::first);
     let is_server = certificate.is_some_and(|certificate| is_server_certificate(certificate));
-    // Only servers are authorized. Agents and users have certificates from the same CA, so a valid
-    // certificate is not enough.
-    let router = if is_server {
-        router
-    } else {
-        Router::new().fallback(forbidden)
+    // Agents and users have certificates from the same CA, so a valid certificate is not enough.
+    let (router, lifetime, _slot) = match is_server {
+        true => (routers.servers, Duration::MAX, None),
+        false => (
+            routers.others,
+            OTHER_CONNECTION_LIFETIME,
+            Some(other_slots.try_acquire().map_err(io::Error::other)?),
+        ),
     };
     let builder = Builder::new(TokioExecutor::new());
-    let service = TowerToHyperService::new(router);
     let served = builder
-        .serve_connection_with_upgrades(TokioIo::new(stream), service)
-        .await;
-    served.map_err(io::Error::other)
-}
-
-async fn forbidden() -> (StatusCode, &'static str) {
-    (
-        StatusCode::FORBIDDEN,
-        "only the cluster's servers may call the agent API\n",
-    )
+        .serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
+    tokio::time::timeout(lifetime, served)
+        .await?
+        .map_err(io::Error::other)
 }
 
 fn is_server_certificate(certificate: &[u8]) -> bool {

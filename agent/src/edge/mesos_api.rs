@@ -95,7 +95,7 @@ impl MesosAgentApi {
         self,
         listener: TcpListener,
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-        router: axum::Router,
+        router: super::http::AgentRouters,
     ) {
         let (divert, mut plain) = mpsc::channel(CONNECTIONS_MAX);
         let reviewer = Arc::clone(&self.reviewer);

@@ -36,6 +36,8 @@ pub(super) use self::setup::cgroup_suffix;
 use self::shutdown::AgentShutdown;
 use super::executor::objects::ExecutorObjects;
 use super::executor::{self, ExecutorEndpoint, ExecutorServer, ExecutorStreams};
+use super::http::kubelet_access;
+use super::http::logs::export;
 use super::mesos_api::MesosAgentApi;
 use super::prepare::RunPreparer;
 use super::pressure::PressureMonitor;
@@ -377,8 +379,11 @@ impl Service {
         (streams, published): (Arc<ExecutorStreams>, Arc<OnceLock<ExecutorObjects>>),
         (connected, preparer): (LazyClient, Arc<RunPreparer>),
     ) -> Result<(), AgentRunError> {
-        let mut tasks = JoinSet::new();
-        let servers = self.tracker.servers.clone();
+        let (mut tasks, servers) = (JoinSet::new(), self.tracker.servers.clone());
+        tasks.spawn(export::run(
+            self.data_dir.clone(),
+            self.options.export_pod_logs,
+        ));
         let enrolment = self.enrolment(&servers);
         let agent = self.registration(not_enforced)?;
         let routing = self.service_network_config(&preparer, &servers, &agent);
@@ -399,12 +404,8 @@ impl Service {
         let client = client::connect_with(tls_configs.client_config(), servers.clone());
         let client = connected.get_or_init(|| client).clone();
         let host = (self.data_dir.clone(), &self.options.supervisor[..]);
-        let mesos_api = MesosAgentApi::new(
-            host,
-            objects,
-            client.clone(),
-            (&self.options.name, &self.address),
-        );
+        let own = (&*self.options.name, &*self.address);
+        let mesos_api = MesosAgentApi::new(host, objects, client.clone(), own);
         let period_ms = self.options.heartbeat_ms;
         let inventory = Arc::new(InventoryUploader::open(
             self.data_dir.root(),
@@ -414,7 +415,8 @@ impl Service {
         let (name, tls) = (agent.name.clone(), tls_configs.client_config());
         let dialer = TunnelDialer::new(name, tls, router.clone(), http::CONNECTIONS_MAX);
         let tls = tls_configs.server_config();
-        tasks.spawn(mesos_api.serve_beside(self.listener, tls, router));
+        let routers = kubelet_access::routers(router, &client, &agent.name);
+        tasks.spawn(mesos_api.serve_beside(self.listener, tls, routers));
         let (ca_tx, ca_rx) = tokio::sync::watch::channel(String::new());
         tasks.spawn(enrolment.run_renewal(identity, client.clone(), tls_configs, ca_rx));
         tasks.spawn(dialer.run(servers.clone()));

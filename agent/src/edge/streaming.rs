@@ -11,6 +11,7 @@ pub(crate) mod direct;
 mod exec;
 mod forward;
 pub(crate) mod images;
+mod kubelet_stats;
 mod query;
 mod sockets;
 mod spdy;
@@ -91,7 +92,7 @@ struct StreamingClient {
 }
 
 /// Returns the router for the streaming and usage endpoints.
-pub(crate) fn router(data_dir: Arc<AgentDataDir>, supervisor: &[String]) -> Router {
+pub(crate) fn router(data_dir: Arc<AgentDataDir>, supervisor: &[String], node: &str) -> Router {
     let state = StreamingState::new(data_dir, supervisor);
     tokio::spawn(usage::keep_history(
         Arc::downgrade(&state.data_dir),
@@ -101,6 +102,7 @@ pub(crate) fn router(data_dir: Arc<AgentDataDir>, supervisor: &[String]) -> Rout
         .route("/v1/tasks/{uid}/{attempt}/{what}", get(handle_stream))
         .route("/v1/tasks/{uid}/{attempt}/sockets", get(sockets::handle))
         .route("/v1/usage", get(usage::handle))
+        .merge(kubelet_stats::router(node))
         .with_state(state)
 }
 
@@ -451,7 +453,7 @@ mod tests {
                 dir.write_pid(&started).unwrap();
             }
         }
-        let router = router(data_dir, &["/bin/true".to_owned()]);
+        let router = router(data_dir, &["/bin/true".to_owned()], "a1");
         let key = ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
         let protocol = |name| ("sec-websocket-protocol", name);
         for (path, headers, code, words) in [

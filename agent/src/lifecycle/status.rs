@@ -172,9 +172,19 @@ impl ContainerStatusView<'_> {
 
     /// Returns a `containerID`. Tools expect 64 hexadecimal digits after the scheme.
     fn instance_id(&self, instance: u32) -> String {
-        let key = format!("{}/{}/{instance}", self.pod_uid, self.container.spec.name);
-        format!("stoa://{:x}", Sha256::digest(key))
+        format!(
+            "stoa://{}",
+            container_id(self.pod_uid, &self.container.spec.name, instance)
+        )
     }
+}
+
+/// Returns the id of one start of a Pod's container.
+pub(crate) fn container_id(pod_uid: &str, container: &str, instance: u32) -> String {
+    format!(
+        "{:x}",
+        Sha256::digest(format!("{pod_uid}/{container}/{instance}"))
+    )
 }
 
 fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {

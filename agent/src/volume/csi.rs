@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use std::path::PathBuf;
+
 use csi::message::{self, CsiAccessMode, MountVolume, VolumeCapability};
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use manifests::kinds::{CsiPlugin, VolumeObject};
@@ -36,6 +38,12 @@ pub(crate) struct CsiRecord {
     pub(crate) driver: String,
     pub(crate) handle: String,
     pub(crate) may_be_staged: bool,
+    /// The staging path, if it is in the kubelet's directory.
+    pub(crate) staging: Option<PathBuf>,
+    /// Whether it is an NFS export, which the agent mounts without a plugin.
+    pub(crate) is_export: bool,
+    /// Whether the driver must publish it again regularly.
+    pub(crate) requires_republish: bool,
     /// The size to which the file system has been enlarged.
     pub(crate) expanded_bytes: Option<i64>,
     /// The runs that have, or wait for, the volume, by [`RunId`].
@@ -51,6 +59,15 @@ pub(crate) struct CsiUser {
     /// A name of the volume in the task's `volumes`.
     pub(crate) volume: String,
     pub(crate) publication: CsiPublication,
+    /// The target path, if it is in the kubelet's directory.
+    #[serde(default)]
+    pub(crate) target: Option<PathBuf>,
+    #[serde(default)]
+    pub(crate) pod_uid: Option<String>,
+    #[serde(default)]
+    pub(crate) is_writable: bool,
+    #[serde(default)]
+    pub(crate) fs_group: Option<u32>,
 }
 
 /// Whether a volume is published for a run.
@@ -122,6 +139,14 @@ pub(crate) fn next_step(
 }
 
 impl PluginDescription {
+    /// Takes the controller service from an instance that has only that.
+    pub(crate) fn add_controller(&mut self, other: Self) {
+        (self.controller, self.expansion) = (other.controller, other.expansion);
+        let own = &mut self.published;
+        (own.controller, own.separate_controller) = (true, true);
+        own.attach_required = other.published.attach_required;
+    }
+
     /// Returns how a volume is used. One with several access modes is used in the widest.
     pub(crate) fn capability(&self, volume: &PersistentVolumeSpec) -> VolumeCapability {
         let modes = volume.access_modes.as_deref().unwrap_or_default();
@@ -155,6 +180,10 @@ impl PluginDescription {
 pub(crate) fn is_read_only(volume: &PersistentVolumeSpec) -> bool {
     let modes = volume.access_modes.as_deref().unwrap_or_default();
     modes == ["ReadOnlyMany"]
+        || volume
+            .nfs
+            .as_ref()
+            .is_some_and(|it| it.read_only == Some(true))
         || volume
             .csi
             .as_ref()

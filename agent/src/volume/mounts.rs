@@ -19,6 +19,24 @@ pub(crate) fn mounts_below(table: &[u8], dir: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Whether mounts below `dir` propagate to other mount namespaces.
+pub(crate) fn is_shared(table: &[u8], dir: &Path) -> bool {
+    let mounts = table.split(|&byte| byte == b'\n').filter_map(|line| {
+        let mut fields = line.split(|&byte| byte == b' ');
+        let point = PathBuf::from(OsString::from_vec(unescape(fields.nth(4)?)));
+        let mut tags = fields.take_while(|field| *field != b"-");
+        dir.starts_with(&point).then(|| {
+            (
+                point.components().count(),
+                tags.any(|tag| tag.starts_with(b"shared:")),
+            )
+        })
+    });
+    mounts
+        .max_by_key(|(depth, _)| *depth)
+        .is_some_and(|(_, is_shared)| is_shared)
+}
+
 /// Decodes a field's octal escapes, such as `\040` for a space.
 fn unescape(field: &[u8]) -> Vec<u8> {
     let (mut out, mut rest) = (Vec::with_capacity(field.len()), field);
@@ -50,5 +68,10 @@ mod tests {
         let expected = ["/data/volumes/r/in side", "/data/volumes/r"];
         assert_eq!(found, expected.map(PathBuf::from));
         assert!(mounts_below(b"", Path::new("/")).is_empty());
+        let paths = ["/data", "/data/volumes/r/a", "/data/volumes/run"];
+        assert_eq!(
+            paths.map(|path| is_shared(table, Path::new(path))),
+            [false, true, false]
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! API discovery documents in the aggregated form (one response for all groups) and the legacy form
 //! (one per group version). `edge` serves them and adds ETags.
 
+pub mod extensions;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
 use serde_json::{Map, Value, json};
 
@@ -58,13 +60,14 @@ pub fn group_list(registry: &ResourceRegistry) -> Value {
     })
 }
 
-/// `/apis/GROUP`.
+/// `/apis/GROUP`, from the legacy form of `/apis`.
 #[must_use]
-pub fn group(registry: &ResourceRegistry, name: &str) -> Option<Value> {
-    let found = groups(registry)
-        .into_iter()
-        .find(|group| group.name == name)?;
-    let mut value = legacy_group(&found);
+pub fn group(list: &Value, name: &str) -> Option<Value> {
+    let mut value = list["groups"]
+        .as_array()?
+        .iter()
+        .find(|group| group["name"] == name)?
+        .clone();
     value["kind"] = "APIGroup".into();
     value["apiVersion"] = "v1".into();
     Some(value)
@@ -368,10 +371,10 @@ mod tests {
         let expected = ["widgets", "widgets/status", "others", "others/status"].map(Some);
         assert_eq!(names, expected);
         assert_eq!(
-            group(&registry, "g.io").unwrap()["preferredVersion"]["version"],
+            group(&group_list(&registry), "g.io").unwrap()["preferredVersion"]["version"],
             "v1"
         );
-        assert_eq!(group(&registry, "h.io"), None);
+        assert_eq!(group(&group_list(&registry), "h.io"), None);
         assert_eq!(resources(&registry, "g.io", "v2"), None);
         assert_eq!(group_list(&registry)["groups"].as_array().unwrap().len(), 1);
     }

@@ -2,6 +2,8 @@
 //! them, and kubectl learns from them that the server validates fields. `edge` serves and caches
 //! them.
 
+pub mod protobuf;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde_json::{Map, Value, json};
@@ -304,8 +306,12 @@ fn object_meta() -> Value {
             "creationTimestamp": time("CreationTimestamp is a timestamp of when the object was created."),
             "deletionTimestamp": time("When its deletion was requested."),
             "deletionGracePeriodSeconds": number("The seconds allowed for graceful termination."),
-            "finalizers": {
-                "type": "array", "items": {"type": "string"},
+            "selfLink": string_schema("Deprecated. The server does not set it."),
+            "managedFields": {
+                "type": "array", "items": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
+                "description": "Which client manages which fields.",
+            },
+            "finalizers": { "type": "array", "items": {"type": "string"},
                 "description": "Cleanup steps that must complete before the object is removed.",
             },
             "ownerReferences": owner_references(),

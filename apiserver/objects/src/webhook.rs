@@ -26,6 +26,8 @@ pub struct WebhookClientConfig {
     pub service: Option<WebhookService>,
     /// PEM certificates of the CAs to trust. If empty, the host's CAs are used.
     pub ca_bundle: Vec<u8>,
+    /// Whether it takes reviews only in the version `v1beta1`, which has the same fields.
+    pub is_beta: bool,
 }
 
 partial_structs! {
@@ -49,9 +51,44 @@ pub struct WebhookService {
 }
 
 impl WebhookClientConfig {
-    /// Parses a valid `clientConfig`.
+    /// Returns a review of the version `v1` as this webhook takes it.
     #[must_use]
-    pub fn parse(config: &Value) -> Self {
+    pub fn request(&self, mut review: Value) -> Value {
+        if self.is_beta {
+            review["apiVersion"] =
+                format!("{}beta1", review["apiVersion"].as_str().unwrap_or_default()).into();
+        }
+        review
+    }
+
+    /// Returns the response to that request in the version `v1`. One of `v1beta1` need not repeat the kind or
+    /// the uid, nor name its `patchType`.
+    #[must_use]
+    pub fn response(&self, request: &Value, body: Vec<u8>) -> Vec<u8> {
+        let review = self
+            .is_beta
+            .then(|| codec::from_slice::<Value>(&body).ok())
+            .flatten();
+        let Some(mut review) = review.filter(|it| it["response"].is_object()) else {
+            return body;
+        };
+        review["apiVersion"] = request["apiVersion"]
+            .as_str()
+            .unwrap_or_default()
+            .trim_end_matches("beta1")
+            .into();
+        review["kind"] = request["kind"].clone();
+        review["response"]["uid"] = request["request"]["uid"].clone();
+        if review["response"]["patch"].is_string() {
+            review["response"]["patchType"] = "JSONPatch".into();
+        }
+        review.to_string().into()
+    }
+
+    /// Parses a valid `clientConfig`. `has_v1` is whether the webhook lists that version of reviews.
+    #[must_use]
+    pub fn parse(config: &Value, has_v1: bool) -> Self {
+        let is_beta = !has_v1;
         let config: ClientConfigFields<'_> = partial::read(config);
         let ca_bundle = byte_fields::decode(&config.ca_bundle).unwrap_or_default();
         let Ok(reference) = codec::from_value::<ServiceReference>(&config.service) else {
@@ -59,6 +96,7 @@ impl WebhookClientConfig {
                 url: config.url.unwrap_or_default().to_owned(),
                 service: None,
                 ca_bundle,
+                is_beta,
             };
         };
         let (namespace, name) = (reference.namespace, reference.name);
@@ -72,6 +110,7 @@ impl WebhookClientConfig {
                 port,
             }),
             ca_bundle,
+            is_beta,
         }
     }
 }
@@ -187,5 +226,22 @@ fn check_url(url: &str, path: &str, causes: &mut Vec<StatusCause>) {
     }
     if let Some(query) = parsed.query() {
         wrong(query, "query parameters are not permitted in the URL");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_beta_webhook_need_not_repeat_the_uid() {
+        let beta = WebhookClientConfig::parse(&serde_json::json!({"url": "https://a"}), false);
+        let request = beta.request(
+            serde_json::json!({"apiVersion": "a.io/v1", "kind": "Review", "request": {"uid": "u"}}),
+        );
+        assert_eq!(request["apiVersion"], "a.io/v1beta1");
+        let response = beta.response(&request, br#"{"response": {"patch": "W10="}}"#.to_vec());
+        let expected = serde_json::json!({"apiVersion": "a.io/v1", "kind": "Review", "response": {"uid": "u", "patch": "W10=", "patchType": "JSONPatch"}});
+        assert_eq!(codec::from_slice::<Value>(&response).unwrap(), expected);
     }
 }

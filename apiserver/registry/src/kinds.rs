@@ -45,6 +45,8 @@ pub(crate) mod task;
 
 mod time;
 
+mod api_service;
+
 mod allocation;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, ReplicaSet, StatefulSet};
@@ -58,6 +60,7 @@ use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use manifests::validate::causes::{self, FieldCauses};
 
 use self::typed::{KindStrategy, STATUS};
@@ -125,6 +128,7 @@ pub(crate) const STRATEGIES: &[ResourceStrategy] = &[
     ResourceStrategy::typed::<CSINode>(),
     ResourceStrategy::typed::<CSIStorageCapacity>(),
     ResourceStrategy::typed::<VolumeAttachment>(),
+    ResourceStrategy::typed::<APIService>(),
 ];
 
 /// Returns the strategy of the resource with this group and plural. A kind whose schema has all its

@@ -1,5 +1,7 @@
 //! The default roles and bindings.
 
+mod extensions;
+
 use manifests::kinds::{KINDS, StoaKindInfo};
 use objects::registry::builtin::pod::METRICS_GROUP;
 use objects::task_subresources::SESSION_SUBRESOURCES;
@@ -123,10 +125,14 @@ pub(crate) fn objects() -> Vec<(&'static str, String, Value)> {
     let bindings = bindings()
         .into_iter()
         .map(|binding| ("clusterrolebindings", binding));
-    let named = roles.chain(bindings).map(|(plural, object)| {
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        (plural, name.to_owned(), object)
-    });
+    let reader = ("roles", extensions::authentication_reader());
+    let named = roles
+        .chain(bindings)
+        .chain([reader])
+        .map(|(plural, object)| {
+            let name = object["metadata"]["name"].as_str().unwrap_or_default();
+            (plural, name.to_owned(), object)
+        });
     named.collect()
 }
 
@@ -167,6 +173,7 @@ fn roles() -> Vec<Value> {
         role("system:aggregate-to-view", &["view"], &view_rules()),
     ];
     roles.extend(system_roles());
+    roles.extend(extensions::cluster_roles());
     roles.push(role(MESOS, &[], &framework_rules()));
     let host = [AGENT_USERS, CAPABILITIES, HOST_PATHS, PRIVILEGED];
     let host = rule(&["stoa.dev"], &host, &["use"]);

@@ -7,6 +7,7 @@ pub(crate) mod cert_rotation;
 pub(crate) mod console_sessions;
 pub(crate) mod header_checks;
 pub(crate) mod join_tokens;
+pub(crate) mod oidc;
 pub(crate) mod reauthorizer;
 pub(crate) mod token_auth;
 pub(crate) mod token_file;

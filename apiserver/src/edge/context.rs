@@ -144,6 +144,9 @@ pub(crate) struct ApiContext {
     /// Unset if the history is disabled.
     pub(crate) usage_history: OnceLock<UsageHistoryHandle>,
     pub(crate) explanations: Option<ExplanationRoutes>,
+    pub(crate) extensions: super::handlers::aggregation::ExtensionStates,
+    /// Held during the renewal of a Node's Lease.
+    pub(crate) lease_renewal: Arc<tokio::sync::Mutex<()>>,
     documents: Mutex<Option<Arc<Documents>>>,
     servers: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
@@ -157,8 +160,8 @@ pub(crate) struct Documents {
     pub(crate) groups: Bytes,
     registry: Arc<ResourceRegistry>,
     openapi: OnceLock<Vec<OpenApiDocument>>,
-    /// Built on first use, because few clients read it.
-    pub(crate) openapi_v2: OnceLock<Bytes>,
+    /// In JSON and in protobuf. Built on first use, because few clients read it.
+    pub(crate) openapi_v2: [OnceLock<Bytes>; 2],
 }
 
 impl Documents {
@@ -204,6 +207,8 @@ impl ApiContext {
             mesos_access: OnceLock::new(),
             usage_history: OnceLock::new(),
             explanations: None,
+            lease_renewal: Arc::default(),
+            extensions: Default::default(),
             documents: Mutex::new(None),
             servers: tokio::sync::Mutex::new(None),
         }
@@ -270,7 +275,7 @@ impl ApiContext {
             hash: registry.hash(),
             core: order::to_json_line(&discovery::aggregated(&registry, true)),
             groups: order::to_json_line(&discovery::aggregated(&registry, false)),
-            openapi_v2: OnceLock::new(),
+            openapi_v2: Default::default(),
             openapi: OnceLock::new(),
             registry,
         });

@@ -13,11 +13,14 @@ pub(crate) mod explanations;
 pub(crate) mod health;
 mod ingress_secrets;
 
+pub(crate) mod aggregation;
 pub(crate) mod inventory;
 pub(crate) mod join;
 mod manifest_review;
 pub(crate) mod mesos_access;
 pub(crate) mod metrics;
+mod node_lease;
+mod node_proxy;
 mod overview;
 mod pod_container;
 mod pod_proxy;

@@ -22,7 +22,7 @@ use super::auth::{browser_checks, console_sessions, header_checks, token_auth};
 use super::context::ApiContext;
 use super::handlers::metrics::RequestLabels;
 use super::handlers::{
-    console, discovery_docs, health, join, metrics, resources, snapshot, token_request,
+    aggregation, console, discovery_docs, health, join, metrics, resources, snapshot, token_request,
 };
 use super::transport::connection_limits::UnauthenticatedSlot;
 use super::transport::request_info::{self, PathTarget};
@@ -356,7 +356,7 @@ async fn dispatch(
 
 /// Handles non-resource paths. Only GET and HEAD are allowed.
 async fn handle_non_resource(
-    context: &ApiContext,
+    context: &Arc<ApiContext>,
     user: Option<&User>,
     target: PathTarget,
     head: &http::request::Parts,
@@ -389,11 +389,29 @@ async fn handle_non_resource(
         PathTarget::Metrics => metrics::metrics(context).await,
         PathTarget::OpenId => token_request::discovery(context),
         PathTarget::OpenIdKeys => token_request::key_set(context),
-        PathTarget::CoreVersions => discovery_docs::groups(context, true, headers)?,
-        PathTarget::Groups => discovery_docs::groups(context, false, headers)?,
-        PathTarget::Group(name) => discovery_docs::group(context, &name),
+        PathTarget::CoreVersions => discovery_docs::groups(context, (true, &[]), headers)?,
+        PathTarget::Groups => discovery_docs::groups(
+            context,
+            (false, &aggregation::versions(context, user).await),
+            headers,
+        )?,
+        PathTarget::Group(name) => {
+            discovery_docs::group(context, &name, &aggregation::versions(context, user).await)
+        }
         PathTarget::Resources(group, version) => {
-            discovery_docs::resources(context, &group, &version)
+            match context.engine.extension_server(&group, &version).zip(user) {
+                Some((server, user)) => {
+                    let request = Request::from_parts(head.clone(), Body::empty());
+                    Box::pin(aggregation::forward(
+                        context,
+                        &server,
+                        (user, None),
+                        request,
+                    ))
+                    .await?
+                }
+                None => discovery_docs::resources(context, &group, &version),
+            }
         }
         PathTarget::OpenApiV2 => discovery_docs::openapi_v2(context, headers),
         PathTarget::OpenApi => discovery_docs::openapi_index(context, headers),

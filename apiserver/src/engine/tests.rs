@@ -33,6 +33,7 @@ mod mutations;
 
 mod naming;
 
+mod nodes;
 mod non_pod_tasks;
 
 mod offers;

@@ -29,6 +29,10 @@ use tokio::sync::Semaphore;
 use super::ApiEngine;
 use super::service_backends::{self, PortForwarder};
 use crate::ambient;
+use crate::pki::keys::FrontProxyCerts;
+use client::edge::dialler::AcceptAnyCertificate;
+use hyper::body::Incoming;
+use objects::webhook::WebhookService;
 
 /// Maximum number of concurrent calls on one replica. Further calls wait, and the wait counts
 /// towards their timeout.
@@ -49,14 +53,23 @@ const SYSTEM_ROOTS: [&str; 3] = [
 
 type WebhookHttpClient = legacy::Client<HttpsConnector<WebhookConnector>, Full<Bytes>>;
 
-/// Calls webhooks. Cloning is cheap.
+/// How a peer is verified, and what it is shown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CallTls {
+    /// The CAs to trust in PEM, or empty for the host's. `None` accepts any certificate.
+    pub(super) roots: Option<Vec<u8>>,
+    /// The key from which the front proxy's certificate is derived, if that is shown.
+    pub(super) front_proxy_of: Option<String>,
+}
+
+/// Calls webhooks, and the other servers that administrators configure. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct WebhookClient(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     slots: Semaphore,
-    clients: Mutex<BTreeMap<(Vec<u8>, WebhookRoute), WebhookHttpClient>>,
+    clients: Mutex<BTreeMap<(CallTls, WebhookRoute), WebhookHttpClient>>,
     /// Holds the Services and their endpoints.
     store: ReplicatedStore,
     forwarder: OnceLock<Arc<dyn PortForwarder>>,
@@ -66,6 +79,18 @@ impl ApiEngine {
     /// Lets calls to webhooks in Pods go through their agents.
     pub(crate) fn set_port_forwarder(&self, forwarder: Arc<dyn PortForwarder>) {
         self.webhooks.0.forwarder.get_or_init(|| forwarder);
+    }
+
+    /// Reads a document over HTTPS. `roots` is as in [`CallTls`].
+    pub(crate) async fn fetch(&self, url: &str, roots: &[u8]) -> Result<Bytes, String> {
+        let request = Request::get(url)
+            .body(Full::default())
+            .map_err(|error| error.to_string())?;
+        let tls = CallTls {
+            roots: Some(roots.to_owned()),
+            front_proxy_of: None,
+        };
+        read_body(self.webhooks.send(None, &tls, request).await?).await
     }
 }
 
@@ -108,11 +133,15 @@ impl WebhookClient {
     async fn call(&self, call: &WebhookCall) -> Result<review::AdmissionResponse, String> {
         let hook = &call.hook;
         let uid = uid();
-        let request_body = review::review(&call.request, &uid);
+        let request_body = hook.client.request(review::review(&call.request, &uid));
         let response = self.post(&hook.client, hook.timeout_s, &request_body).await;
         let body = response.map_err(|problem| format!("failed to call webhook: {problem}"))?;
-        review::parse_response(&body, &uid, call.mutating)
-            .map_err(|problem| format!("received invalid webhook response: {problem}"))
+        review::parse_response(
+            &hook.client.response(&request_body, body.into()),
+            &uid,
+            call.mutating,
+        )
+        .map_err(|problem| format!("received invalid webhook response: {problem}"))
     }
 
     /// Calls a webhook to convert objects to another version.
@@ -129,14 +158,19 @@ impl WebhookClient {
             return Ok(Vec::new());
         };
         let uid = uid();
-        let request_body = conversion::review(objects, to, &uid);
+        let request_body = webhook.request(conversion::review(objects, to, &uid));
         let response = self
             .post(webhook, conversion::TIMEOUT_S, &request_body)
             .await;
         let body = response.map_err(|problem| {
             conversion::conversion_error(first, &format!("failed: {problem}"))
         })?;
-        conversion::parse_response(&body, &uid, objects, to)
+        conversion::parse_response(
+            &webhook.response(&request_body, body.into()),
+            &uid,
+            objects,
+            to,
+        )
     }
 
     /// Posts a review and returns the response body.
@@ -163,16 +197,29 @@ impl WebhookClient {
     ) -> Result<Bytes, String> {
         let slot = self.0.slots.acquire().await;
         let _slot = slot.map_err(|closed| closed.to_string())?;
-        let (review, mut failures) = (Bytes::from(review.to_string()), Vec::new());
-        for route in self.routes(config)? {
-            let request = Request::post(url)
-                .header(header::CONTENT_TYPE, "application/json")
-                .header(header::ACCEPT, "application/json")
-                .body(Full::new(review.clone()))
-                .map_err(|error| error.to_string())?;
-            let client = self.client(&config.ca_bundle, route)?;
-            match client.request(request).await {
-                Ok(response) => return read_body(response).await,
+        let request = Request::post(url)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::ACCEPT, "application/json")
+            .body(Full::from(review.to_string()))
+            .map_err(|error| error.to_string())?;
+        let tls = CallTls {
+            roots: Some(config.ca_bundle.clone()),
+            front_proxy_of: None,
+        };
+        read_body(self.send(config.service.as_ref(), &tls, request).await?).await
+    }
+
+    /// Sends a request to an endpoint of the Service, or else to the host of its URL.
+    pub(super) async fn send(
+        &self,
+        service: Option<&WebhookService>,
+        tls: &CallTls,
+        request: Request<Full<Bytes>>,
+    ) -> Result<http::Response<Incoming>, String> {
+        let mut failures = Vec::new();
+        for route in self.routes(service)? {
+            match self.client(tls, route)?.request(request.clone()).await {
+                Ok(response) => return Ok(response),
                 Err(error) if error.is_connect() => failures.push(error_chain(&error)),
                 Err(error) => return Err(error_chain(&error)),
             }
@@ -182,8 +229,8 @@ impl WebhookClient {
 
     /// Returns the routes to try. An agent reaches only what listens on its task's loopback address,
     /// so the endpoint's own address comes next.
-    fn routes(&self, config: &WebhookClientConfig) -> Result<Vec<WebhookRoute>, String> {
-        let Some(service) = &config.service else {
+    fn routes(&self, service: Option<&WebhookService>) -> Result<Vec<WebhookRoute>, String> {
+        let Some(service) = service else {
             return Ok(vec![WebhookRoute::Url]);
         };
         let (name, port) = (
@@ -202,18 +249,18 @@ impl WebhookClient {
     }
 
     /// The client that trusts these roots, and connects along this route.
-    fn client(&self, bundle: &[u8], route: WebhookRoute) -> Result<WebhookHttpClient, String> {
+    fn client(&self, tls: &CallTls, route: WebhookRoute) -> Result<WebhookHttpClient, String> {
         let mut clients = self
             .0
             .clients
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let key = (bundle.to_owned(), route.clone());
+        let key = (tls.clone(), route.clone());
         if let Some(client) = clients.get(&key) {
             return Ok(client.clone());
         }
         let forwarder = self.0.forwarder.get().cloned();
-        let client = build_client(bundle, WebhookConnector { route, forwarder })?;
+        let client = build_client(tls, WebhookConnector { route, forwarder })?;
         if clients.len() >= CLIENTS_MAX {
             // Running calls keep their own clients.
             clients.clear();
@@ -223,7 +270,7 @@ impl WebhookClient {
     }
 }
 
-async fn read_body(response: http::Response<hyper::body::Incoming>) -> Result<Bytes, String> {
+pub(super) async fn read_body(response: http::Response<Incoming>) -> Result<Bytes, String> {
     let code = response.status();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
         .collect()
@@ -240,13 +287,27 @@ fn uid() -> String {
     uid.into_uuid().to_string()
 }
 
-fn build_client(bundle: &[u8], tcp: WebhookConnector) -> Result<WebhookHttpClient, String> {
+fn build_client(peer: &CallTls, tcp: WebhookConnector) -> Result<WebhookHttpClient, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots(bundle)?)
-        .with_no_client_auth();
+        .map_err(|error| error.to_string())?;
+    let tls = match &peer.roots {
+        Some(bundle) => tls.with_root_certificates(roots(bundle)?),
+        None => tls
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate)),
+    };
+    let tls = match &peer.front_proxy_of {
+        Some(ca_key) => {
+            let with_certificate = || -> Result<_, tower::BoxError> {
+                let own = FrontProxyCerts::derive(ca_key)?.client;
+                Ok(tls.with_client_auth_cert(own.chain()?, own.private_key()?)?)
+            };
+            with_certificate().map_err(|error| error.to_string())?
+        }
+        None => tls.with_no_client_auth(),
+    };
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(tls)
         .https_only()

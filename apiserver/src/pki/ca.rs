@@ -223,7 +223,11 @@ impl ClusterCa {
         sans: &[String],
         now_s: u64,
     ) -> Result<CertAndKey, PkiError> {
-        let key = KeyPair::generate().map_err(failed_to("make a key"))?;
+        let key = match matches!(subject, CertSubject::Admin) {
+            true => super::keys::generate_rsa(),
+            false => KeyPair::generate(),
+        };
+        let key = key.map_err(failed_to("make a key"))?;
         let params = leaf_params(subject, sans, now_s, key.public_key_raw())?;
         let certificate = params
             .signed_by(&key, &self.issuer()?)

@@ -6,9 +6,10 @@ use std::borrow::Cow;
 use futures::FutureExt;
 use objects::status::StatusError;
 use objects::{keys, metadata, object};
-use serde_json::json;
+use serde_json::{Value, json};
 use store::StoreView;
 
+use super::api_services::{AUTHENTICATION_CONFIG_MAP, authentication_data};
 use super::{ObservedChange, ReconcileFuture, StoreReconciler, names_of, put};
 use crate::call::RequestVerb;
 use crate::engine::ApiEngine;
@@ -32,7 +33,7 @@ impl StoreReconciler for NamespaceDefaultsReconciler {
         let namespace = match (parts.group, parts.plural, parts.name) {
             ("", "namespaces", name) if !change.is_removed => Some(name),
             ("", ACCOUNTS, DEFAULT_ACCOUNT) if change.is_removed => parts.namespace,
-            ("", CONFIG_MAPS, ROOT_CA_CONFIG_MAP) => parts.namespace,
+            ("", CONFIG_MAPS, ROOT_CA_CONFIG_MAP | AUTHENTICATION_CONFIG_MAP) => parts.namespace,
             _ => None,
         };
         namespace.map(Cow::from)
@@ -73,30 +74,32 @@ impl NamespaceDefaultsReconciler {
             )
             .await?;
         }
+        if namespace == "kube-system" {
+            let data = authentication_data(&self.0)?;
+            ensure_config_map(engine, (namespace, AUTHENTICATION_CONFIG_MAP), data).await?;
+        }
         let data = json!({"ca.crt": self.0.certificate_pem()});
-        let root = own(CONFIG_MAPS, ROOT_CA_CONFIG_MAP)
-            .map(|item| object::decode(&engine.vault().open(item)));
-        let (verb, root) = match root {
-            Some(root) if root["data"] == data => return Ok(()),
-            Some(mut root) => {
-                root["data"] = data;
-                (RequestVerb::Update, root)
-            }
-            None => {
-                let metadata = json!({"name": ROOT_CA_CONFIG_MAP});
-                let root = json!({
-                    "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data,
-                });
-                (RequestVerb::Create, root)
-            }
-        };
-        put(
-            engine,
-            verb,
-            ("", CONFIG_MAPS, None),
-            Some(namespace),
-            &root,
-        )
-        .await
+        ensure_config_map(engine, (namespace, ROOT_CA_CONFIG_MAP), data).await
     }
+}
+
+async fn ensure_config_map(
+    engine: &ApiEngine,
+    (namespace, name): (&str, &str),
+    data: Value,
+) -> Result<(), StatusError> {
+    let stored = engine
+        .store()
+        .view()
+        .get(&keys::object("", CONFIG_MAPS, Some(namespace), name));
+    let (verb, mut map) = match stored.map(|item| object::decode(&engine.vault().open(item))) {
+        Some(map) if map["data"] == data => return Ok(()),
+        Some(map) => (RequestVerb::Update, map),
+        None => (
+            RequestVerb::Create,
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}),
+        ),
+    };
+    map["data"] = data;
+    put(engine, verb, ("", CONFIG_MAPS, None), Some(namespace), &map).await
 }

@@ -19,6 +19,7 @@ use crate::ambient;
 use crate::authn::issuer::Issuer;
 use crate::authn::jws::Signer;
 use crate::edge::auth::cert_rotation::signers;
+use crate::edge::auth::oidc::OidcVerifier;
 use crate::edge::auth::token_auth::TokenAuthenticator;
 use crate::edge::auth::token_file::TokenFile;
 use crate::edge::transport::join_client;
@@ -164,11 +165,10 @@ pub(super) fn authenticator(
     let url = options.service_account_issuer.clone();
     let issuer = Issuer::new(url, Signer::from_pkcs8(&trust.issuing.key_der()?));
     issuer.replace_keys(signers(trust)?, trust.retired.clone());
-    Ok(TokenAuthenticator::new(
-        trust.clone().into(),
-        issuer,
-        file.transpose()?,
-    ))
+    let mut authenticator =
+        TokenAuthenticator::new(trust.clone().into(), issuer, file.transpose()?);
+    authenticator.oidc = options.oidc.clone().map(OidcVerifier::new);
+    Ok(authenticator)
 }
 
 pub(super) fn issue_join_token(cas: &CaSet, role: JoinRole, now_s: u64) -> String {

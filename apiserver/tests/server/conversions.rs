@@ -544,8 +544,8 @@ fn invalid_configs() -> [(&'static str, Value, &'static str); 8] {
         ),
         (
             "/conversionReviewVersions",
-            json!(["v1beta1"]),
-            "spec.conversion.conversionReviewVersions: Invalid value: [\"v1beta1\"]: must include at least one of v1",
+            json!(["v2"]),
+            "spec.conversion.conversionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, v1beta1",
         ),
         (
             "/conversionReviewVersions",

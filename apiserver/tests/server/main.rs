@@ -13,6 +13,7 @@ mod console_sessions;
 mod conversions;
 mod events;
 mod exec;
+mod extensions;
 mod fair_queueing;
 mod frames;
 mod hostile;

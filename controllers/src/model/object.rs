@@ -279,6 +279,16 @@ impl CachedAgent {
         self.csi_plugins.iter().find(|one| one.driver == driver)
     }
 
+    /// Whether an operator has declared that the host is switched off.
+    #[must_use]
+    pub(crate) fn is_out_of_service(&self) -> bool {
+        !self.is_ready()
+            && self
+                .taints
+                .iter()
+                .any(|it| it.key == manifests::kinds::OUT_OF_SERVICE_TAINT)
+    }
+
     /// Whether the agent sends heartbeats and has not announced a shutdown.
     #[must_use]
     pub(crate) fn is_ready(&self) -> bool {

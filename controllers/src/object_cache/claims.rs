@@ -111,9 +111,14 @@ impl ObjectCache {
         {
             Err(format!("is not provisioned yet: {problem}"))
         } else if is_selected || !storage::waits_for_consumer(class) {
-            Err(format!("waits for the CSI plugin {driver} to provision it"))
+            let kind = if driver.contains('/') {
+                "provisioner"
+            } else {
+                "CSI plugin"
+            };
+            Err(format!("waits for the {kind} {driver} to provision it"))
         } else {
-            let terms = Some(csi::with_driver(storage::allowed_terms(class), driver));
+            let terms = csi::with_driver(storage::allowed_terms(class), driver);
             Ok(VolumeCandidate { name, terms })
         }
     }
@@ -253,7 +258,7 @@ fn candidate(volume: &PersistentVolume) -> VolumeCandidate {
     VolumeCandidate {
         name: volume.metadata.name.clone().unwrap_or_default(),
         terms: match source.filter(|source| csi::is_driver(&source.driver)) {
-            Some(source) => Some(csi::with_driver(terms, &source.driver)),
+            Some(source) => csi::with_driver(terms, &source.driver),
             None => terms,
         },
     }

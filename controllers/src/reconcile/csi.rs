@@ -116,6 +116,7 @@ fn alters_plugins(delta: &ObjectDelta<CachedAgent>) -> bool {
             &agent.attributes,
             agent.phase,
             agent.is_schedulable(),
+            agent.is_out_of_service(),
         ))
     });
     old != new || delta.new.is_none()
@@ -128,7 +129,8 @@ fn is_selected(terms: Option<&[NodeSelectorTerm]>, agent: &CachedAgent) -> bool 
 /// Returns the agent that calls the controller service for a volume with this node affinity.
 ///
 /// That is `current` for as long as it has the service, even while it is unreachable, because its
-/// call may be under way. A plugin that also has the node service may keep its volumes on its own
+/// call may be under way, unless it is out of service.
+/// A plugin that also has the node service may keep its volumes on its own
 /// host, so it is chosen only for those that its host can reach.
 fn controller_agent<'a>(
     cache: &'a ObjectCache,
@@ -139,10 +141,12 @@ fn controller_agent<'a>(
     let controller = |agent: &'a CachedAgent| agent.csi_plugin(driver).filter(|it| it.controller);
     let current = cache.agents.get(current).map(AsRef::as_ref);
     current
-        .filter(|agent| controller(agent).is_some())
+        .filter(|agent| controller(agent).is_some() && !agent.is_out_of_service())
         .or_else(|| {
             cache.agents.iter().map(AsRef::as_ref).find(|agent| {
-                let reaches = |it: &CsiPlugin| it.node_id.is_none() || is_selected(terms, agent);
+                let reaches = |it: &CsiPlugin| {
+                    it.node_id.is_none() || it.separate_controller || is_selected(terms, agent)
+                };
                 agent.phase == AgentPhase::Ready && controller(agent).is_some_and(reaches)
             })
         })

@@ -29,8 +29,6 @@ const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// How often a node is checked again while evictions are suspended.
 const SUSPENDED_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-
 /// Reconciles the Pods of the node with the key's name.
 #[derive(Debug, Default)]
 pub(crate) struct NodePodsController {
@@ -91,7 +89,10 @@ impl WorkloadController for NodePodsController {
                 }
             }
             Some(node) if is_ready(node) => reject_port_conflicts(&mut plan, &on_node),
-            Some(node) if taints(node).any(|taint| taint.key == OUT_OF_SERVICE) => {
+            Some(node)
+                if taints(node)
+                    .any(|taint| taint.key == manifests::kinds::OUT_OF_SERVICE_TAINT) =>
+            {
                 evict(&mut plan, node, &on_node, now);
                 let terminating: Vec<_> = on_node
                     .into_iter()

@@ -5,6 +5,7 @@
 //! Routes come from discovery and from the servers' route tables. A new kind is covered
 //! automatically, or the test fails until it has a sample.
 
+mod add_ons;
 mod agent;
 mod api;
 mod console;
@@ -83,6 +84,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         workloads::check_templates(&admin, &client).await?;
         agent::check_images(&client).await?;
         Box::pin(network::check(&cluster, &admin, &client)).await?;
+        Box::pin(add_ons::check(&admin, &b, &client)).await?;
         cluster.finish();
         Ok(())
     });

@@ -175,6 +175,7 @@ const TABLES: &[LayerTable] = &[
                 "gpu",
                 "pressure",
                 "cpu_average",
+                "pod_stats",
             ],
             &["executor", "volume", "lifecycle", "finding"],
             &["edge"],
@@ -231,7 +232,7 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src/edge",
         &[
-            &["event_writer", "standby"],
+            &["event_writer", "kubelet_dirs", "standby"],
             &["sync", "probe", "volume", "gpu", "pressure"],
             &["service_network"],
             &["http", "executor", "prepare"],

@@ -97,6 +97,8 @@ const RELEASED: &[&str] = &[
     "MachineOutOfMemory",
     "StoaAuthorityExpires",
     "gathered.json",
+    "machine_cpu_cores",
+    "machine_memory_bytes",
     "machine_meta",
     "stoa-e2e machines",
 ];

@@ -26,10 +26,12 @@ pub enum Ability {
     Pods,
     /// Keeps persistent volumes. An older agent would give the task an empty directory instead.
     PersistentVolumes,
+    /// Mounts `nfs` volumes. An older agent would give the task an empty directory instead.
+    Nfs,
 }
 
 impl Ability {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -38,6 +40,7 @@ impl Ability {
         Self::NamespaceUser,
         Self::Pods,
         Self::PersistentVolumes,
+        Self::Nfs,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -52,6 +55,7 @@ impl Ability {
             Self::NamespaceUser => "NamespaceUser",
             Self::Pods => "Pods",
             Self::PersistentVolumes => "PersistentVolumes",
+            Self::Nfs => "Nfs",
         }
     }
 }
@@ -68,6 +72,7 @@ impl fmt::Display for Ability {
             Self::NamespaceUser => "run a command as the unprivileged user of its namespace",
             Self::Pods => "run Pods",
             Self::PersistentVolumes => "keep persistent volumes",
+            Self::Nfs => "mount NFS exports",
         })
     }
 }
@@ -95,6 +100,7 @@ impl AbilitySet {
                     | Ability::NamespaceUser
                     | Ability::Pods
                     | Ability::PersistentVolumes
+                    | Ability::Nfs
             ),
         };
         Ability::ALL.into_iter().filter(can).collect()
@@ -118,6 +124,7 @@ impl AbilitySet {
             spec.volumes
                 .iter()
                 .any(|one| one.persistent_read_only().is_some()),
+            spec.volumes.iter().any(|one| one.nfs.is_some()),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
         own.chain(containers.flat_map(|container| required_by_container(spec, container)))
@@ -160,11 +167,12 @@ fn required_by_container(
         false,
         false,
         false,
+        false,
     ])
 }
 
 /// `wanted` is in the order of [`Ability::ALL`].
-fn from_flags(wanted: [bool; 8]) -> impl Iterator<Item = Ability> {
+fn from_flags(wanted: [bool; 9]) -> impl Iterator<Item = Ability> {
     let all = Ability::ALL.into_iter().zip(wanted);
     all.filter_map(|(one, is_wanted)| is_wanted.then_some(one))
 }

@@ -26,6 +26,9 @@ pub const TASKS_REPLACED: &str = "TasksReplaced";
 /// Condition that is True while the agent cannot connect Pods to the cluster network.
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 
+/// The taint by which an operator declares that a host which is not ready is switched off.
+pub const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
+
 /// A host that runs tasks. The agent process creates this object when it registers.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(
@@ -233,6 +236,9 @@ pub struct AgentStatus {
     /// The resources available to tasks.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub allocatable: ResourceList,
+    /// The resources in both lists that were written to the Node, and that the agent leaves alone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extended_resources: Vec<String>,
     /// `host:port` of the agent's HTTPS endpoint, which serves logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
@@ -265,8 +271,8 @@ pub struct AgentStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_enforced: Vec<String>,
     /// Features that the agent supports: `Images`, `Mounts`, `Users`, `Seccomp`, `UserNamespaces`,
-    /// `NamespaceUser`, `Pods`, `PersistentVolumes`. A task is placed only on agents that have all
-    /// the features it needs.
+    /// `NamespaceUser`, `Pods`, `PersistentVolumes`, `Nfs`. A task is placed only on agents that have
+    /// all the features it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abilities: Option<Vec<String>>,
     /// The CSI plugins that respond on this agent.

@@ -5,8 +5,8 @@
 
 use k8s_openapi::api::core::v1::{
     CSIVolumeSource, Capabilities, ConfigMapVolumeSource, DownwardAPIVolumeSource,
-    EmptyDirVolumeSource, HostPathVolumeSource, ProjectedVolumeSource, SeccompProfile,
-    SecretVolumeSource,
+    EmptyDirVolumeSource, HostPathVolumeSource, NFSVolumeSource, ProjectedVolumeSource,
+    SeccompProfile, SecretVolumeSource,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -117,6 +117,10 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<CSIVolumeSource>")]
     pub csi: Option<CSIVolumeSource>,
+    /// An NFS export, which the host mounts. Requires permission to mount host paths.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "kubernetes::one::<NFSVolumeSource>")]
+    pub nfs: Option<NFSVolumeSource>,
     /// Fields of the task, exposed as files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "downwardAPI")]
@@ -132,13 +136,17 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Returns `readOnly` of a Volume, a claim or a CSI volume, and `None` for any other source.
+    /// Returns `readOnly` of a Volume, a claim, a CSI volume or an export, and `None` for any other source.
     #[must_use]
     pub fn persistent_read_only(&self) -> Option<bool> {
         let claim = self.persistent_volume_claim.as_ref();
         let direct = self.persistent.as_ref().map(|source| source.read_only);
         let inline = self.csi.as_ref().map(|it| it.read_only == Some(true));
-        direct.or(claim.map(|source| source.read_only)).or(inline)
+        let export = self.nfs.as_ref().map(|it| it.read_only == Some(true));
+        direct
+            .or(claim.map(|source| source.read_only))
+            .or(inline)
+            .or(export)
     }
 }
 

@@ -23,6 +23,13 @@ pub struct CsiPlugin {
     /// If true, a controller service must attach a volume before it is mounted here.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub attach_required: bool,
+    /// If true, its controller service here is another instance than its node service, and so is not
+    /// limited to this host's volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub separate_controller: bool,
+    /// If true, it has registered as with a kubelet. Its own sidecars then provision and attach volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub registered: bool,
 }
 
 impl CsiPlugin {
@@ -41,7 +48,7 @@ pub struct CsiVolumeSpec {
     /// The name of the driver.
     pub driver: String,
     /// The parameters of the StorageClass. The plugin does not get those that start with
-    /// `csi.storage.k8s.io/`, which name the file system and Secrets.
+    /// `csi.storage.k8s.io/` and name the file system or Secrets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
     /// The access modes of the claim.
@@ -53,6 +60,9 @@ pub struct CsiVolumeSpec {
     /// From where the volume must be accessible.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topology: BTreeMap<String, String>,
+    /// From where else it may be accessible, by the class's `allowedTopologies`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_topologies: Vec<BTreeMap<String, String>>,
 }
 
 /// What a CSI plugin has provisioned.

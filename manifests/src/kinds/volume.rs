@@ -172,7 +172,10 @@ pub struct BoundClaim {
     /// What must be at `hostPath`, as in the `type` of a `hostPath` volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_path_type: Option<String>,
-    /// If true, a CSI plugin mounts the PersistentVolume, which may not be provisioned yet.
+    /// If true, the source is `local`, so that `fsGroup` applies to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local: bool,
+    /// If true, the agent requests the source from the servers: it is `csi` or `nfs`, or not provisioned yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub csi: bool,
 }

@@ -72,6 +72,20 @@ fn suggest_quantity(text: &str) -> Option<String> {
 }
 
 impl Milli {
+    /// Formats the amount with the largest suffix that leaves a whole number. The first is that of thousandths.
+    #[must_use]
+    pub fn text_with(self, suffixes: [&str; 7]) -> String {
+        let (mut number, mut power) = (self.get(), 0);
+        if number == 0 {
+            return "0".to_owned();
+        }
+        while number % 1_000 == 0 {
+            (number, power) = (number / 1_000, power + 1);
+        }
+        // An `i64` has at most six groups of three zeros.
+        format!("{number}{}", suffixes[power])
+    }
+
     /// Zero.
     pub const ZERO: Self = Self(0);
 

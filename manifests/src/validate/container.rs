@@ -117,7 +117,7 @@ fn common(causes: &mut FieldCauses, path: &str, container: &Container, spec: &En
     if let Some(context) = &container.security_context {
         security::validate(causes, &at("securityContext"), context);
     }
-    restart_rules(causes, path, container);
+    restart_rules(causes, path, container, spec.kind);
     resize_policy(causes, &at("resizePolicy"), container, spec);
     causes.unsupported(
         at("volumeDevices"),
@@ -206,7 +206,7 @@ pub fn port_name(name: &str) -> Option<String> {
     (!is_valid).then(|| "must be at most 15 lower-case letters, digits and single hyphens, with at least one letter".to_owned())
 }
 
-fn restart_rules(causes: &mut FieldCauses, path: &str, container: &Container) {
+fn restart_rules(causes: &mut FieldCauses, path: &str, container: &Container, kind: SpecKind) {
     let policy = container.restart_policy.as_deref();
     causes.one_of(
         format!("{path}.restartPolicy"),
@@ -223,7 +223,11 @@ fn restart_rules(causes: &mut FieldCauses, path: &str, container: &Container) {
         &format!("{path}.restartPolicyRules"),
         container.restart_policy_rules.as_ref(),
     ) {
-        causes.one_of(format!("{path}.action"), Some(&rule.action), &["Restart"]);
+        let actions: &[&str] = match kind {
+            SpecKind::Pod => &["Restart", "RestartAllContainers"],
+            SpecKind::Task => &["Restart"],
+        };
+        causes.one_of(format!("{path}.action"), Some(&rule.action), actions);
         match &rule.exit_codes {
             Some(codes) => causes.one_of(
                 format!("{path}.exitCodes.operator"),

@@ -33,11 +33,6 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityC
     causes.one_of(at("procMount"), context.proc_mount.as_deref(), &["Default"]);
     seccomp(causes, path, context.seccomp_profile.as_ref());
     app_armor(causes, path, context.app_armor_profile.as_ref());
-    causes.unsupported(
-        at("windowsOptions"),
-        context.windows_options.is_some(),
-        "containers run on Linux",
-    );
 }
 
 /// Validates the seccomp profile of the security context at `path`.

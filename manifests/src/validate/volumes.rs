@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
-    Container, DownwardAPIVolumeFile, HostPathVolumeSource, KeyToPath, ProjectedVolumeSource,
-    Volume, VolumeMount,
+    Container, DownwardAPIVolumeFile, HostPathVolumeSource, KeyToPath, NFSVolumeSource,
+    ProjectedVolumeSource, Volume, VolumeMount,
 };
 
 use super::container::EnclosingSpec;
@@ -54,7 +54,10 @@ pub fn validate(
         });
     }
     if let Some(source) = &volume.host_path {
-        host_path(causes, &at("hostPath"), source);
+        host_path(causes, &at("hostPath"), source, kind);
+    }
+    if let Some(source) = &volume.nfs {
+        nfs(causes, &at("nfs"), source);
     }
     if let Some(source) = &volume.persistent_volume_claim {
         let path = at("persistentVolumeClaim.claimName");
@@ -86,9 +89,27 @@ pub fn validate(
     }
 }
 
-/// Validates a path of the host and its type.
-pub fn host_path(causes: &mut FieldCauses, path: &str, source: &HostPathVolumeSource) {
-    causes.required_name(format!("{path}.path"), &source.path, absolute_path);
+/// Validates an NFS export.
+pub fn nfs(causes: &mut FieldCauses, path: &str, source: &NFSVolumeSource) {
+    causes.required_name(format!("{path}.server"), &source.server, |_| None);
+    causes.required_name(format!("{path}.path"), &source.path, |text| {
+        (!text.starts_with('/')).then(|| "must be an absolute path".to_owned())
+    });
+}
+
+/// Validates a path of the host and its type. A Pod may be for Windows, whose paths are not absolute here.
+pub fn host_path(
+    causes: &mut FieldCauses,
+    path: &str,
+    source: &HostPathVolumeSource,
+    kind: SpecKind,
+) {
+    let rule = if kind == SpecKind::Pod {
+        without_parent
+    } else {
+        absolute_path
+    };
+    causes.required_name(format!("{path}.path"), &source.path, rule);
     let type_ = source.type_.as_deref();
     causes.one_of(format!("{path}.type"), type_, &HOST_PATH_TYPES);
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
+use k8s_openapi::api::storage::v1::TokenRequest;
 use serde::{Deserialize, Serialize};
 
 use super::ConfigData;
@@ -96,7 +97,8 @@ pub enum CsiInstruction {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CsiVolumeAccess {
-    /// The spec of the PersistentVolume. That of an inline volume has no handle.
+    /// The spec of the PersistentVolume. That of an inline volume has no handle. Its source may also be
+    /// `nfs`, or a directory of the host that an external provisioner has created.
     pub volume: PersistentVolumeSpec,
     /// The uid of the VolumeAttachment.
     pub uid: String,
@@ -108,4 +110,9 @@ pub struct CsiVolumeAccess {
     pub fs_group_policy: Option<String>,
     /// The size to which the agent must enlarge the file system.
     pub node_expansion_bytes: Option<i64>,
+    /// The CSIDriver's `requiresRepublish`.
+    pub requires_republish: bool,
+    /// The CSIDriver's `tokenRequests`. The server adds the tokens to the volume's attributes.
+    #[serde(skip)]
+    pub token_requests: Vec<TokenRequest>,
 }

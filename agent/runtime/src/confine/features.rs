@@ -70,6 +70,7 @@ impl HostFeatures {
             (self.has_namespace_users(), Ability::NamespaceUser),
             (true, Ability::Pods),
             (true, Ability::PersistentVolumes),
+            (self.has_loop_mounts(), Ability::Nfs),
         ];
         let able = table.into_iter().filter(|(features, _)| *features);
         able.map(|(_, ability)| ability.name()).collect()
@@ -81,7 +82,7 @@ impl HostFeatures {
         self.users && self.rootless.is_none()
     }
 
-    /// Whether the agent may mount the file system of a loop device.
+    /// Whether the agent may mount the file system of a loop device or of an NFS server.
     #[must_use]
     pub const fn has_loop_mounts(&self) -> bool {
         self.mounts && self.rootless.is_none()

@@ -44,6 +44,10 @@ impl RunContainers {
                 .chain(shm_volume(spec))
                 .collect(),
             csi_claims: csi_claims(task),
+            local_claims: (spec.volumes.iter())
+                .filter(|volume| bound_claim(volume, task).is_some_and(|bound| bound.local))
+                .map(|volume| volume.name.clone())
+                .collect(),
             ports: given.unwrap_or_default(),
             network,
             bandwidth: crate::Bandwidth::default(),

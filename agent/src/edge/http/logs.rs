@@ -1,5 +1,6 @@
 //! Streams a run's log, with support for the `tail`, `since` and `follow` options.
 
+pub(crate) mod export;
 mod merge;
 mod reader;
 

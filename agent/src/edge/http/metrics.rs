@@ -22,9 +22,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::edge::service_network::ServiceNetwork;
 use crate::edge::sync::inventory::RunListQuery;
+use crate::pod_stats::escape_label;
 
 /// Content type of the text format that all Prometheus versions support.
-const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Maximum time to wait for the agent's main loop to return the list of runs.
 const LIST_RUNS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -218,13 +219,6 @@ fn count_by_state(runs: &[KnownRun]) -> [(&'static str, u64); 3] {
 fn certificate_expiry_s(path: &Path) -> Option<u64> {
     let certificate = CertificateDer::from_pem_file(path).ok()?;
     u64::try_from(Validity::from_certificate(&certificate)?.not_after_s).ok()
-}
-
-/// Escapes a label value.
-fn escape_label(text: &str) -> String {
-    text.replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
 }
 
 /// A response in the Prometheus text format.

@@ -109,6 +109,7 @@ impl Service {
             .merge(streaming::router(
                 self.data_dir.clone(),
                 &self.options.supervisor,
+                &self.options.name,
             ))
     }
 

@@ -40,7 +40,7 @@ pub(super) async fn keep_history(data_dir: Weak<AgentDataDir>, history: Weak<Mut
     }
 }
 
-async fn measure_with(
+pub(super) async fn measure_with(
     data_dir: Arc<AgentDataDir>,
     history: Arc<Mutex<CpuHistory>>,
 ) -> io::Result<AgentUsage> {

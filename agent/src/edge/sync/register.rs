@@ -97,9 +97,10 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
     };
     let mut abilities = host::features().abilities();
     abilities.extend(registration.ingress_listeners.first().map(|_| "Ingress"));
+    let kept = before.map_or(&[][..], |status| &status.extended_resources);
     json!({
-        "capacity": resources_patch(capacity, &wanted),
-        "allocatable": resources_patch(allocatable, &wanted),
+        "capacity": resources_patch(capacity, &wanted, kept),
+        "allocatable": resources_patch(allocatable, &wanted, kept),
         "version": env!("CARGO_PKG_VERSION"),
         "host": describe_host(),
         "bootId": registration.boot_id,
@@ -129,12 +130,15 @@ fn describe_host() -> HostDescription {
     }
 }
 
-fn resources_patch(before: &ResourceList, wanted: &ResourceList) -> Value {
+fn resources_patch(before: &ResourceList, wanted: &ResourceList, kept: &[String]) -> Value {
     let wanted = wanted
         .iter()
         .map(|(name, amount)| (name.to_owned(), json!(amount)));
     let names: Vec<String> = before.iter().map(|(name, _)| name.to_owned()).collect();
-    replace_map_patch(names.iter(), wanted.collect())
+    replace_map_patch(
+        names.iter().filter(|name| !kept.contains(name)),
+        wanted.collect(),
+    )
 }
 
 /// Builds a merge patch that replaces a map's whole content with `wanted`. `before` lists the keys

@@ -51,12 +51,15 @@ fn client_config(identity: &AgentIdentity) -> Result<ClientConfig, Error> {
     pin::config_with_client_cert(&identity.ca, identity.certificate.clone(), key)
 }
 
-/// Builds the server configuration, which requires a client certificate from the cluster's CA.
+/// Builds the server configuration, which accepts no certificate, or one from the cluster's CA.
 fn server_config(identity: &AgentIdentity) -> Result<ServerConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let roots = Arc::new(pin::root_store(&identity.ca)?);
     let clients = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
-    let clients = clients.build().map_err(|e| Error::General(e.to_string()))?;
+    let clients = clients
+        .allow_unauthenticated()
+        .build()
+        .map_err(|e| Error::General(e.to_string()))?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(clients)

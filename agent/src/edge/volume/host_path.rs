@@ -5,13 +5,15 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
-use k8s_openapi::api::core::v1::HostPathVolumeSource;
+use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolumeSpec};
+
+use super::fs_group;
 
 /// A predicate for the expected file type.
 type FileTypePredicate = fn(&FileType) -> bool;
 
 /// Returns the volume's path on the host. Creates it first if the type is `DirectoryOrCreate` or
-/// `FileOrCreate`.
+/// `FileOrCreate`. A missing path without a type becomes a directory, as under containerd.
 ///
 /// # Errors
 /// Returns a message if the path is invalid, missing or of another type.
@@ -26,9 +28,10 @@ pub(super) fn resolve(source: &HostPathVolumeSource) -> Result<PathBuf, String> 
         .type_
         .as_deref()
     {
-        None | Some("") => return stat(path).map(|_found| path.to_owned()),
+        None | Some("") if path.exists() => return Ok(path.to_owned()),
+        None | Some("" | "DirectoryOrCreate") => ("directory", FileType::is_dir, true),
         Some("Directory") => ("directory", FileType::is_dir, false),
-        Some("DirectoryOrCreate") => ("directory", FileType::is_dir, true),
+
         Some("File") => ("file", FileType::is_file, false),
         Some("FileOrCreate") => ("file", FileType::is_file, true),
         Some("Socket") => ("socket", FileType::is_socket, false),
@@ -54,6 +57,36 @@ pub(super) fn resolve(source: &HostPathVolumeSource) -> Result<PathBuf, String> 
     Err(format!(
         "hostPath: {display_path} is not a {what} on this host"
     ))
+}
+
+/// Returns the directory of a PersistentVolume. Only a `local` one is given to `group`.
+pub(super) fn resolve_provisioned(
+    volume: PersistentVolumeSpec,
+    group: Option<u32>,
+) -> Result<PathBuf, String> {
+    let Some(local) = volume.local else {
+        return resolve(&volume.host_path.unwrap_or_default());
+    };
+    resolve_local(
+        &HostPathVolumeSource {
+            path: local.path,
+            type_: Some("Directory".to_owned()),
+        },
+        group,
+    )
+}
+
+/// Like [`resolve`], and gives the files to `group`.
+pub(super) fn resolve_local(
+    source: &HostPathVolumeSource,
+    group: Option<u32>,
+) -> Result<PathBuf, String> {
+    let path = resolve(source)?;
+    if let Some(group) = group {
+        fs_group::apply(&path, group)
+            .map_err(|error| format!("cannot give it to the group {group}: {error}"))?;
+    }
+    Ok(path)
 }
 
 fn stat(path: &Path) -> Result<Metadata, String> {
@@ -87,7 +120,8 @@ mod tests {
         for (path, type_, expected) in [
             ("dir", "", ""),
             ("file", "", ""),
-            ("missing", "", "cannot access"),
+            ("new", "", ""),
+            ("new", "Directory", ""),
             ("dir", "Directory", ""),
             ("file", "Directory", "is not a directory"),
             ("missing", "Directory", "cannot access"),

@@ -16,6 +16,7 @@ use tracing::info;
 use super::empty_dir::{EmptyDirOwner, EmptyDirProvisioner};
 use super::volume_dirs::{VolumeDirs, create_dir};
 use super::{atomic_writer, empty_dir, host_path, sandbox_path};
+use crate::edge::kubelet_dirs;
 use crate::volume::{self, ConfigSources, VolumeConfigError, VolumeFiles};
 
 /// Mode of the directory of a volume with projected files.
@@ -87,7 +88,13 @@ impl VolumeProvisioner {
                 if pod.creates_host_paths && !Path::new(&source.path).exists() {
                     source.type_ = Some("DirectoryOrCreate".to_owned());
                 }
-                host_path::resolve(&source)
+                let takes_group =
+                    pod.local_claims.contains(name) && volume.persistent_read_only() == Some(false);
+                let group = owner
+                    .group
+                    .filter(|_| takes_group && pod.security.fs_group.is_some());
+                kubelet_dirs::prepare_for_mount(&self.data_dir, Path::new(&source.path))
+                    .and_then(|()| host_path::resolve_local(&source, group))
             } else if let Some(source) = &volume.sandbox {
                 if source.parent {
                     continue;

@@ -25,6 +25,8 @@ mod workloads;
 
 mod autoscaler;
 
+mod extensions;
+
 use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::Resource;
@@ -68,6 +70,7 @@ pub fn descriptors() -> &'static [Arc<ResourceDescriptor>] {
         let all = all.chain(network::descriptors());
         let all = all.chain([budget::budget()]);
         let all = all.chain(review::descriptors());
+        let all = all.chain(extensions::descriptors());
         all.map(Arc::new).collect()
     })
 }

@@ -63,7 +63,13 @@ pub fn descriptors(definition: &Value, crd_revision: Option<u64>) -> Vec<Resourc
 fn conversion_webhook(spec: &CrdSpec) -> Option<WebhookClientConfig> {
     let conversion = spec.conversion.as_ref()?;
     let client = conversion.webhook.as_ref()?.client_config.as_ref()?;
-    (conversion.strategy == "Webhook").then(|| WebhookClientConfig::parse(client))
+    let versions = conversion
+        .webhook
+        .as_ref()?
+        .conversion_review_versions
+        .as_ref();
+    let has_v1 = versions.is_none_or(|all| all.iter().any(|version| version == "v1"));
+    (conversion.strategy == "Webhook").then(|| WebhookClientConfig::parse(client, has_v1))
 }
 
 fn descriptor(spec: &CrdSpec, version: &CrdVersionSpec) -> ResourceDescriptor {

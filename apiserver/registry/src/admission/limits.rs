@@ -6,7 +6,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use manifests::kinds::TaskSpec;
-use manifests::resources::{GPUS, MEM, Milli, ResourceList, amount_text, canonical};
+use manifests::resources::{
+    GPUS, MEM, Milli, ResourceList, amount_text, canonical, kubernetes_name, quantity_text,
+};
 use manifests::storage::STORAGE;
 use objects::registry::builtin::admission::LIMIT_RANGES;
 use objects::{keys, object, partial, partial_structs};
@@ -195,13 +197,22 @@ pub(crate) fn amounts_of(list: &ResourceList) -> BTreeMap<String, Milli> {
     json!(list).as_object().map(amounts).unwrap_or_default()
 }
 
+/// Returns the name of a resource and the format of its amounts: Stoa's for a Task, and otherwise Kubernetes'.
+fn words<'a>(type_: &str, name: &'a str) -> (&'a str, impl Fn(Milli) -> String + use<'a>) {
+    let (shown, format): (_, fn(&str, Milli) -> String) = match type_ {
+        "Task" => (name, amount_text),
+        _ => (kubernetes_name(name), quantity_text),
+    };
+    (shown, move |amount| format(name, amount))
+}
+
 fn min_violation(
     (type_, name): (&str, &str),
     min: Milli,
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
-    let text = |amount: Milli| amount_text(name, amount);
+    let (name, text) = words(type_, name);
     let intro = format!("minimum {name} usage per {type_} is {}", text(min));
     match (request, limit) {
         (None, _) => Some(format!("{intro}.  No request is specified")),
@@ -219,7 +230,7 @@ fn max_violation(
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
-    let text = |amount: Milli| amount_text(name, amount);
+    let (name, text) = words(type_, name);
     let intro = format!("maximum {name} usage per {type_} is {}", text(max));
     match (request, limit) {
         (_, None) => Some(format!("{intro}.  No limit is specified")),
@@ -237,6 +248,7 @@ fn ratio_violation(
     request: Option<&Milli>,
     limit: Option<&Milli>,
 ) -> Option<String> {
+    let (name, _) = words(type_, name);
     let intro = format!("{name} max limit to request ratio per {type_} is {ratio}");
     let named = |amount: Option<&Milli>| amount.copied().filter(|amount| !amount.is_zero());
     let Some(request) = named(request) else {

@@ -56,7 +56,12 @@ impl AdmissionWebhook {
             fails_open: str_field(hook, "failurePolicy") == "Ignore",
             is_reinvoked: str_field(hook, "reinvocationPolicy") == "IfNeeded",
             timeout_s: hook["timeoutSeconds"].as_u64().unwrap_or(10).clamp(1, 30),
-            client: WebhookClientConfig::parse(&hook["clientConfig"]),
+            client: WebhookClientConfig::parse(
+                &hook["clientConfig"],
+                hook["admissionReviewVersions"]
+                    .as_array()
+                    .is_none_or(|all| all.contains(&"v1".into())),
+            ),
         };
         hooks.map(one).collect()
     }

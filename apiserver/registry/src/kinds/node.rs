@@ -1,11 +1,14 @@
 //! Node: a view of the Agent with the same name. `view` derives it, and `apply` turns a change of
 //! the Node into a change of the Agent.
 
+mod written_status;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::{
-    Node, NodeAddress, NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo, Taint,
+    DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec, NodeStatus,
+    NodeSystemInfo, Taint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use manifests::kinds::{Agent, AgentPhase, AgentStatus};
@@ -44,12 +47,20 @@ impl KindStrategy for Node {
     }
 
     fn prepare_update(&mut self, old: &Self, subresource: &str, causes: &mut FieldCauses) {
-        let is_changed = subresource == "status" && self.status != old.status;
-        causes.unsupported(
-            "status",
-            is_changed,
-            "the agent reports it; set resources with stoa agent --resources",
-        );
+        let [new, old_id] = [self, old].map(|node| {
+            node.spec
+                .as_ref()
+                .and_then(|spec| spec.provider_id.as_ref())
+        });
+        if old_id.is_some() && new != old_id {
+            causes.forbidden(
+                "spec.providerID",
+                "node updates may not change providerID except from \"\" to valid",
+            );
+        }
+        if subresource == "status" {
+            written_status::validate(causes, self, old);
+        }
     }
 
     fn validate(&self, causes: &mut FieldCauses) {
@@ -72,12 +83,13 @@ impl KindStrategy for Node {
             unschedulable: None,
             pod_cidr: None,
             pod_cidrs: None,
+            provider_id: None,
             ..spec
         };
         causes.unsupported(
             "spec",
             rest != NodeSpec::default(),
-            "a Node has only taints and unschedulable",
+            "a Node has only taints, unschedulable and providerID",
         );
         causes.unsupported(
             "metadata.finalizers",
@@ -153,6 +165,7 @@ pub(crate) fn view(node: &mut Node, agent: &Agent) {
         taints: Some(taints(agent)).filter(|all| !all.is_empty()),
         pod_cidr: pod_cidr(agent).cloned(),
         pod_cidrs: pod_cidr(agent).map(|block| vec![block.clone()]),
+        provider_id: node.spec.take().and_then(|spec| spec.provider_id),
         ..NodeSpec::default()
     });
     let name = agent.metadata.name.clone().unwrap_or_default();
@@ -179,6 +192,14 @@ pub(crate) fn apply(agent: &mut Agent, node: &Node, is_new: bool) -> Vec<StatusC
         labels(agent),
         node.metadata.labels.clone().unwrap_or_default(),
     );
+    if let Some((status, written)) = agent
+        .status
+        .as_mut()
+        .zip(node.status.as_ref())
+        .filter(|_| !is_new)
+    {
+        written_status::apply(status, written);
+    }
     let mut causes = FieldCauses::default();
     let mut blocks = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
     if blocks.any(|block| Some(block) != pod_cidr(agent)) {
@@ -258,6 +279,10 @@ fn labels(agent: &Agent) -> BTreeMap<String, String> {
 
 fn status(name: String, status: &AgentStatus) -> NodeStatus {
     let host = status.host.clone().unwrap_or_default();
+    let port = status
+        .address
+        .as_ref()
+        .and_then(|it| it.rsplit_once(':')?.1.parse().ok());
     let addresses = [("InternalIP", host_ip(status)), ("Hostname", Some(name))].into_iter();
     let addresses = addresses.filter_map(|(type_, address)| {
         Some(NodeAddress {
@@ -270,6 +295,9 @@ fn status(name: String, status: &AgentStatus) -> NodeStatus {
         capacity: Some(resources(&status.capacity, status)),
         allocatable: Some(resources(&status.allocatable, status)),
         conditions: Some(conditions(status)),
+        daemon_endpoints: port.map(|port| NodeDaemonEndpoints {
+            kubelet_endpoint: Some(DaemonEndpoint { port }),
+        }),
         node_info: Some(NodeSystemInfo {
             architecture: host.architecture,
             kernel_version: host.kernel_version,

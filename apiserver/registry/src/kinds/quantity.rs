@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use manifests::resources::{DISK, MEM, Milli, QuantityError, ResourceList, kubernetes_name};
+use manifests::resources::{Milli, QuantityError, ResourceList, kubernetes_name, quantity_text};
 use serde_json::Value;
 
 /// Amounts by resource name.
@@ -58,9 +58,9 @@ pub(super) fn canonicalize(quantity: &mut Quantity) {
     quantity.0 = if text.ends_with('i') && amount.floor() >= 1_024 {
         amount.bytes_text()
     } else if has_exponent {
-        with_suffix(amount, ["e-3", "", "e3", "e6", "e9", "e12", "e15"])
+        amount.text_with(["e-3", "", "e3", "e6", "e9", "e12", "e15"])
     } else {
-        decimal(amount).0
+        quantity_text("", amount)
     };
 }
 
@@ -68,30 +68,10 @@ pub(super) fn canonicalize(quantity: &mut Quantity) {
 pub(super) fn from_list(list: &ResourceList) -> Quantities {
     let exact = list.exact().unwrap_or_default();
     let named = exact.scalars().map(|(name, amount)| {
-        let quantity = match name {
-            MEM | DISK => Quantity(amount.bytes_text()),
-            _ => decimal(amount),
-        };
+        let quantity = Quantity(quantity_text(name, amount));
         (kubernetes_name(name).to_owned(), quantity)
     });
     named.collect()
-}
-
-/// Formats an amount with a decimal suffix.
-fn decimal(amount: Milli) -> Quantity {
-    Quantity(with_suffix(amount, ["m", "", "k", "M", "G", "T", "P"]))
-}
-
-fn with_suffix(amount: Milli, suffixes: [&str; 7]) -> String {
-    let (mut number, mut power) = (amount.get(), 0);
-    if number == 0 {
-        return "0".to_owned();
-    }
-    while number % 1_000 == 0 {
-        (number, power) = (number / 1_000, power + 1);
-    }
-    // An `i64` has at most six groups of three zeros.
-    format!("{number}{}", suffixes[power])
 }
 
 fn round_up(text: &str) -> Option<Milli> {

@@ -115,12 +115,6 @@ fn check_rule(causes: &mut FieldCauses, rule: &PolicyRule, namespaced: bool) {
             "resource rules must supply at least one resource",
         );
     }
-    if names > 0 && resources > 1 {
-        causes.required(
-            "resourceNames",
-            "resource names cannot apply to multiple resources",
-        );
-    }
 }
 
 fn check_binding(
@@ -235,9 +229,7 @@ mod tests {
             (
                 "ClusterRole",
                 json!({"apiGroups": [""], "resources": ["x", "y"], "resourceNames": ["n"], "verbs": ["get"]}),
-                vec![
-                    "rules[0].resourceNames: Required value: resource names cannot apply to multiple resources",
-                ],
+                vec![],
             ),
         ] {
             let found = lines(kind, &json!({ "rules": [rule] }), None);

@@ -75,6 +75,7 @@ pub fn complete(
             None => node::sync(staged, context, &name, &mut removed)?,
         }
     }
+    claim_binding::provision_selected(staged, context);
     claim::sync(staged, context, &mut removed)?;
     for result in &mut results {
         if let ResultBody::Stored(key) = &result.body

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use store::StoreView;
 use tokio::time::Instant;
 
+use super::oidc::OidcVerifier;
 use super::token_file::TokenFile;
 use crate::ambient;
 use crate::authn::cache::{TokenCache, TokenHash};
@@ -29,6 +30,7 @@ pub(crate) struct TokenAuthenticator {
     pub(crate) issuer: Arc<Issuer>,
     /// Static tokens, if there is a file.
     pub(crate) file: Option<TokenFile>,
+    pub(crate) oidc: Option<OidcVerifier>,
     cache: Mutex<TokenCache>,
 }
 
@@ -38,6 +40,7 @@ impl TokenAuthenticator {
             cas,
             issuer: Arc::new(issuer),
             file,
+            oidc: None,
             cache: Mutex::default(),
         }
     }
@@ -88,6 +91,9 @@ pub(crate) async fn verify(
     token: &str,
     audiences: &[String],
 ) -> Result<VerifiedToken, StatusError> {
+    if let Some(oidc) = &context.authenticator.oidc {
+        Box::pin(oidc.ensure_keys(&context.engine, token)).await?;
+    }
     let verified = match verify_unrevoked(context, token) {
         // This replica may lag behind the one where the account was just created. An attacker
         // cannot trigger this extra read, because the token has a valid signature.
@@ -167,6 +173,10 @@ fn verify_cached(context: &ApiContext, token: &str) -> Result<VerifiedToken, Tok
     let view = context.store().view();
     if let Some(cached) = identities.cached(hash, now_s, &view) {
         return Ok(cached);
+    }
+    // Such a token is not cached, so that it ends when the provider withdraws its key.
+    if let Some(verified) = identities.oidc.as_ref().and_then(|oidc| oidc.verify(token)) {
+        return verified.map_err(TokenRejection::Invalid);
     }
     let verified = verify_uncached(context, token, now_s, &view)?;
     identities.insert_cached(hash, verified.clone());

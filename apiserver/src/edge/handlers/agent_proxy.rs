@@ -43,7 +43,7 @@ const ERROR_BYTES_MAX: usize = 4096;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The text format that every version of Prometheus reads.
-const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(super) const METRICS_MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Maximum number of tunnels tried for one request. The first may be a stale one, from an agent
 /// that disappeared without closing it and has reconnected.

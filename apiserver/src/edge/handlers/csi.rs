@@ -6,7 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use axum::extract::Request;
 use axum::response::Response;
-use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, config_key};
+use manifests::csi::{RESERVED_PREFIX, TOKENS_ATTRIBUTE};
+use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess, config_key};
 use objects::status::StatusError;
 use objects::user::User;
 use objects::{keys, object};
@@ -15,7 +16,7 @@ use registry::staged_txn::StagedTxn;
 use registry::verbs::paired::attachment;
 use registry::write::WriteContext;
 
-use super::{agent_config, stoa_routes};
+use super::{agent_config, stoa_routes, token_request};
 use crate::ambient;
 use crate::edge::audit::AuditRecord;
 use crate::edge::context::ApiContext;
@@ -35,7 +36,16 @@ pub(crate) async fn handle(
     }
     let record = request.extensions().get::<AuditRecord>().cloned();
     let body: CsiRequest = stoa_routes::read_json(context, request).await?;
-    let instruction = commit(context, agent, &body).await?;
+    let mut instruction = commit(context, agent, &body).await?;
+    if let (
+        CsiRequest::Mount {
+            namespace, task, ..
+        },
+        CsiInstruction::Mount(access),
+    ) = (&body, &mut instruction)
+    {
+        add_tokens(context, (namespace, task), access)?;
+    }
     let (view, vault) = (context.store().view(), context.engine.vault());
     let (mut secrets, mut read) = (BTreeMap::new(), BTreeMap::new());
     for (calls, secret) in attachment::secrets(&instruction) {
@@ -53,6 +63,27 @@ pub(crate) async fn handle(
         instruction,
         secrets,
     })
+}
+
+/// Adds the tokens that the CSIDriver requests to the attributes of a Pod's volume.
+fn add_tokens(
+    context: &ApiContext,
+    pod: (&str, &str),
+    access: &mut CsiVolumeAccess,
+) -> Result<(), StatusError> {
+    let mut tokens = BTreeMap::new();
+    for request in &access.token_requests {
+        let token = token_request::for_pod(context, pod, request)?;
+        tokens.extend(token.map(|token| (&request.audience, token)));
+    }
+    if let Some(source) = access.volume.csi.as_mut().filter(|_| !tokens.is_empty()) {
+        let text = serde_json::to_string(&tokens).map_err(StatusError::internal)?;
+        source
+            .volume_attributes
+            .get_or_insert_default()
+            .insert(format!("{RESERVED_PREFIX}{TOKENS_ATTRIBUTE}"), text);
+    }
+    Ok(())
 }
 
 async fn commit(

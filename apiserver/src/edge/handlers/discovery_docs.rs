@@ -5,6 +5,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use objects::discovery;
+use objects::discovery::extensions::ExtensionVersion;
 use objects::status::StatusError;
 use serde_json::json;
 
@@ -39,14 +40,24 @@ pub(crate) fn root(context: &ApiContext) -> Response {
 /// `GET /api`, and `/apis` when `core` is false.
 pub(crate) fn groups(
     context: &ApiContext,
-    core: bool,
+    (core, extensions): (bool, &[ExtensionVersion]),
     headers: &HeaderMap,
 ) -> Result<Response, StatusError> {
     let accept = headers
         .get(header::ACCEPT)
         .and_then(|value| value.to_str().ok());
     let (_, shape) = negotiate::accept(accept, ResponseKind::Discovery)?;
-    let mut response = if shape == Representation::Discovery {
+    let mut response = if shape == Representation::Discovery && !extensions.is_empty() {
+        let mut document = discovery::aggregated(&context.engine.registry(), false);
+        extensions
+            .iter()
+            .for_each(|it| it.add_to_aggregated(&mut document));
+        response::bytes(
+            200,
+            discovery::AGGREGATED_MEDIA_TYPE,
+            objects::order::to_json_line(&document),
+        )
+    } else if shape == Representation::Discovery {
         let documents = context.documents();
         let bytes = if core {
             documents.core.clone()
@@ -62,7 +73,7 @@ pub(crate) fn groups(
     } else if core {
         response::value(200, &discovery::core_versions(&context.address))
     } else {
-        response::value(200, &discovery::group_list(&context.engine.registry()))
+        response::value(200, &group_list(context, extensions))
     };
     response
         .headers_mut()
@@ -70,9 +81,15 @@ pub(crate) fn groups(
     Ok(response)
 }
 
+fn group_list(context: &ApiContext, extensions: &[ExtensionVersion]) -> serde_json::Value {
+    let mut list = discovery::group_list(&context.engine.registry());
+    extensions.iter().for_each(|it| it.add_to_list(&mut list));
+    list
+}
+
 /// `GET /apis/GROUP`.
-pub(crate) fn group(context: &ApiContext, name: &str) -> Response {
-    let found = discovery::group(&context.engine.registry(), name);
+pub(crate) fn group(context: &ApiContext, name: &str, extensions: &[ExtensionVersion]) -> Response {
+    let found = discovery::group(&group_list(context, extensions), name);
     found.map_or_else(response::unknown_path, |value| response::value(200, &value))
 }
 
@@ -82,30 +99,36 @@ pub(crate) fn resources(context: &ApiContext, group: &str, version: &str) -> Res
     found.map_or_else(response::unknown_path, |value| response::value(200, &value))
 }
 
-/// `GET /openapi/v2`: the definitions in JSON, or an empty document in protobuf. kubectl reads the
-/// latter for kinds that version 3 does not contain, and without it would not say "no matches for
-/// kind".
+/// `GET /openapi/v2`: the definitions, in JSON or in protobuf.
 pub(crate) fn openapi_v2(context: &ApiContext, headers: &HeaderMap) -> Response {
     /// Clients request a media type that contains `@`, which is invalid. They also accept this one,
     /// with a dot.
     const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-    /// Fields of `openapi.v2.Document`: 1 `swagger` "2.0", 2 `info` (1 `title`, 2 `version`), and
-    /// an empty 8 `paths`, each as tag, length and bytes.
-    const DOCUMENT: &[u8] = b"\x0a\x032.0\x12\x0a\x0a\x04Stoa\x12\x02v1\x42\x00";
     let accept = headers
         .get(header::ACCEPT)
         .and_then(|value| value.to_str().ok());
-    if accept.is_some_and(|accept| accept.contains("proto-openapi.spec.v2")) {
-        return response::bytes(200, PROTOBUF, DOCUMENT);
-    }
+    let is_protobuf = accept.is_some_and(|accept| accept.contains("proto-openapi.spec.v2"));
     let documents = context.documents();
-    let build = || {
-        objects::openapi::v2_document(&context.engine.registry())
-            .to_string()
-            .into()
+    let build = || match (
+        objects::openapi::v2_document(&context.engine.registry()),
+        is_protobuf,
+    ) {
+        (document, true) => objects::openapi::protobuf::encode_v2(&document).into(),
+        (document, false) => document.to_string().into(),
     };
-    let text = documents.openapi_v2.get_or_init(build).clone();
-    with_etag(JSON, text, &documents.etag(), headers)
+    let bytes = documents.openapi_v2[usize::from(is_protobuf)]
+        .get_or_init(build)
+        .clone();
+    let mut response = with_etag(
+        if is_protobuf { PROTOBUF } else { JSON },
+        bytes,
+        &documents.etag(),
+        headers,
+    );
+    response
+        .headers_mut()
+        .insert(header::VARY, HeaderValue::from_static("Accept"));
+    response
 }
 
 /// `GET /openapi/v3`.

@@ -16,7 +16,8 @@ use objects::status::{GroupResource, StatusError};
 use objects::user::{CONTROLLERS, RequestAttributes, User};
 
 use super::{
-    agent_images, exec, explanations, overview, reviews, sandbox_files, stoa_routes, view, watch,
+    agent_images, aggregation, exec, explanations, overview, reviews, sandbox_files, stoa_routes,
+    view, watch,
 };
 use crate::ambient;
 use crate::call::{Annotations, EngineReply, RequestVerb, ResourceCall};
@@ -82,7 +83,12 @@ pub(crate) async fn handle(
         let _permit = acquire_permit(context, &info.user).await?;
         return Box::pin(stoa_routes::handle(context, info, request)).await;
     }
-    let resource = find_resource(context, &info)?;
+    let resource = match find_resource(context, &info) {
+        Ok(resource) => resource,
+        Err(failure) => {
+            return Box::pin(aggregation::forward_or(context, info, request, failure)).await;
+        }
+    };
     if verb == "watch" {
         return start_watch(context, info, resource, &request);
     }

@@ -25,8 +25,8 @@ use super::exec::{self, usage};
 use super::resources::{RequestInfo, header_text};
 use super::{
     agent_config, agent_images, agent_proxy, ca_rotation, csi, ingress_secrets, inventory, join,
-    manifest_review, mesos_access, pod_proxy, sandbox_files, search, self_service, token_request,
-    top, usage_history,
+    manifest_review, mesos_access, node_lease, node_proxy, pod_proxy, sandbox_files, search,
+    self_service, token_request, top, usage_history,
 };
 use crate::call::TransactionCall;
 use crate::edge::audit::AuditRecord;
@@ -120,6 +120,9 @@ pub(crate) async fn handle(
     }
     if top::serves(path) {
         return top::handle(context, &info).await;
+    }
+    if path.is_proxy() && path.resource == "nodes" {
+        return node_proxy::handle(context, &info, request.uri()).await;
     }
     // Only tasks, Pods and Services are namespaced. A permission in a namespace must not grant access
     // to the other endpoints.
@@ -289,7 +292,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
 }
 
 async fn heartbeat(
-    context: &ApiContext,
+    context: &Arc<ApiContext>,
     agent: &str,
     request: Request,
 ) -> Result<Response, StatusError> {
@@ -304,6 +307,7 @@ async fn heartbeat(
     )
     .await?;
     ensure_registered(context, agent).await?;
+    node_lease::renew_if_due(context, agent);
     let servers = context.servers().await;
     let cluster = context.store().cluster_id().to_string();
     let ca = join::ca_version(context);

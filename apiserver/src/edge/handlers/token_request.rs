@@ -6,6 +6,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderValue, header};
 use jiff::Timestamp;
+use k8s_openapi::api::storage::v1::TokenRequest;
 use manifests::kinds::Task;
 use objects::body::{self, RawBody};
 use objects::status::{GroupResource, StatusError};
@@ -23,7 +24,7 @@ use super::resources::{RequestInfo, header_text};
 use crate::ambient;
 use crate::authn::claims::{TokenObjectRef, TokenObjects};
 use crate::authn::issuer::TokenParams;
-use crate::authn::request::TokenRequestSpec;
+use crate::authn::request::{BoundObjectReference, TokenRequestSpec};
 use crate::edge::context::ApiContext;
 use crate::edge::transport::{negotiate, response};
 
@@ -53,6 +54,36 @@ pub(crate) async fn handle(
     let mut response = response::value(201, &reply);
     response::add_warnings(&mut response, warnings.iter());
     Ok(response)
+}
+
+/// Issues a token of a Pod for a CSI driver, and returns the status of that TokenRequest. A Task has no account.
+pub(super) fn for_pod(
+    context: &ApiContext,
+    (namespace, name): (&str, &str),
+    request: &TokenRequest,
+) -> Result<Option<Value>, StatusError> {
+    let view = context.store().view();
+    let task = view.get(&task_key(namespace, name));
+    let Some(pod) = task.and_then(|item| object::decode_as::<Task>(&item.value)?.spec.pod) else {
+        return Ok(None);
+    };
+    let spec = TokenRequestSpec {
+        audiences: Vec::from_iter(Some(request.audience.clone()).filter(|it| !it.is_empty())),
+        expiration_seconds: request.expiration_seconds,
+        bound_object_ref: Some(BoundObjectReference {
+            kind: "Pod".to_owned(),
+            api_version: "v1".to_owned(),
+            name: name.to_owned(),
+            uid: pod.uid,
+        }),
+    };
+    let objects = token_objects(
+        (&view, context.engine.vault()),
+        namespace,
+        &pod.service_account_name,
+        &spec,
+    )?;
+    Ok(Some(issue(context, objects, &spec)?["status"].take()))
 }
 
 /// Reads the body as a value.

@@ -67,10 +67,11 @@ impl ResourcePath {
         (&*self.group, &*self.version, &*self.resource) == ("", "v1", "pods")
     }
 
-    /// True for a path through the proxy of a Pod or a Service.
+    /// True for a path through the proxy of a Pod, a Service or a Node.
     pub(crate) fn is_proxy(&self) -> bool {
-        let is_service = (&*self.group, &*self.version, &*self.resource) == ("", "v1", "services");
-        (self.is_pod() || is_service) && self.subresource.as_deref() == Some("proxy")
+        let names = (&*self.group, &*self.version, &*self.resource);
+        matches!(names, ("", "v1", "pods" | "services" | "nodes"))
+            && self.subresource.as_deref() == Some("proxy")
     }
 
     /// Returns the subresource of a Task or a Pod. Both are served by the Task's agent.
@@ -139,11 +140,12 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> PathTarget {
         [name, rest @ ..] => (Some((*name).to_owned()), rest),
     };
     // The rest of a path through a proxy belongs to the Pod.
-    let rest = if matches!(*resource, "pods" | "services") && rest.first() == Some(&"proxy") {
-        &rest[..1]
-    } else {
-        rest
-    };
+    let rest =
+        if matches!(*resource, "pods" | "services" | "nodes") && rest.first() == Some(&"proxy") {
+            &rest[..1]
+        } else {
+            rest
+        };
     PathTarget::Resource(ResourcePath {
         group: group.to_owned(),
         version: version.to_owned(),

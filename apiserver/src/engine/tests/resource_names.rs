@@ -48,7 +48,7 @@ async fn a_limit_range_applies_under_any_name() {
         json!({"cpu": "1", "memory": "1Mi", "nvidia.com/gpu": "2"})
     );
     let refused = fixture.create("pods", gpu_pod("q", 3)).await.unwrap_err();
-    let expected = "maximum gpus usage per Pod is 2, but limit is 3";
+    let expected = "maximum nvidia.com/gpu usage per Pod is 2, but limit is 3";
     assert!(refused.message().contains(expected), "{refused}");
     let crossed = json!({"limits": [{"type": "Pod", "min": {"cpu": 2}, "max": {"cpus": 1}}]});
     let refused = fixture.create("limitranges", named("s", crossed)).await;

@@ -115,7 +115,8 @@ const INVALID: &str = r#"
     persistentvolumes ; {"spec":{"csi":null}} ; must specify a volume type
     persistentvolumes ; {"spec":{"capacity":{"storage":"large"}}} ; spec.capacity[storage]: Invalid
     persistentvolumes ; {"spec":{"hostPath":{"path":"/d"}}} ; more than 1 volume type
-    persistentvolumes ; {"spec":{"csi":null,"nfs":{"server":"s","path":"/"}}} ; use one of csi, hostPath, local
+    persistentvolumes ; {"spec":{"csi":null,"fc":{"lun":1}}} ; use one of csi, hostPath, local, nfs
+    persistentvolumes ; {"spec":{"csi":null,"nfs":{"server":"s","path":"a"}}} ; spec.nfs.path
     persistentvolumes ; {"spec":{"csi":null,"local":{"path":"/d"}}} ; requires node affinity
     persistentvolumes ; {"spec":{"csi":null,"hostPath":{"path":"/d/../e"}}} ; must not contain '..'
     persistentvolumes ; {"spec":{"csi":null,"hostPath":{"path":"/d"},"mountOptions":["ro"]}} ; spec.mountOptions: Forbidden
@@ -131,7 +132,7 @@ const INVALID: &str = r#"
     volumeattributesclasses ; {"parameters":null} ; at least one key/value pair
     csidrivers ; {"spec":{"fsGroupPolicy":"All"}} ; spec.fsGroupPolicy: Unsupported
     csidrivers ; {"spec":{"storageCapacity":true}} ; spec.storageCapacity: Forbidden
-    csidrivers ; {"spec":{"tokenRequests":[{"audience":"a"}]}} ; spec.tokenRequests: Forbidden
+    csidrivers ; {"spec":{"tokenRequests":[{"audience":"a"},{"audience":"a"}]}} ; spec.tokenRequests[1].audience: Duplicate
     csinodes ; {"spec":{"drivers":[{"name":"d"}]}} ; spec.drivers[0].nodeID: Required
     csistoragecapacities ; {"capacity":"-1"} ; greater than or equal to 0
     volumeattachments ; {"spec":{"source":null}} ; persistentVolumeName: Required

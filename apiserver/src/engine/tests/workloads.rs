@@ -149,7 +149,7 @@ fn pod(spec: Value) -> Value {
 #[tokio::test]
 async fn invalid_fields_of_replicated_kinds_are_named() {
     let fixture = EngineFixture::start().await;
-    let share = json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]});
+    let share = json!({"volumes": [{"name": "v", "fc": {"lun": 1}}]});
     let limits = |surge: i32, unavailable: &str| json!({"rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
     let other = json!({"selector": {"matchLabels": {"app": "x"}}});
     let bid = json!({"template": {"metadata": {"annotations": {"stoa.dev/bid": "x"}}}});
@@ -159,7 +159,7 @@ async fn invalid_fields_of_replicated_kinds_are_named() {
         (json!({"strategy": limits(0, "0%")}), "may not be 0 when"),
         (json!({"strategy": limits(1, "101%")}), "greater than 100%"),
         (json!({"minReadySeconds": 600}), "progressDeadlineSeconds"),
-        (pod(share), "volumes[0].nfs: Forbidden"),
+        (pod(share), "volumes[0].fc: Forbidden"),
         (json!({"replicas": -1}), "spec.replicas"),
         (pod(json!({"restartPolicy": "Never"})), "restartPolicy"),
         (bid, "spec.template.metadata.annotations[stoa.dev/bid]"),

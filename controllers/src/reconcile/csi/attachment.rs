@@ -1,5 +1,6 @@
 //! Passes a VolumeAttachment to an agent that can attach or detach it, and takes it from a node whose
-//! Agent was deleted. An Agent that is only unreachable keeps it: its tasks may still be writing.
+//! Agent was deleted or is out of service.
+//! An Agent that is only unreachable keeps it: its tasks may still be writing.
 
 use kube::ResourceExt;
 use manifests::bundle::TransactionOperation;
@@ -37,7 +38,7 @@ pub(super) fn operations(
     let is_orphaned = cache
         .agents
         .get(attachment.spec.node_name.as_str())
-        .is_none();
+        .is_none_or(|agent| agent.is_out_of_service());
     let mut metadata = ops::preconditions(&cached.meta);
     if is_orphaned && !cached.meta.deleting {
         let target = ops::object_target(&object);

@@ -2,7 +2,7 @@
 //! transaction creates the PersistentVolume and binds the claim. A Volume that loses its claim before
 //! that is deleted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{
     NodeSelector, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
@@ -11,19 +11,25 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use manifests::bundle::{TransactionOperation, TransactionVerb};
-use manifests::csi::{self, PROVISIONING_ANNOTATION, RESERVED_PREFIX, SELECTED_NODE_ANNOTATION};
+use manifests::csi::{
+    self, METADATA_PARAMETERS, PROVISIONER_ANNOTATIONS, PROVISIONING_ANNOTATION, RESERVED_PREFIX,
+    SELECTED_NODE_ANNOTATION,
+};
 use manifests::kinds::{CsiVolumeSpec, VolumeObject, VolumeSpec};
 use manifests::storage::{
     self, PROVISIONED_BY_ANNOTATION, STORAGE, VOLUME_NAMESPACE, VOLUME_SIZE_MIN,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{controller_agent, is_selected};
 use crate::model::{CachedAgent, CachedVolume, ObjectKey, RawObject};
 use crate::object_cache::{ObjectCache, object_ref};
 use crate::ops;
 
-/// Creates the Volume of an unbound claim.
+/// Bounds the size of a Volume for a class that allows many hosts.
+const TOPOLOGIES_MAX: usize = 64;
+
+/// Creates the Volume of an unbound claim, or leaves the claim to an external provisioner.
 pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<TransactionOperation>> {
     let cached = cache.claims.get(key).filter(|claim| is_unbound(claim))?;
     let claim = &cached.object;
@@ -32,12 +38,19 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
     if cache.volumes.get(&volume_key).is_some() || claim.spec.as_ref()?.selector.is_some() {
         return None;
     }
+    let is_built_in = cache.agents.iter().any(|it| {
+        it.csi_plugin(&class.provisioner)
+            .is_some_and(|it| it.controller)
+    });
     let node = match claim.annotations().get(SELECTED_NODE_ANNOTATION) {
         Some(name) if cache.agents.get(name.as_str()).is_none() => {
-            let mut metadata = ops::preconditions(&cached.meta);
-            metadata["annotations"] = json!({SELECTED_NODE_ANNOTATION: null});
-            let body = json!({ "metadata": metadata });
-            return Some(vec![ops::patch_object(&object_ref(&**cached), body)]);
+            return Some(annotate(cached, json!({SELECTED_NODE_ANNOTATION: null})));
+        }
+        _ if !is_built_in => {
+            let is_due = !claim.annotations().contains_key(PROVISIONER_ANNOTATIONS[0])
+                && (storage::waits_for_consumer(class) || cache.matching_volumes(claim).is_empty());
+            let annotations = PROVISIONER_ANNOTATIONS.map(|key| (key, class.provisioner.clone()));
+            return is_due.then(|| annotate(cached, Value::from_iter(annotations)));
         }
         Some(name) => candidates(cache, class).find(|agent| *agent.name == **name)?,
         None if storage::waits_for_consumer(class) => return None,
@@ -54,6 +67,11 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
     let topology = node.csi_plugin(&class.provisioner)?.topology.clone();
     let terms = csi::topology_terms(std::slice::from_ref(&topology));
     let agent = controller_agent(cache, &class.provisioner, terms.as_deref(), &node.name)?;
+    let allowed = candidates(cache, class).filter(|_| class.allowed_topologies.is_some());
+    let allowed = BTreeSet::from_iter(
+        allowed.filter_map(|it| Some(&it.csi_plugin(&class.provisioner)?.topology)),
+    );
+    let others = allowed.into_iter().filter(|other| **other != topology);
     let spec = VolumeSpec {
         agent: agent.name.to_string(),
         pool: "default".to_owned(),
@@ -65,6 +83,7 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
             parameters: parameters(class, key, &volume_key.name),
             access_modes: claim.spec.as_ref()?.access_modes.clone()?,
             mount_options: class.mount_options.clone().unwrap_or_default(),
+            other_topologies: others.take(TOPOLOGIES_MAX).cloned().collect(),
             topology,
         }),
         ..VolumeSpec::default()
@@ -73,6 +92,18 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
     volume.metadata.namespace = Some(VOLUME_NAMESPACE.to_owned());
     volume.metadata.annotations = Some([(PROVISIONING_ANNOTATION.into(), key.to_string())].into());
     Some(vec![ops::create("volumes", &volume_key, json!(volume))])
+}
+
+fn annotate(
+    claim: &RawObject<PersistentVolumeClaim>,
+    annotations: Value,
+) -> Vec<TransactionOperation> {
+    let mut metadata = ops::preconditions(&claim.meta);
+    metadata["annotations"] = annotations;
+    vec![ops::patch_object(
+        &object_ref(claim),
+        json!({ "metadata": metadata }),
+    )]
 }
 
 /// Binds or deletes a Volume that is being provisioned, or passes a Volume to another agent.
@@ -126,10 +157,10 @@ fn candidates<'a>(
 ) -> impl Iterator<Item = &'a CachedAgent> + use<'a> {
     let terms = csi::with_driver(storage::allowed_terms(class), &class.provisioner);
     let agents = cache.agents.iter().map(AsRef::as_ref);
-    agents.filter(move |agent| is_selected(Some(&terms), agent))
+    agents.filter(move |agent| is_selected(terms.as_deref(), agent))
 }
 
-/// Returns the parameters of a class, with the variables in the names of Secrets replaced.
+/// Returns the parameters of a class, with the variables in the names of Secrets replaced, and the claim's metadata.
 fn parameters(class: &StorageClass, claim: &ObjectKey, volume: &str) -> BTreeMap<String, String> {
     let mut all = class.parameters.clone().unwrap_or_default();
     for (key, value) in all
@@ -144,6 +175,13 @@ fn parameters(class: &StorageClass, claim: &ObjectKey, volume: &str) -> BTreeMap
             *value = value.replace("${pvc.name}", &claim.name);
         }
     }
+    let names = [&*claim.name, &*claim.namespace, volume];
+    all.extend(
+        METADATA_PARAMETERS
+            .iter()
+            .zip(names)
+            .map(|(key, name)| ((*key).to_owned(), name.to_owned())),
+    );
     all
 }
 

@@ -63,7 +63,74 @@ fn a_claim_is_provisioned_in_an_allowed_topology_by_a_controller_elsewhere() {
         .unwrap()
         .values()
         .collect();
-    assert_eq!(secret, ["c", "default${pvc.name}"]);
+    assert_eq!(secret, ["c", "default${pvc.name}", "pvc-u", "c", "default"]);
+}
+
+fn add_claim(fixture: &mut CsiFixture, class: Value) {
+    fixture.observe("storageclasses", "fast", class);
+    let spec = json!({"storageClassName": "fast", "accessModes": ["ReadWriteOnce"]});
+    fixture.observe(
+        "persistentvolumeclaims",
+        "c",
+        json!({"metadata": {"uid": "u"}, "spec": spec}),
+    );
+}
+
+#[test]
+fn a_separate_controller_provisions_for_all_allowed_topologies() {
+    let mut fixture = CsiFixture::new(CsiReconciler::default());
+    let mut both = node_plugin("z1", true);
+    both["separateController"] = true.into();
+    add_agent(&mut fixture, "a1", "Ready", &both);
+    for zone in ["z2", "z3"] {
+        add_agent(&mut fixture, zone, "Ready", &node_plugin(zone, false));
+    }
+    let allowed = json!([{"matchLabelExpressions": [{"key": "zone", "values": ["z2", "z3"]}]}]);
+    add_claim(
+        &mut fixture,
+        json!({"provisioner": "d", "allowedTopologies": allowed}),
+    );
+    let spec = &fixture.writes()[0]["spec"];
+    let mut zones = [&spec["csi"]["topology"], &spec["csi"]["otherTopologies"][0]]
+        .map(|it| it["zone"].as_str());
+    zones.sort();
+    assert_eq!(
+        (&spec["agent"], zones),
+        (&json!("a1"), [Some("z2"), Some("z3")])
+    );
+}
+
+#[test]
+fn a_claim_that_no_agent_can_provision_names_its_provisioner() {
+    let mut fixture = CsiFixture::new(CsiReconciler::default());
+    add_agent(&mut fixture, "a1", "Ready", &node_plugin("z1", false));
+    add_claim(&mut fixture, json!({"provisioner": "d"}));
+    let annotations = &fixture.writes()[0]["metadata"]["annotations"];
+    assert_eq!(annotations["volume.kubernetes.io/storage-provisioner"], "d");
+}
+
+#[test]
+fn an_agent_that_is_out_of_service_loses_its_attachment_unless_it_is_ready() {
+    for (phase, expected) in [("Ready", 0), ("Unreachable", 1)] {
+        let mut fixture = CsiFixture::new(CsiReconciler::default());
+        let taints = json!([{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]);
+        let status = json!({"phase": phase, "csiPlugins": [node_plugin("z1", true)]});
+        fixture.observe(
+            "agents",
+            "a1",
+            json!({"spec": {"taints": taints}, "status": status}),
+        );
+        fixture.observe(
+            "volumeattachments",
+            "v",
+            attachment(&json!({"finalizers": ["stoa.dev/unstage"]})),
+        );
+        let deletions = fixture
+            .writes()
+            .into_iter()
+            .filter(|it| it["kind"] == "DeleteOptions");
+        assert_eq!(deletions.count(), expected, "{phase}");
+    }
 }
 
 #[test]

@@ -57,7 +57,13 @@ impl TestStorage {
         call: &message::CreateVolumeRequest,
     ) -> StorageResult<message::CreateVolumeResponse> {
         authenticate(&call.secrets)?;
-        require(call.parameters.keys().eq(["tier"]), "wrong parameters")?;
+        let [claim, namespace, volume] = manifests::csi::METADATA_PARAMETERS;
+        require(
+            call.parameters
+                .keys()
+                .eq([volume, claim, namespace, "tier"]),
+            "wrong parameters",
+        )?;
         let bytes = call
             .capacity_range
             .as_ref()

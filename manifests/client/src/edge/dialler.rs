@@ -125,7 +125,7 @@ pub async fn unverified_tls(
 
 /// A verifier that accepts any certificate.
 #[derive(Debug)]
-struct AcceptAnyCertificate;
+pub struct AcceptAnyCertificate;
 
 impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(

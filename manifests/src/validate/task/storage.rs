@@ -36,6 +36,7 @@ fn as_in_pod(volume: &Volume) -> core::Volume {
         empty_dir: volume.empty_dir,
         host_path: volume.host_path,
         csi: volume.csi,
+        nfs: volume.nfs,
         downward_api: volume.downward_api,
         projected: volume.projected,
         persistent_volume_claim: claim.map(|claim| core::PersistentVolumeClaimVolumeSource {
@@ -54,6 +55,7 @@ fn single_source(causes: &mut FieldCauses, path: &str, volume: &Volume) {
             volume.persistent_volume_claim.is_some(),
         ),
         ("csi", volume.csi.is_some()),
+        ("nfs", volume.nfs.is_some()),
         ("configMap", volume.config_map.is_some()),
         ("secret", volume.secret.is_some()),
         ("emptyDir", volume.empty_dir.is_some()),

@@ -116,6 +116,14 @@ impl LogMerger {
     /// Returns the next line or part of a line, with its time if it starts a line. A line is
     /// completed before the other stream continues, if its rest has been written.
     fn next_text(&mut self) -> io::Result<Option<(Option<i64>, Bytes)>> {
+        let starts_line = self.in_line.is_none();
+        Ok(self
+            .next_part()?
+            .map(|(time_us, _, text)| (starts_line.then_some(time_us), text)))
+    }
+
+    /// Like [`Self::next_text`], always with the time, and with the index of the reader.
+    pub(super) fn next_part(&mut self) -> io::Result<Option<(i64, usize, Bytes)>> {
         self.fill()?;
         let pending = self.readers.iter().enumerate();
         let pending = pending.filter_map(|(index, reader)| Some((reader.next_time_us()?, index)));
@@ -124,9 +132,9 @@ impl LogMerger {
             return Ok(None);
         };
         let text = self.readers[index].take_line();
-        let line_time_us = self.in_line.is_none().then_some(time_us);
+
         self.in_line = (!text.ends_with(b"\n")).then_some(index);
-        Ok(Some((line_time_us, text)))
+        Ok(Some((time_us, index, text)))
     }
 
     /// Reads more output if a reader has run out. An idle stream is only read after the other one

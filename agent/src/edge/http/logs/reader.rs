@@ -82,6 +82,13 @@ impl SegmentReader {
         Self::at(self.segments.clone(), (self.number, self.offset), self.end)
     }
 
+    /// Returns the position of the next byte that is taken.
+    pub(super) fn position(&self) -> LogPosition {
+        self.pending
+            .front()
+            .map_or((self.number, self.offset), |span| span.start)
+    }
+
     /// Returns the time of the next pending byte, or `None` if there is none before the end.
     pub(super) fn next_time_us(&self) -> Option<i64> {
         let span = self.pending.front()?;

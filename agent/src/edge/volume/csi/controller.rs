@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use manifests::csi::{CsiSecret, RESERVED_PREFIX};
+use manifests::csi::{CsiSecret, METADATA_PARAMETERS, RESERVED_PREFIX};
 use manifests::kinds::{CsiVolumeSpec, CsiVolumeStatus, VolumeObject, VolumePhase, VolumeStatus};
 use manifests::storage::VOLUME_NAMESPACE;
 use manifests::wire::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
@@ -123,13 +123,16 @@ impl CsiVolumes {
         )?;
         if matches!(response.instruction, CsiInstruction::Detach(_)) {
             if attaches {
+                // NOT_FOUND means that the plugin cannot assume the volume to be detached.
+                let request = ControllerUnpublishVolumeRequest {
+                    volume_id,
+                    node_id,
+                    secrets,
+                };
                 plugin
-                    .undo(ControllerUnpublishVolumeRequest {
-                        volume_id,
-                        node_id,
-                        secrets,
-                    })
-                    .await?;
+                    .call(request)
+                    .await
+                    .map_err(|error| error.to_string())?;
             }
             return Ok(AttachOutcome::Detached);
         }
@@ -168,10 +171,13 @@ impl VolumeCalls<'_> {
                 .ok_or_else(problem);
         }
         let mut parameters = self.spec.parameters.clone();
-        parameters.retain(|key, _| !key.starts_with(RESERVED_PREFIX));
-        let topology = vec![CsiTopology {
-            segments: self.spec.topology.clone(),
-        }];
+        parameters.retain(|key, _| {
+            !key.starts_with(RESERVED_PREFIX) || METADATA_PARAMETERS.contains(&&**key)
+        });
+        let topologies = [&self.spec.topology]
+            .into_iter()
+            .chain(&self.spec.other_topologies);
+        let topology = Vec::from_iter(topologies.cloned().map(|segments| CsiTopology { segments }));
         let request = CreateVolumeRequest {
             name: self.volume.name_any(),
             capacity_range: Some(CapacityRange {
@@ -193,8 +199,14 @@ impl VolumeCalls<'_> {
         };
         let created = created.filter(|created| !created.volume_id.is_empty());
         let created = created.ok_or("CreateVolume returned no volume id")?;
+        // A Volume that is being deleted needs the handle, whatever its size.
+        let size = if is_deleted {
+            bytes
+        } else {
+            checked_size(created.capacity_bytes, bytes)?
+        };
         status.phase = VolumePhase::Ready;
-        status.size = Some(reported_size(created.capacity_bytes, bytes));
+        status.size = Some(size_text(size.unsigned_abs()));
         status.csi = Some(CsiVolumeStatus {
             handle: created.volume_id,
             attributes: created.volume_context,
@@ -236,10 +248,11 @@ impl VolumeCalls<'_> {
                 self.spec.driver
             ));
         };
+        let size = checked_size(size, bytes)?;
         if needs_node {
-            created.node_expansion_bytes = Some(size.max(bytes));
+            created.node_expansion_bytes = Some(size);
         }
-        status.size = Some(reported_size(size, bytes));
+        status.size = Some(size_text(size.unsigned_abs()));
         Ok(())
     }
 
@@ -266,8 +279,13 @@ impl VolumeCalls<'_> {
 }
 
 /// A plugin reports zero if it does not know the size.
-fn reported_size(reported: i64, requested: i64) -> String {
-    size_text(reported.max(requested).unsigned_abs())
+fn checked_size(reported: i64, requested: i64) -> Result<i64, String> {
+    match (1..requested).contains(&reported) {
+        true => Err(format!(
+            "the plugin gives {reported} bytes, but {requested} are requested"
+        )),
+        false => Ok(reported.max(requested)),
+    }
 }
 
 /// Writes a status that has changed. The result of a call is valid for any version of the object.

@@ -6,16 +6,12 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::Backoff;
-use csi::message::{
-    self, CapacityRange, NodeExpandVolumeRequest, NodePublishVolumeRequest, NodeStageVolumeRequest,
-    VolumeCapability,
-};
+use csi::message;
+use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use manifests::codec;
-use manifests::csi::{CsiSecret, RESERVED_PREFIX};
 use manifests::storage::READ_WRITE_ONCE_POD;
 use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 use runtime::container_spec::RunContainers;
@@ -25,15 +21,18 @@ use runtime::{RunId, RunSpec};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
-use super::plugins::PluginClient;
-use super::{BACKOFF_MS, CsiVolumes, CsiWork, secrets};
-use crate::edge::volume::fs_group;
+use super::publish::AttachedVolume;
+use super::{BACKOFF_MS, CsiVolumes, CsiWork, nfs};
+use crate::edge::kubelet_dirs;
+use crate::edge::volume::host_path;
 use crate::edge::volume::provisioner::volume_gid;
 use crate::volume::csi::{
-    CsiPublication, CsiRecord, CsiUser, INLINE_PREFIX, is_read_only, takes_fs_group, wanted_volumes,
+    CsiPublication, CsiRecord, CsiUser, INLINE_PREFIX, is_read_only, wanted_volumes,
 };
 
 const RECORD_FILE: &str = "record.json";
+
+const STAGING_DIR: &str = "staging";
 
 /// Maximum backoff of a waiting run. No watch reports that another agent has released its volume.
 const MOUNT_BACKOFF_MAX_MS: u64 = 2_000;
@@ -45,20 +44,6 @@ const REPORT_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct CsiVolumeDir {
     pub(super) path: PathBuf,
     pub(super) record: CsiRecord,
-}
-
-/// A volume that is attached to this agent.
-pub(super) struct AttachedVolume {
-    plugin: Arc<PluginClient>,
-    access: CsiVolumeAccess,
-    response: CsiResponse,
-}
-
-/// How a run mounts a volume.
-struct CsiMountOptions {
-    user: CsiUser,
-    is_writable: bool,
-    fs_group: Option<u32>,
 }
 
 impl CsiVolumes {
@@ -76,13 +61,13 @@ impl CsiVolumes {
         let (mut paths, mut is_cancelled) = (BTreeMap::new(), pin!(is_cancelled));
         for (key, wanted) in wanted_volumes(id, pod) {
             let name = &wanted.names[0];
-            let options = CsiMountOptions {
-                user: CsiUser {
-                    namespace: spec.namespace.clone(),
-                    task: spec.name.clone(),
-                    volume: name.clone(),
-                    publication: CsiPublication::NotRequested,
-                },
+            let user = CsiUser {
+                namespace: spec.namespace.clone(),
+                task: spec.name.clone(),
+                volume: name.clone(),
+                publication: CsiPublication::NotRequested,
+                target: None,
+                pod_uid: pod.pod.as_ref().map(|it| it.uid.clone()),
                 is_writable: wanted.is_writable,
                 fs_group: volume_gid(pod),
             };
@@ -90,7 +75,7 @@ impl CsiVolumes {
             let started = Instant::now();
             let target = loop {
                 let changed = self.has_changed.notified();
-                match Box::pin(self.mount(id, &key, &options)).await {
+                match Box::pin(self.mount(id, &key, &user)).await {
                     Ok(target) => break target,
                     Err(_) if started.elapsed() < REPORT_DELAY => {}
                     Err(reason) => report(format!("waiting for the volume {name:?}: {reason}")),
@@ -107,12 +92,7 @@ impl CsiVolumes {
         Some(paths)
     }
 
-    async fn mount(
-        &self,
-        id: &RunId,
-        key: &str,
-        options: &CsiMountOptions,
-    ) -> Result<PathBuf, String> {
+    async fn mount(&self, id: &RunId, key: &str, user: &CsiUser) -> Result<PathBuf, String> {
         let _guard = self.locks.lock(key).await;
         self.state()
             .runs
@@ -124,43 +104,39 @@ impl CsiVolumes {
             id.to_string(),
             clock::boot_id().map_err(|it| it.to_string())?,
         );
-        let (target, published) = (dir.path.join(&run), CsiPublication::Published(boot));
+        let published = CsiPublication::Published(boot);
         match dir.record.users.get(&run) {
-            Some(user) if user.publication == published => return Ok(target),
+            Some(known) if known.publication == published => return Ok(dir.target(&run)),
             Some(_) => {}
-            None => {
-                dir.update(|record| _ = record.users.insert(run.clone(), options.user.clone()))?
+            None => dir.update(|record| _ = record.users.insert(run.clone(), user.clone()))?,
+        }
+        let (access, response) = self.attach(key, id, user).await?;
+        dir.check_single_user(&access.volume, &run)?;
+        if let Some(source) = &access.volume.nfs {
+            dir.update(|record| {
+                record.is_export = true;
+                set_publication(record, &run, CsiPublication::Unknown);
+            })?;
+            let options = (
+                access.volume.mount_options.as_deref().unwrap_or_default(),
+                !user.is_writable || is_read_only(&access.volume),
+            );
+            nfs::mount(source, options, &dir.target(&run)).await?;
+        } else if access.volume.csi.is_some() {
+            let volume = self.with_plugin(access, response)?;
+            dir.record_intent(key, &run, &volume)?;
+            volume.publish(&dir, &dir.target(&run), user).await?;
+            if volume.access.node_expansion_bytes > dir.record.expanded_bytes {
+                self.queue(CsiWork::Node(key.to_owned(), None));
             }
+        } else {
+            let group = user.fs_group.filter(|_| user.is_writable);
+            let found =
+                spawn_blocking(move || host_path::resolve_provisioned(access.volume, group)).await;
+            return found.map_err(|error| error.to_string())?;
         }
-        let volume = self.attach(key, id, &options.user).await?;
-        let mut modes = volume.access.volume.access_modes.iter().flatten();
-        let mut others = dir.record.users.iter().filter(|(other, _)| **other != run);
-        if modes.any(|mode| mode == READ_WRITE_ONCE_POD)
-            && let Some((_, other)) =
-                others.find(|(_, it)| it.publication != CsiPublication::NotRequested)
-        {
-            return Err(format!(
-                "it is {READ_WRITE_ONCE_POD}, and {} uses it",
-                other.task
-            ));
-        }
-        let source = volume.access.volume.csi.clone().unwrap_or_default();
-        let stages = volume
-            .plugin
-            .description
-            .node
-            .contains(&message::STAGE_UNSTAGE_VOLUME);
-        dir.update(|record| {
-            (record.driver, record.handle) = (source.driver, source.volume_handle);
-            record.may_be_staged |= stages && !key.starts_with(INLINE_PREFIX);
-            set_publication(record, &run, CsiPublication::Unknown);
-        })?;
-        volume.publish(&dir, &target, options).await?;
         dir.update(|record| set_publication(record, &run, published))?;
-        if volume.access.node_expansion_bytes > dir.record.expanded_bytes {
-            self.queue(CsiWork::Node(key.to_owned(), None));
-        }
-        Ok(target)
+        Ok(dir.target(&run))
     }
 
     /// Requests that a run's volume be attached to this agent.
@@ -169,7 +145,7 @@ impl CsiVolumes {
         key: &str,
         id: &RunId,
         user: &CsiUser,
-    ) -> Result<AttachedVolume, String> {
+    ) -> Result<(CsiVolumeAccess, CsiResponse), String> {
         let request = CsiRequest::Mount {
             namespace: user.namespace.clone(),
             task: user.task.clone(),
@@ -181,10 +157,23 @@ impl CsiVolumes {
             return Err("the server's response is not for a mount".to_owned());
         };
         let mut access = CsiVolumeAccess::clone(access);
-        let source = access.volume.csi.get_or_insert_default();
-        if key.starts_with(INLINE_PREFIX) {
+        if let Some(source) = access
+            .volume
+            .csi
+            .as_mut()
+            .filter(|_| key.starts_with(INLINE_PREFIX))
+        {
             source.volume_handle = format!("csi-{:x}", Sha256::digest(key));
         }
+        Ok((access, response))
+    }
+
+    pub(super) fn with_plugin(
+        &self,
+        access: CsiVolumeAccess,
+        response: CsiResponse,
+    ) -> Result<AttachedVolume, String> {
+        let source = access.volume.csi.as_ref().ok_or("it is not a CSI volume")?;
         Ok(AttachedVolume {
             plugin: self.plugin(&source.driver)?,
             access,
@@ -232,10 +221,83 @@ impl CsiVolumeDir {
         Ok(Self { path, record })
     }
 
+    fn check_single_user(&self, volume: &PersistentVolumeSpec, run: &str) -> Result<(), String> {
+        let is_single = volume
+            .access_modes
+            .iter()
+            .flatten()
+            .any(|mode| mode == READ_WRITE_ONCE_POD);
+        let mut users = self.record.users.iter();
+        match users.find(|(other, it)| {
+            is_single && *other != run && it.publication != CsiPublication::NotRequested
+        }) {
+            Some((_, other)) => Err(format!(
+                "it is {READ_WRITE_ONCE_POD}, and {} uses it",
+                other.task
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Records that the plugin may stage and publish the volume, and where. One that has registered sees
+    /// only the kubelet's directory.
+    fn record_intent(
+        &mut self,
+        key: &str,
+        run: &str,
+        volume: &AttachedVolume,
+    ) -> Result<(), String> {
+        let (plugin, source) = (
+            &volume.plugin.description,
+            volume.access.volume.csi.clone().unwrap_or_default(),
+        );
+        let stages =
+            plugin.node.contains(&message::STAGE_UNSTAGE_VOLUME) && !key.starts_with(INLINE_PREFIX);
+        let is_registered = plugin.published.registered;
+        self.update(|record| {
+            if is_registered && stages && !record.may_be_staged {
+                record.staging = Some(kubelet_dirs::staging_path(
+                    &source.driver,
+                    &source.volume_handle,
+                ));
+            }
+            if let Some(user) = record.users.get_mut(run) {
+                if is_registered && user.publication == CsiPublication::NotRequested {
+                    user.target = Some(kubelet_dirs::target_path(
+                        user.pod_uid.as_deref().unwrap_or(run),
+                        &user.volume,
+                    ));
+                }
+                user.publication = CsiPublication::Unknown;
+            }
+            (record.driver, record.handle) = (source.driver, source.volume_handle);
+            record.may_be_staged |= stages;
+            record.requires_republish = volume.access.requires_republish;
+        })?;
+        let target = self.target(run);
+        let created = fs::create_dir_all(target.parent().unwrap_or(&self.path));
+        created.map_err(|error| {
+            format!(
+                "cannot create the directory of {}: {error}",
+                target.display()
+            )
+        })
+    }
+
+    pub(super) fn target(&self, run: &str) -> PathBuf {
+        let own = self
+            .record
+            .users
+            .get(run)
+            .and_then(|user| user.target.clone());
+        own.unwrap_or_else(|| self.path.join(run))
+    }
+
     /// Changes the record durably.
     pub(super) fn update(&mut self, change: impl FnOnce(&mut CsiRecord)) -> Result<(), String> {
         change(&mut self.record);
         let write = || -> io::Result<()> {
+            fs::create_dir_all(&self.path)?;
             fs::create_dir_all(self.staging())?;
             if !self.path.join(RECORD_FILE).exists() {
                 self.path
@@ -255,18 +317,22 @@ impl CsiVolumeDir {
     /// Removes the directory, but never a file on a volume that is still mounted in it.
     pub(super) fn remove(self) -> Result<(), String> {
         let draft = self.path.join(format!("{RECORD_FILE}.draft"));
-        removed(&self.staging(), fs::remove_dir)?;
+        removed(&self.staging(), kubelet_dirs::remove_mount_point)?;
+        removed(&self.path.join(STAGING_DIR), fs::remove_dir)?;
         removed(&draft, fs::remove_file)?;
         removed(&self.path.join(RECORD_FILE), fs::remove_file)?;
         removed(&self.path, fs::remove_dir)
     }
 
     pub(super) fn staging(&self) -> PathBuf {
-        self.path.join("staging")
+        self.record
+            .staging
+            .clone()
+            .unwrap_or_else(|| self.path.join(STAGING_DIR))
     }
 
     /// Returns the staging path for a call: empty for a plugin that does not stage.
-    fn staging_argument(&self) -> String {
+    pub(super) fn staging_argument(&self) -> String {
         let path = self
             .record
             .may_be_staged
@@ -276,8 +342,11 @@ impl CsiVolumeDir {
 }
 
 /// Removes a path that may be missing.
-pub(super) fn removed(path: &Path, remove: fn(PathBuf) -> io::Result<()>) -> Result<(), String> {
-    match remove(path.to_owned()) {
+pub(super) fn removed<'a>(
+    path: &'a Path,
+    remove: impl FnOnce(&'a Path) -> io::Result<()>,
+) -> Result<(), String> {
+    match remove(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(format!("cannot remove {}: {error}", path.display()))
         }
@@ -287,114 +356,4 @@ pub(super) fn removed(path: &Path, remove: fn(PathBuf) -> io::Result<()>) -> Res
 
 pub(super) fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
-}
-
-impl AttachedVolume {
-    /// Staging is repeated for each run. It is idempotent, and a reboot may have undone it.
-    async fn publish(
-        &self,
-        dir: &CsiVolumeDir,
-        target: &Path,
-        options: &CsiMountOptions,
-    ) -> Result<(), String> {
-        let (plugin, access) = (&self.plugin, &self.access);
-        let readonly = !options.is_writable || is_read_only(&access.volume);
-        let mut group = options.fs_group.filter(|_| !readonly);
-        let mut capability = self.capability();
-        if plugin
-            .description
-            .node
-            .contains(&message::VOLUME_MOUNT_GROUP)
-        {
-            let text = group.take().map(|group| group.to_string());
-            capability.mount.get_or_insert_default().volume_mount_group = text.unwrap_or_default();
-        }
-        let source = access.volume.csi.clone().unwrap_or_default();
-        let request = NodePublishVolumeRequest {
-            volume_id: dir.record.handle.clone(),
-            publish_context: access.publish_context.clone(),
-            staging_target_path: dir.staging_argument(),
-            target_path: path_text(target),
-            volume_capability: Some(capability),
-            readonly,
-            secrets: secrets(
-                &self.response,
-                CsiSecret::NodePublish,
-                source.node_publish_secret_ref,
-            )?,
-            volume_context: source.volume_attributes.unwrap_or_default(),
-        };
-        if dir.record.may_be_staged {
-            let mut volume_context = request.volume_context.clone();
-            volume_context.retain(|key, _| !key.starts_with(RESERVED_PREFIX));
-            let stage = NodeStageVolumeRequest {
-                volume_id: request.volume_id.clone(),
-                publish_context: request.publish_context.clone(),
-                staging_target_path: request.staging_target_path.clone(),
-                volume_capability: request.volume_capability.clone(),
-                secrets: secrets(
-                    &self.response,
-                    CsiSecret::NodeStage,
-                    source.node_stage_secret_ref,
-                )?,
-                volume_context,
-            };
-            plugin
-                .call(stage)
-                .await
-                .map_err(|error| error.to_string())?;
-        }
-        plugin
-            .call(request)
-            .await
-            .map_err(|error| error.to_string())?;
-        if !target.is_dir() {
-            return Err(format!(
-                "the plugin has published it, but {} does not exist; a plugin in a container needs a Bidirectional mount of that path",
-                target.display()
-            ));
-        }
-        if let Some(group) = group.filter(|_| takes_fs_group(access)) {
-            let target = target.to_owned();
-            let applied = spawn_blocking(move || fs_group::apply(&target, group)).await;
-            let applied = applied.map_err(io::Error::other).flatten();
-            applied.map_err(|error| format!("cannot give it to the group {group}: {error}"))?;
-        }
-        Ok(())
-    }
-
-    /// Enlarges the file system that is published at `target`, if the volume has grown.
-    pub(super) async fn expand(&self, dir: &mut CsiVolumeDir, target: &Path) -> Result<(), String> {
-        let wanted = self.access.node_expansion_bytes;
-        let can_expand = self
-            .plugin
-            .description
-            .node
-            .contains(&message::NODE_EXPAND_VOLUME);
-        if wanted <= dir.record.expanded_bytes || !can_expand {
-            return Ok(());
-        }
-        let source = self.access.volume.csi.clone().unwrap_or_default();
-        let request = NodeExpandVolumeRequest {
-            volume_id: dir.record.handle.clone(),
-            volume_path: path_text(target),
-            capacity_range: wanted.map(|required_bytes| CapacityRange { required_bytes }),
-            staging_target_path: dir.staging_argument(),
-            volume_capability: Some(self.capability()),
-            secrets: secrets(
-                &self.response,
-                CsiSecret::NodeExpand,
-                source.node_expand_secret_ref,
-            )?,
-        };
-        self.plugin
-            .call(request)
-            .await
-            .map_err(|error| error.to_string())?;
-        dir.update(|record| record.expanded_bytes = wanted)
-    }
-
-    fn capability(&self) -> VolumeCapability {
-        self.plugin.description.capability(&self.access.volume)
-    }
 }

@@ -1,8 +1,9 @@
-//! Finds the plugins by their sockets, `csi/plugins/*/csi.sock`, and lists them in the Agent's status.
+//! Finds the plugins by their sockets, and lists them in the Agent's status. A socket is a plugin's own in
+//! `csi/plugins/*`, or that of its registrar in the kubelet's directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +11,18 @@ use std::time::Duration;
 use client::Api;
 use client::error_chain;
 use csi::CsiError;
-use csi::message::{
-    self, CapabilitiesResponse, ControllerGetCapabilitiesRequest, CsiCall,
-    GetPluginCapabilitiesRequest, GetPluginInfoRequest, NodeGetCapabilitiesRequest,
-    NodeGetInfoRequest, ProbeRequest,
-};
+use csi::message::CsiCall;
 use futures::future::join_all;
 use kube::api::{Patch, PatchParams};
 use manifests::kinds::{Agent, CsiPlugin};
-use manifests::names;
+
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::CsiVolumes;
+use super::{CsiVolumes, identity};
+use crate::edge::kubelet_dirs;
 use crate::volume::csi::PluginDescription;
 
 /// Interval between two scans of the directory.
@@ -33,25 +31,67 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of scans between two probes of a plugin that has responded.
 const SCANS_PER_PROBE: u64 = 10;
 
-/// Timeout of the calls that describe a plugin. The scan waits for them.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Maximum number of plugins. They are listed in the Agent object.
 const PLUGINS_MAX: usize = 32;
 
+/// A socket, with its inode and change time. A restarted plugin is described again.
+type FoundSocket = (PathBuf, (u64, i64, i64));
+
 /// A plugin that has responded.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct PluginClient {
-    dir: PathBuf,
-    /// The inode of the socket and its change time. A restarted plugin is described again.
-    socket: (u64, i64, i64),
+    socket: PathBuf,
+    /// The socket of a second instance that has only the controller service.
+    controller_socket: Option<PathBuf>,
     timeout: Duration,
     pub(super) description: PluginDescription,
 }
 
+/// What the last scan has found.
+#[derive(Default)]
+struct PluginScan {
+    instances: BTreeMap<FoundSocket, PluginClient>,
+    /// Those that were logged.
+    problems: BTreeSet<String>,
+}
+
 impl PluginClient {
     pub(super) async fn call<C: CsiCall>(&self, request: C) -> Result<C::Response, CsiError> {
-        csi::call(&self.dir, request, self.timeout).await
+        let other = self
+            .controller_socket
+            .as_ref()
+            .filter(|_| C::PATH.starts_with("/csi.v1.Controller/"));
+        csi::call(other.unwrap_or(&self.socket), request, self.timeout).await
+    }
+
+    async fn connect(found: &Path, is_registrar: bool, timeout: Duration) -> Result<Self, String> {
+        let (socket, description) = if is_registrar {
+            identity::register(found).await?
+        } else {
+            identity::probe(found).await?;
+            (found.to_owned(), identity::describe(found).await?)
+        };
+        info!(driver = description.published.driver, "found a CSI plugin");
+        Ok(Self {
+            socket,
+            controller_socket: None,
+            timeout,
+            description,
+        })
+    }
+
+    /// Adds another instance of the same driver. Returns false if both have the node service, or neither.
+    fn merge(&mut self, mut other: Self) -> bool {
+        let has_node = |it: &Self| it.description.published.node_id.is_some();
+        if !has_node(self) {
+            std::mem::swap(self, &mut other);
+        }
+        let is_pair = has_node(self) && !has_node(&other);
+        if is_pair && other.description.published.controller {
+            self.description.add_controller(other.description);
+            self.controller_socket = Some(other.socket);
+        }
+        is_pair
     }
 
     /// Makes a call that undoes an earlier one. If the volume is gone, there is nothing to undo.
@@ -73,10 +113,10 @@ impl CsiVolumes {
         timeout: Duration,
     ) {
         let agents = Api::<Agent>::all(client.clone());
-        let (mut problems, mut published) = (BTreeSet::new(), None);
+        let (mut last, mut published) = (PluginScan::default(), None);
         for scan in 0_u64.. {
             let must_probe = scan.is_multiple_of(SCANS_PER_PROBE);
-            let found = self.scan(must_probe, timeout, &mut problems).await;
+            let found = self.scan(must_probe, timeout, &mut last).await;
             let list = found.values().map(|it| it.description.published.clone());
             let list: Vec<CsiPlugin> = list.collect();
             self.plugins.send_replace(found);
@@ -97,64 +137,82 @@ impl CsiVolumes {
         }
     }
 
-    /// Returns the plugins that respond, by driver. `problems` are those that were logged.
+    /// Returns the plugins that respond, by driver.
     async fn scan(
         &self,
         must_probe: bool,
         timeout: Duration,
-        problems: &mut BTreeSet<String>,
+        last: &mut PluginScan,
     ) -> BTreeMap<String, Arc<PluginClient>> {
-        let entries = fs::read_dir(self.root().join("plugins")).into_iter();
-        let sockets = entries.flatten().flatten().filter_map(|entry| {
-            let socket = fs::metadata(entry.path().join("csi.sock")).ok()?;
-            Some((
-                entry.path(),
-                (socket.ino(), socket.ctime(), socket.ctime_nsec()),
-            ))
-        });
-        let sockets: BTreeMap<_, _> = sockets.collect();
-        let known: Vec<_> = self.plugins.borrow().values().cloned().collect();
-        let checks = sockets.into_iter().take(PLUGINS_MAX).map(|(dir, socket)| {
-            let known = known
-                .iter()
-                .find(|it| (&it.dir, it.socket) == (&dir, socket));
-            async move {
-                let problem = |text| format!("the CSI plugin in {}: {text}", dir.display());
-                if known.is_none() || must_probe {
-                    probe(&dir).await.map_err(problem)?;
+        let own = fs::read_dir(self.root().join("plugins"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let own = own
+            .flat_map(|entry| sockets_in(&entry.path()))
+            .map(|found| (found, false));
+        let registrars = kubelet_dirs::plugin_registry(&self.data_dir)
+            .into_iter()
+            .flat_map(|dir| sockets_in(&dir));
+        let sockets: BTreeMap<_, _> = own.chain(registrars.map(|found| (found, true))).collect();
+        let checks = sockets
+            .into_iter()
+            .take(PLUGINS_MAX)
+            .map(|(found, is_registrar)| {
+                let known = last.instances.remove(&found);
+                async move {
+                    let checked = match known {
+                        Some(known) if must_probe => {
+                            identity::probe(&known.socket).await.map(|()| known)
+                        }
+                        Some(known) => Ok(known),
+                        None => PluginClient::connect(&found.0, is_registrar, timeout).await,
+                    };
+                    (found, checked)
                 }
-                if let Some(known) = known {
-                    return Ok(Arc::clone(known));
+            });
+        let checked = join_all(checks).await;
+        let (mut drivers, logged) = (
+            BTreeMap::<_, PluginClient>::new(),
+            std::mem::take(last).problems,
+        );
+        for (found, checked) in checked {
+            let problem = checked.and_then(|plugin| {
+                last.instances.insert(found.clone(), plugin.clone());
+                let driver = plugin.description.published.driver.clone();
+                match drivers.get_mut(&driver) {
+                    Some(first) => first
+                        .merge(plugin)
+                        .then_some(())
+                        .ok_or(format!("another socket has the same services of {driver}")),
+                    None => Ok(_ = drivers.insert(driver, plugin)),
                 }
-                let description = describe(&dir).await.map_err(problem)?;
-                info!(driver = description.published.driver, "found a CSI plugin");
-                Ok(Arc::new(PluginClient {
-                    dir,
-                    socket,
-                    timeout,
-                    description,
-                }))
-            }
-        });
-        let (mut found, logged) = (BTreeMap::new(), std::mem::take(problems));
-        for checked in join_all(checks).await {
-            let problem = match checked {
-                Ok(plugin) => {
-                    let driver = plugin.description.published.driver.clone();
-                    let other = found.insert(driver.clone(), plugin);
-                    other.map(|_| {
-                        format!("two sockets serve the CSI driver {driver}; using the last")
-                    })
-                }
-                Err(problem) => Some(problem),
-            };
-            problems.extend(problem);
+            });
+            last.problems.extend(
+                problem
+                    .err()
+                    .map(|text| format!("the CSI plugin at {}: {text}", found.0.display())),
+            );
         }
-        problems
+        last.problems
             .difference(&logged)
             .for_each(|problem| warn!("{problem}"));
-        found
+        drivers
+            .into_iter()
+            .map(|(driver, plugin)| (driver, Arc::new(plugin)))
+            .collect()
     }
+}
+
+fn sockets_in(dir: &Path) -> Vec<FoundSocket> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let sockets = entries.filter_map(|entry| {
+        let file = fs::metadata(entry.path())
+            .ok()
+            .filter(|it| it.file_type().is_socket())?;
+        Some((entry.path(), (file.ino(), file.ctime(), file.ctime_nsec())))
+    });
+    sockets.collect()
 }
 
 async fn publish(agents: &Api<Agent>, agent: &str, list: &[CsiPlugin]) -> kube::Result<()> {
@@ -169,67 +227,31 @@ async fn publish(agents: &Api<Agent>, agent: &str, list: &[CsiPlugin]) -> kube::
     Ok(())
 }
 
-async fn probe(dir: &Path) -> Result<(), String> {
-    let response = csi::call(dir, ProbeRequest {}, PROBE_TIMEOUT).await;
-    match response.map_err(|error| error.to_string())?.ready {
-        Some(false) => Err("it is not ready".to_owned()),
-        Some(true) | None => Ok(()),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Makes a call that an instance of the plugin need not have.
-async fn optional<C: CsiCall>(dir: &Path, request: C) -> Result<Option<C::Response>, String> {
-    match csi::call(dir, request, PROBE_TIMEOUT).await {
-        Err(error) if error.is_unimplemented() => Ok(None),
-        response => response.map(Some).map_err(|error| error.to_string()),
+    #[test]
+    fn a_controller_instance_joins_the_node_instance_in_either_order() {
+        let instance = |name: &str| {
+            let mut description = PluginDescription::default();
+            description.published.controller = name == "controller";
+            description.published.node_id = (name == "node").then(String::new);
+            PluginClient {
+                socket: name.into(),
+                controller_socket: None,
+                timeout: Duration::ZERO,
+                description,
+            }
+        };
+        for [first, second] in [["node", "controller"], ["controller", "node"]] {
+            let mut plugin = instance(first);
+            assert!(plugin.merge(instance(second)) && !plugin.merge(instance("node")));
+            assert!(plugin.description.published.separate_controller);
+            assert_eq!(
+                (plugin.socket, plugin.controller_socket),
+                ("node".into(), Some("controller".into()))
+            );
+        }
     }
-}
-
-async fn describe(dir: &Path) -> Result<PluginDescription, String> {
-    let services = |response: Option<&CapabilitiesResponse>| -> BTreeSet<i32> {
-        let all = response.into_iter().flat_map(|it| &it.capabilities);
-        all.filter_map(|one| Some(one.service.as_ref()?.value))
-            .collect()
-    };
-    let driver = optional(dir, GetPluginInfoRequest {})
-        .await?
-        .unwrap_or_default()
-        .name;
-    let plugin = optional(dir, GetPluginCapabilitiesRequest {}).await?;
-    let has_controller = services(plugin.as_ref()).contains(&message::CONTROLLER_SERVICE);
-    let controller = match has_controller {
-        true => optional(dir, ControllerGetCapabilitiesRequest {}).await?,
-        false => None,
-    };
-    let node = optional(dir, NodeGetCapabilitiesRequest {}).await?;
-    let info = optional(dir, NodeGetInfoRequest {})
-        .await?
-        .unwrap_or_default();
-    let topology = info.accessible_topology.unwrap_or_default().segments;
-    let mut labels = topology.iter();
-    let invalid =
-        labels.find_map(|(key, value)| names::label_key(key).or(names::label_value(value)));
-    if let Some(problem) = invalid.or(names::label_key(&manifests::csi::driver_label(&driver))) {
-        return Err(format!(
-            "its name and its topology must be valid as labels: {problem}"
-        ));
-    }
-    let calls = services(controller.as_ref());
-    let capabilities = plugin.into_iter().flat_map(|plugin| plugin.capabilities);
-    Ok(PluginDescription {
-        published: CsiPlugin {
-            driver,
-            node_id: Some(info.node_id).filter(|id| !id.is_empty()),
-            topology,
-            controller: controller.is_some(),
-            // Only the instance that has the controller service knows whether it attaches.
-            attach_required: calls.contains(&message::PUBLISH_UNPUBLISH_VOLUME)
-                || (has_controller && controller.is_none()),
-        },
-        expansion: capabilities
-            .filter_map(|one| Some(one.volume_expansion?.value))
-            .collect(),
-        controller: calls,
-        node: services(node.as_ref()),
-    })
 }

@@ -10,11 +10,15 @@ use runtime::RunId;
 use tokio::time::sleep;
 
 use super::node::{CsiVolumeDir, path_text, removed};
-use super::{CsiVolumes, CsiWork};
+use super::{CsiVolumes, CsiWork, nfs};
+use crate::edge::kubelet_dirs;
 use crate::volume::csi::{CsiPublication, INLINE_PREFIX};
 
 /// Interval between two searches for the records of runs that have ended unnoticed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A driver with `requiresRepublish` is called once a minute, as by a kubelet.
+const ROUNDS_PER_REPUBLISH: u64 = 12;
 
 impl CsiVolumes {
     /// Starts to release the volumes of a finished run.
@@ -26,14 +30,17 @@ impl CsiVolumes {
 
     /// Runs forever. Its first round recovers from a restart.
     pub(super) async fn resync(&self) {
-        loop {
+        for round in 1_u64.. {
             for key in self.keys() {
-                let users = self
-                    .open(&key)
-                    .map(|dir| dir.record.users)
-                    .unwrap_or_default();
-                let live: Vec<_> = users.keys().filter_map(|run| self.live_run(run)).collect();
-                if live.is_empty() || live.len() < users.len() {
+                let record = self.open(&key).map(|dir| dir.record).unwrap_or_default();
+                let live: Vec<_> = record
+                    .users
+                    .keys()
+                    .filter_map(|run| self.live_run(run))
+                    .collect();
+                let is_due =
+                    record.requires_republish && round.is_multiple_of(ROUNDS_PER_REPUBLISH);
+                if live.is_empty() || live.len() < record.users.len() || is_due {
                     self.queue(CsiWork::Node(key.clone(), None));
                 }
                 for id in live {
@@ -51,7 +58,8 @@ impl CsiVolumes {
         names.filter_map(|name| name.into_string().ok()).collect()
     }
 
-    /// Releases a volume that no run uses. Enlarges one that is in use, and renews its lock.
+    /// Releases a volume that no run uses. Enlarges one that is in use, renews its lock, and publishes it
+    /// again if its driver requires that.
     pub(super) async fn reconcile(
         &self,
         key: &str,
@@ -62,18 +70,24 @@ impl CsiVolumes {
             // Also an attachment without a record: its request took effect after the run had ended.
             return self.release_volume(key, attachment, dir).await;
         }
-        let mut users = dir.record.users.iter();
-        let published =
-            users.find(|(_, it)| matches!(it.publication, CsiPublication::Published(_)));
-        let published = published.and_then(|(run, user)| Some((run.parse::<RunId>().ok()?, user)));
-        let Some((id, user)) = published else {
-            return Ok(());
-        };
-        let (volume, target) = (
-            self.attach(key, &id, user).await?,
-            dir.path.join(id.to_string()),
-        );
-        volume.expand(&mut dir, &target).await
+        for (run, user) in dir.record.users.clone() {
+            let is_published = matches!(user.publication, CsiPublication::Published(_));
+            let Some(id) = run
+                .parse::<RunId>()
+                .ok()
+                .filter(|_| is_published && !dir.record.is_export)
+            else {
+                continue;
+            };
+            let (access, response) = self.attach(key, &id, &user).await?;
+            let (volume, target) = (self.with_plugin(access, response)?, dir.target(&run));
+            volume.expand(&mut dir, &target).await?;
+            if !dir.record.requires_republish {
+                break;
+            }
+            volume.publish(&dir, &target, &user).await?;
+        }
+        Ok(())
     }
 
     /// Undoes what was done for the runs that have ended, and returns the volume's directory.
@@ -84,14 +98,18 @@ impl CsiVolumes {
                 continue;
             }
             if user.publication != CsiPublication::NotRequested {
-                let target = dir.path.join(&run);
-                let request = NodeUnpublishVolumeRequest {
-                    volume_id: dir.record.handle.clone(),
-                    target_path: path_text(&target),
-                };
-                self.plugin(&dir.record.driver)?.undo(request).await?;
+                let target = dir.target(&run);
+                if dir.record.is_export {
+                    nfs::unmount(target.clone()).await?;
+                } else {
+                    let request = NodeUnpublishVolumeRequest {
+                        volume_id: dir.record.handle.clone(),
+                        target_path: path_text(&target),
+                    };
+                    self.plugin(&dir.record.driver)?.undo(request).await?;
+                }
                 // This fails if the plugin has left its mount.
-                removed(&target, fs::remove_dir)?;
+                removed(&target, kubelet_dirs::remove_mount_point)?;
             }
             dir.update(|record| _ = record.users.remove(&run))?;
             if let Ok(id) = run.parse() {
@@ -118,7 +136,7 @@ impl CsiVolumes {
     ) -> Result<(), String> {
         if !key.starts_with(INLINE_PREFIX) {
             // The lock is not released while anything is mounted here.
-            removed(&dir.staging(), fs::remove_dir)?;
+            removed(&dir.staging(), kubelet_dirs::remove_mount_point)?;
             let request = CsiRequest::Release {
                 persistent_volume: key.to_owned(),
                 attachment: attachment.map(str::to_owned),

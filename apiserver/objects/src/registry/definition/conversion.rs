@@ -73,12 +73,14 @@ fn check_webhook(webhook: Option<&CrdWebhook>, causes: &mut Vec<StatusCause>) {
             ));
         }
     }
-    if !versions.iter().any(|version| version == "v1") {
-        // This server supports only ConversionReview v1, which every current webhook accepts.
+    if !versions
+        .iter()
+        .any(|version| version == "v1" || version == "v1beta1")
+    {
         causes.push(StatusCause::invalid(
             field_path,
             &json!(versions),
-            "must include at least one of v1",
+            "must include at least one of v1, v1beta1",
         ));
     }
 }

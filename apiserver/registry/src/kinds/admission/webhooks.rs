@@ -98,12 +98,14 @@ fn check_review_versions(hook: &Value, path: &str, causes: &mut Vec<StatusCause>
             path,
             "must specify one of v1, v1beta1",
         ));
-    } else if !all.iter().any(|version| version == "v1") {
-        // This server speaks v1 only, and so does every current webhook.
+    } else if !all
+        .iter()
+        .any(|version| version == "v1" || version == "v1beta1")
+    {
         causes.push(StatusCause::invalid(
             path,
             &json!(all),
-            "must include at least one of v1",
+            "must include at least one of v1, v1beta1",
         ));
     }
 }

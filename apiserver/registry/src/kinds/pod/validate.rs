@@ -59,7 +59,7 @@ pub(super) fn spec(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
             causes.duplicate(path, &gate.name);
         }
     }
-    causes.one_of(at("os"), spec.os.as_ref().map(|os| &*os.name), &["linux"]);
+    operating_system(causes, path, spec);
     resources::validate_amounts(causes, &at("overhead"), spec.overhead.as_ref());
     resources::validate_pod_level(causes, path, spec);
     causes.labels(&at("nodeSelector"), spec.node_selector.as_ref());
@@ -79,6 +79,30 @@ pub(super) fn spec(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
         spec.scheduling_group.is_some(),
         "use a TaskGroup",
     );
+}
+
+/// Without `os`, a Pod may have `windowsOptions`, which have no effect on Linux.
+fn operating_system(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
+    let name = spec.os.as_ref().map(|os| &*os.name);
+    causes.one_of(format!("{path}.os"), name, &["linux", "windows"]);
+    let selected = spec
+        .node_selector
+        .as_ref()
+        .and_then(|all| all.get("kubernetes.io/os"));
+    causes.unsupported(
+        format!("{path}.os"),
+        name == Some("windows") && selected.map(String::as_str) != name,
+        "all nodes run Linux, so a Pod for Windows needs the nodeSelector kubernetes.io/os: windows",
+    );
+    let of_pod = spec
+        .security_context
+        .as_ref()
+        .is_some_and(|it| it.windows_options.is_some());
+    let mut contexts = containers(spec).filter_map(|it| it.security_context.as_ref());
+    if name == Some("linux") && (of_pod || contexts.any(|it| it.windows_options.is_some())) {
+        let text = "windows options cannot be set for a linux pod";
+        causes.forbidden(format!("{path}.securityContext.windowsOptions"), text);
+    }
 }
 
 fn node_choice(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
@@ -244,11 +268,6 @@ fn security(causes: &mut FieldCauses, path: &str, context: &PodSecurityContext) 
     }
     seccomp(causes, path, context.seccomp_profile.as_ref());
     app_armor(causes, path, context.app_armor_profile.as_ref());
-    causes.unsupported(
-        at("windowsOptions"),
-        context.windows_options.is_some(),
-        "Pods run on Linux",
-    );
 }
 
 fn sysctl_name(name: &str) -> Option<String> {

@@ -12,10 +12,11 @@ use super::convert;
 use crate::kinds::storage::claim;
 
 /// The supported sources, in the order in which Kubernetes validates them.
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "emptyDir",
     "hostPath",
     "secret",
+    "nfs",
     "persistentVolumeClaim",
     "downwardAPI",
     "configMap",

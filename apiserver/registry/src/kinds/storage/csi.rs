@@ -54,40 +54,57 @@ impl KindStrategy for CSIDriver {
         for mode in spec.volume_lifecycle_modes.iter().flatten() {
             causes.one_of("spec.volumeLifecycleModes", Some(mode), &LIFECYCLE_MODES);
         }
-        reject_unsupported(causes, spec);
+        validate_features(causes, spec);
     }
 
     fn cells(&self, _age: AgeFormatter<'_>) -> Vec<Value> {
         let spec = &self.spec;
         let modes = spec.volume_lifecycle_modes.as_deref().unwrap_or_default();
+        let audiences = spec
+            .token_requests
+            .as_ref()
+            .map(|all| Vec::from_iter(all.iter().map(|it| &*it.audience)));
         vec![
             spec.attach_required.into(),
             spec.pod_info_on_mount.into(),
             spec.storage_capacity.into(),
-            UNSET.into(),
+            text_cell(audiences.map(|all| all.join(",")).as_deref(), UNSET),
             spec.requires_republish.into(),
             modes.join(",").into(),
         ]
     }
 }
 
-fn reject_unsupported(causes: &mut FieldCauses, spec: &CSIDriverSpec) {
-    let in_secrets = spec.service_account_token_in_secrets;
+fn validate_features(causes: &mut FieldCauses, spec: &CSIDriverSpec) {
     for (field, flag) in [
-        ("requiresRepublish", spec.requires_republish),
-        ("seLinuxMount", spec.se_linux_mount),
-        ("serviceAccountTokenInSecrets", in_secrets),
+        (
+            "serviceAccountTokenInSecrets",
+            spec.service_account_token_in_secrets,
+        ),
         ("storageCapacity", spec.storage_capacity),
     ] {
-        let path = format!("spec.{field}");
-        causes.unsupported(path, flag == Some(true), "set it to false");
+        causes.unsupported(
+            format!("spec.{field}"),
+            flag == Some(true),
+            "set it to false",
+        );
     }
-    let advice = "give the plugin its credentials in a nodePublishSecretRef";
-    causes.unsupported("spec.tokenRequests", spec.token_requests.is_some(), advice);
-    causes.unsupported(
+    let mut audiences = BTreeSet::new();
+    for (path, request) in indexed("spec.tokenRequests", spec.token_requests.as_ref()) {
+        if !audiences.insert(&request.audience) {
+            causes.duplicate(format!("{path}.audience"), &request.audience);
+        }
+        causes.within(
+            format!("{path}.expirationSeconds"),
+            request.expiration_seconds,
+            600..=1 << 32,
+        );
+    }
+    let period = spec.node_allocatable_update_period_seconds;
+    causes.within(
         "spec.nodeAllocatableUpdatePeriodSeconds",
-        spec.node_allocatable_update_period_seconds.is_some(),
-        "leave it out",
+        period,
+        10..=i64::MAX,
     );
 }
 

@@ -17,7 +17,7 @@ use crate::kinds::pod::default_to;
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
 
 /// The supported sources.
-const SOURCES: [&str; 3] = ["csi", "hostPath", "local"];
+const SOURCES: [&str; 4] = ["csi", "hostPath", "local", "nfs"];
 
 /// The fields of the spec that are not sources.
 const COMMON_FIELDS: [&str; 9] = [
@@ -58,7 +58,9 @@ impl KindStrategy for PersistentVolume {
         {
             (csi.controller_expand_secret_ref).clone_from(&new.controller_expand_secret_ref);
         }
-        if (&spec.csi, &spec.host_path, &spec.local) != (&csi, &before.host_path, &before.local) {
+        if (&spec.csi, &spec.host_path, &spec.local, &spec.nfs)
+            != (&csi, &before.host_path, &before.local, &before.nfs)
+        {
             let text = "spec.persistentvolumesource is immutable after creation";
             causes.forbidden("spec.persistentvolumesource", text);
         }
@@ -134,7 +136,10 @@ fn validate_source(causes: &mut FieldCauses, spec: &PersistentVolumeSpec) {
         validate_csi(causes, source);
     }
     if let Some(source) = &spec.host_path {
-        volumes::host_path(causes, "spec.hostPath", source);
+        volumes::host_path(causes, "spec.hostPath", source, SpecKind::Pod);
+    }
+    if let Some(source) = &spec.nfs {
+        volumes::nfs(causes, "spec.nfs", source);
     }
     if let Some(source) = &spec.local {
         causes.required_name("spec.local.path", &source.path, volumes::absolute_path);
@@ -169,8 +174,8 @@ fn validate_csi(causes: &mut FieldCauses, source: &CSIPersistentVolumeSource) {
 /// Rejects what needs a driver, if the volume is a directory of the host.
 fn validate_driver_features(causes: &mut FieldCauses, spec: &PersistentVolumeSpec) {
     let driver = spec.csi.as_ref().map(|source| &*source.driver);
-    let has_plugin = driver.is_some_and(|name| name != LOCAL_DRIVER);
-    let advice = "it needs a CSI plugin, so leave it out for a directory of the host";
+    let has_plugin = driver.is_some_and(|name| name != LOCAL_DRIVER) || spec.nfs.is_some();
+    let advice = "it needs a CSI plugin or NFS, so leave it out for a directory of the host";
     let has_options = spec.mount_options.is_some();
     causes.unsupported("spec.mountOptions", has_options && !has_plugin, advice);
     let mut modes = spec.access_modes.iter().flatten();

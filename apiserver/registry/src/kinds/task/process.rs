@@ -95,9 +95,17 @@ pub(crate) fn host_kernel_fields(spec: &TaskSpec) -> Vec<String> {
 }
 
 /// The fields by which a task reads files of the host: `hostPath` volumes, local `uris`, and local images.
+/// An NFS server trusts the host that mounts its export.
 pub(crate) fn host_paths(spec: &TaskSpec) -> Vec<String> {
     let volumes = spec.volumes.iter().enumerate();
-    let volumes = volumes.filter(|(_, volume)| volume.host_path.is_some());
+    let volumes = volumes.filter_map(|(n, volume)| {
+        let source = volume
+            .host_path
+            .as_ref()
+            .map(|_| "hostPath")
+            .or(volume.nfs.as_ref().map(|_| "nfs"))?;
+        Some(format!("volumes[{n}].{source}"))
+    });
     let files = spec.uris.iter().enumerate();
     let files =
         files.filter(|(_, uri)| !matches!(uris::parse_source(&uri.value), Ok(UriSource::Http(_))));
@@ -108,7 +116,6 @@ pub(crate) fn host_paths(spec: &TaskSpec) -> Vec<String> {
     let images = all(spec).into_iter();
     let images = images.filter(|process| process.image.is_some_and(is_local));
     volumes
-        .map(|(n, _)| format!("volumes[{n}].hostPath"))
         .chain(files.map(|(n, _)| format!("uris[{n}].value")))
         .chain(images.map(|process| process.field("image")))
         .collect()

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kube::ResourceExt;
 use manifests::codec;
+use manifests::csi::PROVISIONER_ANNOTATIONS;
 use manifests::kinds::{GROUP, VolumeObject, VolumePhase};
 use manifests::storage::{
     self, BIND_COMPLETED_ANNOTATION, LOCAL_DRIVER, PERSISTENT_VOLUME_FINALIZER,
@@ -21,7 +23,7 @@ use super::{RemovedObjects, put, read, remove};
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
-const CLAIMS: &str = "persistentvolumeclaims";
+pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const PERSISTENT_VOLUMES: &str = "persistentvolumes";
 
 pub(super) fn claim_key(namespace: &str, name: &str) -> Bytes {
@@ -119,10 +121,17 @@ fn sync_claim(staged: &mut StagedTxn, key: &Bytes) -> Option<()> {
         data.is_none_or(|key| read(staged, &key).as_ref().is_some_and(has_data))
     });
     let before = stored(staged, &volume_key).map(|volume| storage::capacity(&volume));
+    // A driver's own resizer writes the claim's capacity, once the file system has it too.
+    let is_external = claim.annotations().contains_key(PROVISIONER_ANNOTATIONS[0])
+        && !staged.exists(&self::volume_key(storage::volume_name(&claim)?));
     let status = claim.status.get_or_insert_default();
     let was_bound = status.phase.as_deref() == Some("Bound");
     match volume {
-        Some(volume) if was_bound && before == Some(storage::capacity(&volume)) => return None,
+        Some(volume)
+            if was_bound && (before == Some(storage::capacity(&volume)) || is_external) =>
+        {
+            return None;
+        }
         Some(volume) => {
             let spec = volume.spec?;
             status.phase = Some("Bound".to_owned());

@@ -24,8 +24,9 @@ use objects::keys;
 use objects::status::{GroupResource, StatusError};
 use serde_json::{Value, json};
 
-use super::claim::{PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
+use super::claim::{CLAIMS, PERSISTENT_VOLUMES, claim_key, persistent_volume_key, volume_key};
 use super::{new_metadata, put, read};
+use crate::plugins::pool_access;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
 
@@ -75,6 +76,58 @@ pub(crate) fn bind_claims(
     Ok(())
 }
 
+/// Provisions the local volumes of the written claims for which a node is selected. kube-scheduler binds a Pod
+/// only after that.
+pub(super) fn provision_selected(staged: &mut StagedTxn, context: &mut WriteContext<'_>) {
+    let is_claim =
+        |key: &&Bytes| keys::parse(key).is_some_and(|it| (it.group, it.plural) == ("", CLAIMS));
+    for key in Vec::from_iter(
+        staged
+            .writes()
+            .map(|(key, _)| key)
+            .filter(is_claim)
+            .cloned(),
+    ) {
+        provision_if_selected(staged, context, &key);
+    }
+}
+
+fn provision_if_selected(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    key: &Bytes,
+) -> Option<()> {
+    let mut claim: PersistentVolumeClaim = read(staged, key)?;
+    let metadata = Some(&claim.metadata)
+        .filter(|it| it.deletion_timestamp.is_none() && storage::volume_name(&claim).is_none())?;
+    let (agent, namespace) = (
+        metadata
+            .annotations
+            .as_ref()?
+            .get(SELECTED_NODE_ANNOTATION)?,
+        metadata.namespace.as_ref()?,
+    );
+    staged
+        .peek::<StorageClass>(&class_key(&claim))
+        .filter(|class| class.provisioner == LOCAL_DRIVER)?;
+    let node = staged.peek::<Node>(&keys::object("", "nodes", None, agent))?;
+    let pool = pool_access::default_pool(staged, namespace)
+        .unwrap_or_else(|| mesos::names::DEFAULT_POOL.to_owned());
+    pool_access::check_pool(staged, namespace, &pool).ok()?;
+    let task = ClaimingTask {
+        namespace,
+        agent,
+        agent_labels: node.metadata.labels.unwrap_or_default(),
+        pool: &pool,
+        pod_uid: None,
+    };
+    let (volume_key, mut volume) = task.find_volume(staged, context, &claim).ok()?;
+    storage::bind(&mut claim, &mut volume);
+    put(staged, key, &claim);
+    put(staged, &volume_key, &volume);
+    Some(())
+}
+
 impl ClaimingTask<'_> {
     /// The error completes "the claim ...".
     fn bind(
@@ -109,7 +162,8 @@ impl ClaimingTask<'_> {
         self.locate(staged, &volume)
     }
 
-    /// Returns true if the claim waits for a CSI plugin, which must then provision it for this agent.
+    /// Returns true if the claim waits for a CSI plugin or an external provisioner, which must then
+    /// provision it for this agent.
     fn select_for_plugin(
         &self,
         staged: &StagedTxn,
@@ -126,7 +180,7 @@ impl ClaimingTask<'_> {
         let annotations = claim.metadata.annotations.get_or_insert_default();
         let selected = annotations.entry(SELECTED_NODE_ANNOTATION.to_owned());
         let selected = selected.or_insert_with(|| self.agent.to_owned());
-        match *selected == self.agent && self.is_selected(Some(&terms)) {
+        match *selected == self.agent && self.is_selected(terms.as_deref()) {
             true => Ok(true),
             false => Err(format!("cannot be provisioned on agent {}", self.agent)),
         }
@@ -247,12 +301,12 @@ impl ClaimingTask<'_> {
             data.filter(|data| data.spec.agent == self.agent)
                 .ok_or_else(elsewhere)?;
             found.volume = Some(name.to_owned());
-        } else if spec.csi.is_some() {
+        } else if spec.csi.is_some() || spec.nfs.is_some() {
             found.csi = true;
         } else if let Some(source) = spec.host_path {
             (found.host_path, found.host_path_type) = (Some(source.path), source.type_);
         } else if let Some(source) = spec.local {
-            found.host_path = Some(source.path);
+            (found.host_path, found.local) = (Some(source.path), true);
             found.host_path_type = Some("Directory".to_owned());
         } else {
             return Err(elsewhere());

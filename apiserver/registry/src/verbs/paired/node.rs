@@ -1,17 +1,24 @@
-//! Keeps a Node in step with its Agent.
+//! Keeps a Node in step with its Agent, and the Node's CSINode and Lease with both.
 
-use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use bytes::Bytes;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Namespace, Node};
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use kube::Resource;
 use manifests::codec;
 use manifests::kinds::{Agent, AgentSpec, GROUP};
 use objects::keys;
 use objects::status::StatusError;
 
-use super::{RemovedObjects, new_metadata, pod_block, put, remove};
+use super::{RemovedObjects, new_metadata, pod_block, put, read, remove};
 use crate::draft;
 use crate::kinds::node;
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
+
+/// The namespace of the Leases of Nodes.
+pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Applies a written Node to its Agent, then derives the Node from the Agent.
 ///
@@ -54,7 +61,9 @@ pub fn sync(
     }
     pod_block::sync(staged, context, name, agent.as_ref())?;
     let Some(agent) = agent else {
-        remove(staged, &node_key, removed);
+        for key in [node_key, csi_node_key(name), lease_key(name)] {
+            remove(staged, &key, removed);
+        }
         return Ok(());
     };
     let mut shown = stored.unwrap_or_else(|| Node {
@@ -67,5 +76,85 @@ pub fn sync(
     });
     node::view(&mut shown, &agent);
     put(staged, &node_key, &shown);
+    sync_csi_node(staged, context, name, (&agent, &shown));
     Ok(())
+}
+
+/// Returns the key of a Node's Lease.
+#[must_use]
+pub fn lease_key(name: &str) -> Bytes {
+    keys::object("coordination.k8s.io", "leases", Some(LEASE_NAMESPACE), name)
+}
+
+/// Renews or creates the Lease of a Node, if the Node and the namespace exist.
+pub fn renew_lease(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    name: &str,
+    duration_s: i32,
+) -> Option<()> {
+    let node: Node = read(staged, &keys::object("", "nodes", None, name))?;
+    let namespace: Namespace =
+        staged.peek(&keys::object("", "namespaces", None, LEASE_NAMESPACE))?;
+    let mut lease = read(staged, &lease_key(name)).unwrap_or_else(|| Lease {
+        metadata: owned_metadata(context, Some(LEASE_NAMESPACE), &node),
+        spec: None,
+    });
+    let spec = lease.spec.get_or_insert_default();
+    spec.holder_identity = Some(name.to_owned());
+    (spec.renew_time, spec.lease_duration_seconds) =
+        (Some(MicroTime(context.now)), Some(duration_s));
+    namespace
+        .metadata
+        .deletion_timestamp
+        .is_none()
+        .then(|| put(staged, &lease_key(name), &lease))
+}
+
+fn csi_node_key(name: &str) -> Bytes {
+    keys::object("storage.k8s.io", "csinodes", None, name)
+}
+
+fn owned_metadata(
+    context: &mut WriteContext<'_>,
+    namespace: Option<&str>,
+    node: &Node,
+) -> ObjectMeta {
+    ObjectMeta {
+        owner_references: Some(Vec::from_iter(node.owner_ref(&()))),
+        generation: None,
+        ..new_metadata(
+            context,
+            namespace,
+            node.metadata.name.as_deref().unwrap_or_default(),
+        )
+    }
+}
+
+/// Lists the plugins that have registered, whose sidecars read their node's id and topology there.
+fn sync_csi_node(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    name: &str,
+    (agent, node): (&Agent, &Node),
+) {
+    let plugins = agent.status.iter().flat_map(|status| &status.csi_plugins);
+    let drivers = Vec::from_iter(plugins.filter(|it| it.registered).filter_map(|plugin| {
+        Some(CSINodeDriver {
+            name: plugin.driver.clone(),
+            node_id: plugin.node_id.clone()?,
+            topology_keys: Some(plugin.topology.keys().cloned().collect()),
+            allocatable: None,
+        })
+    }));
+    // An attacher needs the id of a node whose plugin is restarting.
+    if drivers.is_empty() {
+        return;
+    }
+    let mut stored = read(staged, &csi_node_key(name)).unwrap_or_else(|| CSINode {
+        metadata: owned_metadata(context, None, node),
+        ..CSINode::default()
+    });
+    stored.spec.drivers = drivers;
+    put(staged, &csi_node_key(name), &stored);
 }

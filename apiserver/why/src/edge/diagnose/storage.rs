@@ -30,7 +30,17 @@ impl Diagnosis<'_> {
         let tasks = tasks.unwrap_or_default();
         let users = text::users(claim, &tasks);
         if is_fine && storage::volume_name(claim).is_none() && !text::is_terminating(claim) {
-            lines.push("it is bound when its first task is placed".to_owned());
+            let selected = claim
+                .metadata
+                .annotations
+                .as_ref()
+                .and_then(|all| all.get(manifests::csi::SELECTED_NODE_ANNOTATION));
+            lines.push(match selected {
+                Some(node) => {
+                    format!("it waits for its provisioner to create a volume for the node {node}")
+                }
+                None => "it is bound when its first task is placed".to_owned(),
+            });
         }
         if users.is_empty() && is_complete {
             lines.push("no task uses it".to_owned());

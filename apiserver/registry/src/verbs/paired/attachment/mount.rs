@@ -1,8 +1,8 @@
 //! Plans an agent's request to mount a CSI volume of one of its tasks.
 
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, CSIVolumeSource, PersistentVolume, PersistentVolumeSpec,
-    SecretReference,
+    CSIPersistentVolumeSource, CSIVolumeSource, Node, NodeSelector, PersistentVolume,
+    PersistentVolumeSpec, SecretReference,
 };
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSIDriverSpec, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
@@ -10,9 +10,11 @@ use k8s_openapi::api::storage::v1::{
 };
 use kube::ResourceExt;
 use manifests::csi::{
-    self, DETACH_FINALIZER, NODE_ID_ANNOTATION, RESERVED_PREFIX, VOLUME_SPEC_ANNOTATION,
+    self, DETACH_FINALIZER, EXTERNAL_ATTACHER_ANNOTATION, NODE_ID_ANNOTATION, RESERVED_PREFIX,
+    TASK_ATTRIBUTES, VOLUME_SPEC_ANNOTATION,
 };
 use manifests::kinds::{GROUP, Task, VolumeObject};
+use manifests::selector::matches_node;
 use manifests::wire::CsiVolumeAccess;
 use objects::keys;
 
@@ -50,6 +52,11 @@ pub(super) fn plan(
     let volume = volume.ok_or("the task has no such volume")?;
     let (mut access, driver) = match &volume.csi {
         Some(source) => inline(staged, source, namespace)?,
+        None if volume.nfs.is_some() => {
+            let mut access = CsiVolumeAccess::default();
+            access.volume.nfs.clone_from(&volume.nfs);
+            return Ok(access);
+        }
         None => {
             let claim = volume.persistent_volume_claim.as_ref();
             let process = task.status.as_ref().and_then(|run| run.process.as_ref());
@@ -66,6 +73,8 @@ pub(super) fn plan(
         attributes.extend(pod_info(&task, volume.csi.is_some()));
     }
     access.fs_group_policy = driver.fs_group_policy;
+    access.requires_republish = driver.requires_republish == Some(true);
+    access.token_requests = driver.token_requests.unwrap_or_default();
     Ok(access)
 }
 
@@ -127,7 +136,10 @@ fn persistent(
             Some(problem) => format!("it is not provisioned yet: {problem}"),
             None => "it is not provisioned yet".to_owned(),
         })?;
-    let source = volume.csi.as_ref().ok_or("it is not a CSI volume")?;
+    let Some(source) = &volume.csi else {
+        return without_driver(staged, agent, volume)
+            .map(|access| (access, CSIDriverSpec::default()));
+    };
     let driver = driver_spec(staged, &source.driver, "Persistent")?;
     let attachment = match attached_to(staged, agent, &attachment_names(source, agent)) {
         Some(attachment) => attachment,
@@ -148,10 +160,42 @@ fn persistent(
     Ok((access, driver))
 }
 
+/// Returns the access to an export or a directory. Its provisioner may have ignored the selected node.
+fn without_driver(
+    staged: &StagedTxn,
+    agent: &str,
+    volume: PersistentVolumeSpec,
+) -> Result<CsiVolumeAccess, String> {
+    let node = staged.peek::<Node>(&keys::object("", "nodes", None, agent));
+    let labels = node.and_then(|it| it.metadata.labels).unwrap_or_default();
+    let required = volume
+        .node_affinity
+        .as_ref()
+        .and_then(|it| it.required.as_ref());
+    let is_reached = |it: &NodeSelector| {
+        it.node_selector_terms
+            .iter()
+            .any(|term| matches_node(term, agent, &labels))
+    };
+    match required.is_none_or(is_reached) {
+        true => Ok(CsiVolumeAccess {
+            volume,
+            ..CsiVolumeAccess::default()
+        }),
+        false => Err(
+            "its nodeAffinity excludes this agent; delete the Pod or Task to place it again"
+                .to_owned(),
+        ),
+    }
+}
+
 /// Returns the status of a VolumeAttachment whose volume may be staged, or why it may not.
 fn attached_status(attachment: VolumeAttachment) -> Result<VolumeAttachmentStatus, String> {
     let is_held = csi::is_held_by_node(&attachment);
-    if csi::acting_agent(&attachment).is_empty() {
+    let is_external = attachment
+        .annotations()
+        .contains_key(EXTERNAL_ATTACHER_ANNOTATION);
+    if csi::acting_agent(&attachment).is_empty() && !is_external {
         let driver = attachment.spec.attacher;
         return Err(format!(
             "it waits for an agent with the controller service of {driver}"
@@ -159,7 +203,7 @@ fn attached_status(attachment: VolumeAttachment) -> Result<VolumeAttachmentStatu
     }
     let status = attachment.status.unwrap_or_default();
     let (state, error) = match attachment.metadata.deletion_timestamp {
-        None if is_held => return Ok(status),
+        None if is_held && status.attached => return Ok(status),
         None => ("attached", status.attach_error),
         Some(_) => ("detached", status.detach_error),
     };
@@ -210,7 +254,14 @@ fn attach(
         (NODE_ID_ANNOTATION.to_owned(), node_id),
         (VOLUME_SPEC_ANNOTATION.to_owned(), spec),
     ]);
-    if plugin.attach_required && driver.attach_required != Some(false) {
+    let attaches = driver.attach_required != Some(false);
+    if plugin.registered && attaches {
+        hand_to_node(&mut attachment, &Default::default());
+        attachment.status = Some(VolumeAttachmentStatus::default());
+        attachment
+            .annotations_mut()
+            .insert(EXTERNAL_ATTACHER_ANNOTATION.to_owned(), "true".to_owned());
+    } else if plugin.attach_required && attaches {
         attachment
             .finalizers_mut()
             .push(DETACH_FINALIZER.to_owned());
@@ -223,16 +274,19 @@ fn attach(
 }
 
 /// Returns the attributes that a CSIDriver with `podInfoOnMount` gets.
-fn pod_info(task: &Task, is_inline: bool) -> [(String, String); 5] {
+fn pod_info(task: &Task, is_inline: bool) -> impl Iterator<Item = (String, String)> {
     let pod = task.spec.pod.as_ref();
     let uid = pod.map(|pod| pod.uid.clone()).or(task.uid());
     let account = pod.map(|pod| pod.service_account_name.clone());
-    [
-        ("pod.name", task.name_any()),
-        ("pod.namespace", task.namespace().unwrap_or_default()),
-        ("pod.uid", uid.unwrap_or_default()),
-        ("serviceAccount.name", account.unwrap_or_default()),
-        ("ephemeral", is_inline.to_string()),
-    ]
-    .map(|(key, value)| (format!("{RESERVED_PREFIX}{key}"), value))
+    let values = [
+        task.name_any(),
+        task.namespace().unwrap_or_default(),
+        uid.unwrap_or_default(),
+        account.unwrap_or_default(),
+        is_inline.to_string(),
+    ];
+    TASK_ATTRIBUTES
+        .map(|key| format!("{RESERVED_PREFIX}{key}"))
+        .into_iter()
+        .zip(values)
 }

@@ -1,0 +1,100 @@
+//! The flags of sign-in by OpenID Connect. They have the names and the defaults of kube-apiserver's.
+
+use std::path::PathBuf;
+
+use apiserver::OidcOptions;
+
+use crate::exit::{CliError, CliResult};
+
+#[derive(clap::Args, Clone, Debug)]
+#[command(next_help_heading = "OpenID Connect")]
+pub(super) struct OidcFlags {
+    /// Accept the ID tokens of this provider, e.g. https://login.example.com
+    #[arg(
+        long,
+        env = "STOA_OIDC_ISSUER_URL",
+        value_name = "URL",
+        requires = "oidc_client_id"
+    )]
+    oidc_issuer_url: Option<String>,
+    /// Audience that those tokens must have
+    #[arg(
+        long,
+        env = "STOA_OIDC_CLIENT_ID",
+        value_name = "ID",
+        requires = "oidc_issuer_url"
+    )]
+    oidc_client_id: Option<String>,
+    /// CAs of the provider's certificate, in place of the host's
+    #[arg(
+        long,
+        env = "STOA_OIDC_CA_FILE",
+        value_name = "FILE",
+        requires = "oidc_issuer_url"
+    )]
+    oidc_ca_file: Option<PathBuf>,
+    /// Claim with the user's name [default: sub]
+    #[arg(
+        long,
+        env = "STOA_OIDC_USERNAME_CLAIM",
+        value_name = "CLAIM",
+        requires = "oidc_issuer_url"
+    )]
+    oidc_username_claim: Option<String>,
+    /// Prefix of that name, or - for none [default: none for the claim email, and otherwise `URL#`]
+    #[arg(
+        long,
+        env = "STOA_OIDC_USERNAME_PREFIX",
+        value_name = "TEXT",
+        requires = "oidc_issuer_url"
+    )]
+    oidc_username_prefix: Option<String>,
+    /// Claim with the user's groups
+    #[arg(
+        long,
+        env = "STOA_OIDC_GROUPS_CLAIM",
+        value_name = "CLAIM",
+        requires = "oidc_issuer_url"
+    )]
+    oidc_groups_claim: Option<String>,
+    /// Prefix of each group
+    #[arg(
+        long,
+        env = "STOA_OIDC_GROUPS_PREFIX",
+        value_name = "TEXT",
+        requires = "oidc_groups_claim"
+    )]
+    oidc_groups_prefix: Option<String>,
+}
+
+impl OidcFlags {
+    pub(super) fn options(self) -> CliResult<Option<OidcOptions>> {
+        let Some((issuer, client_id)) = self.oidc_issuer_url.zip(self.oidc_client_id) else {
+            return Ok(None);
+        };
+        if !issuer.starts_with("https://") {
+            return Err(CliError::usage(format!(
+                "--oidc-issuer-url {issuer:?} must start with https://"
+            )));
+        }
+        let read = |path: PathBuf| {
+            std::fs::read(&path).map_err(|error| {
+                CliError::usage(format!("cannot read --oidc-ca-file {}", path.display()))
+                    .with_cause(error)
+            })
+        };
+        let username_claim = self.oidc_username_claim.unwrap_or_else(|| "sub".to_owned());
+        Ok(Some(OidcOptions {
+            ca_bundle: self.oidc_ca_file.map(read).transpose()?.unwrap_or_default(),
+            username_prefix: match self.oidc_username_prefix {
+                None if username_claim != "email" => format!("{issuer}#"),
+                prefix => prefix.filter(|it| it != "-").unwrap_or_default(),
+            },
+            groups_claim: self.oidc_groups_claim,
+            groups_prefix: self.oidc_groups_prefix.unwrap_or_default(),
+            issuer,
+            client_id,
+            username_claim,
+        }))
+    }
+}
