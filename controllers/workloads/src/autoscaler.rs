@@ -1,7 +1,8 @@
 //! The HorizontalPodAutoscaler: chooses a target's replicas from the CPU and memory that its Pods
-//! use. `edge/autoscaler.rs` reads the inputs and writes the decision.
+//! use, and from other metrics. `edge/autoscaler.rs` reads the inputs and writes the decision.
 
 mod behavior;
+mod custom;
 mod metric;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use crate::object::ApiObject;
 use crate::plan::WritePlan;
 pub(crate) use behavior::ScaleHistory;
+pub(crate) use custom::CustomMetricValue;
 use metric::MetricInputs;
 pub(crate) use metric::PodMetrics;
 
@@ -31,6 +33,8 @@ pub(crate) struct ScaleTarget {
     pub replicas: i32,
     /// The Pods that its selector matches.
     pub pods: Result<Vec<Pod>, ScalingProblem>,
+    /// What the adapters report for the custom and external metrics, by their index in the spec.
+    pub custom: BTreeMap<usize, Result<Vec<CustomMetricValue>, String>>,
 }
 
 /// Stops the autoscalers whose targets share a Pod, because they would undo each other's changes.
@@ -144,8 +148,11 @@ impl<'a> ScaleDecision<'a> {
             now: self.now,
         };
         let (mut best, mut problem) = (None, None);
-        for metric in spec.metrics.iter().flatten() {
-            let (status, proposal) = inputs.evaluate(metric);
+        for (index, metric) in spec.metrics.iter().flatten().enumerate() {
+            let (status, proposal) = match target.custom.get(&index) {
+                Some(values) => inputs.evaluate_custom(metric, values),
+                None => inputs.evaluate(metric),
+            };
             let statuses = self.status.current_metrics.get_or_insert_default();
             statuses.push(status);
             match proposal {

@@ -201,7 +201,7 @@ async fn invalid_fields_of_jobs_and_autoscalers_are_named() {
     let external = json!({"metrics": [{"type": "External"}]});
     let cases = [
         (json!({"minReplicas": 4}), "spec.maxReplicas"),
-        (external, "spec.metrics[0].type: Forbidden"),
+        (external, "spec.metrics[0].external: Required"),
     ];
     assert_invalid(&fixture, "horizontalpodautoscalers", &cases).await;
 }

@@ -66,7 +66,7 @@ struct UsageTotal {
 }
 
 /// Parses a quantity, rounding nanocores up.
-fn thousandths(quantity: &Quantity) -> Option<i128> {
+pub(super) fn thousandths(quantity: &Quantity) -> Option<i128> {
     let amount = match quantity.0.strip_suffix('n') {
         Some(nano) => nano.parse::<u64>().ok()?.div_ceil(1_000_000).into(),
         None => quantity.0.parse::<Milli>().ok()?.get().into(),
@@ -74,7 +74,42 @@ fn thousandths(quantity: &Quantity) -> Option<i128> {
     Some(amount)
 }
 
+pub(super) fn quantity(thousandths: i128) -> Quantity {
+    Quantity(match thousandths % 1_000 {
+        0 => (thousandths / 1_000).to_string(),
+        _ => format!("{thousandths}m"),
+    })
+}
+
 impl MetricInputs<'_> {
+    /// Like a resource, for a custom metric that each Pod has.
+    pub(super) fn replicas_for_pods<'v>(
+        &self,
+        target: &MetricTarget,
+        values: impl Iterator<Item = (&'v str, &'v Quantity)>,
+    ) -> Result<(i32, MetricValueStatus), String> {
+        const RESOURCE: &str = "this metric";
+        let metrics = values.map(|(pod, value)| PodMetrics {
+            metadata: ObjectMeta {
+                name: Some(pod.to_owned()),
+                ..ObjectMeta::default()
+            },
+            containers: vec![ContainerMetrics {
+                name: String::new(),
+                usage: [(RESOURCE.to_owned(), value.clone())].into(),
+            }],
+        });
+        let inputs = MetricInputs {
+            metrics: &Ok(metrics.collect()),
+            ..*self
+        };
+        inputs.replicas_for(&ResourceMetric {
+            resource: RESOURCE,
+            container: None,
+            target,
+        })
+    }
+
     /// Returns the metric's status, and the replicas that it needs with its description.
     pub(super) fn evaluate(
         &self,
@@ -131,15 +166,11 @@ impl MetricInputs<'_> {
                 "no ready Pod has metrics and a target for {resource}"
             ));
         }
-        let average = i64::try_from(measured.used / measured.pods).ok();
-        let average = average.and_then(Milli::new).unwrap_or_default();
+
         let percent = (measured.used * 100).checked_div(measured.requested);
         let current = MetricValueStatus {
             average_utilization: percent.map(|it| i32::try_from(it).unwrap_or(i32::MAX)),
-            average_value: Some(Quantity(match average.get() % 1_000 {
-                0 => average.floor().to_string(),
-                _ => format!("{}m", average.get()),
-            })),
+            average_value: Some(quantity(measured.used / measured.pods)),
             value: None,
         };
         // Pods without a measurement are assumed to use what speaks against the change.
@@ -164,7 +195,7 @@ impl MetricInputs<'_> {
         }
     }
 
-    fn tolerance(&self, is_up: bool) -> i128 {
+    pub(super) fn tolerance(&self, is_up: bool) -> i128 {
         let rules: Option<&HPAScalingRules> = self.behavior.and_then(|behavior| match is_up {
             true => behavior.scale_up.as_ref(),
             false => behavior.scale_down.as_ref(),

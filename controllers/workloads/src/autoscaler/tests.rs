@@ -37,6 +37,7 @@ fn target(usage: &[i64]) -> ScaleTarget {
     ScaleTarget {
         replicas: usage.len().try_into().unwrap(),
         pods: Ok(usage.iter().enumerate().map(pod).collect()),
+        custom: Default::default(),
     }
 }
 

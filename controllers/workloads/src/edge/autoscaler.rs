@@ -1,6 +1,8 @@
 //! The loop of the autoscalers. It reads scales, Pods and metrics on demand, beside the main loop,
 //! because a measurement takes half a second.
 
+mod adapters;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -236,6 +238,12 @@ impl AutoscalerClient {
         let target = ScaleTarget {
             replicas: scale.spec.and_then(|spec| spec.replicas).unwrap_or(0),
             pods: self.read_pods(namespace, selector.as_deref()).await,
+            custom: Box::pin(adapters::read(
+                &self.client,
+                autoscaler,
+                selector.as_deref().unwrap_or_default(),
+            ))
+            .await,
         };
         Ok((address, target))
     }

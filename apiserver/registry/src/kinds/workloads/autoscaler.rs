@@ -140,26 +140,54 @@ fn default_rules(rules: &mut HPAScalingRules, policies: &[(&str, i32)]) {
     rules.policies.get_or_insert_with(|| policies.collect());
 }
 
-/// Returns the field that the metric's type names, and the resource and the target in it.
+/// Returns the field that the metric's type names, and the resource or metric and the target in it.
 fn source(metric: &MetricSpec) -> (&'static str, Option<(&str, &MetricTarget)>) {
-    if metric.type_ == "Resource" {
-        let own = metric.resource.as_ref();
-        return ("resource", own.map(|own| (&*own.name, &own.target)));
+    match &*metric.type_ {
+        "Resource" => (
+            "resource",
+            metric.resource.as_ref().map(|it| (&*it.name, &it.target)),
+        ),
+        "Pods" => (
+            "pods",
+            metric
+                .pods
+                .as_ref()
+                .map(|it| (&*it.metric.name, &it.target)),
+        ),
+        "Object" => (
+            "object",
+            metric
+                .object
+                .as_ref()
+                .map(|it| (&*it.metric.name, &it.target)),
+        ),
+        "External" => (
+            "external",
+            metric
+                .external
+                .as_ref()
+                .map(|it| (&*it.metric.name, &it.target)),
+        ),
+        _ => (
+            "containerResource",
+            metric
+                .container_resource
+                .as_ref()
+                .map(|it| (&*it.name, &it.target)),
+        ),
     }
-    let own = metric.container_resource.as_ref();
-    (
-        "containerResource",
-        own.map(|own| (&*own.name, &own.target)),
-    )
 }
 
 fn validate_metric(causes: &mut FieldCauses, metric: &MetricSpec) {
-    if !matches!(&*metric.type_, "Resource" | "ContainerResource") {
-        let advice = format!(
-            "use a metric of type Resource or ContainerResource, not {:?}",
-            metric.type_
-        );
-        return causes.unsupported("type", true, &advice);
+    let types = [
+        "ContainerResource",
+        "External",
+        "Object",
+        "Pods",
+        "Resource",
+    ];
+    if !types.contains(&&*metric.type_) {
+        return causes.one_of("type", Some(&metric.type_), &types);
     }
     let (field, found) = source(metric);
     let Some((name, target)) = found else {
@@ -186,10 +214,57 @@ fn validate_metric(causes: &mut FieldCauses, metric: &MetricSpec) {
             names::dns_label,
         );
     }
+    if !metric.type_.ends_with("Resource") {
+        return causes.below(field, |causes| {
+            validate_custom(causes, metric, name, target)
+        });
+    }
     causes.one_of(format!("{field}.name"), Some(name), &["cpu", "memory"]);
     causes.below(&format!("{field}.target"), |causes| {
         validate_target(causes, target)
     });
+}
+
+fn validate_custom(
+    causes: &mut FieldCauses,
+    metric: &MetricSpec,
+    name: &str,
+    target: &MetricTarget,
+) {
+    let segment = |name: &str| {
+        (matches!(name, "." | "..") || name.contains(['/', '%']))
+            .then(|| "may not be '.' or '..', or contain '/' or '%'".to_owned())
+    };
+    causes.required_name("metric.name", name, segment);
+    if let Some(object) = metric.object.as_ref().map(|it| &it.described_object) {
+        causes.required_name("describedObject.kind", &object.kind, segment);
+        causes.required_name("describedObject.name", &object.name, segment);
+    }
+    causes.one_of(
+        "target.type",
+        Some(&target.type_),
+        &["Utilization", "Value", "AverageValue"],
+    );
+    let value = target.value.as_ref().filter(|_| metric.pods.is_none());
+    if value.is_none() && target.average_value.is_none() {
+        causes.required(
+            "target.averageValue",
+            "must set either a target value or averageValue",
+        );
+    } else if metric.external.is_some() && value.is_some() && target.average_value.is_some() {
+        causes.forbidden(
+            "target.value",
+            "may not set both a target value for metric and a per-pod target",
+        );
+    }
+    for (path, amount) in [
+        ("target.value", value),
+        ("target.averageValue", target.average_value.as_ref()),
+    ] {
+        if amount.is_some_and(|it| quantity::amount(it).is_zero()) {
+            causes.invalid(path, amount, "must be positive");
+        }
+    }
 }
 
 fn validate_target(causes: &mut FieldCauses, target: &MetricTarget) {
@@ -255,18 +330,29 @@ fn validate_rules(causes: &mut FieldCauses, rules: &HPAScalingRules) {
 fn format_metric(metric: &MetricSpec, status: Option<&MetricStatus>) -> Option<String> {
     let (name, target) = source(metric).1?;
     let current = status.and_then(|all| {
-        let of_container = all.container_resource.as_ref().map(|own| &own.current);
-        all.resource
-            .as_ref()
-            .map(|own| &own.current)
-            .or(of_container)
+        let sources = [
+            all.resource.as_ref().map(|own| &own.current),
+            all.container_resource.as_ref().map(|own| &own.current),
+            all.pods.as_ref().map(|own| &own.current),
+            all.object.as_ref().map(|own| &own.current),
+            all.external.as_ref().map(|own| &own.current),
+        ];
+        sources.into_iter().flatten().next()
     });
-    let format = |percent: Option<i32>, amount: &Option<Quantity>| match target.average_value {
-        Some(_) => amount.clone().map(|amount| amount.0),
-        None => percent.map(|percent| format!("{percent}%")),
+    let format = |percent: Option<i32>, [average, value]: [&Option<Quantity>; 2]| match (
+        &target.average_value,
+        &target.value,
+    ) {
+        (Some(_), _) => average.clone().map(|amount| amount.0),
+        (None, Some(_)) => value.clone().map(|amount| amount.0),
+        (None, None) => percent.map(|percent| format!("{percent}%")),
     };
-    let current = current.and_then(|own| format(own.average_utilization, &own.average_value));
-    let wanted = format(target.average_utilization, &target.average_value)?;
+    let current =
+        current.and_then(|own| format(own.average_utilization, [&own.average_value, &own.value]));
+    let wanted = format(
+        target.average_utilization,
+        [&target.average_value, &target.value],
+    )?;
     Some(format!(
         "{name}: {}/{wanted}",
         current.as_deref().unwrap_or("<unknown>")
