@@ -93,14 +93,28 @@ impl TestApiServer {
         self.client(kubeconfig).await
     }
 
+    /// Like [`Self::admin`], with a new connection for each request. A server with a short
+    /// `header_timeout` may close an idle connection just as a client reuses it.
+    pub(crate) async fn admin_without_keep_alive(&self) -> kube::Client {
+        let kubeconfig = Kubeconfig::read_from(self.handle.kubeconfig_path()).unwrap();
+        let mut config = Self::client_config(kubeconfig).await;
+        let close = http::HeaderValue::from_static("close");
+        config.headers.push((http::header::CONNECTION, close));
+        kube::Client::try_from(config).unwrap()
+    }
+
     pub(crate) async fn client(&self, kubeconfig: Kubeconfig) -> kube::Client {
+        kube::Client::try_from(Self::client_config(kubeconfig).await).unwrap()
+    }
+
+    async fn client_config(kubeconfig: Kubeconfig) -> kube::Config {
         let options = KubeConfigOptions::default();
         let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options)
             .await
             .unwrap();
         // Tests must see rejections, so do not retry.
         config.default_retry = false;
-        kube::Client::try_from(config).unwrap()
+        config
     }
 
     /// A client with a certificate for this subject.

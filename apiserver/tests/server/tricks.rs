@@ -42,7 +42,7 @@ async fn populated_server(change: impl FnOnce(&mut Options)) -> (TestApiServer, 
         change(options);
     })
     .await;
-    let admin = server.admin().await;
+    let admin = server.admin_without_keep_alive().await;
     for name in ["a", "b"] {
         create_namespace(&admin, name).await;
     }
