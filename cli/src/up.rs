@@ -136,7 +136,7 @@ pub(crate) async fn run(args: Args) -> CliResult {
     };
     let layout = UpDataDir::new(&data_dir(&args)?)?;
     ownership::check_access(layout.root(), &layout.agent_dirs())?;
-    let _lock = layout.lock()?;
+    let _lock = running::lock_directory(&layout)?;
     let pid_file = PidFile::lock(&layout)?;
     let outcome = run_cluster(&args, &layout, loaded).await;
     // An agent that was killed, or was waiting to restart, has left its tasks running.

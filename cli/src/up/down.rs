@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Args, outer: &ConnectionFlags) -> CliResult {
         running::stop_up(&layout, pid).map_err(|error| running::cannot_stop(&layout, error))?;
     }
     // It fails if `up` runs in another PID namespace, or is of a release without the file `pid`.
-    let _lock = layout.lock().map_err(|failure| {
+    let _lock = running::lock_directory(&layout).map_err(|failure| {
         failure.hint("stop `stoa up` with Ctrl-C, or run this command where it runs, as its user")
     })?;
     if args.delete_data || running::state(&layout)? != UpState::Stopped {

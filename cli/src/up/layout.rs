@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use manifests::codec;
 use rustix::fs::{FlockOperation, flock};
@@ -16,6 +17,8 @@ use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliExitCode, CliResult};
 use crate::kubeconfig::UP_DATA_DIR;
 use crate::quote::quoted;
+
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The flag of `down` and `status`.
 #[derive(Debug, clap::Args)]
@@ -174,11 +177,17 @@ impl UpDataDir {
         Ok(file)
     }
 
-    /// Locks the directory, so that only one `up` or `down` uses it. The lock is released when the
-    /// process exits.
-    pub(crate) fn lock(&self) -> CliResult<File> {
+    /// Locks the directory, so that only one `up` or `down` uses it, and waits for at most `timeout`.
+    /// The lock is released when the process exits.
+    pub(super) fn lock(&self, timeout: Duration) -> CliResult<File> {
         let file = self.open_lock(&self.root.join("lock"))?;
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        let attempt = || flock(&file, FlockOperation::NonBlockingLockExclusive);
+        let (mut locked, mut waited) = (attempt(), Duration::ZERO);
+        while locked == Err(Errno::WOULDBLOCK) && waited < timeout {
+            std::thread::sleep(LOCK_POLL_INTERVAL);
+            (locked, waited) = (attempt(), waited + LOCK_POLL_INTERVAL);
+        }
+        match locked {
             Ok(()) => Ok(file),
             Err(Errno::WOULDBLOCK) => {
                 let root = self.root.display();

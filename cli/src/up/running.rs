@@ -29,6 +29,9 @@ use crate::exit::{CliError, CliResult};
 /// `up` stops its agents, then its servers, and then what the agents have left.
 const UP_STOP_TIMEOUT: Duration = STOP_TIMEOUT.saturating_mul(3);
 
+/// How long a killed process may take to close its files on a busy host.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Whether `up` runs in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UpState {
@@ -72,6 +75,15 @@ pub(super) fn state(layout: &UpDataDir) -> CliResult<UpState> {
         None if file.metadata()?.len() > 0 => UpState::Killed,
         None => UpState::Stopped,
     })
+}
+
+/// Locks the directory. An `up` that was killed releases the lock on `pid` before this one, so the
+/// lock is waited for unless `up` runs. Blocks.
+pub(super) fn lock_directory(layout: &UpDataDir) -> CliResult<File> {
+    match state(layout)? {
+        UpState::Running(_) => layout.lock(Duration::ZERO),
+        UpState::Killed | UpState::Stopped => layout.lock(EXIT_TIMEOUT),
+    }
 }
 
 /// Stops the process of `up` that has this id. Blocks.
