@@ -59,6 +59,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// arrives.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a client may take to read the rest of a finished stream, for example through a pager.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
 /// State shared by the streaming handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamingState {
@@ -320,9 +323,9 @@ impl StreamingSession {
         });
         if let Some(frame) = frame {
             // The client may have disconnected or stopped reading.
-            let _sent = timeout(HANDSHAKE_TIMEOUT, conn.send_frame(&frame)).await;
+            let _sent = timeout(CLOSE_TIMEOUT, conn.send_frame(&frame)).await;
         }
-        socket::close_gracefully(conn.ws_writer.into_inner(), ws_reader).await;
+        socket::close_gracefully(conn.ws_writer.into_inner(), ws_reader, CLOSE_TIMEOUT).await;
         drop(permit);
     }
 

@@ -52,3 +52,15 @@ pub(crate) fn attach_reaches_the_terminal_and_ends_with_its_container() {
     assert_eq!(output[1], "hello\r\nhello xterm 40 100\r\n");
     host.until_container("main", &exited(3));
 }
+
+pub(crate) fn attach_ends_with_its_input_and_leaves_stdin_open() {
+    let host = TestHost::started();
+    let main = process("main", "cat > lines", json!({"stdin": true}));
+    host.start_pod("Never", json!({"containers": [main]}));
+    host.until_instance("main", 0);
+    host.until_state("p", "Running");
+    for word in ["one\n", "two\n"] {
+        host.stream("p", ATTACH, &[input(word), ChannelFrame::End(STDIN)]);
+    }
+    host.until_file("lines", "one two");
+}

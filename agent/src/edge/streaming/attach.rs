@@ -39,11 +39,19 @@ pub(super) async fn run(
     };
     let outputs = outputs.into_iter();
     let outputs = outputs.map(|(channel, log)| copy_output(channel, log.into_stream(), conn));
+    let spec = follow::spec_or_default(&session.dir).unwrap_or_default();
+    let is_pod = spec.policy().reports_as_kubelet;
+    // As under containerd, the session outlives its input only if that closes the container's stdin.
+    let name = session.process_name(streams.container.as_deref()).ok();
+    let mut containers = spec.container_spec.iter().flat_map(|run| &run.containers);
+    let container = containers.find(|one| Some(&one.spec.name) == name.as_ref());
+    let is_once = container.is_some_and(|one| one.spec.stdin_once == Some(true));
+    let input = (input, is_pod && streams.stdin && !is_once);
     tokio::select! {
         _all = join_all(outputs) => {}
-        () = forward_input(ws_reader, conn, input, terminal.as_ref()) => return None,
+        ended = forward_input(ws_reader, conn, input, terminal.as_ref()) => ended?,
     }
-    if follow::spec_or_default(&session.dir).is_ok_and(|spec| spec.policy().reports_as_kubelet) {
+    if is_pod {
         // As with the kubelet, clients take a container's exit code from the Pod's status.
         return Some(ExecResult::Exit(0));
     }

@@ -79,7 +79,7 @@ pub(super) async fn run(
     let status = tokio::select! {
         status = work => status,
         // Dropping `child` kills the `--enter` helper, and that also kills the command.
-        () = forward_input(ws_reader, conn, input, terminal.as_ref()) => return None,
+        _gone = forward_input(ws_reader, conn, (input, false), terminal.as_ref()) => return None,
     };
     Some(match status {
         Ok(status) => ExecResult::Exit(exit_code(status)),
@@ -188,14 +188,16 @@ pub(super) async fn drain_deadline(is_over: &CancellationToken) {
     tokio::time::sleep(DRAIN_TIMEOUT).await;
 }
 
-/// Forwards the client's stdin and terminal resize events until the client disconnects.
+/// Forwards the client's stdin and terminal resize events. Returns `None` once the client disconnects.
+/// With `ends_with_input`, it returns at the end of stdin, which the process does not notice.
 pub(super) async fn forward_input(
     ws_reader: &mut WebSocketReader,
     conn: &StreamingClient,
-    mut input: Option<StdinWriter>,
+    (mut input, ends_with_input): (Option<StdinWriter>, bool),
     terminal: Option<&Terminal>,
-) {
-    while let Some(frame) = ws_reader.recv_frame().await {
+) -> Option<()> {
+    loop {
+        let frame = ws_reader.recv_frame().await?;
         conn.touch();
         match frame {
             ChannelFrame::Data(STDIN, data) => {
@@ -209,6 +211,7 @@ pub(super) async fn forward_input(
                     input = None;
                 }
             }
+            ChannelFrame::End(STDIN) if ends_with_input => return Some(()),
             ChannelFrame::End(STDIN) => {
                 if let (Some(to), Some(_)) = (&mut input, terminal) {
                     // Ctrl-D is the only way to signal EOF on a terminal. The write fails

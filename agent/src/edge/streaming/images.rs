@@ -94,7 +94,12 @@ async fn load(
                 };
                 // The client may have disconnected or stopped reading.
                 let _sent = timeout(HANDSHAKE_TIMEOUT, client.send_frame(&result.to_frame())).await;
-                socket::close_gracefully(client.ws_writer.into_inner(), reader).await;
+                socket::close_gracefully(
+                    client.ws_writer.into_inner(),
+                    reader,
+                    super::HANDSHAKE_TIMEOUT,
+                )
+                .await;
             })
         },
     )

@@ -2,14 +2,16 @@
 //! an error stream.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::edge::socket::WebSocketReader;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::exec::CHUNK_BYTES;
@@ -26,6 +28,10 @@ const CONNECTIONS_MAX: usize = 128;
 /// Number of chunks buffered for a port that the task reads slowly. When this queue is full, all of
 /// the client's connections wait.
 const QUEUE_MAX: usize = 1;
+
+/// How long a task may be silent after a client's input has ended. kubectl cannot tell whether its own
+/// client still reads. containerd allows one second in all.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Forwards the client's connections to the run's ports until the client disconnects.
 ///
@@ -217,9 +223,10 @@ impl ForwardConnection {
         match connected {
             Some(Ok(connection)) => {
                 let (output, input) = connection.into_split();
+                let has_ended = CancellationToken::new();
                 tokio::select! {
-                    sent = copy_output(stream, output, conn) => sent?,
-                    () = forward_input(incoming, input) => {}
+                    sent = copy_output(stream, output, conn, &has_ended) => sent?,
+                    () = forward_input(incoming, input, &has_ended) => {}
                     () = cancelled.cancelled() => {}
                 }
             }
@@ -236,12 +243,22 @@ impl ForwardConnection {
     }
 }
 
-/// Copies data from a connection to the client until EOF.
-async fn copy_output(stream: u32, mut output: OwnedReadHalf, conn: &StreamingClient) -> Option<()> {
+/// Copies data from a connection to the client until EOF, or until it is silent after the client's
+/// input `has_ended`.
+async fn copy_output(
+    stream: u32,
+    mut output: OwnedReadHalf,
+    conn: &StreamingClient,
+    has_ended: &CancellationToken,
+) -> Option<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
-        // A read error is treated as EOF.
-        let count = output.read(&mut buffer).await.unwrap_or(0);
+        let silence = has_ended.cancelled().then(|()| sleep(HALF_CLOSED_TIMEOUT));
+        let count = tokio::select! {
+            // A read error is treated as EOF.
+            read = output.read(&mut buffer) => read.unwrap_or(0),
+            () = silence => 0,
+        };
         match buffer.get(..count) {
             Some(chunk) if !chunk.is_empty() => conn.send(data_frame(stream, chunk, false)).await?,
             Some(_) | None => return Some(()),
@@ -251,12 +268,17 @@ async fn copy_output(stream: u32, mut output: OwnedReadHalf, conn: &StreamingCli
 
 /// Copies data from the client to a forwarded connection, then half-closes the connection. Never
 /// returns, because the task may keep sending.
-async fn forward_input(mut incoming: mpsc::Receiver<Bytes>, mut input: OwnedWriteHalf) {
+async fn forward_input(
+    mut incoming: mpsc::Receiver<Bytes>,
+    mut input: OwnedWriteHalf,
+    has_ended: &CancellationToken,
+) {
     while let Some(bytes) = incoming.recv().await {
         if input.write_all(&bytes).await.is_err() {
             break;
         }
     }
     drop((incoming, input));
+    has_ended.cancel();
     std::future::pending().await
 }

@@ -11,6 +11,7 @@ use http::{HeaderValue, Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
+use tokio::io::AsyncWriteExt;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -26,9 +27,6 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Read and write buffer size. The default of 128 KiB would dominate the memory of an idle stream.
 const BUFFER_BYTES: usize = 16 << 10;
-
-/// Timeout for the close handshake.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type UpgradedWebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
@@ -173,8 +171,13 @@ impl WebSocketReader {
     }
 }
 
-/// Closes a WebSocket gracefully, so that everything sent is delivered.
-pub async fn close_gracefully(mut writer: WebSocketWriter, mut reader: WebSocketReader) {
+/// Closes a WebSocket, and waits for at most `limit` until the peer has read everything. Closing the
+/// connection earlier would make the peer's next ping reset it, and discard what is still buffered.
+pub async fn close_gracefully(
+    mut writer: WebSocketWriter,
+    reader: WebSocketReader,
+    limit: Duration,
+) {
     let handshake = async {
         // client-go reports a close without the status "normal" as the failure of the command.
         let normal = CloseFrame {
@@ -182,9 +185,13 @@ pub async fn close_gracefully(mut writer: WebSocketWriter, mut reader: WebSocket
             reason: "".into(),
         };
         writer.0.send(Message::Close(Some(normal))).await.ok()?;
-        while reader.socket.next().await?.is_ok() {}
-        Some(())
+        let mut socket = reader.socket.reunite(writer.0).ok()?;
+        let connection = socket.get_mut();
+        connection.shutdown().await.ok()?;
+        tokio::io::copy(connection, &mut tokio::io::sink())
+            .await
+            .ok()
     };
     // The peer may already have disconnected.
-    let _gone = tokio::time::timeout(CLOSE_TIMEOUT, handshake).await;
+    let _gone = tokio::time::timeout(limit, handshake).await;
 }
