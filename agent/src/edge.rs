@@ -14,7 +14,11 @@ pub(crate) mod probe;
 
 pub(crate) mod service_network;
 
+pub(crate) mod device_records;
+
 pub(crate) mod gpu;
+
+pub(crate) mod device_plugins;
 
 pub(crate) mod prepare;
 

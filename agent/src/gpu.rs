@@ -1,4 +1,4 @@
-//! GPU discovery and allocation, and what a run needs in order to use its GPUs.
+//! GPU discovery, and what a run needs in order to use its GPUs.
 //!
 //! NVIDIA GPUs are found by their device files. CDI (Container Device Interface) files, if present,
 //! add further device files, driver libraries and environment variables. GPUs of other vendors are
@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use runtime::rootfs::{BindMount, MountSource, RootfsMount};
+use runtime::rootfs::{BindMount, DeviceFile, MountSource, RootfsMount};
 use serde_json::Value;
 
 /// The vendor whose GPUs have well-known device file names.
@@ -37,7 +37,7 @@ pub(crate) struct Gpu {
     /// The GPU's ID for NVIDIA's tools: its UUID if known, otherwise its device number.
     nvidia_id: Option<NvidiaId>,
     /// The device files, environment variables and mounts needed to use the GPU.
-    edits: GpuEdits,
+    edits: DeviceEdits,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,11 +46,13 @@ enum NvidiaId {
     Number(u32),
 }
 
-/// The devices, variables and mounts that a run needs for its GPUs.
+/// What a container needs in order to use its devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct GpuEdits {
+pub(crate) struct DeviceEdits {
     /// Device files.
     pub(crate) devices: Vec<PathBuf>,
+    /// Devices that have another path or other permissions in the container.
+    pub(crate) files: Vec<DeviceFile>,
     /// Environment variables.
     pub(crate) env: BTreeMap<String, String>,
     /// Mounts of the driver's files, for processes that run in an image.
@@ -79,9 +81,9 @@ pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
             let gpu = Gpu {
                 name: format!("{NVIDIA}-{number}"),
                 nvidia_id: Some(uuid.unwrap_or(NvidiaId::Number(number))),
-                edits: GpuEdits {
+                edits: DeviceEdits {
                     devices: [&[device_file.clone()][..], &shared].concat(),
-                    ..GpuEdits::default()
+                    ..DeviceEdits::default()
                 },
             };
             (device_file, gpu)
@@ -100,9 +102,9 @@ pub(crate) fn find(input: &GpuDiscoveryInput) -> Vec<Gpu> {
 
 /// Applies a CDI file's entries for individual GPUs.
 fn apply_cdi_file(file: &Value, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>) {
-    let common = GpuEdits::from_cdi(&file["containerEdits"]);
+    let common = DeviceEdits::from_cdi(&file["containerEdits"]);
     for device in array_field(file, "devices") {
-        let mut edits = GpuEdits::from_cdi(&device["containerEdits"]);
+        let mut edits = DeviceEdits::from_cdi(&device["containerEdits"]);
         // Match by device file, because the numbers in NVIDIA's CDI files may differ from the
         // device minor numbers. Skip the entry that covers all devices.
         let mut device_file = found
@@ -120,7 +122,7 @@ fn apply_cdi_file(file: &Value, vendor: &str, found: &mut BTreeMap<PathBuf, Gpu>
                 let name = format!("{vendor}-{number}");
                 let gpu = found.entry(PathBuf::from(&name)).or_default();
                 gpu.name = name;
-                gpu.edits = GpuEdits::default();
+                gpu.edits = DeviceEdits::default();
                 Some(gpu)
             }
             // The CDI file is out of date, or this device entry describes a GPU partition.
@@ -144,30 +146,21 @@ fn parse_information(text: &str) -> Option<(u32, String)> {
     Some((value("Device Minor")?.parse().ok()?, uuid.to_owned()))
 }
 
-/// Picks `count` free GPUs.
-///
-/// # Errors
-/// Returns a message if too few GPUs are free.
-pub(crate) fn allocate<'a>(
-    all: &'a [Gpu],
-    taken: &BTreeSet<String>,
-    count: usize,
-) -> Result<Vec<&'a Gpu>, String> {
-    let free = all.iter().filter(|gpu| !taken.contains(&gpu.name));
-    let mut free: Vec<&Gpu> = free.collect();
-    if free.len() < count {
-        let (has, free) = (all.len(), free.len());
-        return Err(format!(
-            "the task needs {count} GPUs; this host has {has}, and {free} of them are free"
-        ));
-    }
-    free.truncate(count);
-    Ok(free)
+/// Returns what the CDI device `VENDOR/CLASS=NAME` needs, if one of the files describes it.
+pub(crate) fn cdi_edits(files: &[Value], name: &str) -> Option<DeviceEdits> {
+    let (kind, name) = name.split_once('=')?;
+    let mut files = files.iter().rev().filter(|file| file["kind"] == kind);
+    files.find_map(|file| {
+        let device = array_field(file, "devices").find(|device| device["name"] == name)?;
+        let mut edits = DeviceEdits::from_cdi(&file["containerEdits"]);
+        edits.merge(&DeviceEdits::from_cdi(&device["containerEdits"]));
+        Some(edits)
+    })
 }
 
 /// Returns everything that a run needs for these GPUs.
-pub(crate) fn edits_for(gpus: &[&Gpu]) -> GpuEdits {
-    let mut edits = GpuEdits::default();
+pub(crate) fn edits_for(gpus: &[&Gpu]) -> DeviceEdits {
+    let mut edits = DeviceEdits::default();
     for gpu in gpus {
         edits.merge(&gpu.edits);
     }
@@ -200,7 +193,7 @@ impl std::fmt::Display for NvidiaId {
     }
 }
 
-impl GpuEdits {
+impl DeviceEdits {
     /// Parses the `containerEdits` of a CDI file. Hooks are ignored: they are vendor programs that
     /// symlink libraries to their sonames.
     fn from_cdi(edits: &Value) -> Self {
@@ -212,6 +205,7 @@ impl GpuEdits {
             .filter_map(|file| Some((path(&file["hostPath"])?, path(&file["containerPath"])?)));
         Self {
             devices: devices.collect(),
+            files: Vec::new(),
             env: env
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
@@ -224,7 +218,8 @@ impl GpuEdits {
         }
     }
 
-    fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.files.extend(other.files.clone());
         for device in &other.devices {
             if !self.devices.contains(device) {
                 self.devices.push(device.clone());
@@ -367,18 +362,5 @@ mod tests {
         assert_eq!(names(&found), ["amd.com-0"]);
         let given = edits_for(&[&found[0]]);
         assert_eq!((given.devices.len(), given.env.len()), (2, 0));
-    }
-
-    #[test]
-    fn a_gpu_is_allocated_only_once() {
-        let all = find(&input(&["nvidia0", "nvidia1", "nvidia2"]));
-        let taken = BTreeSet::from(["nvidia.com-1".to_owned()]);
-        let chosen = allocate(&all, &taken, 2).unwrap();
-        let chosen: Vec<&str> = chosen.iter().map(|gpu| gpu.name.as_str()).collect();
-        assert_eq!(chosen, ["nvidia.com-0", "nvidia.com-2"]);
-        assert_eq!(
-            allocate(&all, &taken, 3).unwrap_err(),
-            "the task needs 3 GPUs; this host has 3, and 2 of them are free"
-        );
     }
 }

@@ -19,6 +19,7 @@ pub mod task;
 
 mod cpu_average;
 
+mod device_plugin;
 mod edge;
 mod executor;
 mod failback;

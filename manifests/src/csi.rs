@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use crate::codec;
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolumeSpec,
-    SecretReference,
+    CSIPersistentVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolumeClaim,
+    PersistentVolumeSpec, SecretReference,
 };
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::ResourceExt;
@@ -138,6 +138,16 @@ impl CsiVolumeSpec {
         let key = format!("{RESERVED_PREFIX}{name}");
         self.parameters.get(&key).cloned()
     }
+}
+
+/// The condition of a claim whose volume a driver's resizer has enlarged, and whose node has not.
+pub const RESIZE_PENDING: &str = "FileSystemResizePending";
+
+/// Whether a driver's resizer waits for a node to enlarge the claim's file system.
+#[must_use]
+pub fn awaits_node_expansion(claim: &PersistentVolumeClaim) -> bool {
+    let mut conditions = (claim.status.iter()).flat_map(|it| it.conditions.iter().flatten());
+    conditions.any(|one| one.type_ == RESIZE_PENDING)
 }
 
 /// Whether the provisioner of a StorageClass is a CSI driver or an external provisioner.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume,
-    PersistentVolumeClaim,
+    PersistentVolumeClaim, PersistentVolumeSpec,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -48,6 +48,9 @@ pub const STATEFUL_SET_ANNOTATION: &str = "stoa.dev/statefulset-uid";
 /// The access mode that admits only one task at a time.
 pub const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 
+/// The `volumeMode` of a volume that tasks get as a block device.
+pub const BLOCK: &str = "Block";
+
 /// The key of the size in requests and capacities.
 pub const STORAGE: &str = "storage";
 
@@ -73,6 +76,19 @@ pub fn requested_size(claim: &PersistentVolumeClaim) -> Milli {
 #[must_use]
 pub fn capacity(volume: &PersistentVolume) -> Milli {
     size_in(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
+}
+
+/// Whether a claim is for a block device.
+#[must_use]
+pub fn is_block_claim(claim: &PersistentVolumeClaim) -> bool {
+    let spec = claim.spec.as_ref();
+    spec.and_then(|spec| spec.volume_mode.as_deref()) == Some(BLOCK)
+}
+
+/// Whether a PersistentVolume is a block device.
+#[must_use]
+pub fn is_block_volume(volume: &PersistentVolumeSpec) -> bool {
+    volume.volume_mode.as_deref() == Some(BLOCK)
 }
 
 /// Returns the name of a claim's class. It is empty if the claim has none.
@@ -154,6 +170,10 @@ pub fn check_usable(
         Err("is being deleted")
     } else if reference.ephemeral && !owners.any(|owner| Some(owner.uid.as_str()) == pod_uid) {
         Err("was not created for this Pod")
+    } else if is_block_claim(claim) && !reference.block {
+        Err("has volumeMode Block; name its volume in volumeDevices, not in volumeMounts")
+    } else if !is_block_claim(claim) && reference.block {
+        Err("has volumeMode Filesystem; name its volume in volumeMounts, not in volumeDevices")
     } else {
         Ok(())
     }
@@ -208,6 +228,8 @@ pub fn check_match(
         Err("is being deleted")
     } else if offered.storage_class_name.as_deref().unwrap_or_default() != class_name(claim) {
         Err("has another storageClassName")
+    } else if is_block_volume(offered) != is_block_claim(claim) {
+        Err("has another volumeMode")
     } else if capacity(volume) < requested_size(claim) {
         Err("is too small")
     } else if !wanted_modes.all(|mode| modes.contains(mode)) {
@@ -242,6 +264,8 @@ pub fn local_size(claim: &PersistentVolumeClaim) -> Result<Milli, &'static str> 
     let mut modes = spec.access_modes.iter().flatten();
     if modes.any(|mode| mode.ends_with("Many")) {
         Err("needs access from many agents, which a local volume cannot give; use ReadWriteOnce")
+    } else if is_block_claim(claim) {
+        Err("needs a block device, which a local volume is not; use the class of a CSI driver")
     } else if spec.selector.is_some() {
         Err("has a selector, so no volume is provisioned for it")
     } else {

@@ -1,4 +1,5 @@
-//! A client of the Container Storage Interface: gRPC over the Unix socket of a storage plugin.
+//! gRPC over the Unix sockets of plugins: the Container Storage Interface, and the kubelet's APIs for
+//! plugin registration and device plugins.
 //!
 //! It never retries a call and keeps no state. The agent decides which call to make, and records
 //! that first.
@@ -13,5 +14,7 @@ mod error;
 
 mod edge;
 
-pub use edge::call;
+pub use edge::server::{GrpcRequest, GrpcResponse, listen, serve, unary};
+pub use edge::{call, watch};
 pub use error::CsiError;
+pub use tonic::Status;

@@ -3,6 +3,7 @@
 #![expect(missing_docs, reason = "the CSI specification documents these names")]
 
 mod controller;
+mod device_plugin;
 mod identity;
 mod node;
 mod registration;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 pub use controller::*;
+pub use device_plugin::*;
 pub use identity::*;
 pub use node::*;
 pub use registration::*;
@@ -26,16 +28,16 @@ pub trait CsiCall: Message + Default + 'static {
 }
 
 macro_rules! calls {
-    ($($service:ident.$method:ident($request:ty) -> $response:ty;)*) => {$(
+    ($package:literal: $($service:ident.$method:ident($request:ty) -> $response:ty;)*) => {$(
         impl CsiCall for $request {
             type Response = $response;
             const METHOD: &str = stringify!($method);
-            const PATH: &str = concat!("/csi.v1.", stringify!($service), "/", stringify!($method));
+            const PATH: &str = concat!("/", $package, ".", stringify!($service), "/", stringify!($method));
         }
     )*};
 }
 
-calls! {
+calls! { "csi.v1":
     Identity.GetPluginInfo(GetPluginInfoRequest) -> GetPluginInfoResponse;
     Identity.GetPluginCapabilities(GetPluginCapabilitiesRequest) -> CapabilitiesResponse;
     Identity.Probe(ProbeRequest) -> ProbeResponse;
@@ -54,6 +56,20 @@ calls! {
     Node.NodeExpandVolume(NodeExpandVolumeRequest) -> ();
 }
 
+calls! { "pluginregistration":
+    Registration.GetInfo(RegistrationInfoRequest) -> RegisteredPluginInfo;
+    Registration.NotifyRegistrationStatus(RegistrationStatus) -> ();
+}
+
+calls! { "v1beta1":
+    Registration.Register(DevicePluginRegistration) -> ();
+    DevicePlugin.GetDevicePluginOptions(DevicePluginOptionsRequest) -> DevicePluginOptions;
+    DevicePlugin.ListAndWatch(ListDevicesRequest) -> PluginDeviceList;
+    DevicePlugin.GetPreferredAllocation(PreferredDevicesRequest) -> DeviceIdLists;
+    DevicePlugin.Allocate(DeviceIdLists) -> AllocateResponse;
+    DevicePlugin.PreStartContainer(DeviceIdList) -> ();
+}
+
 /// Values of [`CsiAccessMode::mode`].
 pub const SINGLE_NODE_WRITER: i32 = 1;
 pub const MULTI_NODE_READER_ONLY: i32 = 3;
@@ -63,6 +79,8 @@ pub const SINGLE_NODE_MULTI_WRITER: i32 = 7;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeCapability {
+    #[prost(message, optional, tag = "1")]
+    pub block: Option<()>,
     #[prost(message, optional, tag = "2")]
     pub mount: Option<MountVolume>,
     #[prost(message, optional, tag = "3")]

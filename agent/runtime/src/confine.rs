@@ -15,10 +15,11 @@ use std::path::PathBuf;
 use manifests::kinds::MesosRlimit;
 use serde::{Deserialize, Serialize};
 
-pub use self::features::{HostFeatures, RootlessHost};
 use self::features::{
-    MOUNTS_UNSUPPORTED, OVERLAY_UNSUPPORTED, SECCOMP_UNSUPPORTED, USER_NAMESPACES_UNSUPPORTED,
+    APP_ARMOR_UNSUPPORTED, MOUNTS_UNSUPPORTED, OVERLAY_UNSUPPORTED, SECCOMP_UNSUPPORTED,
+    USER_NAMESPACES_UNSUPPORTED,
 };
+pub use self::features::{HostFeatures, RootlessHost};
 pub(crate) use self::features::{NAMESPACE_USER_UNSUPPORTED, USERS_UNSUPPORTED};
 use self::rootfs::MountTree;
 use self::seccomp::SeccompPolicy;
@@ -28,6 +29,9 @@ mod features;
 pub mod rootfs;
 pub(crate) mod seccomp;
 mod syscalls;
+
+/// The name of the AppArmor profile of the type `RuntimeDefault`.
+pub const APP_ARMOR_DEFAULT: &str = "stoa-default";
 
 /// One isolation step that a process applies to itself before it execs the command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +93,11 @@ pub enum IsolationStep {
     OomScore {
         /// What the score is computed from.
         priority: OomPriority,
+    },
+    /// Chooses the AppArmor profile of the command. It must precede [`IsolationStep::Root`].
+    AppArmor {
+        /// The name of a loaded profile.
+        profile: String,
     },
     /// Switches to this root file system in a new mount namespace.
     Root(MountTree),
@@ -255,6 +264,7 @@ impl IsolationStep {
             Self::NamespaceUser { .. } => {
                 unless(features.has_namespace_users(), NAMESPACE_USER_UNSUPPORTED)
             }
+            Self::AppArmor { .. } => unless(features.app_armor, APP_ARMOR_UNSUPPORTED),
             Self::SystemCalls { .. } => unless(features.seccomp, SECCOMP_UNSUPPORTED),
             Self::Session
             | Self::Cgroup { .. }
@@ -295,6 +305,7 @@ impl IsolationStep {
             | Self::Network { .. }
             | Self::Hostname { .. }
             | Self::Sysctl { .. }
+            | Self::AppArmor { .. }
             | Self::Root(_) => false,
         }
     }
@@ -314,6 +325,7 @@ impl IsolationStep {
             | Self::Rlimit { .. }
             | Self::Umask { .. }
             | Self::Descriptors
+            | Self::AppArmor { .. }
             | Self::Root(_)
             | Self::Users
             | Self::NestedUser(_)
@@ -348,6 +360,7 @@ impl fmt::Display for IsolationStep {
             Self::Hostname { name } => write!(f, "the host name {name:?}"),
             Self::Sysctl { name, value } => write!(f, "the sysctl {name}={value}"),
             Self::OomScore { .. } => write!(f, "its OOM score"),
+            Self::AppArmor { profile } => write!(f, "the AppArmor profile {profile:?}"),
             Self::Root(tree) => write!(f, "{tree}"),
             Self::Users => write!(f, "users of its own"),
             Self::NestedUser(identity) | Self::Identity(identity) => write!(f, "{identity}"),
@@ -396,6 +409,7 @@ mod tests {
         mounts: false,
         overlay: false,
         seccomp: false,
+        app_armor: false,
         user_namespaces: false,
         namespace_user_ids: false,
     };

@@ -26,7 +26,7 @@ pub use self::directives::{
 pub use self::hooks::{HookAction, HttpHook, LifecycleHooks};
 pub use self::policy::LifecyclePolicy;
 use super::confine::IsolationStep;
-use super::confine::rootfs::RootfsMount;
+use super::confine::rootfs::{DeviceFile, RootfsMount};
 use super::limits::CgroupLimits;
 
 /// The name of the volume that holds a Pod's `/dev/shm`. Other volumes have lower-case names.
@@ -49,6 +49,9 @@ pub struct RunContainers {
     /// The volumes whose PersistentVolume has the source `local`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub local_claims: BTreeSet<String>,
+    /// The task's whole amounts of the resources that a device plugin may provide.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub extended_resources: BTreeMap<String, u64>,
     /// The task's ports, as allocated when the task was bound to its agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<ContainerPort>,
@@ -215,6 +218,9 @@ pub struct PreparedResources {
     /// Device files that the run may use, such as those of its GPUs.
     #[serde(default)]
     pub devices: Vec<PathBuf>,
+    /// The devices of device plugins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub device_files: Vec<DeviceFile>,
     /// Host files, such as driver libraries, that are needed to use `devices`. They are mounted
     /// into containers that have an image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,10 +1,11 @@
 //! Builds the plan of each container from the run's spec and its prepared resources.
 //!
-//! `command.rs` decides what runs, `files.rs` its mounts, and `privileges.rs` its user and
+//! `command.rs` decides what runs, `files.rs` and `volumes.rs` its mounts, and `privileges.rs` its user and
 //! privileges. `pod.rs` has what differs in a Pod. The steps themselves are defined in `confine.rs`.
 
 mod account;
 mod command;
+mod devices;
 mod expand;
 mod files;
 mod mesos;
@@ -13,6 +14,7 @@ mod pod;
 mod pod_lifecycle;
 mod privileges;
 mod profile;
+mod volumes;
 
 use std::path::Path;
 
@@ -159,6 +161,7 @@ impl PlanContext<'_> {
         let mut steps = self.spec.plan_in(&self.cgroups(), features)?;
         let priority = self.oom_priority();
         steps.extend(priority.map(|priority| IsolationStep::OomScore { priority }));
+        steps.extend(self.app_armor_step(privileges));
         steps.push(IsolationStep::Descriptors);
         if self.has_own_ipc() {
             let of = vec![UnsharedNamespace::Ipc];

@@ -33,7 +33,7 @@ pub mod stop;
 pub mod edge;
 
 pub use bandwidth::Bandwidth;
-pub use confine::{HostFeatures, IsolationStep, RootlessHost, rootfs};
+pub use confine::{APP_ARMOR_DEFAULT, HostFeatures, IsolationStep, RootlessHost, rootfs};
 pub(crate) use confine::{ProcessIdentity, RlimitResource, UnsharedNamespace, capability, seccomp};
 pub use disk_state::{DowntimeCause, RunDiskState, Started, lost_exit, reinterpret_exit};
 pub use exit::{ExitCause, RunExit};

@@ -1,19 +1,16 @@
-//! GPU discovery and allocation. Each run's allocation is stored in a file, so that it survives an
-//! agent restart.
+//! GPU discovery and allocation.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::{fs, io};
 
-use manifests::codec;
 use runtime::RunId;
 use runtime::edge::files::data_dir::AgentDataDir;
-use runtime::edge::files::write_atomic;
+use serde_json::Value;
 use tracing::{info, warn};
 
-use crate::gpu::{Gpu, GpuDiscoveryInput, GpuEdits, allocate, edits_for, find};
+use super::device_records::DeviceRecords;
+use crate::gpu::{DeviceEdits, Gpu, GpuDiscoveryInput, edits_for, find};
 
 /// The host paths searched for GPUs.
 #[derive(Clone, Debug)]
@@ -42,12 +39,17 @@ pub(crate) fn discover(paths: &GpuSearchPaths) -> Vec<Gpu> {
     let cards = cards.filter_map(|card| fs::read_to_string(card.join("information")).ok());
     let names = list_dir(&paths.devices).into_iter();
     let names = names.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
-    let mut input = GpuDiscoveryInput {
+    find(&GpuDiscoveryInput {
         dir: paths.devices.clone(),
         names: names.collect(),
         information_files: cards.collect(),
-        cdi_files: Vec::new(),
-    };
+        cdi_files: read_cdi_files(paths),
+    })
+}
+
+/// Reads the host's CDI specs.
+pub(super) fn read_cdi_files(paths: &GpuSearchPaths) -> Vec<Value> {
+    let mut files = Vec::new();
     for path in paths.cdi_dirs.iter().flat_map(|dir| list_dir(dir)) {
         let is_ours = path
             .extension()
@@ -59,11 +61,11 @@ pub(crate) fn discover(paths: &GpuSearchPaths) -> Vec<Gpu> {
         match read
             .and_then(|bytes| manifests::decode::parse_value(&bytes).map_err(|e| e.to_string()))
         {
-            Ok(file) => input.cdi_files.push(file),
+            Ok(file) => files.push(file),
             Err(error) => warn!(error, "ignoring CDI spec {}", path.display()),
         }
     }
-    find(&input)
+    files
 }
 
 /// Returns the number of GPUs on this host, or 0 without scanning if `needed` is false.
@@ -76,7 +78,7 @@ pub(crate) fn count(needed: bool) -> usize {
 }
 
 /// Lists a directory in sorted order. A missing directory is treated as empty.
-fn list_dir(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn list_dir(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     found.sort();
@@ -86,9 +88,8 @@ fn list_dir(dir: &Path) -> Vec<PathBuf> {
 /// This host's GPUs and their allocation to runs.
 #[derive(Debug)]
 pub(crate) struct GpuAllocator {
-    data_dir: Arc<AgentDataDir>,
     all: Vec<Gpu>,
-    allocations: Mutex<BTreeMap<RunId, BTreeSet<String>>>,
+    records: DeviceRecords,
 }
 
 impl GpuAllocator {
@@ -101,26 +102,9 @@ impl GpuAllocator {
         if !all.is_empty() {
             info!(count = all.len(), "found GPUs on this host");
         }
-        let gpus = Self {
-            data_dir,
-            all,
-            allocations: Mutex::default(),
-        };
-        for path in list_dir(&gpus.dir()) {
-            let name = path.file_name().and_then(|name| name.to_str());
-            let run = name.and_then(|name| name.parse::<RunId>().ok());
-            match run {
-                Some(run) if !gpus.data_dir.run(&run).is_finished()? => {
-                    // The allocation file was written atomically, so it can only be corrupt if
-                    // someone edited it manually.
-                    let names = codec::from_slice(&fs::read(&path)?).unwrap_or_default();
-                    gpus.allocations().insert(run, names);
-                }
-                // Remove the allocation file of a finished run, or a leftover temporary file.
-                Some(_) | None => fs::remove_file(&path)?,
-            }
-        }
-        Ok(gpus)
+        let dir = data_dir.root().join("gpus");
+        let records = DeviceRecords::open(data_dir, dir)?;
+        Ok(Self { all, records })
     }
 
     /// Allocates `count` GPUs to a run. Repeated calls return the same GPUs. Allocates nothing on a
@@ -128,60 +112,20 @@ impl GpuAllocator {
     ///
     /// # Errors
     /// Returns a message if too few GPUs are free.
-    pub(crate) fn allocate(&self, run: &RunId, count: usize) -> Result<GpuEdits, String> {
+    pub(crate) fn allocate(&self, run: &RunId, count: usize) -> Result<DeviceEdits, String> {
         if count == 0 || self.all.is_empty() {
-            return Ok(GpuEdits::default());
+            return Ok(DeviceEdits::default());
         }
-        let mut held = self.allocations();
-        let own = held.get(run).filter(|own| own.len() == count);
-        if let Some(own) = own {
-            let own: Vec<&Gpu> = self
-                .all
-                .iter()
-                .filter(|gpu| own.contains(&gpu.name))
-                .collect();
-            if own.len() == count {
-                return Ok(edits_for(&own));
-            }
-        }
-        held.remove(run);
-        // Free the GPUs of finished runs first. The servers may learn that a run has finished
-        // before this agent releases the run's GPUs.
-        held.retain(|other, _| !self.data_dir.run(other).is_finished().unwrap_or(false));
-        let taken = held.values().flatten().cloned().collect();
-        let chosen = allocate(&self.all, &taken, count)?;
-        let names: BTreeSet<String> = chosen.iter().map(|gpu| gpu.name.clone()).collect();
-        self.persist(run, &names)
-            .map_err(|error| format!("the agent cannot record the GPU allocation: {error}"))?;
-        held.insert(run.clone(), names);
-        Ok(edits_for(&chosen))
+        let names = Vec::from_iter(self.all.iter().map(|gpu| gpu.name.clone()));
+        let own = self.records.assign(run, count, &names);
+        let own = own.map_err(|problem| format!("GPUs: {problem}"))?;
+        let own = self.all.iter().filter(|gpu| own.contains(&gpu.name));
+        Ok(edits_for(&Vec::from_iter(own)))
     }
 
     /// Releases a finished run's GPUs. Idempotent.
     pub(crate) fn release(&self, run: &RunId) {
-        self.allocations().remove(run);
-        match fs::remove_file(self.dir().join(run.to_string())) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                warn!(%run, %error, "cannot remove the run's GPU allocation record; will retry when the agent restarts");
-            }
-            Ok(()) | Err(_) => {}
-        }
-    }
-
-    fn persist(&self, run: &RunId, names: &BTreeSet<String>) -> io::Result<()> {
-        fs::create_dir_all(self.dir())?;
-        let path = self.dir().join(run.to_string());
-        write_atomic(&path, &serde_json::to_vec(names)?)
-    }
-
-    fn dir(&self) -> PathBuf {
-        self.data_dir.root().join("gpus")
-    }
-
-    fn allocations(&self) -> MutexGuard<'_, BTreeMap<RunId, BTreeSet<String>>> {
-        self.allocations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.records.release(run);
     }
 }
 
@@ -270,7 +214,7 @@ mod tests {
         let gpus = GpuAllocator::open(Arc::clone(&data_dir), &nowhere).unwrap();
         assert_eq!(
             gpus.allocate(&run(&data_dir, "u"), 4),
-            Ok(GpuEdits::default())
+            Ok(DeviceEdits::default())
         );
     }
 }

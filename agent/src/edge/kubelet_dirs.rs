@@ -1,4 +1,4 @@
-//! The kubelet's directories, whose paths the manifests of CSI drivers and log collectors name. An agent starts
+//! The kubelet's directories, whose paths the manifests of plugins and log collectors name. An agent starts
 //! to use one when a task mounts it, and never on a host that has a kubelet.
 
 use std::fs::{self, DirBuilder};
@@ -20,6 +20,9 @@ const OWNER_LINK: &str = "stoa-agent";
 /// Files of which every kubelet has at least one.
 const KUBELET_FILES: [&str; 4] = ["config.yaml", "cpu_manager_state", "kubeconfig", "pki"];
 
+/// The directories in which plugins create their sockets.
+const PLUGIN_DIRS: [&str; 3] = ["device-plugins", "plugins", "plugins_registry"];
+
 pub(crate) const POD_LOGS_DIR: &str = "/var/log/pods";
 
 pub(crate) const CONTAINER_LOGS_DIR: &str = "/var/log/containers";
@@ -38,7 +41,7 @@ pub(crate) fn prepare_for_mount(data_dir: &AgentDataDir, path: &Path) -> Result<
     let Ok(below) = path.strip_prefix(KUBELET_DIR) else {
         return Ok(());
     };
-    let is_for_plugin = below.starts_with("plugins") || below.starts_with("plugins_registry");
+    let is_for_plugin = PLUGIN_DIRS.iter().any(|dir| below.starts_with(dir));
     match take(Path::new(KUBELET_DIR), data_dir.root()).and_then(|()| share(Path::new(KUBELET_DIR)))
     {
         Err(error) if is_for_plugin => Err(format!("this agent cannot use {KUBELET_DIR}: {error}")),
@@ -67,9 +70,18 @@ pub(crate) fn pod_log_records(data_dir: &AgentDataDir) -> PathBuf {
 
 /// Returns the directory of the registrars' sockets, if it is this agent's.
 pub(crate) fn plugin_registry(data_dir: &AgentDataDir) -> Option<PathBuf> {
+    own_dir(data_dir, "plugins_registry")
+}
+
+/// Returns the directory of the device plugins' sockets, if it is this agent's.
+pub(crate) fn device_plugins(data_dir: &AgentDataDir) -> Option<PathBuf> {
+    own_dir(data_dir, "device-plugins")
+}
+
+fn own_dir(data_dir: &AgentDataDir, name: &str) -> Option<PathBuf> {
     let dir = Path::new(KUBELET_DIR);
     let is_own = is_owner(dir, data_dir.root()) && check_no_kubelet(dir).is_ok();
-    is_own.then(|| dir.join("plugins_registry"))
+    is_own.then(|| dir.join(name))
 }
 
 /// Returns where a volume is staged. Some drivers parse this path and the next.
@@ -83,9 +95,20 @@ pub(crate) fn target_path(pod_uid: &str, volume: &str) -> PathBuf {
     format!("{KUBELET_DIR}/pods/{pod_uid}/volumes/kubernetes.io~csi/{volume}/mount").into()
 }
 
-/// Removes an empty directory, and in the kubelet's directory those that were created for it.
+/// Returns where a block volume is published for a Pod.
+pub(crate) fn device_path(pod_uid: &str, volume: &str) -> PathBuf {
+    format!("{KUBELET_DIR}/plugins/kubernetes.io/csi/volumeDevices/publish/{volume}/{pod_uid}")
+        .into()
+}
+
+/// Removes an empty directory or file, and in the kubelet's directory those that were created for it.
 pub(crate) fn remove_mount_point(path: &Path) -> io::Result<()> {
-    let removed = fs::remove_dir(path);
+    let removed = match fs::symlink_metadata(path) {
+        Ok(found) if found.is_symlink() || (!found.is_dir() && found.len() == 0) => {
+            fs::remove_file(path)
+        }
+        Ok(_) | Err(_) => fs::remove_dir(path),
+    };
     let is_created = |dir: &&Path| {
         dir.strip_prefix(KUBELET_DIR)
             .is_ok_and(|below| below.components().count() > 1)
@@ -136,8 +159,9 @@ fn take(dir: &Path, data_dir: &Path) -> io::Result<()> {
         }
         Ok(()) | Err(_) => {}
     }
-    ["plugins", "plugins_registry", "pods"]
+    PLUGIN_DIRS
         .into_iter()
+        .chain(["pods"])
         .try_for_each(|name| fs::create_dir_all(dir.join(name)))
 }
 

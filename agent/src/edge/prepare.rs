@@ -21,7 +21,7 @@ use image::edge::fetch::Fetcher;
 use image::edge::fetch::download::DownloadTimeouts;
 use image::image_store::ImageGcPressure;
 use image::sources::RegistryOptions;
-use manifests::resources::Resources;
+use manifests::resources::{GPUS, Resources};
 use runtime::container_spec::{PreparedResources, RunContainers};
 use runtime::disk_space::{DiskThreshold, shortage};
 use runtime::edge::files::data_dir::{AgentDataDir, remove_tree};
@@ -29,12 +29,13 @@ use runtime::edge::files::disk_space::measure;
 use runtime::edge::keyed_mutex::KeyedMutex;
 use runtime::edge::process::downtime;
 use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
-use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 pub(crate) use self::containers::{ContainerPlanRequest, PrepareProgress, PreparedRun};
+use super::device_plugins::DevicePlugins;
 use super::gpu::{GpuAllocator, GpuSearchPaths};
 use super::service_network::ServiceNetwork;
 use super::sync::address::AddressTracker;
@@ -69,6 +70,7 @@ pub(crate) struct RunPreparer {
     pub(crate) networks: NetworkManager,
     pub(crate) services: Arc<ServiceNetwork>,
     gpus: Arc<GpuAllocator>,
+    pub(crate) device_plugins: Arc<DevicePlugins>,
     address: AddressTracker,
     min_free: DiskThreshold,
     events: mpsc::Sender<Event>,
@@ -126,6 +128,7 @@ impl RunPreparer {
         config: PreparerConfig,
     ) -> io::Result<Self> {
         let images = ImageManager::open(data_dir.clone())?;
+        let device_plugins = DevicePlugins::open(data_dir.clone(), config.allocatable.clone())?;
         let volumes = VolumeManager::new(data_dir.clone(), config.client)
             .with_limits(events.clone(), config.min_free)
             .with_allocatable(config.allocatable);
@@ -151,6 +154,7 @@ impl RunPreparer {
                 data_dir.clone(),
                 &GpuSearchPaths::default(),
             )?),
+            device_plugins: Arc::new(device_plugins),
             services: config.services,
             address: config.address,
             min_free: config.min_free,
@@ -180,20 +184,27 @@ impl RunPreparer {
         }
     }
 
-    /// Allocates the run's GPUs.
-    fn assign_gpus(
+    /// Allocates the run's GPUs and the devices of plugins to `selected`, which is one container of a
+    /// Pod, or all of a Task.
+    async fn assign_devices(
         &self,
         id: &RunId,
-        spec: &RunSpec,
+        (spec, selected): (&RunSpec, &RunContainers),
         resources: &mut PreparedResources,
     ) -> Result<(), String> {
-        let count = spec.requests.as_ref().map_or(0, |requested| requested.gpus);
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let given = self.gpus.allocate(id, count)?;
+        let requests = spec.requests.as_ref();
+        let requests = requests.filter(|_| !self.device_plugins.provides(GPUS));
+        let count = requests.map_or(0, |requested| requested.gpus);
+        let mut given = (self.gpus).allocate(id, usize::try_from(count).unwrap_or(usize::MAX))?;
+        if let (Some(run), Some(first)) = (&spec.container_spec, selected.containers.first()) {
+            let of_plugins = self.device_plugins.allocate(id, run, &first.spec.name);
+            given.merge(&of_plugins.await?);
+        }
         for env in resources.env.values_mut() {
             env.extend(given.env.clone());
         }
         (resources.devices, resources.mounts) = (given.devices, given.mounts);
+        resources.device_files = given.files;
         Ok(())
     }
 
@@ -225,8 +236,10 @@ impl RunPreparer {
         }
         let (run, volumes, images) = (id.clone(), self.volumes.clone(), self.images.clone());
         let (gpus, dir) = (self.gpus.clone(), self.data_dir.run(id));
+        let device_plugins = self.device_plugins.clone();
         let released = spawn_blocking(move || {
             gpus.release(&run);
+            device_plugins.release(&run);
             images.release(&run);
             let scrubbed = scrub::scrub_secrets(&dir);
             let released = volumes.release(&run);
@@ -239,6 +252,23 @@ impl RunPreparer {
         if let Err(error) = released.await.map_err(io::Error::other).flatten() {
             warn!(run = %id, %error, "cannot remove the run's volumes; will retry");
         }
+    }
+
+    /// Runs forever: keeps the agent's volumes and plugins in step with the cluster. `cluster` changes
+    /// when that was restored from a snapshot.
+    pub(crate) async fn sync(
+        self: Arc<Self>,
+        (client, agent): (kube::Client, String),
+        cluster: watch::Receiver<String>,
+        csi_timeout: Duration,
+    ) {
+        let (volumes, csi) = (self.volumes.persistent.clone(), self.volumes.csi.clone());
+        let (api, plugins) = (|| (client.clone(), agent.clone()), &self.device_plugins);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(volumes.run(client.clone(), agent.clone(), cluster.clone()));
+        tasks.spawn(csi.run(api(), cluster, csi_timeout));
+        tasks.spawn(plugins.clone().run(client, agent));
+        tasks.join_all().await;
     }
 
     /// Runs forever: refreshes volumes, repairs networks, and collects unused networks and images.

@@ -435,11 +435,10 @@ impl Service {
             executors: executor_events.clone(),
             networks: preparer.networks.clone(),
         };
-        let (name, volumes) = (self.options.name, preparer.volumes.persistent.clone());
+        let (name, synced) = (self.options.name, inventory.subscribe_synced());
         tasks.spawn(preparer.networks.clone().join(client.clone(), name.clone()));
-        tasks.spawn(volumes.run(client.clone(), name.clone(), inventory.subscribe_synced()));
-        let (csi, api) = (preparer.volumes.csi.clone(), (client.clone(), name.clone()));
-        tasks.spawn(csi.run(api, inventory.subscribe_synced(), self.options.csi_timeout));
+        let api = (client.clone(), name.clone());
+        tasks.spawn(preparer.clone().sync(api, synced, self.options.csi_timeout));
         tasks.spawn(watch::run(client.clone(), name, subscribers, inventory));
         let writer = executor::write_statuses(client.clone(), executor_outbox, executor_events);
         tasks.spawn(writer);

@@ -100,6 +100,7 @@ impl LifecycleState {
 
     /// Records the run's volumes and network, and the plans that were built with them.
     pub(crate) fn on_prepared(&mut self, prepared: PreparedResources, plans: Vec<ProcessPlan>) {
+        self.blockers.clear();
         self.own.plans.extend(plans);
         self.own.prepared = Some(prepared);
         self.on_change();
@@ -159,6 +160,12 @@ impl LifecycleState {
             Some(blocker) => self.blockers.insert(name.to_owned(), blocker),
             None => self.blockers.remove(name),
         };
+    }
+
+    /// Records why no container can start, until the run is prepared.
+    pub(crate) fn block_all(&mut self, blocker: &(StartBlocker, String)) {
+        let names = self.containers().iter().map(|one| one.spec.name.clone());
+        self.blockers = names.map(|name| (name, blocker.clone())).collect();
     }
 
     /// Returns the reason of the first container that cannot get its plan.

@@ -9,7 +9,7 @@ use csi::message::{self, CsiAccessMode, MountVolume, VolumeCapability};
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use manifests::kinds::{CsiPlugin, VolumeObject};
 use manifests::resources::Milli;
-use manifests::storage::READ_WRITE_ONCE_POD;
+use manifests::storage::{READ_WRITE_ONCE_POD, is_block_volume};
 use manifests::wire::CsiVolumeAccess;
 use runtime::RunId;
 use runtime::container_spec::RunContainers;
@@ -165,8 +165,10 @@ impl PluginDescription {
             message::SINGLE_NODE_MULTI_WRITER
         };
         let fs_type = volume.csi.as_ref().and_then(|it| it.fs_type.clone());
+        let is_block = is_block_volume(volume);
         VolumeCapability {
-            mount: Some(MountVolume {
+            block: is_block.then_some(()),
+            mount: (!is_block).then(|| MountVolume {
                 fs_type: fs_type.unwrap_or_default(),
                 mount_flags: volume.mount_options.clone().unwrap_or_default(),
                 volume_mount_group: String::new(),
@@ -194,6 +196,7 @@ pub(crate) fn is_read_only(volume: &PersistentVolumeSpec) -> bool {
 pub(crate) fn takes_fs_group(access: &CsiVolumeAccess) -> bool {
     let volume = &access.volume;
     match access.fs_group_policy.as_deref() {
+        _ if is_block_volume(volume) => false,
         Some("File") => true,
         Some("None") => false,
         _ => {

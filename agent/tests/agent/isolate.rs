@@ -80,6 +80,7 @@ const FEATURES: HostFeatures = HostFeatures {
     mounts: true,
     overlay: true,
     seccomp: true,
+    app_armor: false,
     user_namespaces: true,
     namespace_user_ids: true,
 };

@@ -239,6 +239,7 @@ fn trials() -> Vec<Trial> {
             nothing_leaks_however_often_the_agent_dies
             a_pod_that_stops_with_its_agent_leaves_no_mounts_and_keeps_its_data
             a_new_image_restarts_only_its_container
+            an_image_volume_is_read_only_and_returns_after_a_reboot
             a_restart_pulls_again_if_the_policy_is_always
             a_container_is_resized_in_place_or_by_a_restart
             an_ephemeral_container_sees_the_processes_of_its_target
@@ -263,6 +264,10 @@ fn trials() -> Vec<Trial> {
     trials.extend(supported_trials! {
         containers.clone().and(limits::find_java().map(drop));
         limits { java_sizes_its_heap_by_the_memory_limit }
+    });
+    trials.extend(supported_trials! {
+        containers.clone().and(pod_isolation::has_app_armor());
+        pod_isolation { app_armor_confines_a_container_and_what_enters_it }
     });
     trials.extend(supported_trials! {
         containers.and(limits::has_only_v2());

@@ -206,3 +206,33 @@ pub(crate) fn an_ephemeral_container_sees_the_processes_of_its_target() {
     wait::until_true("the end", || host.host.file("../reported") == "true");
     assert_nothing_is_left(&host.host);
 }
+
+pub(crate) fn an_image_volume_is_read_only_and_returns_after_a_reboot() {
+    let mut host = ImageHost::new();
+    let mounts = json!({"volumeMounts": [
+        {"name": "files", "mountPath": "/whole"},
+        {"name": "files", "mountPath": "/part", "subPath": "etc"},
+    ]});
+    let script = format!("cmp /whole/etc/group /part/group && ! touch /whole/x && {IDLE}");
+    let containers = [host.container("main", &script.replace("trap", "echo same; trap"), mounts)];
+    let volume = json!({"name": "files", "image": {"reference": containers[0]["image"]}});
+    let spec = pod(
+        json!({"restartPolicy": "Always"}),
+        json!({"volumes": [volume]}),
+    );
+    host.start("p", &containers, spec);
+    host.until_output("p", "main", "same\nup\n");
+    reboot(&mut host.host);
+    host.until_output("p", "main", "same\nup\nsame\nup\n");
+    host.stop("p", "20s");
+    assert_nothing_is_left(&host.host);
+
+    let volume = json!({"name": "files", "image": {"reference": "oci:/nowhere:1"}});
+    host.start(
+        "q",
+        &containers,
+        pod(json!({}), json!({"volumes": [volume]})),
+    );
+    host.until_status_has("q", "ImagePullBackOff");
+    host.stop("q", "1s");
+}

@@ -91,3 +91,33 @@ pub(crate) fn a_pod_may_have_a_user_namespace() {
     let spec = pod(json!({}), json!({"hostUsers": false}));
     assert_eq!(host.run("p", script, json!({}), spec), "1 0 0 0 0\n65536\n");
 }
+
+pub(crate) fn has_app_armor() -> Result<(), String> {
+    let is_enabled = agent::host_features().app_armor;
+    let missing = || "this host has no AppArmor; use e2e/vm.sh".to_owned();
+    is_enabled.then_some(()).ok_or_else(missing)
+}
+
+pub(crate) fn app_armor_confines_a_container_and_what_enters_it() {
+    let host = ImageHost::new();
+    let profile = "cat /proc/self/attr/apparmor/current";
+    let script = format!("{profile}; mount -t tmpfs x /mnt || echo denied; exec sleep 1000");
+    let container = |name: &str, mut context: serde_json::Value| {
+        context["capabilities"] = json!({"add": ["SYS_ADMIN"]});
+        let script = format!("mkdir /mnt; {script}");
+        host.container(name, &script, json!({"securityContext": context}))
+    };
+    let own = |type_: &str, name: Option<&str>| json!({"appArmorProfile": {"type": type_, "localhostProfile": name}});
+    let containers = [
+        container("main", json!({})),
+        container("free", own("Unconfined", None)),
+        container("missing", own("Localhost", Some("missing"))),
+    ];
+    let shared = json!({"securityContext": own("RuntimeDefault", None)});
+    host.start("p", &containers, pod(json!({}), shared));
+    host.until_output("p", "main", "stoa-default (enforce)\ndenied\n");
+    assert_eq!(host.exec("p", "main", profile), "stoa-default (enforce)\n");
+    host.until_output("p", "free", "unconfined\n");
+    host.until_status_has("p", "it is not loaded on this host");
+    host.stop("p", "1s");
+}

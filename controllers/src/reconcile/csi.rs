@@ -30,11 +30,15 @@ impl Reconciler for CsiReconciler {
         reason = "no other kind concerns CSI volumes"
     )]
     fn observe(&mut self, change: &CacheChange, cache: &ObjectCache, _now_ms: u64) {
+        if let CacheChange::PersistentVolume(delta) = change {
+            self.mark_expansion(cache, delta.latest().object.metadata.name.as_deref());
+        }
         match change {
             CacheChange::Claim(delta) => {
                 let name = storage::provisioned_name(&delta.latest().object);
                 let volume = cache.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, &name));
                 self.mark_volumes(volume.map(AsRef::as_ref));
+                self.mark_expansion(cache, storage::volume_name(&delta.latest().object));
                 let claim = delta.new.as_ref();
                 if claim.is_some_and(|claim| storage::volume_name(&claim.object).is_none()) {
                     self.unbound.insert(change.object_ref());
@@ -97,6 +101,12 @@ impl CsiReconciler {
     fn mark_attachments(&mut self, cache: &ObjectCache) {
         let all = cache.attachments.iter();
         all.for_each(|attachment| self.queue.mark(object_ref(&**attachment)));
+    }
+
+    fn mark_expansion(&mut self, cache: &ObjectCache, volume: Option<&str>) {
+        if volume.is_some_and(|name| attachment::awaited_bytes(cache, name).is_some()) {
+            self.mark_attachments(cache);
+        }
     }
 
     fn mark_unbound(&mut self) {

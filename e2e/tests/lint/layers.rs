@@ -177,7 +177,13 @@ const TABLES: &[LayerTable] = &[
                 "cpu_average",
                 "pod_stats",
             ],
-            &["executor", "volume", "lifecycle", "finding"],
+            &[
+                "executor",
+                "volume",
+                "lifecycle",
+                "finding",
+                "device_plugin",
+            ],
             &["edge"],
         ],
     ),
@@ -232,9 +238,9 @@ const TABLES: &[LayerTable] = &[
     (
         "agent/src/edge",
         &[
-            &["event_writer", "kubelet_dirs", "standby"],
+            &["event_writer", "kubelet_dirs", "standby", "device_records"],
             &["sync", "probe", "volume", "gpu", "pressure"],
-            &["service_network"],
+            &["service_network", "device_plugins"],
             &["http", "executor", "prepare"],
             &["streaming", "lifecycle"],
             &["mesos_api", "shutdown"],

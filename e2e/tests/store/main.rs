@@ -7,6 +7,7 @@
 )]
 
 mod containers;
+mod devices;
 mod fault_tests;
 mod multi_host;
 mod services;
@@ -84,5 +85,6 @@ fn trials() -> Vec<Trial> {
     let trials = trials.map(|(need, name, proof)| need.trial(name, move |_| proof()));
     trials
         .chain([containers::trial(), multi_host::trial(), services::trial()])
+        .chain(devices::trials())
         .collect()
 }

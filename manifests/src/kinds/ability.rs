@@ -3,8 +3,9 @@
 
 use std::fmt;
 
-use k8s_openapi::api::core::v1::{Container, SeccompProfile, VolumeMount};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, SeccompProfile, VolumeMount};
 
+use super::Volume;
 use super::task::TaskSpec;
 
 /// A feature that a task may require of its agent.
@@ -28,10 +29,16 @@ pub enum Ability {
     PersistentVolumes,
     /// Mounts `nfs` volumes. An older agent would give the task an empty directory instead.
     Nfs,
+    /// Mounts `image` volumes. An older agent would give the task an empty directory instead.
+    ImageVolumes,
+    /// Provides claims as block devices. An older agent would have the plugin format them.
+    BlockVolumes,
+    /// Applies AppArmor profiles.
+    AppArmor,
 }
 
 impl Ability {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 12] = [
         Self::Images,
         Self::Mounts,
         Self::Users,
@@ -41,6 +48,9 @@ impl Ability {
         Self::Pods,
         Self::PersistentVolumes,
         Self::Nfs,
+        Self::ImageVolumes,
+        Self::BlockVolumes,
+        Self::AppArmor,
     ];
 
     /// Returns the name used in an Agent's `status.abilities`.
@@ -56,6 +66,9 @@ impl Ability {
             Self::Pods => "Pods",
             Self::PersistentVolumes => "PersistentVolumes",
             Self::Nfs => "Nfs",
+            Self::ImageVolumes => "ImageVolumes",
+            Self::BlockVolumes => "BlockVolumes",
+            Self::AppArmor => "AppArmor",
         }
     }
 }
@@ -73,6 +86,9 @@ impl fmt::Display for Ability {
             Self::Pods => "run Pods",
             Self::PersistentVolumes => "keep persistent volumes",
             Self::Nfs => "mount NFS exports",
+            Self::ImageVolumes => "mount images as volumes",
+            Self::BlockVolumes => "provide block volumes",
+            Self::AppArmor => "apply AppArmor profiles",
         })
     }
 }
@@ -94,13 +110,9 @@ impl AbilitySet {
     pub fn from_reported(names: Option<&[String]>) -> Self {
         let can = |one: &Ability| match names {
             Some(names) => names.iter().any(|name| name == one.name()),
-            None => !matches!(
+            None => matches!(
                 one,
-                Ability::UserNamespaces
-                    | Ability::NamespaceUser
-                    | Ability::Pods
-                    | Ability::PersistentVolumes
-                    | Ability::Nfs
+                Ability::Images | Ability::Mounts | Ability::Users | Ability::Seccomp
             ),
         };
         Ability::ALL.into_iter().filter(can).collect()
@@ -111,20 +123,40 @@ impl AbilitySet {
     pub fn required_by(spec: &TaskSpec) -> Self {
         let task_context = spec.security_context.as_deref();
         let network = spec.network.as_ref();
-        let own = from_flags([
-            spec.image.is_some(),
-            needs_mounts(spec, &spec.volume_mounts)
-                || task_context.is_some_and(|of| of.read_only_root_filesystem == Some(true))
-                || network.is_some_and(|own| !matches!(own.mode.as_str(), "" | "Host")),
-            spec.user.is_some() || task_context.is_some_and(|of| of.run_as_user.is_some()),
-            has_seccomp_filter(task_context.and_then(|of| of.seccomp_profile.as_ref())),
-            spec.host_users == Some(false),
-            spec.runs_as_namespace_user(),
-            spec.pod.is_some() || spec.init_process == Some(false),
-            spec.volumes
-                .iter()
-                .any(|one| one.persistent_read_only().is_some()),
-            spec.volumes.iter().any(|one| one.nfs.is_some()),
+        let has_volume = |is_wanted: fn(&Volume) -> bool| spec.volumes.iter().any(is_wanted);
+        let own = wanted([
+            (Ability::Images, spec.image.is_some()),
+            (
+                Ability::Mounts,
+                needs_mounts(spec, &spec.volume_mounts)
+                    || task_context.is_some_and(|of| of.read_only_root_filesystem == Some(true))
+                    || network.is_some_and(|own| !matches!(own.mode.as_str(), "" | "Host")),
+            ),
+            (
+                Ability::Users,
+                spec.user.is_some() || task_context.is_some_and(|of| of.run_as_user.is_some()),
+            ),
+            (
+                Ability::Seccomp,
+                has_seccomp_filter(task_context.and_then(|of| of.seccomp_profile.as_ref())),
+            ),
+            (
+                Ability::AppArmor,
+                has_app_armor(task_context.and_then(|of| of.app_armor_profile.as_ref())),
+            ),
+            (Ability::UserNamespaces, spec.host_users == Some(false)),
+            (Ability::NamespaceUser, spec.runs_as_namespace_user()),
+            (
+                Ability::Pods,
+                spec.pod.is_some() || spec.init_process == Some(false),
+            ),
+            (
+                Ability::PersistentVolumes,
+                has_volume(|one| one.persistent_read_only().is_some()),
+            ),
+            (Ability::Nfs, has_volume(|one| one.nfs.is_some())),
+            (Ability::ImageVolumes, has_volume(|one| one.image.is_some())),
+            (Ability::BlockVolumes, has_volume(Volume::is_block)),
         ]);
         let containers = spec.init_containers.iter().chain(&spec.containers);
         own.chain(containers.flat_map(|container| required_by_container(spec, container)))
@@ -146,7 +178,7 @@ fn needs_mounts(spec: &TaskSpec, mounts: &[VolumeMount]) -> bool {
     !mounts.iter().all(|mount| {
         let volume = spec.volumes.iter().find(|volume| volume.name == mount.name);
         let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
-        let is_writable = volume.and_then(super::Volume::persistent_read_only) == Some(false)
+        let is_writable = volume.and_then(Volume::persistent_read_only) == Some(false)
             && mount.read_only != Some(true);
         is_writable && is_whole && !mount.mount_path.starts_with('/')
     })
@@ -157,24 +189,35 @@ fn required_by_container(
     container: &Container,
 ) -> impl Iterator<Item = Ability> + use<> {
     let context = container.security_context.as_ref();
-    from_flags([
-        container.image.is_some(),
-        needs_mounts(spec, container.volume_mounts.as_deref().unwrap_or_default())
-            || context.is_some_and(|of| of.read_only_root_filesystem == Some(true)),
-        context.is_some_and(|of| of.run_as_user.is_some()),
-        has_seccomp_filter(context.and_then(|of| of.seccomp_profile.as_ref())),
-        false,
-        false,
-        false,
-        false,
-        false,
+    wanted([
+        (Ability::Images, container.image.is_some()),
+        (
+            Ability::Mounts,
+            needs_mounts(spec, container.volume_mounts.as_deref().unwrap_or_default())
+                || context.is_some_and(|of| of.read_only_root_filesystem == Some(true)),
+        ),
+        (
+            Ability::Users,
+            context.is_some_and(|of| of.run_as_user.is_some()),
+        ),
+        (
+            Ability::Seccomp,
+            has_seccomp_filter(context.and_then(|of| of.seccomp_profile.as_ref())),
+        ),
+        (
+            Ability::AppArmor,
+            has_app_armor(context.and_then(|of| of.app_armor_profile.as_ref())),
+        ),
     ])
 }
 
-/// `wanted` is in the order of [`Ability::ALL`].
-fn from_flags(wanted: [bool; 9]) -> impl Iterator<Item = Ability> {
-    let all = Ability::ALL.into_iter().zip(wanted);
-    all.filter_map(|(one, is_wanted)| is_wanted.then_some(one))
+fn wanted<const N: usize>(all: [(Ability, bool); N]) -> impl Iterator<Item = Ability> {
+    all.into_iter()
+        .filter_map(|(one, is_wanted)| is_wanted.then_some(one))
+}
+
+fn has_app_armor(profile: Option<&AppArmorProfile>) -> bool {
+    profile.is_some_and(|profile| profile.type_ != "Unconfined")
 }
 
 fn has_seccomp_filter(profile: Option<&SeccompProfile>) -> bool {

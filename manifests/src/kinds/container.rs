@@ -4,9 +4,9 @@
 //! unchanged.
 
 use k8s_openapi::api::core::v1::{
-    CSIVolumeSource, Capabilities, ConfigMapVolumeSource, DownwardAPIVolumeSource,
-    EmptyDirVolumeSource, HostPathVolumeSource, NFSVolumeSource, ProjectedVolumeSource,
-    SeccompProfile, SecretVolumeSource,
+    AppArmorProfile, CSIVolumeSource, Capabilities, ConfigMapVolumeSource, DownwardAPIVolumeSource,
+    EmptyDirVolumeSource, HostPathVolumeSource, ImageVolumeSource, NFSVolumeSource,
+    ProjectedVolumeSource, SeccompProfile, SecretVolumeSource,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -81,6 +81,10 @@ pub struct Security {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<SeccompProfile>")]
     pub seccomp_profile: Option<SeccompProfile>,
+    /// The AppArmor profile. Any type but `Unconfined`, the default, needs a host with AppArmor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "kubernetes::one::<AppArmorProfile>")]
+    pub app_armor_profile: Option<AppArmorProfile>,
 }
 
 /// A volume that containers can mount. Set at most one source; the default is an empty directory.
@@ -121,6 +125,10 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "kubernetes::one::<NFSVolumeSource>")]
     pub nfs: Option<NFSVolumeSource>,
+    /// The files of a container image, read-only. It is pulled with the task's `imagePullSecrets`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "kubernetes::one::<ImageVolumeSource>")]
+    pub image: Option<ImageVolumeSource>,
     /// Fields of the task, exposed as files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "downwardAPI")]
@@ -136,6 +144,13 @@ pub struct Volume {
 }
 
 impl Volume {
+    /// Whether it is a claim that containers get as a block device.
+    #[must_use]
+    pub fn is_block(&self) -> bool {
+        let claim = self.persistent_volume_claim.as_ref();
+        claim.is_some_and(|claim| claim.block)
+    }
+
     /// Returns `readOnly` of a Volume, a claim, a CSI volume or an export, and `None` for any other source.
     #[must_use]
     pub fn persistent_read_only(&self) -> Option<bool> {

@@ -54,6 +54,9 @@ pub struct CsiVolumeSpec {
     /// The access modes of the claim.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub access_modes: Vec<String>,
+    /// If true, the claim has `volumeMode: Block`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub block: bool,
     /// The mount options of the StorageClass.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mount_options: Vec<String>,

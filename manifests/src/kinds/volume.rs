@@ -155,6 +155,9 @@ pub struct ClaimReference {
     /// volumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ephemeral: bool,
+    /// If true, the claim has `volumeMode: Block`, and containers name the volume in `volumeDevices`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub block: bool,
 }
 
 /// Where the data of a claim was when a run was bound. The server sets it.

@@ -11,6 +11,8 @@ use crate::names;
 /// The valid port numbers.
 pub(super) const PORTS: std::ops::RangeInclusive<i64> = 1..=65_535;
 
+pub(super) const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
+
 /// What the rules of a container need to know about the spec that has it.
 #[derive(Debug)]
 pub struct EnclosingSpec<'a> {
@@ -18,6 +20,8 @@ pub struct EnclosingSpec<'a> {
     pub kind: SpecKind,
     /// The names of the volumes that can be mounted.
     pub volumes: BTreeSet<&'a str>,
+    /// Those among them that can be in `volumeDevices`.
+    pub block_volumes: BTreeSet<&'a str>,
     /// Whether the containers use the host's network.
     pub host_network: bool,
     /// Whether a container is privileged unless it says otherwise.
@@ -73,6 +77,7 @@ pub fn validate(
         }
         common(causes, path, container, spec);
         volumes::mounts(causes, path, container, spec);
+        volumes::devices(causes, path, container, spec);
         match list {
             ContainerList::Main => {
                 ports(causes, path, container, spec, &mut host_ports);
@@ -105,7 +110,7 @@ fn common(causes: &mut FieldCauses, path: &str, container: &Container, spec: &En
     causes.one_of(
         at("imagePullPolicy"),
         container.image_pull_policy.as_deref(),
-        &["Always", "IfNotPresent", "Never"],
+        &PULL_POLICIES,
     );
     let message_policy = container.termination_message_policy.as_deref();
     causes.one_of(
@@ -119,11 +124,6 @@ fn common(causes: &mut FieldCauses, path: &str, container: &Container, spec: &En
     }
     restart_rules(causes, path, container, spec.kind);
     resize_policy(causes, &at("resizePolicy"), container, spec);
-    causes.unsupported(
-        at("volumeDevices"),
-        container.volume_devices.is_some(),
-        "mount a volume",
-    );
 }
 
 fn forbid_in_ephemeral(causes: &mut FieldCauses, path: &str, container: &Container) {

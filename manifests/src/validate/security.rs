@@ -10,6 +10,8 @@ use super::volumes;
 /// The valid user and group ids.
 pub const IDS: RangeInclusive<i64> = 0..=i32::MAX as i64;
 
+const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
+
 pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityContext) {
     let at = |field: &str| format!("{path}.{field}");
     causes.within(at("runAsUser"), context.run_as_user, IDS);
@@ -44,11 +46,7 @@ pub fn seccomp(causes: &mut FieldCauses, path: &str, profile: Option<&SeccompPro
     );
     match &*profile.type_ {
         "" => causes.required(type_path, "type is required when seccompProfile is set"),
-        type_ => causes.one_of(
-            type_path,
-            Some(type_),
-            &["Localhost", "RuntimeDefault", "Unconfined"],
-        ),
+        type_ => causes.one_of(type_path, Some(type_), &PROFILE_TYPES),
     }
     match (&*profile.type_, &profile.localhost_profile) {
         ("Localhost", None) => {
@@ -64,12 +62,27 @@ pub fn seccomp(causes: &mut FieldCauses, path: &str, profile: Option<&SeccompPro
     }
 }
 
-/// Validates the AppArmor profile of the security context at `path`. No profile is ever applied.
+/// Validates the AppArmor profile of the security context at `path`.
 pub fn app_armor(causes: &mut FieldCauses, path: &str, profile: Option<&AppArmorProfile>) {
-    let type_ = profile.map(|profile| &*profile.type_);
-    causes.one_of(
-        format!("{path}.appArmorProfile.type"),
-        type_,
-        &["Unconfined"],
-    );
+    let Some(profile) = profile else { return };
+    let at = |field: &str| format!("{path}.appArmorProfile.{field}");
+    match &*profile.type_ {
+        "" => causes.required(at("type"), "type is required when appArmorProfile is set"),
+        type_ => causes.one_of(at("type"), Some(type_), &PROFILE_TYPES),
+    }
+    let path = at("localhostProfile");
+    match (&*profile.type_, profile.localhost_profile.as_deref()) {
+        ("Localhost", None | Some("")) => {
+            causes.required(path, "must be set when AppArmor type is Localhost");
+        }
+        ("Localhost", Some(name)) if name.trim() != name => {
+            causes.invalid(path, name, "must not be padded with whitespace");
+        }
+        ("Localhost", Some(name)) => causes.at_most_bytes(path, name.len(), 4_095),
+        (_, Some(name)) => {
+            let text = "can only be set when AppArmor type is Localhost";
+            causes.invalid(path, name, text);
+        }
+        (_, None) => {}
+    }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
-    Container, DownwardAPIVolumeFile, HostPathVolumeSource, KeyToPath, NFSVolumeSource,
-    ProjectedVolumeSource, Volume, VolumeMount,
+    Container, DownwardAPIVolumeFile, HostPathVolumeSource, ImageVolumeSource, KeyToPath,
+    NFSVolumeSource, ProjectedVolumeSource, Volume, VolumeMount,
 };
 
-use super::container::EnclosingSpec;
+use super::container::{EnclosingSpec, PULL_POLICIES};
 use super::{SpecKind, env};
 use crate::names;
 use crate::resources::Milli;
@@ -59,6 +59,10 @@ pub fn validate(
     if let Some(source) = &volume.nfs {
         nfs(causes, &at("nfs"), source);
     }
+    if let Some(source) = &volume.image {
+        let policy = source.pull_policy.as_deref();
+        causes.one_of(at("image.pullPolicy"), policy, &PULL_POLICIES);
+    }
     if let Some(source) = &volume.persistent_volume_claim {
         let path = at("persistentVolumeClaim.claimName");
         causes.required_name(path, &source.claim_name, names::dns_subdomain);
@@ -86,6 +90,14 @@ pub fn validate(
     }
     if let Some(source) = &volume.projected {
         projected(causes, &at("projected"), source, kind);
+    }
+}
+
+/// Requires the image of an `image` volume, which a Pod template may leave out.
+pub fn image_reference(causes: &mut FieldCauses, path: &str, source: Option<&ImageVolumeSource>) {
+    if let Some(source) = source {
+        let reference = source.reference.as_deref().unwrap_or_default();
+        causes.required_name(format!("{path}.image.reference"), reference, |_| None);
     }
 }
 
@@ -285,6 +297,44 @@ pub(super) fn mounts(
             causes.forbidden(format!("{list}.mountPropagation"), text);
         }
         recursive_read_only(causes, &format!("{list}.recursiveReadOnly"), mount);
+    }
+}
+
+/// Validates the block devices of a container.
+pub(super) fn devices(
+    causes: &mut FieldCauses,
+    path: &str,
+    container: &Container,
+    spec: &EnclosingSpec<'_>,
+) {
+    let mounts = container.volume_mounts.as_deref().unwrap_or_default();
+    let (mut names, mut targets) = (BTreeSet::new(), BTreeSet::new());
+    let list = format!("{path}.volumeDevices");
+    for (path, device) in indexed(&list, container.volume_devices.as_ref()) {
+        let (name, at) = (&*device.name, format!("{path}.name"));
+        if !spec.volumes.contains(name) {
+            causes.not_found(at, name);
+        } else if !spec.block_volumes.contains(name) {
+            let text = match spec.kind {
+                SpecKind::Pod => {
+                    "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode"
+                }
+                SpecKind::Task => "must be a persistentVolumeClaim with block: true",
+            };
+            causes.invalid(at, name, text);
+        } else if !names.insert(name) {
+            causes.invalid(at, name, "must be unique");
+        } else if mounts.iter().any(|mount| mount.name == name) {
+            causes.invalid(at, name, "must not already exist in volumeMounts");
+        }
+        let (target, at) = (&device.device_path, format!("{path}.devicePath"));
+        causes.required_name(&at, target, without_parent);
+        if !targets.insert(target) {
+            causes.invalid(at, target, "must be unique");
+        } else if mounts.iter().any(|mount| mount.mount_path == *target) {
+            let text = "must not already exist as a path in volumeMounts";
+            causes.invalid(at, target, text);
+        }
     }
 }
 

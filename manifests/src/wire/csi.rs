@@ -33,6 +33,13 @@ pub enum CsiRequest {
         /// The name of the VolumeAttachment, which can outlive the PersistentVolume.
         attachment: Option<String>,
     },
+    /// The agent has enlarged the file system of a volume whose claim awaits that.
+    Expanded {
+        /// The name of the PersistentVolume.
+        persistent_volume: String,
+        /// The new size.
+        bytes: i64,
+    },
     /// Return the controller call that a VolumeAttachment needs from this agent.
     ReadAttachment(String),
     /// Record the outcome of that call.
@@ -110,6 +117,8 @@ pub struct CsiVolumeAccess {
     pub fs_group_policy: Option<String>,
     /// The size to which the agent must enlarge the file system.
     pub node_expansion_bytes: Option<i64>,
+    /// Whether the claim awaits [`CsiRequest::Expanded`].
+    pub awaits_expansion: bool,
     /// The CSIDriver's `requiresRepublish`.
     pub requires_republish: bool,
     /// The CSIDriver's `tokenRequests`. The server adds the tokens to the volume's attributes.

@@ -2,8 +2,6 @@
 
 use prost::Message;
 
-use super::CsiCall;
-
 /// The value of [`RegisteredPluginInfo::kind`] for a CSI plugin.
 pub const CSI_PLUGIN: &str = "CSIPlugin";
 
@@ -24,16 +22,4 @@ pub struct RegisteredPluginInfo {
 pub struct RegistrationStatus {
     #[prost(bool, tag = "1")]
     pub plugin_registered: bool,
-}
-
-impl CsiCall for RegistrationInfoRequest {
-    type Response = RegisteredPluginInfo;
-    const METHOD: &str = "GetInfo";
-    const PATH: &str = "/pluginregistration.Registration/GetInfo";
-}
-
-impl CsiCall for RegistrationStatus {
-    type Response = ();
-    const METHOD: &str = "NotifyRegistrationStatus";
-    const PATH: &str = "/pluginregistration.Registration/NotifyRegistrationStatus";
 }

@@ -14,6 +14,8 @@ pub(super) const USER_NAMESPACES_UNSUPPORTED: &str =
 pub(crate) const NAMESPACE_USER_UNSUPPORTED: &str = "namespaceUser: this agent cannot run a command as the unprivileged user of its \
                                          namespace; it has to run as the host's root, with the permission to mount";
 pub(super) const SECCOMP_UNSUPPORTED: &str = "seccomp: this kernel does not filter system calls";
+pub(super) const APP_ARMOR_UNSUPPORTED: &str =
+    "appArmorProfile: AppArmor is not enabled on this host, or the agent is not its root";
 const SINGLE_USER: &str = "users: a program in an image cannot switch to another user or chown files; install \
                            newuidmap (the package uidmap), check /etc/subuid, and restart `stoa up`";
 const NO_UPLINK: &str = "uplink: Pods reach nothing outside the cluster; install pasta (the package passt) or \
@@ -33,6 +35,8 @@ pub struct HostFeatures {
     pub overlay: bool,
     /// seccomp filters are available.
     pub seccomp: bool,
+    /// AppArmor is enabled, and the agent is the host's root.
+    pub app_armor: bool,
     /// User namespaces and idmapped layers are available (Linux 5.19 or newer).
     pub user_namespaces: bool,
     /// The uids that are assigned to Kubernetes namespaces are mapped in the agent's own Linux user
@@ -71,6 +75,9 @@ impl HostFeatures {
             (true, Ability::Pods),
             (true, Ability::PersistentVolumes),
             (self.has_loop_mounts(), Ability::Nfs),
+            (images, Ability::ImageVolumes),
+            (self.has_loop_mounts(), Ability::BlockVolumes),
+            (self.app_armor, Ability::AppArmor),
         ];
         let able = table.into_iter().filter(|(features, _)| *features);
         able.map(|(_, ability)| ability.name()).collect()

@@ -78,6 +78,9 @@ pub enum MountSource {
     Devices {
         /// Additional host device files.
         extra: Vec<PathBuf>,
+        /// The devices that have bind mounts of their own, and that the cgroups must allow too.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        mounted: Vec<DeviceFile>,
         /// The run's cgroups, one of which may restrict devices.
         groups: Vec<PathBuf>,
         /// Whether to deny access to other devices with a BPF program, on cgroup v2.
@@ -105,6 +108,18 @@ pub enum MountSource {
     /// Makes the path read-only, if it exists.
     #[serde(rename = "frozen")]
     ReadOnly,
+}
+
+/// A device of the host that a container gets at a path of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DeviceFile {
+    /// The path in the container.
+    pub at: PathBuf,
+    /// The host path.
+    pub path: PathBuf,
+    /// Whether the container may only read from the device.
+    pub read_only: bool,
 }
 
 /// A bind mount of a host file or directory.
@@ -144,6 +159,16 @@ impl BindMount {
         Self {
             path: path.to_path_buf(),
             ..Self::default()
+        }
+    }
+
+    /// Creates a bind mount of a device. It is read-only, because root in the container could
+    /// otherwise chmod the host's file. Reads and writes on the device still work.
+    pub(crate) fn from_device(path: &Path) -> Self {
+        Self {
+            read_only: true,
+            devices: true,
+            ..Self::from_path(path)
         }
     }
 }

@@ -48,6 +48,7 @@ impl RunContainers {
                 .filter(|volume| bound_claim(volume, task).is_some_and(|bound| bound.local))
                 .map(|volume| volume.name.clone())
                 .collect(),
+            extended_resources: extended_resources(spec),
             ports: given.unwrap_or_default(),
             network,
             bandwidth: crate::Bandwidth::default(),
@@ -98,13 +99,22 @@ fn is_plain(spec: &TaskSpec) -> bool {
         || spec.lifecycle.is_some();
     let has_network = spec.network.is_some() || !spec.ports.is_empty();
     let has_deadline = spec.max_run_time.is_some();
-    // GPUs do not count as a container setting for Mesos executors, because executors manage their
-    // own devices.
+    // Mesos executors manage their own devices.
     let mesos = spec.mesos.as_ref();
     let is_executor = mesos.is_some_and(|mesos| mesos.executor.is_some());
-    let has_gpus = spec.resources.names(GPUS) && !is_executor;
-    let has_more = has_processes || has_files || has_probes || has_gpus;
+    let has_devices = !extended_resources(spec).is_empty() && !is_executor;
+    let has_more = has_processes || has_files || has_probes || has_devices;
     !(has_more || has_overrides || has_network || has_deadline)
+}
+
+fn extended_resources(spec: &TaskSpec) -> BTreeMap<String, u64> {
+    let all = spec.resources.exact().unwrap_or_default();
+    let extended = all
+        .scalars()
+        .filter(|(name, amount)| (*name == GPUS || name.contains('/')) && !amount.is_zero());
+    extended
+        .map(|(name, amount)| (name.to_owned(), amount.ceil()))
+        .collect()
 }
 
 /// Adds the source that a claim had when the run was bound. Without one, the run waits for a Volume

@@ -1,5 +1,6 @@
 //! Thin wrappers around Linux interfaces: clocks, host information, processes, signals and inotify.
 
+pub mod app_armor;
 pub mod clock;
 pub mod dial;
 pub(crate) mod exec;
@@ -8,6 +9,7 @@ pub mod host;
 pub mod id_map;
 pub mod inotify;
 pub mod oom_score;
+pub mod overlay;
 pub mod procs;
 pub(crate) mod raw;
 pub mod readonly_exe;

@@ -1,17 +1,14 @@
 //! Builds a container's root file system and mounts.
 
-use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::VolumeMount;
-use manifests::kinds::Volume;
-
-use super::expand::expand;
 use super::privileges::ContainerPrivileges;
 use super::{PlanContext, namespace_user};
 use crate::HostFeatures;
-use crate::confine::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
+use crate::confine::rootfs::{
+    BindMount, DeviceFile, MountSource, MountTree, RootfsBase, RootfsMount,
+};
 use crate::container_spec::{SHM_VOLUME, UnpackedImage};
 use crate::spec::MESOS_LIBRARY;
 
@@ -59,7 +56,12 @@ impl PlanContext<'_> {
         working_dir: &Path,
         features: &HostFeatures,
     ) -> Result<Option<MountTree>, String> {
-        let volumes = self.volumes(privileges)?;
+        let devices = self.device_files(privileges)?;
+        let mut volumes = self.volumes(privileges)?;
+        volumes.extend(devices.iter().map(|device| {
+            let source = MountSource::Bind(BindMount::from_device(&device.path));
+            mount(&device.at, source)
+        }));
         let files = self.network_files(privileges);
         let Some(image) = self.image else {
             let is_named = privileges
@@ -91,7 +93,7 @@ impl PlanContext<'_> {
             return Err("the agent has no directory for the container's writable layer".to_owned());
         }
         let changes = changes.join(&self.container.spec.name);
-        let mut mounts = self.kernel_mounts(privileges, features);
+        let mut mounts = self.kernel_mounts(privileges, devices, features);
         mounts.extend(self.shared_memory());
         if self.has_sandbox() {
             mounts.push(mount(self.sandbox(), writable(&self.spec.sandbox)));
@@ -172,6 +174,7 @@ impl PlanContext<'_> {
     fn kernel_mounts(
         &self,
         privileges: &ContainerPrivileges,
+        mounted: Vec<DeviceFile>,
         features: &HostFeatures,
     ) -> Vec<RootfsMount> {
         let groups = self.cgroups();
@@ -183,6 +186,7 @@ impl PlanContext<'_> {
         } else {
             MountSource::Devices {
                 extra: self.prepared.devices.clone(),
+                mounted,
                 groups: groups.clone(),
                 filtered: self.spec.limits.few_devices || self.pod_settings().is_some(),
             }
@@ -275,130 +279,6 @@ impl PlanContext<'_> {
         let own = own.into_iter().flatten();
         own.map(|path| bind(path, path, true)).collect()
     }
-
-    /// Whether a volume is mounted at or above the sandbox.
-    pub(super) fn is_sandbox_covered(&self) -> bool {
-        let sandbox = self.sandbox();
-        let mut mounts = self.container.spec.volume_mounts.iter().flatten();
-        mounts.any(|mount| sandbox.starts_with(self.mount_path(mount)))
-    }
-
-    /// Returns a volume's mount point. A relative path is relative to the sandbox, as in Mesos. In
-    /// the image of a Pod it is relative to the root, as in Kubernetes.
-    fn mount_path(&self, mount: &VolumeMount) -> PathBuf {
-        if self.image.is_some() && self.pod_settings().is_some() {
-            Path::new("/").join(&mount.mount_path)
-        } else {
-            self.sandbox().join(&mount.mount_path)
-        }
-    }
-
-    /// Returns the `subPath` of a mount, or its `subPathExpr` with the variables expanded.
-    fn sub_path(&self, mount: &VolumeMount) -> Result<PathBuf, String> {
-        let Some(text) = &mount.sub_path_expr else {
-            return Ok(mount.sub_path.clone().unwrap_or_default().into());
-        };
-        let (env, missing) = (self.env(), OnceCell::new());
-        let expanded = expand(text, |name| {
-            let value = env.get(name).map(String::as_str);
-            if value.is_none_or(str::is_empty) {
-                missing.get_or_init(|| name.to_owned());
-            }
-            value
-        });
-        if let Some(name) = missing.get().filter(|_| self.pod_settings().is_some()) {
-            return Err(format!("subPathExpr: the variable {name} has no value"));
-        }
-        Ok(expanded
-            .ok_or("subPathExpr: the path is too long with its variables")?
-            .into())
-    }
-
-    /// Returns the mount whose volume has the files of `wanted`, and their path in that volume. It
-    /// is another mount if `wanted` is of a path in the sandbox at which that one is mounted.
-    fn origin<'m>(&'m self, wanted: &'m VolumeMount) -> Result<(&'m VolumeMount, PathBuf), String> {
-        let in_sandbox = |mount: &VolumeMount| {
-            let volume = self.pod.volumes.iter().find(|one| one.name == mount.name);
-            volume?.sandbox.as_ref()
-        };
-        let inner = self.sub_path(wanted)?;
-        let Some(source) = in_sandbox(wanted) else {
-            return Ok((wanted, inner));
-        };
-        let inner: PathBuf = Path::new(&source.path).join(inner).components().collect();
-        let path = self.sandbox().join(&inner);
-        let others = self.container.spec.volume_mounts.iter().flatten();
-        let others = others.filter(|other| !source.parent && in_sandbox(other).is_none());
-        let covering = others.filter_map(|other| {
-            let at = self.mount_path(other);
-            let rest = path.strip_prefix(&at).ok()?;
-            at.starts_with(self.sandbox()).then_some((other, rest))
-        });
-        match covering.min_by_key(|(_, rest)| rest.components().count()) {
-            Some((other, rest)) => Ok((other, self.sub_path(other)?.iter().chain(rest).collect())),
-            None => Ok((wanted, inner)),
-        }
-    }
-
-    /// Returns the volume mounts, parents before children.
-    fn volumes(&self, privileges: &ContainerPrivileges) -> Result<Vec<RootfsMount>, String> {
-        let wanted = self.container.spec.volume_mounts.iter().flatten();
-        let volumes: Result<Vec<RootfsMount>, String> = wanted
-            .map(|wanted| {
-                self.volume(wanted, privileges)
-                    .map_err(|problem| format!("volumeMounts: {}: {problem}", wanted.name))
-            })
-            .collect();
-        let mut volumes = volumes?;
-        volumes.sort_by_key(|volume| volume.at.components().count());
-        Ok(volumes)
-    }
-
-    fn volume(
-        &self,
-        wanted: &VolumeMount,
-        privileges: &ContainerPrivileges,
-    ) -> Result<RootfsMount, String> {
-        let (origin, inner) = self.origin(wanted)?;
-        let path = self.prepared.volumes.get(&origin.name);
-        let path = path.ok_or("the task has no volume of this name")?;
-        let leads_out = |part| matches!(part, Component::ParentDir | Component::RootDir);
-        if inner.components().any(leads_out) {
-            return Err(format!("subPath: {} leads out of it", inner.display()));
-        }
-        let (follows, shared) = match wanted.mount_propagation.as_deref() {
-            None | Some("None") => (false, false),
-            Some("HostToContainer") => (true, false),
-            Some("Bidirectional") if privileges.privileged => (true, true),
-            Some(other) => return Err(format!("mountPropagation: {other} is not supported")),
-        };
-        let volume = self.pod.volumes.iter().find(|one| one.name == origin.name);
-        let is_managed = volume.is_some_and(is_agent_managed);
-        let read_only = volume.and_then(|volume| volume.persistent_read_only());
-        let is_read_only = is_managed || read_only == Some(true);
-        let at = self.mount_path(wanted);
-        let mounts = self.container.spec.volume_mounts.iter().flatten();
-        let mut places = mounts.map(|other| self.mount_path(other));
-        let has_nested = places.any(|place| place != at && place.starts_with(&at));
-        let is_recursive = match wanted.recursive_read_only.as_deref() {
-            None | Some("") => self.pod_settings().is_none(),
-            Some(mode) => mode != "Disabled",
-        };
-        let source = BindMount {
-            inner,
-            writable_submounts: !is_recursive && !is_managed,
-            has_mount_points: is_managed && (has_nested || at == Path::new("/etc")),
-            read_only: is_read_only
-                || [wanted, origin]
-                    .iter()
-                    .any(|one| one.read_only == Some(true)),
-            follows,
-            shared,
-            devices: privileges.privileged,
-            ..BindMount::from_path(path)
-        };
-        Ok(mount(at, MountSource::Bind(source)))
-    }
 }
 
 /// Returns the image's `VOLUME` directories that no other mount covers, parents before children.
@@ -407,15 +287,6 @@ fn image_volumes(image: &UnpackedImage, mounts: &[RootfsMount]) -> Vec<PathBuf> 
     let paths: BTreeSet<PathBuf> = paths.map(|path| Path::new("/").join(path)).collect();
     let is_visible = |path: &PathBuf| mounts.iter().all(|mount| !path.starts_with(&mount.at));
     paths.into_iter().filter(is_visible).collect()
-}
-
-/// Whether the agent maintains the volume's files. As in Kubernetes, such volumes are mounted
-/// read-only. Otherwise, a task could plant a symlink that makes the agent write to a host file.
-fn is_agent_managed(volume: &Volume) -> bool {
-    volume.config_map.is_some()
-        || volume.secret.is_some()
-        || volume.downward_api.is_some()
-        || volume.projected.is_some()
 }
 
 /// Returns the mounts that hide everything in the directory `hidden` except the sandbox.

@@ -5,7 +5,9 @@ use k8s_openapi::api::core::v1::{Capabilities, SeccompProfile, SecurityContext};
 
 use super::{PlanContext, namespace_user, profile};
 use crate::confine::seccomp::SeccompPolicy;
-use crate::confine::{HostFeatures, IsolationStep, ProcessIdentity, USERS_UNSUPPORTED, capability};
+use crate::confine::{
+    APP_ARMOR_DEFAULT, HostFeatures, IsolationStep, ProcessIdentity, USERS_UNSUPPORTED, capability,
+};
 
 /// The effective privileges of one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,6 +103,20 @@ impl PlanContext<'_> {
             return Err(USERS_UNSUPPORTED.to_owned());
         }
         Ok(features.host_user_step())
+    }
+
+    /// As under containerd, `RuntimeDefault` does not confine a privileged container.
+    pub(super) fn app_armor_step(&self, privileges: &ContainerPrivileges) -> Option<IsolationStep> {
+        let own = self.container.spec.security_context.as_ref();
+        let own = own.and_then(|context| context.app_armor_profile.as_ref());
+        let wanted = own.or(self.pod.security.app_armor_profile.as_ref())?;
+        let profile = match &*wanted.type_ {
+            "Unconfined" => return None,
+            "RuntimeDefault" if privileges.privileged => return None,
+            "RuntimeDefault" => APP_ARMOR_DEFAULT.to_owned(),
+            _ => wanted.localhost_profile.clone().unwrap_or_default(),
+        };
+        Some(IsolationStep::AppArmor { profile })
     }
 
     /// Returns the capabilities to keep. `None` keeps all of the agent's.

@@ -23,6 +23,7 @@ const FEATURES: HostFeatures = HostFeatures {
     mounts: true,
     overlay: true,
     seccomp: true,
+    app_armor: true,
     user_namespaces: true,
     namespace_user_ids: true,
 };

@@ -2,13 +2,14 @@
 
 use std::fmt;
 
-/// Allows reading and writing a device.
+/// Allows access to a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DeviceRule {
     pub(crate) is_block: bool,
     pub(crate) major: u32,
     /// `None` matches every minor number.
     pub(crate) minor: Option<u32>,
+    pub(crate) is_read_only: bool,
 }
 
 const fn character(major: u32, minor: Option<u32>) -> DeviceRule {
@@ -16,6 +17,7 @@ const fn character(major: u32, minor: Option<u32>) -> DeviceRule {
         is_block: false,
         major,
         minor,
+        is_read_only: false,
     }
 }
 
@@ -37,7 +39,8 @@ impl fmt::Display for DeviceRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.is_block { 'b' } else { 'c' };
         let minor = self.minor.map_or("*".to_owned(), |minor| minor.to_string());
-        write!(f, "{kind} {}:{minor} rwm", self.major)
+        let access = if self.is_read_only { "rm" } else { "rwm" };
+        write!(f, "{kind} {}:{minor} {access}", self.major)
     }
 }
 
@@ -68,8 +71,9 @@ const ACCESS: u8 = 3;
 const MAJOR: u8 = 4;
 const MINOR: u8 = 5;
 
-/// `BPF_DEVCG_ACC_MKNOD`, `BPF_DEVCG_DEV_BLOCK` and `BPF_DEVCG_DEV_CHAR`.
+/// `BPF_DEVCG_ACC_MKNOD`, `BPF_DEVCG_ACC_READ`, `BPF_DEVCG_DEV_BLOCK` and `BPF_DEVCG_DEV_CHAR`.
 const MKNOD: u32 = 1;
+const READ: u32 = 2;
 const BLOCK: u32 = 1;
 const CHARACTER: u32 = 2;
 
@@ -91,6 +95,7 @@ pub(crate) fn device_filter(extra: &[DeviceRule]) -> Vec<EbpfInstruction> {
         let kind = if rule.is_block { BLOCK } else { CHARACTER };
         let mut conditions = vec![(KIND, kind), (MAJOR, rule.major)];
         conditions.extend(rule.minor.map(|minor| (MINOR, minor)));
+        conditions.extend(rule.is_read_only.then_some((ACCESS, READ)));
         program.extend(allow_if(&conditions));
     }
     program.extend(exit_with(0));

@@ -305,6 +305,10 @@ impl LifecycleWorker {
                 self.progress = RunNote::Blocked(blocker, message);
             }
             LifecycleJobReport::Progress(
+                None,
+                PrepareProgress::Blocked(blocker @ StartBlocker::ImageBackOff, message),
+            ) => self.state.block_all(&(blocker, message)),
+            LifecycleJobReport::Progress(
                 _,
                 PrepareProgress::Message(text) | PrepareProgress::Blocked(_, text),
             ) => {

@@ -11,10 +11,10 @@ use image::edge::ImageRequest;
 use runtime::container_spec::{
     PlanOrigin, PreparedResources, ProcessPlan, RunContainer, RunContainers, UnpackedImage,
 };
-use runtime::edge::kernel::host;
+use runtime::edge::kernel::{app_armor, host};
 use runtime::edge::process::{interrupted, prepare};
 use runtime::isolate::{complete_pod_plan, forbidden_sysctl};
-use runtime::{ExitCause, RunId, RunSpec, StartBlocker};
+use runtime::{APP_ARMOR_DEFAULT, ExitCause, IsolationStep, RunId, RunSpec, StartBlocker};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -99,6 +99,18 @@ fn unsupported(containers: &RunContainers) -> Option<String> {
         let known = IMAGE_HANDLERS.join(", ");
         format!("the agent has no runtime handler {handler:?}; use one of {known}, or runtimeClassName: process")
     })
+}
+
+/// Loads the default AppArmor profile if one of the plans needs it.
+async fn ensure_app_armor_default(plans: &[ProcessPlan]) -> Result<(), String> {
+    let profile = APP_ARMOR_DEFAULT.to_owned();
+    let step = IsolationStep::AppArmor { profile };
+    if !plans.iter().any(|plan| plan.steps.contains(&step)) {
+        return Ok(());
+    }
+    let loaded = spawn_blocking(app_armor::ensure_default_profile).await;
+    let loaded = loaded.map_err(io::Error::other).flatten();
+    loaded.map_err(|error| format!("cannot load the default AppArmor profile: {error}"))
 }
 
 impl RunPreparer {
@@ -201,6 +213,15 @@ impl RunPreparer {
             changes: self.data_dir.run(id).writable_layers(),
             ..PreparedResources::default()
         };
+        if let Some(run) = run.filter(|run| run.volumes.iter().any(|it| it.image.is_some())) {
+            let images = self.pull_volume_images(id, run, &content.pull_secrets, report, stop);
+            let mounted = self.volumes.mount_images(id, images.await?).await;
+            resources.volumes.extend(mounted.map_err(config)?);
+        }
+        // A device plugin expects the kubelet's socket when it starts.
+        if run.is_some_and(|run| run.volumes.iter().any(|it| it.host_path.is_some())) {
+            self.device_plugins.ensure_listening();
+        }
         let is_together = |run: &&RunContainers| run.policy().plans_together;
         if let Some(run) = run.filter(is_together) {
             // The run holds no address while it pulls.
@@ -230,10 +251,13 @@ impl RunPreparer {
     ) -> Result<Vec<ProcessPlan>, PlanFailure> {
         let setup = |message| PlanFailure::new(StartBlocker::HostSetup, message);
         resources.profiles = self.read_seccomp_profiles(selected).map_err(setup)?;
-        self.assign_gpus(id, spec, resources).map_err(setup)?;
+        let assigned = self.assign_devices(id, (spec, selected), resources);
+        Box::pin(assigned).await.map_err(setup)?;
         self.complete_env(resources);
         let plans = persistent::plans(id, spec, selected, resources).await;
-        plans.map_err(|message| PlanFailure::new(StartBlocker::Config, message))
+        let plans = plans.map_err(|message| PlanFailure::new(StartBlocker::Config, message))?;
+        ensure_app_armor_default(&plans).await.map_err(setup)?;
+        Ok(plans)
     }
 
     /// Builds a container's plan. Retries until it succeeds or the future is dropped.

@@ -70,15 +70,39 @@ impl RunPreparer {
         let named = containers.filter_map(|container| {
             Some((container.name.clone(), pull_request(container, &secrets)?))
         });
-        self.pull_all(id, named.collect(), report, stop).await
+        self.pull_all(id, (named.collect(), false), report, stop)
+            .await
     }
 
-    /// Pulls the images of these containers. If one pull fails, cancels the other pulls and waits
+    /// Pulls the image of each `image` volume, and returns the images by volume name.
+    pub(super) async fn pull_volume_images(
+        &self,
+        id: &RunId,
+        pod: &RunContainers,
+        secrets: &[PullSecret],
+        report: ProgressFn<'_>,
+        stop: &CancellationToken,
+    ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
+        let named = pod.volumes.iter().filter_map(|volume| {
+            let source = volume.image.as_ref()?;
+            let request = image_request(
+                source.reference.clone(),
+                source.pull_policy.as_deref(),
+                secrets,
+            )?;
+            Some((volume.name.clone(), request))
+        });
+        let wanted = (named.collect(), pod.policy().retries_preparation);
+        self.pull_all(id, wanted, report, stop).await
+    }
+
+    /// Pulls these images, and with `retries_all` retries permanent errors too. If one pull fails,
+    /// cancels the other pulls and waits
     /// for them, so that no pull is still running during [`Self::release`].
     async fn pull_all(
         &self,
         id: &RunId,
-        named: Vec<(String, ImageRequest)>,
+        (named, retries_all): (Vec<(String, ImageRequest)>, bool),
         report: ProgressFn<'_>,
         stop: &CancellationToken,
     ) -> Result<BTreeMap<String, UnpackedImage>, ExitCause> {
@@ -92,7 +116,7 @@ impl RunPreparer {
                 report(PrepareProgress::Message(all.join("; ")));
             };
             let image = self
-                .pull_with_backoff(id, &wanted, &on_progress, report, stop)
+                .pull_with_backoff(id, (&wanted, retries_all), &on_progress, report, stop)
                 .await;
             let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
             progress.remove(&wanted.name);
@@ -120,7 +144,7 @@ impl RunPreparer {
     async fn pull_with_backoff(
         &self,
         id: &RunId,
-        request: &ImageRequest,
+        (request, retries_all): (&ImageRequest, bool),
         on_progress: PullProgressFn<'_>,
         report: ProgressFn<'_>,
         stop: &CancellationToken,
@@ -135,7 +159,7 @@ impl RunPreparer {
             if error.is_disk_full() {
                 return Err(ExitCause::DiskFull { message });
             }
-            if stop.is_cancelled() || !error.is_transient() {
+            if stop.is_cancelled() || !(retries_all || error.is_transient()) {
                 return Err(prepare_failure(error.start_blocker(), message));
             }
             let delay = backoff.max(error.retry_after());
@@ -164,9 +188,18 @@ pub(super) fn pull_request(
     container: &Container,
     credentials: &[PullSecret],
 ) -> Option<ImageRequest> {
-    let name = container.image.clone()?;
+    let policy = container.image_pull_policy.as_deref();
+    image_request(container.image.clone(), policy, credentials)
+}
+
+fn image_request(
+    name: Option<String>,
+    policy: Option<&str>,
+    credentials: &[PullSecret],
+) -> Option<ImageRequest> {
+    let name = name?;
     Some(ImageRequest {
-        policy: PullPolicy::for_image(container.image_pull_policy.as_deref(), &name),
+        policy: PullPolicy::for_image(policy, &name),
         credentials: credentials.to_vec(),
         name,
     })
@@ -216,7 +249,7 @@ mod tests {
             (name, wanted)
         });
         let (id, stop) = (RunId::new("u", 0).unwrap(), CancellationToken::new());
-        let pulled = gatherer.pull_all(&id, named.into(), &|_| {}, &stop);
+        let pulled = gatherer.pull_all(&id, (named.into(), false), &|_| {}, &stop);
         let pulled = timeout(Duration::from_secs(30), pulled).await.unwrap();
         let Err(ExitCause::NotProvisioned { message, .. }) = pulled else {
             panic!("{pulled:?}");

@@ -2,9 +2,12 @@
 //! lacks a Secret thereby keeps no other container from starting.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use runtime::container_spec::{RunContainer, RunContainers};
+use runtime::container_spec::{RunContainer, RunContainers, UnpackedImage};
 use runtime::{RunId, RunSpec};
+use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::config_client::TaskConfigSnapshot;
@@ -22,12 +25,29 @@ impl VolumeManager {
     ) -> Result<PreparedVolumes, String> {
         let mut pod = spec.container_spec.clone().unwrap_or_default();
         if !pod.policy().plans_together {
-            pod.pull_secrets.clear();
+            if pod.volumes.iter().all(|volume| volume.image.is_none()) {
+                pod.pull_secrets.clear();
+            }
             for container in &mut pod.containers {
                 (container.spec.env, container.spec.env_from) = (None, None);
             }
         }
         self.prepare(id, spec, &pod, report, stop).await
+    }
+
+    /// Mounts the images of a run's `image` volumes, and returns the host paths by volume.
+    pub(crate) async fn mount_images(
+        &self,
+        id: &RunId,
+        images: BTreeMap<String, UnpackedImage>,
+    ) -> Result<BTreeMap<String, PathBuf>, String> {
+        let (provisioner, id) = (Arc::clone(&self.provisioner), id.clone());
+        let mount = move |(name, image): (String, UnpackedImage)| {
+            let path = provisioner.mount_image(&id, &name, &image.layers)?;
+            Ok((name, path))
+        };
+        let mounted = spawn_blocking(|| images.into_iter().map(mount).collect());
+        mounted.await.map_err(|error| error.to_string())?
     }
 
     /// Resolves one container's environment, and the Pod's pull secrets. The container's own variables

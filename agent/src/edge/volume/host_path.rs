@@ -6,6 +6,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolumeSpec};
+use manifests::storage::is_block_volume;
 
 use super::fs_group;
 
@@ -59,18 +60,22 @@ pub(super) fn resolve(source: &HostPathVolumeSource) -> Result<PathBuf, String> 
     ))
 }
 
-/// Returns the directory of a PersistentVolume. Only a `local` one is given to `group`.
+/// Returns the path of a PersistentVolume. Only a `local` directory is given to `group`.
 pub(super) fn resolve_provisioned(
     volume: PersistentVolumeSpec,
     group: Option<u32>,
 ) -> Result<PathBuf, String> {
+    let (type_, group) = match is_block_volume(&volume) {
+        true => ("BlockDevice", None),
+        false => ("Directory", group),
+    };
     let Some(local) = volume.local else {
         return resolve(&volume.host_path.unwrap_or_default());
     };
     resolve_local(
         &HostPathVolumeSource {
             path: local.path,
-            type_: Some("Directory".to_owned()),
+            type_: Some(type_.to_owned()),
         },
         group,
     )

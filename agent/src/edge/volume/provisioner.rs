@@ -11,10 +11,11 @@ use manifests::kinds::Volume;
 use runtime::RunId;
 use runtime::container_spec::{RunContainers, SHM_VOLUME};
 use runtime::edge::files::data_dir::AgentDataDir;
+use runtime::edge::kernel::overlay;
 use tracing::info;
 
 use super::empty_dir::{EmptyDirOwner, EmptyDirProvisioner};
-use super::volume_dirs::{VolumeDirs, create_dir};
+use super::volume_dirs::{VolumeDirs, create_dir, unmount_below};
 use super::{atomic_writer, empty_dir, host_path, sandbox_path};
 use crate::edge::kubelet_dirs;
 use crate::volume::{self, ConfigSources, VolumeConfigError, VolumeFiles};
@@ -77,7 +78,9 @@ impl VolumeProvisioner {
             group: volume_gid(pod),
             memory_bytes,
         };
-        let is_own = |volume: &&Volume| volume.persistent.is_none() && !pod.is_csi(volume);
+        let is_own = |volume: &&Volume| {
+            volume.persistent.is_none() && volume.image.is_none() && !pod.is_csi(volume)
+        };
         for volume in pod.volumes.iter().filter(is_own) {
             let name = &volume.name;
             let wrong = |text: String| format!("the volume \"{name}\": {text}");
@@ -140,6 +143,23 @@ impl VolumeProvisioner {
             atomic_writer::write_files(&path, files, group).map(|()| path)
         });
         written.map_err(|error| format!("cannot write its files: {error}"))
+    }
+
+    /// Mounts the layers of an image as a volume of a run, and returns its path. Idempotent.
+    pub(super) fn mount_image(
+        &self,
+        id: &RunId,
+        name: &str,
+        layers: &[PathBuf],
+    ) -> Result<PathBuf, String> {
+        let name = validate_name(name)?;
+        let mounted = self.dirs.ensure_disk_dir(id).and_then(|root| {
+            let path = root.join(name);
+            create_dir(&path, VOLUME_DIR_MODE)?;
+            unmount_below(&path)?;
+            overlay::mount_read_only(layers, &path).map(|()| path)
+        });
+        mounted.map_err(|error| format!("the volume \"{name}\": {error}"))
     }
 
     fn create_empty_dir(

@@ -3,6 +3,8 @@
 
 mod defaults;
 
+mod app_armor;
+
 mod validate;
 
 mod container;
@@ -81,6 +83,7 @@ impl KindStrategy for Pod {
         }
         self.status = None;
         label_keys::merge_label_keys(self);
+        app_armor::apply_annotations(self, causes);
     }
 
     fn prepare_update(&mut self, old: &Self, subresource: &str, causes: &mut FieldCauses) {

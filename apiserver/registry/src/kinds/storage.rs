@@ -13,7 +13,9 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::names;
 use manifests::resources::{Milli, QuantityError};
-use manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER, READ_WRITE_ONCE_POD};
+use manifests::storage::{
+    BLOCK, CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER, READ_WRITE_ONCE_POD,
+};
 use objects::metadata;
 use serde_json::Value;
 
@@ -45,7 +47,7 @@ const ACCESS_MODES: [(&str, &str); 4] = [
     (READ_WRITE_ONCE_POD, "RWOP"),
 ];
 
-/// The only supported `volumeMode`.
+/// The default `volumeMode`.
 const FILESYSTEM: &str = "Filesystem";
 
 /// The phase of a new claim or PersistentVolume.
@@ -94,11 +96,7 @@ fn validate_access_modes(causes: &mut FieldCauses, modes: Option<&[String]>) {
 }
 
 fn validate_volume_mode(causes: &mut FieldCauses, mode: Option<&str>) {
-    const PATH: &str = "spec.volumeMode";
-    match mode {
-        Some("Block") => causes.unsupported(PATH, true, "use Filesystem instead of Block"),
-        _ => causes.one_of(PATH, mode, &[FILESYSTEM]),
-    }
+    causes.one_of("spec.volumeMode", mode, &[BLOCK, FILESYSTEM]);
 }
 
 fn validate_reclaim_policy(causes: &mut FieldCauses, path: &str, policy: Option<&str>) {

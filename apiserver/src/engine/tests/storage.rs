@@ -107,7 +107,7 @@ const INVALID: &str = r#"
     persistentvolumeclaims ; {"spec":{"resources":{"requests":{"storage":"-1"}}}} ; greater than zero
     persistentvolumeclaims ; {"spec":{"resources":{"requests":{"cpu":"1"}}}} ; requests: Unsupported value: "cpu"
     persistentvolumeclaims ; {"spec":{"resources":{"limits":{"storage":"1Mi"}}}} ; storage limit of 1Mi
-    persistentvolumeclaims ; {"spec":{"volumeMode":"Block"}} ; use Filesystem
+    persistentvolumeclaims ; {"spec":{"volumeMode":"Raw"}} ; supported values: "Block", "Filesystem"
     persistentvolumeclaims ; {"spec":{"dataSource":{"kind":"K","name":"n"}}} ; spec.dataSource: Forbidden
     persistentvolumeclaims ; {"spec":{"dataSourceRef":{"kind":"K","name":"n"}}} ; spec.dataSourceRef: Forbidden
     persistentvolumeclaims ; {"spec":{"volumeAttributesClassName":"fast"}} ; ClassName: Forbidden

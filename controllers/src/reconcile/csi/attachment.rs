@@ -5,7 +5,7 @@
 use kube::ResourceExt;
 use manifests::bundle::TransactionOperation;
 use manifests::csi::{self, ACTING_AGENT_ANNOTATION, UNSTAGE_FINALIZER};
-use manifests::storage::VOLUME_NAMESPACE;
+use manifests::storage::{self, VOLUME_NAMESPACE};
 use serde_json::json;
 
 use super::controller_agent;
@@ -25,6 +25,15 @@ pub(super) fn node_expansion_bytes(volume: &CachedVolume) -> Option<i64> {
         .csi
         .as_ref()?
         .node_expansion_bytes
+}
+
+/// Returns the size of a PersistentVolume that a driver's own resizer has enlarged, until its node has too.
+pub(super) fn awaited_bytes(cache: &ObjectCache, name: &str) -> Option<u64> {
+    let volume = cache.persistent_volume(name)?;
+    let to = storage::claim_ref(volume)?;
+    let key = ObjectKey::new(to.namespace.as_ref()?, to.name.as_ref()?);
+    let is_awaited = csi::awaits_node_expansion(&cache.claims.get(&key)?.object);
+    is_awaited.then(|| storage::capacity(volume).floor())
 }
 
 /// Returns the next write for a VolumeAttachment.
@@ -58,8 +67,10 @@ pub(super) fn operations(
         metadata["finalizers"] = json!(others.collect::<Vec<_>>());
     } else {
         let name = attachment.spec.source.persistent_volume_name.as_ref()?;
-        let data = cache.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, name))?;
-        let bytes = node_expansion_bytes(data)?.to_string();
+        let bytes = match cache.volumes.get(&ObjectKey::new(VOLUME_NAMESPACE, name)) {
+            Some(data) => node_expansion_bytes(data)?.to_string(),
+            None => awaited_bytes(cache, name)?.to_string(),
+        };
         if attachment.annotations().get(NODE_EXPANSION_ANNOTATION) == Some(&bytes) {
             return None;
         }

@@ -82,6 +82,7 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
             driver: class.provisioner.clone(),
             parameters: parameters(class, key, &volume_key.name),
             access_modes: claim.spec.as_ref()?.access_modes.clone()?,
+            block: storage::is_block_claim(claim),
             mount_options: class.mount_options.clone().unwrap_or_default(),
             other_topologies: others.take(TOPOLOGIES_MAX).cloned().collect(),
             topology,
@@ -206,6 +207,7 @@ fn bind(
             csi: Some(spec.source(created)),
             mount_options: Some(spec.mount_options.clone()),
             node_affinity: affinity,
+            volume_mode: spec.block.then(|| storage::BLOCK.to_owned()),
             // Without a class, the server's default retains the data.
             persistent_volume_reclaim_policy: class.and_then(|it| it.reclaim_policy.clone()),
             storage_class_name: Some(storage::class_name(&claim.object).to_owned()),

@@ -138,6 +138,7 @@ async fn other_agent_is_refused(user: &ClaimUser, task: &str, volume: &str) -> T
     let [own, other] = ["a2", "a1"].map(|agent| format!("/apis/stoa.dev/v1/agents/{agent}/csi"));
     let attachments = format!("{STORAGE_API}/volumeattachments");
     let selected = format!("{attachments}?fieldSelector={ACTING_AGENT_FIELD}%3Da1");
+    let expanded = json!({"expanded": {"persistentVolume": volume, "bytes": 1}});
     let nothing = r#"{"instruction":"done","secrets":{}}"#;
     for (method, path, body, expected) in [
         ("POST", &other, &mount, "Forbidden"),
@@ -148,6 +149,7 @@ async fn other_agent_is_refused(user: &ClaimUser, task: &str, volume: &str) -> T
             r#"does not run on this agent"},"secrets":{}"#,
         ),
         ("POST", &own, &json!({"readVolume": volume}), nothing),
+        ("POST", &own, &expanded, nothing),
         (
             "POST",
             &own,
@@ -200,6 +202,7 @@ pub(super) async fn static_volume(user: &ClaimUser, plugin: &TestPlugin) -> Test
     user.read("there", "a2", "many", "here").await?;
     user.wait_for(TASKS, "there", "/status/state", "Finished")
         .await?;
+    resize_externally(user, plugin).await?;
     user.delete(TASKS, "here").await?;
     user.delete(CLAIMS, "many").await?;
     user.wait_for(PERSISTENT_VOLUMES, "static", "/status/phase", "Released")
@@ -216,6 +219,30 @@ pub(super) async fn static_volume(user: &ClaimUser, plugin: &TestPlugin) -> Test
         },
     )
     .await
+}
+
+/// Writes what a driver's own resizer does. The agent then enlarges the file system, and updates the claim.
+async fn resize_externally(user: &ClaimUser, plugin: &TestPlugin) -> TestResult<()> {
+    if let Some(volume) = plugin.state().storage.volumes.get_mut("disk") {
+        volume.bytes = 2 << 20;
+    }
+    let (volume, claim) = (
+        format!("{PERSISTENT_VOLUMES}/static"),
+        format!("{CLAIMS}/many"),
+    );
+    let larger = json!({"spec": {"capacity": {"storage": "2Mi"}}});
+    user.write("PATCH", &volume, &larger, 0).await?;
+    let condition = json!({"type": "FileSystemResizePending", "status": "True"});
+    let pending = json!({"status": {"capacity": {"storage": "1Mi"}, "conditions": [condition]}});
+    user.write("PATCH", &format!("{claim}/status"), &pending, 0)
+        .await?;
+    wait_for_file_system(plugin, "disk", "a1").await?;
+    let claim = user
+        .wait_for(CLAIMS, "many", "/status/capacity/storage", "2Mi")
+        .await?;
+    error::ensure(claim["status"]["conditions"].is_null(), || {
+        claim.to_string()
+    })
 }
 
 /// An inline volume waits for a CSIDriver that allows it, and lasts as long as its run.

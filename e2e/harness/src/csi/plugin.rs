@@ -1,29 +1,19 @@
 //! A CSI plugin in the test's own process, which injects a fault into the first attempt at each call.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::fs::{self, File};
-use std::os::fd::AsRawFd;
+use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use csi::message::{self, CapabilitiesResponse, CapabilityType, CsiCall, CsiCapability};
-use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::UnixListener;
+use csi::{GrpcRequest, GrpcResponse, Status, unary};
 use tokio::sync::{mpsc, oneshot};
-use tonic::Status;
-use tonic_prost::ProstCodec;
 
 use super::CsiFault;
 use super::storage::{StorageResult, TestStorage};
 use crate::TestResult;
 
 pub(super) const DRIVER: &str = "test.csi.stoa.dev";
-
-type GrpcRequest = http::Request<Incoming>;
-type GrpcResponse = http::Response<tonic::body::Body>;
 
 /// A request to kill and restart an agent, or with `None` the leader. The sender is dropped after
 /// the kill.
@@ -77,25 +67,16 @@ impl TestPlugin {
         agent: &str,
         has_controller: bool,
     ) -> TestResult<()> {
-        // The address of a socket holds only 107 bytes.
-        let dir = File::open(dir)?;
-        let listener = UnixListener::bind(format!("/proc/self/fd/{}/csi.sock", dir.as_raw_fd()))?;
+        let listener = csi::listen(&dir.join("csi.sock"))?;
         let instance = PluginInstance {
             plugin: Arc::clone(self),
             agent: agent.to_owned(),
             has_controller,
         };
-        tokio::spawn(async move {
-            while let Ok((socket, _)) = listener.accept().await {
-                let instance = instance.clone();
-                let service = hyper::service::service_fn(move |request| {
-                    let instance = instance.clone();
-                    async move { Ok::<_, Infallible>(Box::pin(instance.route(request)).await) }
-                });
-                let server = http2::Builder::new(TokioExecutor::new());
-                tokio::spawn(server.serve_connection(TokioIo::new(socket), service));
-            }
-        });
+        tokio::spawn(csi::serve(listener, move |request| {
+            let instance = instance.clone();
+            async move { Box::pin(instance.route(request)).await }
+        }));
         Ok(())
     }
 }
@@ -237,17 +218,4 @@ fn capabilities(values: &[i32]) -> CapabilitiesResponse {
 
 async fn reply<C: CsiCall>(request: GrpcRequest, response: C::Response) -> GrpcResponse {
     unary::<C, _>(request, |_| std::future::ready(Ok(response))).await
-}
-
-async fn unary<C: CsiCall, F>(request: GrpcRequest, handle: impl FnOnce(C) -> F) -> GrpcResponse
-where
-    F: Future<Output = Result<C::Response, Status>>,
-{
-    let mut handle = Some(handle);
-    let service = tower::service_fn(|request: tonic::Request<C>| {
-        let response = handle.take().expect("a unary call has one request")(request.into_inner());
-        futures::TryFutureExt::map_ok(response, tonic::Response::new)
-    });
-    let mut server = tonic::server::Grpc::new(ProstCodec::<C::Response, C>::default());
-    server.unary(service, request).await
 }

@@ -21,6 +21,7 @@ pub(super) fn volumes<'a>(
         volumes::validate(causes, &path, &as_in_pod(volume), &names, SpecKind::Task);
         names.insert(volume.name.as_str());
         single_source(causes, &path, volume);
+        volumes::image_reference(causes, &path, volume.image.as_ref());
         causes.below(&path, |causes| source(causes, volume));
     }
     names
@@ -37,6 +38,7 @@ fn as_in_pod(volume: &Volume) -> core::Volume {
         host_path: volume.host_path,
         csi: volume.csi,
         nfs: volume.nfs,
+        image: volume.image,
         downward_api: volume.downward_api,
         projected: volume.projected,
         persistent_volume_claim: claim.map(|claim| core::PersistentVolumeClaimVolumeSource {
@@ -56,6 +58,7 @@ fn single_source(causes: &mut FieldCauses, path: &str, volume: &Volume) {
         ),
         ("csi", volume.csi.is_some()),
         ("nfs", volume.nfs.is_some()),
+        ("image", volume.image.is_some()),
         ("configMap", volume.config_map.is_some()),
         ("secret", volume.secret.is_some()),
         ("emptyDir", volume.empty_dir.is_some()),

@@ -92,6 +92,9 @@ fn validate(spec: &ValueAtPath<'_>, task: &TaskSpec) -> Vec<FieldError> {
     let enclosing = EnclosingSpec {
         kind,
         volumes: storage::volumes(&mut shared, path, task),
+        block_volumes: (task.volumes.iter().filter(|volume| volume.is_block()))
+            .map(|volume| volume.name.as_str())
+            .collect(),
         host_network: network::is_on_host(task),
         privileged: security.is_some_and(|it| it.privileged == Some(true)),
         // This matters only to `resizePolicy`, which a Task cannot have.

@@ -79,6 +79,7 @@ fn task_context(causes: &mut FieldCauses, task: &TaskSpec, defaults: &Security) 
         privileged: defaults.privileged,
         allow_privilege_escalation: defaults.allow_privilege_escalation,
         seccomp_profile: defaults.seccomp_profile.clone(),
+        app_armor_profile: defaults.app_armor_profile.clone(),
         ..SecurityContext::default()
     };
     security::validate(causes, "securityContext", &shared);

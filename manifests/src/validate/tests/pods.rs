@@ -128,7 +128,7 @@ fn unsupported_fields_are_rejected() {
     assert_errors(&[
         (
             with(json!({"volumeDevices": [{"name": "d", "devicePath": "/dev/x"}]})),
-            "spec.containers[0].volumeDevices: Forbidden: not supported by Stoa; mount a volume",
+            "spec.containers[0].volumeDevices[0].name: Not found: \"d\"",
         ),
         (
             with(json!({"securityContext": {"seLinuxOptions": {"level": "s0"}}})),

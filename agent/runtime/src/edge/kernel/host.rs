@@ -10,7 +10,7 @@ use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use tracing::warn;
 
 use super::raw::{self, MountChange};
-use super::{id_map, rootless};
+use super::{app_armor, id_map, rootless};
 use crate::HostFeatures;
 use crate::detect::{DetectedResources, parse_meminfo};
 
@@ -51,6 +51,7 @@ pub fn features() -> HostFeatures {
         mounts: try_to_mount().is_ok(),
         overlay: fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_ok(),
         seccomp: Path::new("/proc/sys/kernel/seccomp/actions_avail").exists(),
+        app_armor: app_armor::is_enabled() && geteuid().is_root() && rootless::host().is_none(),
         user_namespaces: has_user_namespaces() && rootless::host().is_none(),
         rootless: rootless::host(),
         namespace_user_ids: id_map::covers(&NAMESPACE_USER_IDS),

@@ -153,6 +153,9 @@ impl ContainerExec {
         users: Option<&UserNamespace>,
     ) -> io::Result<()> {
         launch::reset_oom_score(&self.plan)?;
+        launch::apply_steps(&self.plan, None, |step| {
+            matches!(step, IsolationStep::AppArmor { .. })
+        })?;
         // Join the cgroups first, because their paths are only valid in the host's mount namespace.
         for path in self.plan.cgroups() {
             match cgroup::join(&path) {

@@ -33,7 +33,7 @@ pub(super) use self::seccomp::compile_default_filters;
 pub(super) use self::user_namespace::UserNamespace;
 use super::cgroup;
 use crate::container_spec::ProcessPlan;
-use crate::edge::kernel::{oom_score, raw};
+use crate::edge::kernel::{app_armor, oom_score, raw};
 use crate::{IsolationStep, RlimitResource, UnsharedNamespace};
 
 /// Applies a step to this process. The effect is inherited across exec. `users` is the run's user
@@ -77,6 +77,7 @@ fn perform(step: &IsolationStep, users: Option<&UserNamespace>) -> io::Result<()
             let host = sysinfo();
             oom_score::set(priority.score(host.totalram * u64::from(host.mem_unit)));
         }
+        IsolationStep::AppArmor { profile } => app_armor::confine_next_exec(profile)?,
         IsolationStep::Root(tree) => root::enter(tree, users)?,
         IsolationStep::Users => users.ok_or(ErrorKind::NotFound)?.join()?,
         IsolationStep::NestedUser(identity) => identity::nest_as(identity)?,

@@ -14,7 +14,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use manifests::csi::{CsiSecret, METADATA_PARAMETERS, RESERVED_PREFIX};
 use manifests::kinds::{CsiVolumeSpec, CsiVolumeStatus, VolumeObject, VolumePhase, VolumeStatus};
-use manifests::storage::VOLUME_NAMESPACE;
+use manifests::storage::{BLOCK, VOLUME_NAMESPACE};
 use manifests::wire::{AttachOutcome, CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 use serde_json::json;
 
@@ -272,6 +272,7 @@ impl VolumeCalls<'_> {
         self.plugin.description.capability(&PersistentVolumeSpec {
             access_modes: Some(self.spec.access_modes.clone()),
             mount_options: Some(self.spec.mount_options.clone()),
+            volume_mode: self.spec.block.then(|| BLOCK.to_owned()),
             csi: Some(self.spec.source(&CsiVolumeStatus::default())),
             ..PersistentVolumeSpec::default()
         })

@@ -48,7 +48,7 @@ pub(super) async fn mount(
             .status
             .success()
             .then_some(())
-            .ok_or_else(|| io::Error::other(text.lines().next().unwrap_or_default()))
+            .ok_or_else(|| io::Error::other(Vec::from_iter(text.lines()).join("; ")))
     };
     run.await
         .map_err(|error| format!("cannot mount {export}: {error}"))

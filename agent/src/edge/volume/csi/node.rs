@@ -12,7 +12,7 @@ use client::Backoff;
 use csi::message;
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use manifests::codec;
-use manifests::storage::READ_WRITE_ONCE_POD;
+use manifests::storage::{READ_WRITE_ONCE_POD, is_block_volume};
 use manifests::wire::{CsiInstruction, CsiRequest, CsiResponse, CsiVolumeAccess};
 use runtime::container_spec::RunContainers;
 use runtime::edge::files::{sync_dir, write_atomic};
@@ -126,7 +126,8 @@ impl CsiVolumes {
             let volume = self.with_plugin(access, response)?;
             dir.record_intent(key, &run, &volume)?;
             volume.publish(&dir, &dir.target(&run), user).await?;
-            if volume.access.node_expansion_bytes > dir.record.expanded_bytes {
+            let access = &volume.access;
+            if access.awaits_expansion || access.node_expansion_bytes > dir.record.expanded_bytes {
                 self.queue(CsiWork::Node(key.to_owned(), None));
             }
         } else {
@@ -263,10 +264,11 @@ impl CsiVolumeDir {
             }
             if let Some(user) = record.users.get_mut(run) {
                 if is_registered && user.publication == CsiPublication::NotRequested {
-                    user.target = Some(kubelet_dirs::target_path(
-                        user.pod_uid.as_deref().unwrap_or(run),
-                        &user.volume,
-                    ));
+                    let owner = user.pod_uid.as_deref().unwrap_or(run);
+                    user.target = Some(match is_block_volume(&volume.access.volume) {
+                        true => kubelet_dirs::device_path(owner, key),
+                        false => kubelet_dirs::target_path(owner, &user.volume),
+                    });
                 }
                 user.publication = CsiPublication::Unknown;
             }

@@ -37,13 +37,10 @@ impl AttachedVolume {
         let readonly = !user.is_writable || is_read_only(&access.volume);
         let mut group = user.fs_group.filter(|_| !readonly);
         let mut capability = self.capability();
-        if plugin
-            .description
-            .node
-            .contains(&message::VOLUME_MOUNT_GROUP)
-        {
+        let sets_group = (plugin.description.node).contains(&message::VOLUME_MOUNT_GROUP);
+        if let Some(mount) = capability.mount.as_mut().filter(|_| sets_group) {
             let text = group.take().map(|group| group.to_string());
-            capability.mount.get_or_insert_default().volume_mount_group = text.unwrap_or_default();
+            mount.volume_mount_group = text.unwrap_or_default();
         }
         let source = access.volume.csi.clone().unwrap_or_default();
         let request = NodePublishVolumeRequest {
@@ -87,7 +84,7 @@ impl AttachedVolume {
             .call(request)
             .await
             .map_err(|error| error.to_string())?;
-        if !target.is_dir() {
+        if !target.exists() {
             return Err(format!(
                 "the plugin has published it, but {} does not exist; a plugin in a container needs a Bidirectional mount of that path",
                 target.display()

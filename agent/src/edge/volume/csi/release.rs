@@ -82,6 +82,15 @@ impl CsiVolumes {
             let (access, response) = self.attach(key, &id, &user).await?;
             let (volume, target) = (self.with_plugin(access, response)?, dir.target(&run));
             volume.expand(&mut dir, &target).await?;
+            let access = &volume.access;
+            if let Some(bytes) = (access.node_expansion_bytes).filter(|_| access.awaits_expansion) {
+                let persistent_volume = key.to_owned();
+                let request = CsiRequest::Expanded {
+                    persistent_volume,
+                    bytes,
+                };
+                self.request(&request).await?;
+            }
             if !dir.record.requires_republish {
                 break;
             }

@@ -29,6 +29,10 @@ pub(super) fn validate_all(
     let enclosing = EnclosingSpec {
         kind: SpecKind::Pod,
         volumes,
+        block_volumes: (spec.volumes.iter().flatten())
+            .filter(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some())
+            .map(|one| one.name.as_str())
+            .collect(),
         host_network: spec.host_network == Some(true) || runs_processes(spec),
         privileged: false,
         never_restarts: spec.restart_policy.as_deref() == Some("Never"),

@@ -192,6 +192,10 @@ fn volume(volume: &mut Volume) {
     if let Some(source) = &mut volume.host_path {
         default_to(&mut source.type_, "");
     }
+    if let Some(source) = &mut volume.image {
+        let policy = pull_policy(source.reference.as_deref().unwrap_or_default());
+        default_to(&mut source.pull_policy, policy);
+    }
     let ephemeral = volume.ephemeral.as_mut();
     if let Some(template) = ephemeral.and_then(|source| source.volume_claim_template.as_mut()) {
         claim::set_ephemeral_defaults(template);

@@ -287,9 +287,13 @@ fn task_volumes(pod: &Pod, spec: &PodSpec) -> Vec<Volume> {
         if let Some(claim_name) = ephemeral_claim_name(pod_name, volume) {
             converted.persistent_volume_claim = Some(ClaimReference {
                 claim_name,
-                read_only: false,
                 ephemeral: true,
+                ..ClaimReference::default()
             });
+        }
+        if let Some(claim) = &mut converted.persistent_volume_claim {
+            let mut devices = containers(spec).flat_map(|it| it.volume_devices.iter().flatten());
+            claim.block = devices.any(|device| device.name == volume.name);
         }
         converted
     });

@@ -123,6 +123,9 @@ pub(super) fn pod(causes: &mut FieldCauses, pod: &Pod, spec: &PodSpec) {
     if let Some(name) = &pod.metadata.name {
         volumes::ephemeral_claim_names(causes, name, spec.volumes.as_ref());
     }
+    for (path, volume) in indexed("spec.volumes", spec.volumes.as_ref()) {
+        manifests::validate::volumes::image_reference(causes, &path, volume.image.as_ref());
+    }
     let annotations = PodAnnotations::parse(&pod.metadata, causes);
     let ports = containers(spec).flat_map(|container| container.ports.iter().flatten());
     let port_names: BTreeSet<&str> = ports.filter_map(|port| port.name.as_deref()).collect();

@@ -12,7 +12,7 @@ use super::convert;
 use crate::kinds::storage::claim;
 
 /// The supported sources, in the order in which Kubernetes validates them.
-const SOURCES: [&str; 10] = [
+const SOURCES: [&str; 11] = [
     "emptyDir",
     "hostPath",
     "secret",
@@ -23,6 +23,7 @@ const SOURCES: [&str; 10] = [
     "projected",
     "csi",
     "ephemeral",
+    "image",
 ];
 
 /// Returns the field names of the volume's sources.

@@ -64,6 +64,7 @@ impl KindStrategy for PersistentVolume {
             let text = "spec.persistentvolumesource is immutable after creation";
             causes.forbidden("spec.persistentvolumesource", text);
         }
+        causes.immutable("volumeMode", &spec.volume_mode, &before.volume_mode);
         if before.node_affinity.is_some() {
             causes.immutable("nodeAffinity", &spec.node_affinity, &before.node_affinity);
         }
@@ -178,6 +179,12 @@ fn validate_driver_features(causes: &mut FieldCauses, spec: &PersistentVolumeSpe
     let advice = "it needs a CSI plugin or NFS, so leave it out for a directory of the host";
     let has_options = spec.mount_options.is_some();
     causes.unsupported("spec.mountOptions", has_options && !has_plugin, advice);
+    let has_device = driver.is_some_and(|name| name != LOCAL_DRIVER) || spec.local.is_some();
+    causes.unsupported(
+        "spec.volumeMode",
+        manifests::storage::is_block_volume(spec) && !has_device,
+        "Block needs a CSI plugin or the source local",
+    );
     let mut modes = spec.access_modes.iter().flatten();
     causes.unsupported(
         "spec.accessModes",

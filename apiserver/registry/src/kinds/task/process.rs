@@ -97,22 +97,24 @@ pub(crate) fn host_kernel_fields(spec: &TaskSpec) -> Vec<String> {
 /// The fields by which a task reads files of the host: `hostPath` volumes, local `uris`, and local images.
 /// An NFS server trusts the host that mounts its export.
 pub(crate) fn host_paths(spec: &TaskSpec) -> Vec<String> {
+    let is_local = |image: &str| {
+        let mut forms = LOCAL_IMAGES.iter();
+        forms.any(|form| image.trim_start().starts_with(form))
+    };
     let volumes = spec.volumes.iter().enumerate();
     let volumes = volumes.filter_map(|(n, volume)| {
-        let source = volume
-            .host_path
-            .as_ref()
-            .map(|_| "hostPath")
-            .or(volume.nfs.as_ref().map(|_| "nfs"))?;
+        let image = volume.image.as_ref().and_then(|it| it.reference.as_deref());
+        let sources = [
+            ("hostPath", volume.host_path.is_some()),
+            ("nfs", volume.nfs.is_some()),
+            ("image", image.is_some_and(is_local)),
+        ];
+        let (source, _) = sources.into_iter().find(|(_, is_set)| *is_set)?;
         Some(format!("volumes[{n}].{source}"))
     });
     let files = spec.uris.iter().enumerate();
     let files =
         files.filter(|(_, uri)| !matches!(uris::parse_source(&uri.value), Ok(UriSource::Http(_))));
-    let is_local = |image: &str| {
-        let mut forms = LOCAL_IMAGES.iter();
-        forms.any(|form| image.trim_start().starts_with(form))
-    };
     let images = all(spec).into_iter();
     let images = images.filter(|process| process.image.is_some_and(is_local));
     volumes

@@ -1,6 +1,7 @@
 //! Plans the requests of an agent about CSI volumes. A VolumeAttachment is named after the volume's
 //! handle, so the store itself keeps a single-writer volume from being attached to two agents.
 
+mod expansion;
 mod mount;
 
 use std::collections::BTreeMap;
@@ -54,6 +55,13 @@ pub fn plan(
             persistent_volume,
             attachment.as_deref(),
         ),
+        CsiRequest::Expanded {
+            persistent_volume,
+            bytes,
+        } => {
+            expansion::complete(staged, agent, persistent_volume, *bytes);
+            None
+        }
         CsiRequest::ReadAttachment(name) => {
             awaiting_call(staged, agent, name).and_then(|attachment| controller_call(&attachment))
         }

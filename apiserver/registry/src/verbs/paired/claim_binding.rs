@@ -296,6 +296,7 @@ impl ClaimingTask<'_> {
             ..BoundClaim::default()
         };
         let spec = volume.spec.clone().unwrap_or_default();
+        let is_block = storage::is_block_volume(&spec);
         if let Some(name) = storage::local_volume_name(volume) {
             let data = staged.peek::<VolumeObject>(&volume_key(name));
             data.filter(|data| data.spec.agent == self.agent)
@@ -306,8 +307,9 @@ impl ClaimingTask<'_> {
         } else if let Some(source) = spec.host_path {
             (found.host_path, found.host_path_type) = (Some(source.path), source.type_);
         } else if let Some(source) = spec.local {
-            (found.host_path, found.local) = (Some(source.path), true);
-            found.host_path_type = Some("Directory".to_owned());
+            (found.host_path, found.local) = (Some(source.path), !is_block);
+            let type_ = if is_block { "BlockDevice" } else { "Directory" };
+            found.host_path_type = Some(type_.to_owned());
         } else {
             return Err(elsewhere());
         }

@@ -17,7 +17,7 @@ use rustix::stdio;
 use super::mount_points::{ContainerRoot, MountPointKind, open_bind};
 use crate::edge::kernel::{id_map, raw};
 use crate::edge::process::cgroup;
-use crate::rootfs::BindMount;
+use crate::rootfs::{BindMount, DeviceFile};
 use crate::{DeviceRule, device_filter};
 
 /// Names and fixed major and minor numbers of the standard devices.
@@ -129,11 +129,7 @@ fn add_device(rootfs: &ContainerRoot, at: &Path, device: &Path) -> io::Result<De
     };
     let parent = rootfs.ensure(parent, MountPointKind::Directory)?;
     let mode = Mode::from_raw_mode(found.mode() & 0o777);
-    let rule = DeviceRule {
-        is_block: kind == FileType::BlockDevice,
-        major: major(found.rdev()),
-        minor: Some(minor(found.rdev())),
-    };
+    let rule = rule_for(&found, false)?;
     match mknodat(parent.as_fd(), name, kind, mode, found.rdev()) {
         Err(Errno::PERM) => return bind_device(rootfs, &at, device).map(|()| rule),
         created => created?,
@@ -144,13 +140,31 @@ fn add_device(rootfs: &ContainerRoot, at: &Path, device: &Path) -> io::Result<De
     Ok(rule)
 }
 
+/// Returns the rules that allow access to devices that are mounted from the host.
+pub(super) fn rules_for(devices: &[DeviceFile]) -> io::Result<Vec<DeviceRule>> {
+    let rule = |device: &DeviceFile| {
+        let rule = fs::metadata(&device.path).and_then(|it| rule_for(&it, device.read_only));
+        rule.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", device.path.display())))
+    };
+    devices.iter().map(rule).collect()
+}
+
+fn rule_for(file: &fs::Metadata, is_read_only: bool) -> io::Result<DeviceRule> {
+    let kind = FileType::from_raw_mode(file.mode());
+    if ![FileType::BlockDevice, FileType::CharacterDevice].contains(&kind) {
+        return Err(io::Error::other("it is not a device"));
+    }
+    Ok(DeviceRule {
+        is_block: kind == FileType::BlockDevice,
+        major: major(file.rdev()),
+        minor: Some(minor(file.rdev())),
+        is_read_only,
+    })
+}
+
 /// Only the host's root may create device nodes, so another agent mounts those of the host.
 fn bind_device(rootfs: &ContainerRoot, at: &Path, device: &Path) -> io::Result<()> {
-    let bind = BindMount {
-        devices: true,
-        read_only: true,
-        ..BindMount::from_path(device)
-    };
+    let bind = BindMount::from_device(device);
     open_bind(&bind, None)?.map_or(Ok(()), |opened| rootfs.attach(at, &opened))
 }
 

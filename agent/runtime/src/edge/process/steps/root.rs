@@ -9,7 +9,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
-use rustix::io::Errno;
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount,
 };
@@ -23,12 +22,9 @@ use super::mount_points::{
 use super::user_namespace::UserNamespace;
 use super::{cgroup_mounts, devices, writable_layer};
 use crate::edge::files::tree;
-use crate::edge::kernel::id_map;
 use crate::edge::kernel::raw::{self, MountChange};
+use crate::edge::kernel::{id_map, overlay};
 use crate::rootfs::{BindMount, MountSource, MountTree, RootfsBase, RootfsMount};
-
-/// The kernel accepts at most one page of mount options.
-const OPTIONS_BYTES_MAX: usize = 4_095;
 
 /// Builds the mount tree in a new mount namespace and moves this process into it.
 pub(super) fn enter(tree: &MountTree, users: Option<&UserNamespace>) -> io::Result<()> {
@@ -157,8 +153,7 @@ fn open_source(mount: &RootfsMount, users: Option<&UserNamespace>) -> io::Result
 
 /// Opens the base root file system: the host's root, or an overlay of the image's layers.
 fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<ContainerRoot> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let open = |path: &Path| rustix::fs::open(path, flags, Mode::empty());
+    let open = overlay::open_dir;
     let RootfsBase::Layers { layers, changes } = base else {
         let private_mounts = Some(vec![]);
         let root = open(Path::new("/"))?;
@@ -171,49 +166,15 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
     // overlayfs needs a lower layer, and the mount point is an empty directory.
     let none = vec![root.clone()];
     let lower = if layers.is_empty() { &none } else { layers };
-    // Refer to the layers by `/proc/self/fd` paths. These are short enough for about 200 layers to
-    // fit in the mount options, and they need no escaping. They also hide the layers' host paths
-    // from the container.
     let lower: io::Result<Vec<OwnedFd>> = lower
         .iter()
         .map(|layer| idmap_layer(open(layer), users).map_err(|e| with_path(layer, &e)))
         .collect();
     let lower = lower?;
-    let links: Vec<String> = lower.iter().map(fd_path).collect();
     if let Some(top) = lower.first().filter(|_| !layers.is_empty()) {
         writable_layer::inherit_root_attributes(&upper, top)?;
     }
-    let (upper, work) = (open(&upper)?, open(&work)?);
-    // `volatile` skips fsync, since the writable layer is not needed after a host crash.
-    let options = format!(
-        "lowerdir={},upperdir={},workdir={},volatile{}",
-        links.join(":"),
-        fd_path(&upper),
-        fd_path(&work),
-        if id_map::is_nested() {
-            ",userxattr"
-        } else {
-            ""
-        }
-    );
-    if options.len() > OPTIONS_BYTES_MAX {
-        let message = format!(
-            "the image has {} layers, too many for the kernel",
-            links.len()
-        );
-        return Err(io::Error::other(message));
-    }
-    let options = CString::new(options)?;
-    let flags = MountFlags::NODEV;
-    match mount("overlay", &root, "overlay", flags, options.as_c_str()) {
-        Err(Errno::INVAL) => {
-            return Err(io::Error::other(
-                "cannot mount overlayfs in the agent's data directory; if the agent itself runs \
-                 in a container, that directory must be a volume",
-            ));
-        }
-        mounted => mounted?,
-    }
+    overlay::mount_layers(&lower, Some([&open(&upper)?, &open(&work)?]), &root)?;
     let root = open(&root)?;
     Ok(ContainerRoot {
         root,
@@ -224,10 +185,7 @@ fn open_base(base: &RootfsBase, users: Option<&UserNamespace>) -> io::Result<Con
 /// ID-maps an image layer to the run's user namespace, if the run has one. Before Linux 6.15,
 /// overlayfs only accepts attached mounts, so the ID-mapped mount is attached on top of the
 /// original layer.
-fn idmap_layer(
-    layer: rustix::io::Result<OwnedFd>,
-    users: Option<&UserNamespace>,
-) -> io::Result<OwnedFd> {
+fn idmap_layer(layer: io::Result<OwnedFd>, users: Option<&UserNamespace>) -> io::Result<OwnedFd> {
     let layer = layer?;
     let Some(users) = users else {
         return Ok(layer);
@@ -275,9 +233,14 @@ fn apply_mount(
         MountSource::Sysfs { read_only: false } => rootfs.mount(at, "sysfs", restricted, c""),
         MountSource::Devices {
             extra,
+            mounted,
             groups,
             filtered,
-        } => devices::allow(&devices::populate(rootfs, at, extra)?, groups, *filtered),
+        } => {
+            let mut rules = devices::populate(rootfs, at, extra)?;
+            rules.extend(devices::rules_for(mounted)?);
+            devices::allow(&rules, groups, *filtered)
+        }
         MountSource::Cgroups { groups, writable } => {
             cgroup_mounts::mount(rootfs, at, groups, *writable)
         }
@@ -304,13 +267,7 @@ fn mask_path(rootfs: &ContainerRoot, at: &Path) -> io::Result<()> {
             c"mode=755,size=4k",
         )?);
     }
-    // Mount `/dev/null` read-only, because root in the container could otherwise chmod the host's
-    // device. Reads and writes on the device still work.
-    let dev_null = BindMount {
-        read_only: true,
-        devices: true,
-        ..BindMount::from_path(Path::new("/dev/null"))
-    };
+    let dev_null = BindMount::from_device(Path::new("/dev/null"));
     let dev_null = mount_points::open_bind(&dev_null, None)?;
     dev_null.map_or(Ok(()), |dev_null| attach_at(&dev_null, &found))
 }

@@ -21,8 +21,8 @@ use objects::keys;
 use super::super::claim::{persistent_volume_key, volume_key};
 use super::super::{new_metadata, read};
 use super::{
-    STORAGE_GROUP, attached_to, attachment_key, attachment_names, hand_to_node, plugin_of,
-    set_acting_agent, store,
+    STORAGE_GROUP, attached_to, attachment_key, attachment_names, expansion, hand_to_node,
+    plugin_of, set_acting_agent, store,
 };
 use crate::staged_txn::StagedTxn;
 use crate::write::WriteContext;
@@ -149,11 +149,14 @@ fn persistent(
     if attachment.spec.source.persistent_volume_name.as_deref() != Some(name) {
         return Err("another PersistentVolume with its handle is in use".to_owned());
     }
+    let awaited = expansion::awaited_bytes(staged, &volume);
+    let own = status.csi.and_then(|status| status.node_expansion_bytes);
     let access = CsiVolumeAccess {
         publish_context: attached_status(attachment)?
             .attachment_metadata
             .unwrap_or_default(),
-        node_expansion_bytes: status.csi.and_then(|status| status.node_expansion_bytes),
+        node_expansion_bytes: own.or(awaited),
+        awaits_expansion: awaited.is_some(),
         volume,
         ..CsiVolumeAccess::default()
     };
