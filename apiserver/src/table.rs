@@ -79,7 +79,7 @@ fn table(
 ) -> Value {
     json!({
         "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata,
-        "columnDefinitions": columns.map(definitions).unwrap_or_default(), "rows": rows,
+        "columnDefinitions": columns.map(definitions), "rows": rows,
     })
 }
 

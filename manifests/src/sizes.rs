@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::kinds::TaskSpec;
-use crate::resources::{DISK, GPUS, MEM, Milli, PORTS, ResourceList, Resources, canonical};
+use crate::resources::{CPUS, DISK, GPUS, MEM, Milli, PORTS, ResourceList, Resources, canonical};
 
 /// Returns the total requests of the task's containers.
 #[must_use]
@@ -41,7 +41,7 @@ pub fn of_pod(
     shared: Option<&ResourceRequirements>,
     overhead: Option<&BTreeMap<String, Quantity>>,
 ) -> (ResourceList, ResourceList) {
-    let limits = parse_quantities(shared.and_then(|shared| shared.limits.as_ref()));
+    let mut limits = parse_quantities(shared.and_then(|shared| shared.limits.as_ref()));
     let own = parse_quantities(shared.and_then(|shared| shared.requests.as_ref()));
     let mut requests = total(spec, requests_of);
     for (name, limit) in limits.scalars() {
@@ -51,6 +51,14 @@ pub fn of_pod(
     }
     own.scalars()
         .for_each(|(name, amount)| requests.set(name, amount));
+    if shared.is_some() {
+        let of_containers = self::limits(spec).exact().unwrap_or_default();
+        for name in [CPUS, MEM] {
+            if limits.get(name).is_zero() {
+                limits.set(name, of_containers.get(name));
+            }
+        }
+    }
     (
         sum(&requests, &parse_quantities(overhead)).to_list(),
         limits.to_list(),

@@ -85,6 +85,17 @@ pub fn is_block_claim(claim: &PersistentVolumeClaim) -> bool {
     spec.and_then(|spec| spec.volume_mode.as_deref()) == Some(BLOCK)
 }
 
+/// Whether a claim starts with the data of another object, which only another controller can copy.
+#[must_use]
+pub fn has_data_source(claim: &PersistentVolumeClaim) -> bool {
+    let spec = claim.spec.as_ref();
+    spec.is_some_and(|spec| spec.data_source.is_some() || spec.data_source_ref.is_some())
+}
+
+/// Why Stoa does not provision a claim with a data source. It completes "the claim ...".
+pub const DATA_SOURCE_PROBLEM: &str =
+    "has a dataSource, which needs a CSI driver's own provisioner or a volume populator";
+
 /// Whether a PersistentVolume is a block device.
 #[must_use]
 pub fn is_block_volume(volume: &PersistentVolumeSpec) -> bool {
@@ -234,6 +245,8 @@ pub fn check_match(
         Err("is too small")
     } else if !wanted_modes.all(|mode| modes.contains(mode)) {
         Err("lacks an access mode of the claim")
+    } else if !is_named && has_data_source(claim) {
+        Err("does not have the data of the claim's dataSource")
     } else if !is_selected {
         Err("does not match the claim's selector")
     } else {
@@ -266,6 +279,8 @@ pub fn local_size(claim: &PersistentVolumeClaim) -> Result<Milli, &'static str> 
         Err("needs access from many agents, which a local volume cannot give; use ReadWriteOnce")
     } else if is_block_claim(claim) {
         Err("needs a block device, which a local volume is not; use the class of a CSI driver")
+    } else if has_data_source(claim) {
+        Err(DATA_SOURCE_PROBLEM)
     } else if spec.selector.is_some() {
         Err("has a selector, so no volume is provisioned for it")
     } else {

@@ -41,7 +41,7 @@ impl RunId {
     }
 }
 
-/// `<uid>.<attempt>`: the name of the run's directories and cgroups.
+/// `<uid>.<attempt>`: the name of the run's directories, and the end of that of its cgroups.
 impl fmt::Display for RunId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.uid, self.attempt)

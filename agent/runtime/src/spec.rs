@@ -288,6 +288,15 @@ impl RunSpec {
         self.container_spec.as_ref()?.pod.as_deref()
     }
 
+    /// Returns the name of the run's cgroups. Tools look for that of a Pod by `podUID`, as under a kubelet.
+    #[must_use]
+    pub fn cgroup_name(&self, id: &RunId) -> String {
+        match self.pod().and_then(|pod| RunId::new(&pod.uid, 0)) {
+            Some(pod) => format!("pod{}@{id}", pod.uid()),
+            None => id.to_string(),
+        }
+    }
+
     /// Returns the run's lifecycle policy.
     #[must_use]
     pub fn policy(&self) -> &'static LifecyclePolicy {

@@ -214,9 +214,10 @@ fn check_labels(object: &Value, causes: &mut Vec<StatusCause>) {
     }
 }
 
+/// Size limit of all annotations of an object, as in Kubernetes.
+pub const ANNOTATION_BYTES_MAX: usize = 256 << 10;
+
 fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
-    /// Size limit of all annotations, as in Kubernetes.
-    const BYTES_MAX: usize = 256 << 10;
     const FIELD: &str = "metadata.annotations";
     let sizes =
         string_entries(object, "annotations").map(|(key, value)| (key.len() + value.len(), key));
@@ -228,7 +229,7 @@ fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
         }
     }
     let bytes: usize = sizes.iter().map(|(size, _)| size).sum();
-    let Some((max, key)) = sizes.iter().max().filter(|_| bytes > BYTES_MAX) else {
+    let Some((max, key)) = sizes.iter().max().filter(|_| bytes > ANNOTATION_BYTES_MAX) else {
         return;
     };
     let reason = match key.as_str() {
@@ -238,7 +239,7 @@ fn check_annotations(object: &Value, causes: &mut Vec<StatusCause>) {
         ),
         _ => format!("{key} takes {max} of them"),
     };
-    let text = format!("Too long: may not be more than {BYTES_MAX} bytes: {reason}");
+    let text = format!("Too long: may not be more than {ANNOTATION_BYTES_MAX} bytes: {reason}");
     causes.push(StatusCause::new(FIELD, text));
 }
 

@@ -185,7 +185,8 @@ fn bundle_problem(bundle: &Value) -> Option<String> {
     let Ok(pem) = byte_fields::decode(bundle) else {
         return wrong("must be base64 encoded");
     };
-    if pem.is_empty() {
+    // Manifests have a newline as a placeholder, until a controller writes the certificate.
+    if pem.trim_ascii().is_empty() {
         return None;
     }
     match CertificateDer::pem_slice_iter(&pem).next() {

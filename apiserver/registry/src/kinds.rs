@@ -11,6 +11,8 @@ mod quantity;
 
 mod classes;
 
+mod budget;
+
 pub mod network;
 
 pub(crate) mod node;
@@ -99,6 +101,7 @@ pub(crate) const STRATEGIES: &[ResourceStrategy] = &[
     admission::VALIDATING_BINDING,
     admission::RESOURCE_QUOTA,
     admission::LIMIT_RANGE,
+    budget::BUDGET,
     workloads::DEPLOYMENT,
     workloads::JOB,
     workloads::REPLICATION_CONTROLLER,

@@ -27,6 +27,13 @@ impl ObjectCache {
         found.map(|volume| &volume.object)
     }
 
+    /// Whether an agent calls the driver's controller service. Otherwise the driver's own sidecars do.
+    #[must_use]
+    pub(crate) fn has_csi_controller(&self, driver: &str) -> bool {
+        let mut plugins = self.agents.iter().filter_map(|it| it.csi_plugin(driver));
+        plugins.any(|plugin| plugin.controller)
+    }
+
     /// Returns the existing PersistentVolumes that can serve an unbound claim, best first.
     #[must_use]
     pub(crate) fn matching_volumes(&self, claim: &PersistentVolumeClaim) -> Vec<&PersistentVolume> {
@@ -106,6 +113,8 @@ impl ObjectCache {
         let is_selected = claim.annotations().contains_key(SELECTED_NODE_ANNOTATION);
         if claim.spec.as_ref().is_some_and(|it| it.selector.is_some()) {
             Err("has a selector, so no volume is provisioned for it".to_owned())
+        } else if storage::has_data_source(claim) && self.has_csi_controller(driver) {
+            Err(storage::DATA_SOURCE_PROBLEM.to_owned())
         } else if let Some(problem) =
             data.and_then(|it| it.object.status.as_ref()?.message.as_ref())
         {

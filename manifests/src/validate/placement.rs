@@ -19,8 +19,6 @@ pub const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 pub(super) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-const KEYS_NEED_SELECTOR: &str = "requires a labelSelector, which may be empty: {}";
-
 /// Validates the field `affinity` of the spec at `path`.
 pub fn affinity(causes: &mut FieldCauses, path: &str, affinity: Option<&Affinity>, kind: SpecKind) {
     let Some(affinity) = affinity else { return };
@@ -157,12 +155,8 @@ pub fn spread(
             &["Honor", "Ignore"],
         );
         selector(causes, &at("labelSelector"), rule.label_selector.as_ref());
-        if kind == SpecKind::Task
-            && rule.label_selector.is_none()
-            && rule.match_label_keys.is_some()
-        {
-            causes.forbidden(at("matchLabelKeys"), KEYS_NEED_SELECTOR);
-        }
+        let (keys, selector) = (rule.match_label_keys.as_ref(), rule.label_selector.as_ref());
+        label_keys(causes, &at("matchLabelKeys"), keys, selector);
     }
 }
 
@@ -213,6 +207,11 @@ fn node_term(causes: &mut FieldCauses, path: &str, term: &NodeSelectorTerm, kind
             kind.node_rule(names::label_key),
         );
         let operator = LabelOperator::parse_for_nodes(&one.operator);
+        if matches!(operator, Some(LabelOperator::In | LabelOperator::NotIn)) {
+            for (path, value) in indexed(&format!("{path}.values"), one.values.as_ref()) {
+                causes.name(path, Some(value), kind.node_rule(names::label_value));
+            }
+        }
         requirement(
             causes,
             &path,
@@ -278,13 +277,27 @@ fn pod_affinity(
             ("matchLabelKeys", &term.match_label_keys),
             ("mismatchLabelKeys", &term.mismatch_label_keys),
         ] {
-            if kind == SpecKind::Task && term.label_selector.is_none() && keys.is_some() {
-                causes.forbidden(format!("{path}.{field}"), KEYS_NEED_SELECTOR);
-            }
+            let selector = term.label_selector.as_ref();
+            label_keys(causes, &format!("{path}.{field}"), keys.as_ref(), selector);
         }
         for name in term.namespaces.iter().flatten() {
             causes.name(format!("{path}.namespace"), Some(name), names::dns_label);
         }
+    }
+}
+
+/// Validates the keys of labels whose values are added to a selector.
+fn label_keys(
+    causes: &mut FieldCauses,
+    path: &str,
+    keys: Option<&Vec<String>>,
+    selector: Option<&LabelSelector>,
+) {
+    if keys.is_some() && selector.is_none() {
+        causes.forbidden(path, "requires a labelSelector, which may be empty: {}");
+    }
+    for (path, key) in indexed(path, keys) {
+        causes.name(path, Some(key), names::label_key);
     }
 }
 
@@ -300,6 +313,9 @@ pub fn selector(causes: &mut FieldCauses, path: &str, selector: Option<&LabelSel
         selector.match_expressions.as_ref(),
     ) {
         causes.name(format!("{path}.key"), Some(&one.key), names::label_key);
+        for (path, value) in indexed(&format!("{path}.values"), one.values.as_ref()) {
+            causes.name(path, Some(value), names::label_value);
+        }
         let operator = LabelOperator::parse(&one.operator);
         requirement(
             causes,

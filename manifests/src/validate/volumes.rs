@@ -71,6 +71,11 @@ pub fn validate(
         causes.required_name(at("csi.driver"), &source.driver, |name| {
             names::dns_subdomain(&name.to_lowercase())
         });
+        causes.at_most_bytes(at("csi.driver"), source.driver.len(), 63);
+        if let Some(secret) = &source.node_publish_secret_ref {
+            let path = at("csi.nodePublishSecretRef.name");
+            causes.required_name(path, &secret.name, names::dns_subdomain);
+        }
     }
     if let Some(source) = &volume.secret {
         if source.secret_name.is_none() {

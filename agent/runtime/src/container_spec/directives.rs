@@ -399,7 +399,11 @@ impl PlanOrigin {
         let mut policies = container.resize_policy.iter().flatten();
         let restarts_for_resize = policies.any(|policy| {
             let name = &policy.resource_name;
-            let is_resized = next.requests.get(name) != current.requests.get(name)
+            let of_pod = |origin: &Self| origin.pod_limits[usize::from(name == "memory")];
+            let inherits_other =
+                !next.limits.contains_key(name) && of_pod(&next) != of_pod(current);
+            let is_resized = inherits_other
+                || next.requests.get(name) != current.requests.get(name)
                 || next.limits.get(name) != current.limits.get(name);
             is_resized && policy.restart_policy == "RestartContainer"
         });

@@ -105,22 +105,34 @@ impl PlanContext<'_> {
             ephemeral.all(|one| one.container.name != container.name)
         };
         let (mut is_guaranteed, mut has_requests) = (true, false);
+        let (mut count, mut requested_bytes) = (0, 0_u64);
         let containers = self.pod.containers.iter().map(|one| &one.spec);
         for container in containers.filter(is_regular) {
             let (requests, limits) = (requests_of(container), limits_of(container));
+            count += 1;
+            requested_bytes = requested_bytes.saturating_add(requests.get(MEM).floor());
             for name in [CPUS, MEM] {
                 let (request, limit) = (requests.get(name), limits.get(name));
                 is_guaranteed &= !limit.is_zero() && request == limit;
                 has_requests |= !request.is_zero() || !limit.is_zero();
             }
         }
-        Some(if is_guaranteed {
-            OomPriority::Guaranteed
-        } else if has_requests {
-            OomPriority::Burstable(requests_of(&self.container.spec).get(MEM).floor())
-        } else {
-            OomPriority::BestEffort
-        })
+        // The Pod's own `resources` count too.
+        let (whole, limits) = (
+            self.spec.requests.clone().unwrap_or_default(),
+            &self.spec.limits,
+        );
+        let whole_limits = (limits.cpu_limit, limits.memory_bytes);
+        Some(
+            if is_guaranteed || whole_limits == (Some(whole.cpu), Some(whole.memory)) {
+                OomPriority::Guaranteed
+            } else if has_requests || whole.cpu > 0 || whole.memory > 0 {
+                let shared = whole.memory.saturating_sub(requested_bytes) / count.max(1);
+                OomPriority::Burstable(requests_of(&self.container.spec).get(MEM).floor() + shared)
+            } else {
+                OomPriority::BestEffort
+            },
+        )
     }
 
     /// Returns the steps that set the Pod's sysctls.

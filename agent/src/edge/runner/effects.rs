@@ -213,7 +213,8 @@ impl EffectRunner {
             if spec.cgroups.iter().any(|group| !group.exists()) {
                 // The cgroups are missing because the host rebooted between the checkpoint and the
                 // start. Create them again.
-                cgroups.prepare(&run.to_string(), &spec.limits);
+                let name = spec.cgroups[0].file_name().unwrap_or_default();
+                cgroups.prepare(&name.to_string_lossy(), &spec.limits);
             }
             resize_before_start(data_dir, &run, &spec);
             if skip_fork_server {

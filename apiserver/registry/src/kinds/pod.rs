@@ -191,7 +191,7 @@ fn as_container(ephemeral: &EphemeralContainer) -> Container {
 }
 
 /// Converts between two types by the fields that they have in common.
-fn convert<T: DeserializeOwned + Default>(from: &impl Serialize) -> T {
+pub(super) fn convert<T: DeserializeOwned + Default>(from: &impl Serialize) -> T {
     let converted = serde_json::to_value(from).and_then(|tree| manifests::codec::from_value(&tree));
     converted.unwrap_or_default()
 }

@@ -1,9 +1,11 @@
 //! Checks roles and bindings by the rules of Kubernetes' `pkg/apis/rbac`.
 
 use k8s_openapi::api::rbac::v1::{
-    ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef, Subject,
+    AggregationRule, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef,
+    Subject,
 };
 use manifests::names;
+use manifests::validate::placement;
 use objects::registry::ResourceDescriptor;
 use objects::status::StatusCause;
 use objects::{partial, partial_structs};
@@ -48,9 +50,10 @@ pub(super) const CLUSTER_ROLE_BINDING: ResourceStrategy = ResourceStrategy {
 };
 
 partial_structs! {
-    /// What a Role and a ClusterRole have in common.
+    /// The fields of a Role or a ClusterRole.
     struct RoleFields {
         rules: Vec<PolicyRule>,
+        aggregation_rule: Option<AggregationRule>,
     }
 
     /// What a RoleBinding and a ClusterRoleBinding have in common.
@@ -76,8 +79,24 @@ fn check_role(
     object: &DraftObject,
     _old: Option<&Value>,
 ) -> Vec<StatusCause> {
-    let RoleFields { rules } = partial::read(object);
+    let RoleFields {
+        rules,
+        aggregation_rule,
+    } = partial::read(object);
     let mut causes = FieldCauses::default();
+    if let Some(aggregation) = aggregation_rule {
+        const PATH: &str = "aggregationRule.clusterRoleSelectors";
+        let selectors = aggregation.cluster_role_selectors.unwrap_or_default();
+        if selectors.is_empty() {
+            causes.required(
+                PATH,
+                "at least one clusterRoleSelector required if aggregationRule is non-nil",
+            );
+        }
+        for (path, selector) in indexed(PATH, Some(&selectors)) {
+            placement::selector(&mut causes, &path, Some(selector));
+        }
+    }
     for (path, rule) in indexed("rules", Some(&rules)) {
         causes.below(&path, |causes| {
             check_rule(causes, rule, resource.namespaced)

@@ -53,10 +53,11 @@ pub(crate) fn mutate(request: &mut AdmissionAttributes<'_>) -> Result<(), Status
 pub(crate) fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let (old, object) = (request.old, &request.object);
     let is_kept = |list| old.is_some_and(|old| old["spec"][list] == object["spec"][list]);
-    if ["containers", "initContainers", "ephemeralContainers"]
-        .into_iter()
-        .all(is_kept)
-    {
+    // A deadline moves the Pod to the quotas with the scope `Terminating`.
+    let is_charged = request.write.subresource == "resize" || !is_kept("activeDeadlineSeconds");
+    let lists = ["containers", "initContainers", "ephemeralContainers"];
+    let has_new_processes = !lists.into_iter().all(is_kept);
+    if !has_new_processes && !is_charged {
         return Ok(());
     }
     let spec = match old.and_then(|old| read_task(request.staged, old)) {
@@ -64,17 +65,18 @@ pub(crate) fn validate(request: &mut AdmissionAttributes<'_>) -> Result<(), Stat
         None => new_task_spec(request.staged, request.context, object.typed()?),
     };
     let is_resize = request.write.subresource == "resize";
-    if !is_resize && !security::is_unrestricted(request) {
+    if has_new_processes && !is_resize && !security::is_unrestricted(request) {
         security::check_specs(request, &[("spec", &spec)])?;
     }
-    if old.is_some() && !is_resize {
-        return Ok(());
+    if old.is_none() || is_resize {
+        let problems = limit_violations(request.staged, request.namespace(), &spec);
+        if !problems.is_empty() {
+            return Err(request.forbidden(&limits::aggregate(&problems)));
+        }
     }
-    let problems = limit_violations(request.staged, request.namespace(), &spec);
-    if !problems.is_empty() {
-        return Err(request.forbidden(&limits::aggregate(&problems)));
+    if is_charged {
+        request.object.decoded.task_spec = Some(Box::new(spec));
     }
-    request.object.decoded.task_spec = Some(Box::new(spec));
     Ok(())
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn check_reservation(request: &mut AdmissionAttributes<'_>) -> Result
         .map_err(|text| request.forbidden(&text))
 }
 
-/// Charges the Task of a Pod that is created or resized.
+/// Charges the Task of a Pod that is created or resized, or gets a deadline.
 pub(crate) fn charge_pod_task(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
     let (spec, namespace) = (
         request.object.decoded.task_spec.as_ref(),

@@ -108,8 +108,8 @@ const INVALID: &str = r#"
     persistentvolumeclaims ; {"spec":{"resources":{"requests":{"cpu":"1"}}}} ; requests: Unsupported value: "cpu"
     persistentvolumeclaims ; {"spec":{"resources":{"limits":{"storage":"1Mi"}}}} ; storage limit of 1Mi
     persistentvolumeclaims ; {"spec":{"volumeMode":"Raw"}} ; supported values: "Block", "Filesystem"
-    persistentvolumeclaims ; {"spec":{"dataSource":{"kind":"K","name":"n"}}} ; spec.dataSource: Forbidden
-    persistentvolumeclaims ; {"spec":{"dataSourceRef":{"kind":"K","name":"n"}}} ; spec.dataSourceRef: Forbidden
+    persistentvolumeclaims ; {"spec":{"dataSource":{"kind":"K","name":"n"}}} ; must be 'PersistentVolumeClaim' when referencing the default apiGroup
+    persistentvolumeclaims ; {"spec":{"dataSourceRef":{"apiGroup":"a.b","kind":"K","name":"n","namespace":"other"}}} ; spec.dataSourceRef.namespace: Forbidden
     persistentvolumeclaims ; {"spec":{"volumeAttributesClassName":"fast"}} ; ClassName: Forbidden
     persistentvolumeclaims ; {"spec":{"volumeName":"a/b"}} ; spec.volumeName: Invalid
     persistentvolumes ; {"spec":{"csi":null}} ; must specify a volume type

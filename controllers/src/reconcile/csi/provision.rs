@@ -38,10 +38,7 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
     if cache.volumes.get(&volume_key).is_some() || claim.spec.as_ref()?.selector.is_some() {
         return None;
     }
-    let is_built_in = cache.agents.iter().any(|it| {
-        it.csi_plugin(&class.provisioner)
-            .is_some_and(|it| it.controller)
-    });
+    let is_built_in = cache.has_csi_controller(&class.provisioner);
     let node = match claim.annotations().get(SELECTED_NODE_ANNOTATION) {
         Some(name) if cache.agents.get(name.as_str()).is_none() => {
             return Some(annotate(cached, json!({SELECTED_NODE_ANNOTATION: null})));
@@ -52,6 +49,7 @@ pub(super) fn for_claim(cache: &ObjectCache, key: &ObjectKey) -> Option<Vec<Tran
             let annotations = PROVISIONER_ANNOTATIONS.map(|key| (key, class.provisioner.clone()));
             return is_due.then(|| annotate(cached, Value::from_iter(annotations)));
         }
+        _ if storage::has_data_source(claim) => return None,
         Some(name) => candidates(cache, class).find(|agent| *agent.name == **name)?,
         None if storage::waits_for_consumer(class) => return None,
         None if !cache.matching_volumes(claim).is_empty() => return None,

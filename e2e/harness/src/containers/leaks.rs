@@ -75,7 +75,8 @@ fn cgroups(uids: &BTreeSet<String>) -> Vec<String> {
 /// Returns true if the path is named after a run of one of these tasks.
 fn belongs_to_tasks(path: &Path, uids: &BTreeSet<String>) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.split_once('.')
+    let run = name.rsplit('@').next().unwrap_or_default();
+    run.split_once('.')
         .is_some_and(|(uid, _)| uids.contains(uid))
 }
 

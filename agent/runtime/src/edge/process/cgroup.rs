@@ -189,9 +189,9 @@ impl Cgroups {
         for (_, _, parent) in &self.parents {
             for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
                 let is_cgroup = entry.file_type().is_ok_and(|kind| kind.is_dir());
-                let name = entry.file_name();
-                if is_cgroup && !is_known(&name.to_string_lossy()) && !found.contains(&entry.path())
-                {
+                let name = entry.file_name().to_string_lossy().into_owned();
+                let run = name.rsplit('@').next().unwrap_or_default();
+                if is_cgroup && !is_known(run) && !found.contains(&entry.path()) {
                     found.push(entry.path());
                 }
             }

@@ -39,7 +39,7 @@ pub fn prepare(
     spec.limits.few_devices = is_guarded && !spec.limits.per_container;
     let containers = spec.container_spec.iter().flat_map(|pod| &pod.containers);
     spec.limits.oom_group = spec.limits.few_devices && containers.count() == 1;
-    (spec.cgroups, spec.not_enforced) = cgroups.prepare(&id.to_string(), &spec.limits);
+    (spec.cgroups, spec.not_enforced) = cgroups.prepare(&spec.cgroup_name(id), &spec.limits);
     if let Some(run) = &spec.container_spec {
         let has_image = run.containers.iter().any(|one| one.spec.image.is_some());
         let missing = host::features().missing_for(has_image, run.network == NetworkMode::Bridge);

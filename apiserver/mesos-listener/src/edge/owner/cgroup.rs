@@ -17,15 +17,16 @@ const PATHS_MAX: usize = 1_024;
 const V2: u32 = 0;
 
 /// Returns the name (`UID.ATTEMPT`) of the task run that a cgroup belongs to. Agents name the
-/// cgroup of a run `stoa/AGENT/UID.ATTEMPT`.
+/// cgroup of a run `stoa/AGENT/UID.ATTEMPT`, or for a Pod `stoa/AGENT/podUID@UID.ATTEMPT`.
 pub(super) fn run_name(path: &str) -> Option<&str> {
     let parts: Vec<&str> = path.split('/').collect();
     parts.windows(3).rev().find_map(|parts| {
         let [top, _agent, run] = parts else {
             return None;
         };
+        let run = run.rsplit('@').next()?;
         let (_uid, attempt) = run.rsplit_once('.')?;
-        (*top == "stoa" && attempt.parse::<u32>().is_ok()).then_some(*run)
+        (*top == "stoa" && attempt.parse::<u32>().is_ok()).then_some(run)
     })
 }
 
@@ -102,6 +103,7 @@ mod tests {
         for (path, wanted) in [
             ("/stoa/a1/u-1.0", Some("u-1.0")),
             ("/docker/7f/stoa/a1/u-1.12/main", Some("u-1.12")),
+            ("/stoa/a1/podp-2@u-1.0/main", Some("u-1.0")),
             ("/stoa/a1", None),
             ("/stoa/user.slice/session-1.scope", None),
             ("/system.slice/stoa.service", None),

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::resources::{Milli, canonical};
+use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, canonical};
 use objects::status::StatusCause;
 use serde_json::{Map, Value, json};
 
 use super::{amounts_as_text, duplicate, items, items_mut, set_default, str_field};
 use crate::admission::limits::{CONTAINER, TASK};
+
+const TYPES: [&str; 4] = [CONTAINER, "PersistentVolumeClaim", "Pod", TASK];
 
 const LISTS: [&str; 5] = [
     "min",
@@ -48,7 +50,7 @@ fn default_from(item: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-/// Checks that amounts parse and do not contradict each other.
+/// Checks that types and names are known, and that amounts parse and do not contradict each other.
 pub(super) fn check(object: &Value) -> Vec<StatusCause> {
     let mut causes = Vec::new();
     let mut types = Vec::new();
@@ -57,6 +59,13 @@ pub(super) fn check(object: &Value) -> Vec<StatusCause> {
         let type_ = str_field(item, "type");
         if type_.is_empty() {
             causes.push(StatusCause::required(format!("{path}.type"), ""));
+        } else if !TYPES.contains(&type_) && !type_.contains('/') {
+            let text = format!("must be one of {}, or fully qualified", TYPES.join(", "));
+            causes.push(StatusCause::invalid(
+                format!("{path}.type"),
+                &type_.into(),
+                &text,
+            ));
         } else if types.contains(&type_) {
             causes.push(duplicate(format!("{path}.type"), type_));
         }
@@ -98,12 +107,25 @@ const ORDER: [(&str, &str, &str, &str, &str); 6] = [
     ("default", "max", "default", "default value", "max value"),
 ];
 
+/// A Task's resources may have any name, as in Mesos.
+fn is_known_resource(type_: &str, name: &str) -> bool {
+    let is_standard = [CPUS, MEM, DISK, GPUS, "storage"].contains(&canonical(name));
+    type_ == TASK || is_standard || name.contains('/') || name.starts_with("hugepages-")
+}
+
 fn check_item(item: &Value, path: &str, causes: &mut Vec<StatusCause>) {
     let mut lists: BTreeMap<&str, LimitRangeAmounts<'_>> = BTreeMap::new();
     for list in LISTS {
         let entries = item.get(list).and_then(Value::as_object);
         for (name, amount) in entries.into_iter().flatten() {
             let text = amount.as_str().unwrap_or_default();
+            if !is_known_resource(str_field(item, "type"), name) {
+                let (at, text) = (
+                    format!("{path}.{list}[{name}]"),
+                    "must be a standard resource type or fully qualified",
+                );
+                causes.push(StatusCause::invalid(at, &name.as_str().into(), text));
+            }
             match text.parse::<Milli>() {
                 Ok(milli) => {
                     let amounts = lists.entry(list).or_default();

@@ -145,6 +145,18 @@ pub(super) fn validate_pod_level(causes: &mut FieldCauses, path: &str, spec: &Po
             );
         }
     }
+    for (n, container) in spec.containers.iter().enumerate() {
+        let own = container
+            .resources
+            .iter()
+            .flat_map(|own| own.limits.iter().flatten());
+        for (name, limit) in own {
+            if get(shared.limits.as_ref(), name).is_some_and(|most| amount(limit) > most) {
+                let path = format!("{path}.containers[{n}].resources.limits[{name}]");
+                causes.invalid(path, limit, "must be less than or equal to the Pod's limit");
+            }
+        }
+    }
     for (name, request) in shared.requests.iter().flatten() {
         let own = spec
             .containers

@@ -11,7 +11,7 @@ use manifests::lifecycle::{AGENT_REBOOTED, AGENT_STOPPED, TaskState};
 use manifests::ports;
 
 use super::{containers, is_sidecar, resources};
-use crate::kinds::node;
+use crate::kinds::{node, quantity};
 
 /// The reasons for which a Task ends that apply to the Pod as a whole.
 const POD_REASONS: [&str; 4] = ["DeadlineExceeded", "Evicted", AGENT_STOPPED, AGENT_REBOOTED];
@@ -60,6 +60,11 @@ pub(crate) fn derive(
     status.pod_ips = status.pod_ip.clone().map(|ip| vec![PodIP { ip }]);
     status.host_ips = host_ip.clone().map(|ip| vec![HostIP { ip }]);
     status.host_ip = host_ip;
+    if let Some(process) = &run.process {
+        let mut charged = quantity::from_list(&process.resources);
+        charged.retain(|name, _| name == "cpu" || name == "memory");
+        status.allocated_resources = Some(charged).filter(|all| !all.is_empty());
+    }
     set_containers(&mut status, &spec, run);
     set_phase(&mut status, &spec, run);
     conditions.set_all(&mut status, &spec, run);

@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::names;
+use objects::metadata::ANNOTATION_BYTES_MAX;
 
 use super::{defaults, validate};
 use crate::kinds::{FieldCauses, KindStrategy};
@@ -41,9 +42,12 @@ pub(in crate::kinds) fn validate(causes: &mut FieldCauses, path: &str, template:
     let pod = to_pod(template.clone());
     causes.below(path, |causes| {
         causes.labels("labels", pod.metadata.labels.as_ref());
-        for (key, _) in pod.metadata.annotations.iter().flatten() {
+        let mut bytes = 0;
+        for (key, value) in pod.metadata.annotations.iter().flatten() {
             causes.name("annotations", Some(&key.to_lowercase()), names::label_key);
+            bytes += key.len() + value.len();
         }
+        causes.at_most_bytes("annotations", bytes, ANNOTATION_BYTES_MAX);
         let Some(spec) = &pod.spec else { return };
         validate::spec(causes, "spec", spec);
         validate::pod(causes, &pod, spec);

@@ -1,6 +1,6 @@
 //! What may change in a Pod after its creation, through the object and through each subresource.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, Toleration};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, ResourceRequirements, Toleration};
 
 use super::task::PodAnnotations;
 use super::{containers, containers_mut, default_tolerations, is_sidecar, resources};
@@ -109,7 +109,7 @@ fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
     }
 }
 
-/// Takes only the containers' resources and resize policies from the request.
+/// Takes only the resources and resize policies from the request.
 fn resize(spec: &mut PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
     let wanted = std::mem::replace(spec, before.clone());
     if !containers(&wanted)
@@ -121,15 +121,14 @@ fn resize(spec: &mut PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
             "containers may not be added, removed, renamed or reordered on resize",
         );
     }
-    causes.unsupported(
-        "spec.resources",
-        wanted.resources != before.resources,
-        "resize the containers",
-    );
+    if let Some(problem) = resize_problem([&before.resources, &wanted.resources], false) {
+        causes.forbidden("spec.resources", problem);
+    }
+    spec.resources.clone_from(&wanted.resources);
     let init_count = before.init_containers.as_ref().map_or(0, Vec::len);
     for (n, (container, new)) in containers_mut(spec).zip(containers(&wanted)).enumerate() {
         let is_fixed = n < init_count && !is_sidecar(container);
-        if let Some(problem) = resize_problem(container, new, is_fixed) {
+        if let Some(problem) = resize_problem([&container.resources, &new.resources], is_fixed) {
             causes.forbidden("spec", &format!("container {}: {problem}", container.name));
         }
         container.resources.clone_from(&new.resources);
@@ -145,11 +144,14 @@ fn resize(spec: &mut PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
     }
 }
 
-fn resize_problem(old: &Container, new: &Container, is_fixed: bool) -> Option<&'static str> {
-    let lists = |container: &Container| {
+fn resize_problem(
+    [old, new]: [&Option<ResourceRequirements>; 2],
+    is_fixed: bool,
+) -> Option<&'static str> {
+    let lists = |resources: &Option<ResourceRequirements>| {
         let ResourceRequirements {
             requests, limits, ..
-        } = container.resources.clone().unwrap_or_default();
+        } = resources.clone().unwrap_or_default();
         [requests.unwrap_or_default(), limits.unwrap_or_default()]
     };
     lists(old)

@@ -262,6 +262,11 @@ fn security(causes: &mut FieldCauses, path: &str, context: &PodSecurityContext) 
         context.supplemental_groups_policy.as_deref(),
         &["Merge", "Strict"],
     );
+    causes.one_of(
+        at("seLinuxChangePolicy"),
+        context.se_linux_change_policy.as_deref(),
+        &["MountOption", "Recursive"],
+    );
     let mut seen = BTreeSet::new();
     for (path, sysctl) in indexed(&at("sysctls"), context.sysctls.as_ref()) {
         causes.required_name(format!("{path}.name"), &sysctl.name, sysctl_name);

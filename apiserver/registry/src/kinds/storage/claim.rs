@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus,
-    PersistentVolumeClaimTemplate, VolumeResourceRequirements,
+    PersistentVolumeClaimTemplate, TypedLocalObjectReference, TypedObjectReference,
+    VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::names;
@@ -17,7 +18,7 @@ use super::{
     validate_access_modes, validate_positive_size, validate_size, validate_volume_mode,
 };
 use crate::kinds::causes::indexed;
-use crate::kinds::pod::{default_to, template};
+use crate::kinds::pod::{convert, default_to, template};
 use crate::kinds::{AgeFormatter, FieldCauses, KindStrategy, STATUS, quantity};
 
 const IMMUTABLE: &str =
@@ -95,6 +96,11 @@ fn with_mutable_fields(
 
 fn set_spec_defaults(spec: &mut PersistentVolumeClaimSpec) {
     default_to(&mut spec.volume_mode, FILESYSTEM);
+    match (&spec.data_source, &spec.data_source_ref) {
+        (None, Some(source)) => spec.data_source = Some(local_reference(source)),
+        (Some(source), None) => spec.data_source_ref = Some(convert(source)),
+        (None, None) | (Some(_), Some(_)) => {}
+    }
     let resources = spec.resources.get_or_insert_default();
     quantity::canonicalize_all(resources.requests.as_mut());
     quantity::canonicalize_all(resources.limits.as_mut());
@@ -114,9 +120,38 @@ fn validate_spec(causes: &mut FieldCauses, spec: &PersistentVolumeClaimSpec) {
         causes.name(format!("spec.{field}"), name, names::dns_subdomain);
     }
     reject_attributes_class(causes, spec.volume_attributes_class_name.as_deref());
-    let advice = "a new volume starts empty, so copy the data in an init container";
-    causes.unsupported("spec.dataSource", spec.data_source.is_some(), advice);
-    causes.unsupported("spec.dataSourceRef", spec.data_source_ref.is_some(), advice);
+    let Some(source) = &spec.data_source_ref else {
+        return;
+    };
+    causes.required_name("spec.dataSourceRef.name", &source.name, |_| None);
+    causes.required_name("spec.dataSourceRef.kind", &source.kind, |_| None);
+    if source.api_group.as_ref().is_none_or(String::is_empty)
+        && source.kind != "PersistentVolumeClaim"
+    {
+        let text = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
+        causes.invalid("spec.dataSourceRef", &source.kind, text);
+    }
+    let advice = "the source must be in the claim's namespace";
+    causes.unsupported(
+        "spec.dataSourceRef.namespace",
+        source.namespace.is_some(),
+        advice,
+    );
+    if spec.data_source.as_ref() != Some(&local_reference(source)) {
+        causes.invalid(
+            "spec.dataSource",
+            &spec.data_source,
+            "must match dataSourceRef",
+        );
+    }
+}
+
+fn local_reference(source: &TypedObjectReference) -> TypedLocalObjectReference {
+    TypedLocalObjectReference {
+        api_group: source.api_group.clone(),
+        kind: source.kind.clone(),
+        name: source.name.clone(),
+    }
 }
 
 fn validate_resources(causes: &mut FieldCauses, resources: &VolumeResourceRequirements) {

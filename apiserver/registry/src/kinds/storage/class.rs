@@ -28,8 +28,10 @@ pub const WAIT_FOR_CONSUMER: &str = "WaitForFirstConsumer";
 const PARAMETERS_MAX: usize = 512;
 
 /// The calls to a CSI plugin for which parameters can name a Secret.
-const SECRET_CALLS: [&str; 6] = [
+const SECRET_CALLS: [&str; 7] = [
     "provisioner",
+    // Only a driver's own resizer makes this call.
+    "controller-modify",
     "controller-publish",
     "controller-expand",
     "node-stage",

@@ -143,7 +143,9 @@ impl WatchEncoder {
         }
         let mut object = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
         if self.representation == Representation::Table {
-            object["rows"] = json!([]);
+            // Go's type of a Table has no annotations, so clients read them from a row.
+            let row = json!({"cells": [], "object": render::partial_value(&object)});
+            object["rows"] = json!([row]);
         }
         frame("BOOKMARK", |out| order::append(out, &object))
     }
