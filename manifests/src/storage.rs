@@ -237,10 +237,13 @@ pub fn check_match(
         Err("belongs to another claim")
     } else if volume.metadata.deletion_timestamp.is_some() {
         Err("is being deleted")
-    } else if offered.storage_class_name.as_deref().unwrap_or_default() != class_name(claim) {
-        Err("has another storageClassName")
     } else if is_block_volume(offered) != is_block_claim(claim) {
         Err("has another volumeMode")
+    } else if offered.claim_ref.is_some() && volume_name(claim) == volume.metadata.name.as_deref() {
+        // They name each other, so their authors have decided.
+        Ok(())
+    } else if offered.storage_class_name.as_deref().unwrap_or_default() != class_name(claim) {
+        Err("has another storageClassName")
     } else if capacity(volume) < requested_size(claim) {
         Err("is too small")
     } else if !wanted_modes.all(|mode| modes.contains(mode)) {

@@ -78,6 +78,11 @@ pub(crate) fn device_plugins(data_dir: &AgentDataDir) -> Option<PathBuf> {
     own_dir(data_dir, "device-plugins")
 }
 
+/// Returns the directory into which Pods copy seccomp profiles, if it is this agent's.
+pub(crate) fn seccomp_profiles(data_dir: &AgentDataDir) -> Option<PathBuf> {
+    own_dir(data_dir, "seccomp")
+}
+
 fn own_dir(data_dir: &AgentDataDir, name: &str) -> Option<PathBuf> {
     let dir = Path::new(KUBELET_DIR);
     let is_own = is_owner(dir, data_dir.root()) && check_no_kubelet(dir).is_ok();

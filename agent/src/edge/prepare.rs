@@ -208,14 +208,17 @@ impl RunPreparer {
         Ok(())
     }
 
-    /// Reads the run's seccomp profiles from the agent's `seccomp` directory.
+    /// Reads the run's seccomp profiles from the agent's `seccomp` directory, or else the kubelet's.
     fn read_seccomp_profiles(
         &self,
         pod: &RunContainers,
     ) -> Result<BTreeMap<String, String>, String> {
         let dir = self.data_dir.root().join("seccomp");
         let texts = pod.seccomp_profiles().into_iter().map(|name| {
-            let file = dir.join(name);
+            let own = dir.join(name);
+            let copied =
+                super::kubelet_dirs::seccomp_profiles(&self.data_dir).map(|dir| dir.join(name));
+            let file = copied.filter(|_| !own.exists()).unwrap_or(own);
             let text = fs::read_to_string(&file).map_err(|error| {
                 let file = file.display();
                 format!("cannot read the seccomp profile {file}: {error}")

@@ -40,7 +40,7 @@ pub(crate) struct CsiRecord {
     pub(crate) may_be_staged: bool,
     /// The staging path, if it is in the kubelet's directory.
     pub(crate) staging: Option<PathBuf>,
-    /// Whether it is an NFS export, which the agent mounts without a plugin.
+    /// Whether it is an NFS export or a local disk, which the agent mounts without a plugin.
     pub(crate) is_export: bool,
     /// Whether the driver must publish it again regularly.
     pub(crate) requires_republish: bool,

@@ -131,12 +131,16 @@ pub(crate) fn a_volume_is_mounted_inside_a_read_only_volume() {
     let spec = json!({"volumes": [
         {"name": "outer", "downwardAPI": {"items": [item]}},
         {"name": "inner", "emptyDir": {}},
+        {"name": "empty", "emptyDir": {}},
     ]});
     let container = json!({"volumeMounts": [
+        {"name": "empty", "mountPath": "/empty", "readOnly": true},
+        {"name": "inner", "mountPath": "/empty/b"},
         {"name": "inner", "mountPath": "/config/a/b"},
         {"name": "outer", "mountPath": "/config"},
     ]});
-    let script = "cat /config/name; touch /config/a/b/file && ! touch /config/a/file";
+    let script = "cat /config/name; touch /config/a/b/file /empty/b/file &&
+                  ! touch /config/a/file && ! touch /empty/file";
     assert_eq!(ImageHost::new().run("t", script, container, spec), "t");
 }
 

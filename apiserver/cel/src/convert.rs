@@ -37,7 +37,8 @@ const UNITS: [(&str, f64); 8] = [
 ];
 
 /// Parses a Go duration such as `1h30m` into nanoseconds.
-pub(crate) fn parse_duration(text: &str) -> Option<i64> {
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),

@@ -1,5 +1,6 @@
 //! Decodes `[]byte` fields in JSON as Go does: a Base64 string, in which line breaks are ignored,
-//! or a list of numbers, as kube-rs writes. Null is empty.
+//! or a list of numbers, as kube-rs writes. Null is empty, also in any list or map, where Helm
+//! renders it for a value that is not set.
 
 use base64::Engine as _;
 use base64::alphabet;
@@ -57,20 +58,35 @@ pub fn normalize(schema: &Value, value: &mut Value) {
             for (name, inner) in fields {
                 match (known.and_then(|all| all.get(name)), rest) {
                     (Some(schema), _) => normalize(schema, inner),
-                    // A null entry becomes an empty string.
-                    (None, Some(rest)) if inner.is_null() && is_bytes(rest) => *inner = "".into(),
-                    (None, Some(rest)) => normalize(rest, inner),
+                    (None, Some(rest)) => normalize_element(rest, inner),
                     (None, None) => {}
                 }
             }
         }
         Value::Array(items) => {
             if let Some(schema) = schema.get("items") {
-                items.iter_mut().for_each(|item| normalize(schema, item));
+                items
+                    .iter_mut()
+                    .for_each(|item| normalize_element(schema, item));
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
+}
+
+/// Replaces a null in a list or map with the zero value of its type.
+fn normalize_element(schema: &Value, value: &mut Value) {
+    if value.is_null() {
+        *value = match schema["type"].as_str() {
+            // In a list or map, only a quantity has this flag.
+            _ if schema["x-kubernetes-int-or-string"] == true => "0".into(),
+            Some("string") => "".into(),
+            Some("integer") => 0.into(),
+            Some("object") => serde_json::json!({}),
+            _ => return,
+        };
+    }
+    normalize(schema, value);
 }
 
 fn is_bytes(schema: &Value) -> bool {

@@ -42,6 +42,8 @@ mod pod_blocks;
 
 mod pod_frameworks;
 
+mod pod_rules;
+
 mod pods;
 
 mod policies;

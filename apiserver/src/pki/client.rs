@@ -8,7 +8,7 @@ use rcgen::{
 use registry::csr_pem::CsrSubject;
 
 use super::ca::failed_to;
-use super::dates::{dated_serial, not_before_s};
+use super::dates::{KUBERNETES_BACKDATE_S, dated_serial};
 use super::{ClusterCa, PkiError};
 
 /// The object identifier of organisation names.
@@ -40,7 +40,9 @@ impl ClusterCa {
         )));
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
         let at = |s: u64| epoch + std::time::Duration::from_secs(s);
-        params.not_before = at(not_before_s(now_s));
+        // client-go renews after 70 % of the validity, so a day of backdating would make it renew
+        // a short certificate without pause.
+        params.not_before = at(now_s.saturating_sub(KUBERNETES_BACKDATE_S));
         params.not_after = at(now_s + lifetime_s);
         request.params = params;
         let certificate = request.signed_by(&self.issuer()?);
@@ -106,6 +108,7 @@ mod tests {
             assert!(parsed.subject_alternative_name().unwrap().is_none());
             let ends = parsed.validity().not_after.timestamp();
             assert_eq!(ends, i64::try_from(NOW_S + 600).unwrap());
+            assert_eq!(ends - parsed.validity().not_before.timestamp(), 900);
         }
         let certificate = ca.certificate_pem();
         for (pem, is_good) in [

@@ -11,9 +11,9 @@ pub(super) const DAY_S: u64 = 24 * 60 * 60;
 /// five minutes to an hour, but they do not run on hosts whose clock has never been set.
 const BACKDATE_S: u64 = DAY_S;
 
-/// The backdating used by releases before c826db3, whose serial numbers do not encode the issue
-/// time.
-const LEGACY_BACKDATE_S: u64 = 5 * 60;
+/// The backdating of Kubernetes, and of releases before c826db3, whose serial numbers do not encode
+/// the issue time.
+pub(super) const KUBERNETES_BACKDATE_S: u64 = 5 * 60;
 
 /// The first byte of a serial number that encodes the issue time.
 const DATED_SERIAL_MARKER: u8 = 0x51;
@@ -35,7 +35,7 @@ pub(super) fn issued_s(serial: &[u8], not_before: u64) -> u64 {
         [DATED_SERIAL_MARKER, a, b, c, d, e, _, _, _, _, _, _, _, _] => {
             u64::from_be_bytes([0, 0, 0, a, b, c, d, e])
         }
-        _ => not_before.saturating_add(LEGACY_BACKDATE_S),
+        _ => not_before.saturating_add(KUBERNETES_BACKDATE_S),
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
             [DATED_SERIAL_MARKER; 16].as_slice(),
             &[DATED_SERIAL_MARKER, 7],
         ] {
-            assert_eq!(issued_s(serial, NOW_S - LEGACY_BACKDATE_S), NOW_S);
+            assert_eq!(issued_s(serial, NOW_S - KUBERNETES_BACKDATE_S), NOW_S);
         }
     }
 

@@ -173,6 +173,7 @@ async fn written_in_core(admin: &kube::Client) {
     let path = format!("{CORE}/old");
     let (code, made) = raw(admin, "PUT", &path, json, event.to_string()).await;
     assert_eq!(code, 201, "created on update: {made}");
+    assert_eq!(made.get("eventTime"), Some(&json!(null)));
     let events: Api<NewEvent> = Api::namespaced(admin.clone(), "default");
     let query = ListParams::default().fields("type=Warning,regarding.kind=Task");
     let found = events.list(&query).await.unwrap();

@@ -210,7 +210,7 @@ async fn selectors_tables_and_ends() {
             .is_empty()
     );
     let second = table.next().await.unwrap();
-    assert_eq!(second["object"]["columnDefinitions"], json!([]));
+    assert_eq!(second["object"]["columnDefinitions"], json!(null));
 
     for (query, code) in [
         ("resourceVersion=x", 400),

@@ -28,12 +28,18 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 const PLUGINS: &str = "/var/lib/kubelet/device-plugins";
 
-pub(crate) fn trials() -> [Trial; 2] {
+pub(crate) fn trials() -> [Trial; 4] {
     let need = namespaces::unavailable_reason()
         .map_or(Prerequisite::none(), |why| Prerequisite::missing(&why));
     [
         need.trial("devices::a_block_volume_is_a_device", |_| {
             host::run_isolated(block_volume);
+        }),
+        need.trial("devices::a_local_disk_is_formatted_once", |_| {
+            host::run_isolated(local_disk);
+        }),
+        need.trial("devices::a_pod_installs_its_seccomp_profile", |_| {
+            host::run_isolated(seccomp_profile);
         }),
         need.trial("devices::each_device_of_a_plugin_has_one_user", |_| {
             host::run_isolated(device_plugin);
@@ -122,6 +128,43 @@ impl Drop for LoopDevice {
     fn drop(&mut self) {
         let _is_gone = Command::new("losetup").args(["-d", &self.0]).status();
     }
+}
+
+async fn seccomp_profile() -> TestResult<()> {
+    let host = DeviceHost::start().await?;
+    let profile = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]}"#;
+    let spec = format!(
+        "volumes: [{{name: v, hostPath: {{path: /var/lib/kubelet/seccomp}}}}], initContainers: [{{name: i, image: IMAGE,
+         env: [{{name: P, value: '{profile}'}}], command: [sh, -c, 'echo \"$P\" > /v/own'], volumeMounts: [{{name: v, mountPath: /v}}]}}]"
+    );
+    let container = "securityContext: {seccompProfile: {type: Localhost, localhostProfile: own}}";
+    host.pod("p", "mkdir /d || echo denied", [container, &spec])
+        .await?;
+    host.wait_for("logs p -c c", "denied").await?;
+    host.finish().await
+}
+
+async fn local_disk() -> TestResult<()> {
+    let host = DeviceHost::start().await?;
+    let device = LoopDevice::attach(&host.cluster.root().join("disk"))?;
+    let manifest = include_str!("block_volume.yaml").replace("DEVICE", &device.0);
+    host.apply(&manifest.replace("Block", "Filesystem")).await?;
+    let fields = [
+        "volumeMounts: [{name: v, mountPath: /disk}]",
+        "volumes: [{name: v, persistentVolumeClaim: {claimName: raw}}], securityContext: {runAsUser: 7, fsGroup: 8}",
+    ];
+    for expected in ["1 /disk/runs", "2 /disk/runs"] {
+        host.pod("p", "echo >> /disk/runs; wc -l /disk/runs", fields)
+            .await?;
+        host.wait_for("logs p", expected).await?;
+        host.stoa("delete pod p").await?;
+    }
+    wait::until("the disk to be unmounted", TIMEOUT, async || {
+        let mounts = fs::read_to_string("/proc/self/mounts")?;
+        error::ensure(!mounts.contains(&format!("{} ", device.0)), || mounts)
+    })
+    .await?;
+    host.finish().await
 }
 
 async fn block_volume() -> TestResult<()> {

@@ -121,6 +121,15 @@ fn common(causes: &mut FieldCauses, path: &str, container: &Container, spec: &En
     env::validate(causes, path, container, spec.kind);
     if let Some(context) = &container.security_context {
         security::validate(causes, &at("securityContext"), context);
+        let modes: &[&str] = match spec.kind {
+            SpecKind::Pod => &["Default", "Unmasked"],
+            SpecKind::Task => &["Default"],
+        };
+        causes.one_of(
+            at("securityContext.procMount"),
+            context.proc_mount.as_deref(),
+            modes,
+        );
     }
     restart_rules(causes, path, container, spec.kind);
     resize_policy(causes, &at("resizePolicy"), container, spec);

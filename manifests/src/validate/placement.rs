@@ -258,21 +258,11 @@ fn pod_affinity(
             &format!("{path}.labelSelector"),
             term.label_selector.as_ref(),
         );
-        let (field, namespaces) = (
-            format!("{path}.namespaceSelector"),
+        selector(
+            causes,
+            &format!("{path}.namespaceSelector"),
             term.namespace_selector.as_ref(),
         );
-        match kind {
-            SpecKind::Pod => {
-                let selects_some = namespaces.is_some_and(|all| *all != LabelSelector::default());
-                causes.unsupported(
-                    field,
-                    selects_some,
-                    "list the namespaces, or write {} for all",
-                );
-            }
-            SpecKind::Task => selector(causes, &field, namespaces),
-        }
         for (field, keys) in [
             ("matchLabelKeys", &term.match_label_keys),
             ("mismatchLabelKeys", &term.mismatch_label_keys),

@@ -32,7 +32,6 @@ pub(super) fn validate(causes: &mut FieldCauses, path: &str, context: &SecurityC
             causes.invalid(path, context, "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN");
         }
     }
-    causes.one_of(at("procMount"), context.proc_mount.as_deref(), &["Default"]);
     seccomp(causes, path, context.seccomp_profile.as_ref());
     app_armor(causes, path, context.app_armor_profile.as_ref());
 }

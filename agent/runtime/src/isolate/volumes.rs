@@ -121,6 +121,7 @@ impl PlanContext<'_> {
             return Err("it is a block device; name it in volumeDevices".to_owned());
         }
         let is_managed = volume.is_some_and(is_agent_managed);
+        let is_pod_owned = is_managed || volume.is_some_and(|it| it.empty_dir.is_some());
         let read_only = volume.and_then(|volume| volume.persistent_read_only());
         let is_read_only = is_managed || read_only == Some(true);
         let at = self.mount_path(wanted);
@@ -134,7 +135,7 @@ impl PlanContext<'_> {
         let source = BindMount {
             inner,
             writable_submounts: !is_recursive && !is_managed,
-            has_mount_points: is_managed && (has_nested || at == Path::new("/etc")),
+            has_mount_points: is_pod_owned && (has_nested || at == Path::new("/etc")),
             read_only: is_read_only
                 || [wanted, origin]
                     .iter()

@@ -69,11 +69,7 @@ async fn handle(State(access): State<Arc<KubeletAccess>>, request: Request) -> R
 }
 
 impl KubeletAccess {
-    async fn page(
-        &self,
-        token: &HeaderValue,
-        (path, subresource): (&str, &str),
-    ) -> kube::Result<Response> {
+    async fn allows(&self, token: &HeaderValue, subresource: &str) -> kube::Result<bool> {
         let attributes = ResourceAttributes {
             verb: Some("get".to_owned()),
             resource: Some("nodes".to_owned()),
@@ -92,7 +88,17 @@ impl KubeletAccess {
         let body = serde_json::to_vec(&review).map_err(kube::Error::SerdeError)?;
         let text = self.send(Method::POST, REVIEW_PATH, token, body).await?;
         let review = manifests::codec::from_str::<SelfSubjectAccessReview>(&text).ok();
-        if !review.and_then(|it| it.status).is_some_and(|it| it.allowed) {
+        Ok(review.and_then(|it| it.status).is_some_and(|it| it.allowed))
+    }
+
+    async fn page(
+        &self,
+        token: &HeaderValue,
+        (path, subresource): (&str, &str),
+    ) -> kube::Result<Response> {
+        let is_allowed = self.allows(token, subresource).await?
+            || path == "/healthz" && self.allows(token, "healthz").await?;
+        if !is_allowed {
             let text = format!("this page needs the permission to get nodes/{subresource}\n");
             return Ok((StatusCode::FORBIDDEN, text).into_response());
         }

@@ -70,14 +70,19 @@ async fn handle(
 fn measure(data_dir: &AgentDataDir, usage: &AgentUsage, name: String) -> io::Result<NodeStats> {
     let disk = disk_space::measure(data_dir.root())?;
     let runs = live_runs(data_dir.root())?;
+    let memory = read_or_empty(Path::new("/proc/meminfo"));
+    let bytes = |name| field(&memory, name).unwrap_or(0) << 10;
     Ok(NodeStats {
         name,
         time: Timestamp::from_microsecond(usage.at_us).unwrap_or_default(),
         cores: std::thread::available_parallelism().map_or(0, |count| count.get() as u64),
-        memory_bytes: field(&read_or_empty(Path::new("/proc/meminfo")), "MemTotal:").unwrap_or(0)
-            << 10,
+        memory_bytes: bytes("MemTotal:"),
         disk: (disk.bytes, disk.free_bytes),
-        host: cgroup_stats(&usage.host, &[]),
+        host: CgroupStats {
+            memory_usage_bytes: Some(bytes("MemTotal:").saturating_sub(bytes("MemFree:"))),
+            stat: format!("anon {}", bytes("AnonPages:")),
+            ..cgroup_stats(&usage.host, &[])
+        },
         pods: runs
             .iter()
             .filter_map(|id| pod_stats(data_dir, id, &usage.tasks))

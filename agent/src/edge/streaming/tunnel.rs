@@ -29,7 +29,7 @@ const CONNECTIONS_MAX: usize = 128;
 /// the client's connections wait.
 const QUEUE_MAX: usize = 1;
 
-/// How long a task may be silent after a client's input has ended. kubectl cannot tell whether its own
+/// How long a task may be silent after a client's input has ended. kubectl does not know whether its own
 /// client still reads. containerd allows one second in all.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(10);
 

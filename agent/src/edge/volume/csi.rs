@@ -1,13 +1,13 @@
 //! CSI volumes. This file has the queue of work, and the requests to the servers.
 //!
 //! `plugins.rs` finds the plugins and `watch.rs` the objects that need this agent. `node.rs` stages
-//! and publishes volumes for runs, `nfs.rs` mounts exports in the same way,
+//! and publishes volumes for runs, `host_mount.rs` mounts exports and local disks in the same way,
 //! and `controller.rs` creates, attaches, enlarges and deletes them.
 //! Each piece of work reads the current state first, and is repeated until it succeeds.
 
 mod controller;
+mod host_mount;
 mod identity;
-mod nfs;
 mod node;
 mod plugins;
 mod publish;

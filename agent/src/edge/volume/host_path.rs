@@ -56,7 +56,7 @@ pub(super) fn resolve(source: &HostPathVolumeSource) -> Result<PathBuf, String> 
     }
     let display_path = path.display();
     Err(format!(
-        "hostPath: {display_path} is not a {what} on this host"
+        "hostPath type check failed: {display_path} is not a {what} on this host"
     ))
 }
 
@@ -97,7 +97,7 @@ pub(super) fn resolve_local(
 fn stat(path: &Path) -> Result<Metadata, String> {
     fs::metadata(path).map_err(|error| {
         let display_path = path.display();
-        format!("hostPath: cannot access {display_path} on this host: {error}")
+        format!("hostPath type check failed: cannot access {display_path} on this host: {error}")
     })
 }
 

@@ -31,8 +31,13 @@ fn keep_field(layout: &'static ProtoMessageLayout, name: &str, value: &mut Value
     };
     match value {
         Value::Null => false,
-        // In a claim, an empty class means none, and an absent one means the default.
-        Value::String(text) => !text.is_empty() || name == "storageClassName",
+        // In a claim, an empty class means none, and an absent one means the default. In a
+        // NetworkPolicy, an empty port is invalid, and an absent one means all.
+        Value::String(text) => {
+            !text.is_empty()
+                || name == "storageClassName"
+                || name == "port" && layout.field_by_name("endPort").is_some()
+        }
         Value::Bool(_) | Value::Number(_) => {
             let is_omitted =
                 || name == "readOnly" || field().is_some_and(|own| own.options.has("omitempty"));

@@ -7,7 +7,7 @@ pub(crate) mod budget;
 
 pub mod certificates;
 
-pub(crate) mod event;
+pub mod event;
 
 pub mod review;
 
@@ -217,9 +217,11 @@ fn lease() -> ResourceDescriptor {
 fn definition() -> ResourceDescriptor {
     // kubectl computes patches from the schema, and warns about fields that it does not find there.
     let open = |fields: Value| {
-        json!({
-            "type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": fields,
-        })
+        let mut schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        if fields != json!({}) {
+            schema["properties"] = fields;
+        }
+        schema
     };
     let words = json!({"type": "array", "items": {"type": "string"}});
     let webhook = open(json!({

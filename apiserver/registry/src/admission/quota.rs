@@ -152,9 +152,11 @@ fn charges_for(
 ) -> Result<QuotaCharges, String> {
     let (mut wanted, mut unspecified) = (QuotaCharges::new(), Vec::new());
     let QuotaFields { spec, .. } = partial::read(quota);
-    if usage.is_some_and(|usage| !QuotaScopes::of(&spec).cover(usage)) {
+    let is_outside = |usage: &TaskQuotaUsage| !QuotaScopes::of(&spec).cover(usage);
+    if usage.is_some_and(is_outside) {
         return Ok(wanted);
     }
+    let old = change.old.filter(|_| !before.is_some_and(is_outside));
     for name in spec.hard.keys() {
         let Some(measure) = QuotaMeasure::in_quota(name, &spec.hard) else {
             continue;
@@ -174,7 +176,7 @@ fn charges_for(
             }
         };
         let now = amount(change.new, usage);
-        let then = change.old.map_or(Milli::ZERO, |old| amount(old, before));
+        let then = old.map_or(Milli::ZERO, |old| amount(old, before));
         let added = now.saturating_sub(then);
         if !added.is_zero() {
             wanted.insert(name.clone(), (measure, added));
@@ -213,7 +215,7 @@ fn apply_charges(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> 
         };
         let (used, limit) = (amount(&status.used), amount(&spec.hard));
         match used.checked_add(*added).filter(|sum| *sum <= limit) {
-            Some(sum) => set_status_amount(&mut charged, "used", name, measure.format(sum)),
+            Some(sum) => set_status_amount(&mut charged, "used", name, measure.format(name, sum)),
             None => over.push(ExceededLimit {
                 name,
                 measure,
@@ -229,7 +231,7 @@ fn apply_charges(quota: &Value, wanted: &QuotaCharges) -> Result<Value, String> 
     let list = |which: fn(&ExceededLimit<'_>) -> Milli| {
         let entries = over
             .iter()
-            .map(|one| format!("{}={}", one.name, one.measure.format(which(one))));
+            .map(|one| format!("{}={}", one.name, one.measure.format(one.name, which(one))));
         entries.collect::<Vec<_>>().join(",")
     };
     Err(format!(
@@ -315,7 +317,7 @@ pub(crate) fn status(
                 sum(tasks.map(|(_, usage)| measure.usage_of(GROUP, "tasks", Some(usage))))
             }
         };
-        used.insert(name.clone(), measure.format(amount).into());
+        used.insert(name.clone(), measure.format(name, amount).into());
     }
     json!({"hard": spec.hard, "used": used})
 }

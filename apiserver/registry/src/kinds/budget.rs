@@ -7,6 +7,7 @@ use manifests::validate::placement;
 use super::{FieldCauses, ResourceStrategy, id_of, typed};
 
 pub(super) const BUDGET: ResourceStrategy = ResourceStrategy {
+    name_rule: manifests::names::path_segment,
     prepare: |_, object| object.typed::<PodDisruptionBudget>().map(drop),
     validate: |_, object, old| typed::validate(object, old, validate),
     ..ResourceStrategy::new(id_of::<PodDisruptionBudget>())

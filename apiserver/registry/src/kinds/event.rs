@@ -5,6 +5,7 @@
 use k8s_openapi::api::core::v1::Event;
 use manifests::names;
 use objects::registry::ResourceDescriptor;
+use objects::registry::builtin::event::EVENT_TIMES;
 use objects::status::StatusCause;
 use objects::{metadata, partial};
 use serde_json::Value;
@@ -14,11 +15,15 @@ use crate::event_fields::{EventFields, EventSourceFields};
 use crate::kinds::{ResourceStrategy, id_of};
 
 pub(super) const EVENT: ResourceStrategy = ResourceStrategy {
+    name_rule: names::path_segment,
     prepare: |_, object| {
-        time::normalize_micro_times(
-            object.json_mut(),
-            &["/eventTime", "/series/lastObservedTime"],
-        )
+        let event = object.json_mut();
+        for key in EVENT_TIMES {
+            if event.get(key).is_none() {
+                event[key] = Value::Null;
+            }
+        }
+        time::normalize_micro_times(event, &["/eventTime", "/series/lastObservedTime"])
     },
     validate: |resource, object, old| check(resource, object, old),
     is_operational: true,

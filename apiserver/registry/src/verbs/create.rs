@@ -49,17 +49,24 @@ pub(crate) fn prepare(
     let (mut object, warnings) =
         validation::decode(resource, write.input.clone(), write.validation)?;
     set_name_and_namespace(write, &mut object)?;
+    let has_version = !metadata::text(&object, "resourceVersion").is_empty();
     set_system_metadata(write, &mut object, context)?;
     let mut object = apply_strategy(write, object, context)?;
     fields::on_create(write, object.bookkeeping_mut(), context);
-    admit::run(AdmissionAttributes {
+    let admitted = admit::run(AdmissionAttributes {
         staged,
         write,
         context,
         object,
         old: None,
         warnings,
-    })
+    })?;
+    if has_version {
+        return Err(StatusError::bare_500(
+            "resourceVersion should not be set on objects to be created",
+        ));
+    }
+    Ok(admitted)
 }
 
 /// Drops the status of a new object, and applies the rules of its kind.
@@ -118,11 +125,6 @@ fn set_system_metadata(
     object: &mut Value,
     context: &mut WriteContext<'_>,
 ) -> Result<(), StatusError> {
-    if !metadata::text(object, "resourceVersion").is_empty() {
-        return Err(StatusError::bare_500(
-            "resourceVersion should not be set on objects to be created",
-        ));
-    }
     let base = metadata::text(object, "generateName").to_owned();
     if metadata::text(object, "name").is_empty() {
         if base.is_empty() {

@@ -169,6 +169,7 @@ fn charge_budget(
     Ok(())
 }
 
+/// Has no `Retry-After`, or client-go would repeat the eviction before its caller sees the refusal.
 fn refusal(message: String) -> StatusError {
     let cause = StatusCause {
         reason: "DisruptionBudget",
@@ -178,5 +179,6 @@ fn refusal(message: String) -> StatusError {
     StatusError::too_many_requests(
         "Cannot evict pod as it would violate the pod's disruption budget.",
     )
+    .retry_after(0)
     .with_causes(vec![cause])
 }

@@ -31,7 +31,10 @@ pub(crate) fn run(
         return create::run(staged, write, context);
     }
     let old = versions::existing(staged, write, context)?;
-    let (new, warnings) = validation::decode(resource, write.input.clone(), write.validation)?;
+    let (mut new, warnings) = validation::decode(resource, write.input.clone(), write.validation)?;
+    if metadata::text(&new, "resourceVersion") == "0" {
+        metadata::map_mut(&mut new).remove("resourceVersion");
+    }
     let unversioned = metadata::text(&new, "resourceVersion").is_empty();
     let versioned = !metadata::text(&old, "resourceVersion").is_empty();
     if unversioned && versioned && !resource.unconditional_update {

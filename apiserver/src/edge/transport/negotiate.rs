@@ -18,6 +18,8 @@ pub(crate) enum Representation {
     Full,
     /// Rows and columns.
     Table,
+    /// The same as `meta.k8s.io/v1beta1`, which older clients request.
+    BetaTable,
     /// Metadata only.
     Partial,
     /// Aggregated discovery.
@@ -107,6 +109,11 @@ fn representation(clause: &AcceptClause<'_>, kind: ResponseKind) -> Option<Repre
             if meta =>
         {
             Some(Representation::Table)
+        }
+        (Some("Table"), ResponseKind::Object | ResponseKind::List)
+            if group == Some("meta.k8s.io") && version == Some("v1beta1") =>
+        {
+            Some(Representation::BetaTable)
         }
         (Some("PartialObjectMetadata"), ResponseKind::Object | ResponseKind::Watch) if meta => {
             Some(Representation::Partial)
@@ -208,7 +215,7 @@ mod tests {
             (
                 "application/json;as=Table;v=v1beta1;g=meta.k8s.io",
                 List,
-                None,
+                json(Representation::BetaTable),
             ),
             (PARTIAL, Object, json(Representation::Partial)),
             (PARTIAL, List, None),

@@ -111,6 +111,12 @@ pub(crate) fn reply(
         ..
     } = format;
     let include = IncludeObject::from_param(&params.include_object);
+    let encode_table = |mut table: serde_json::Value| {
+        if representation == Representation::BetaTable {
+            table["apiVersion"] = "meta.k8s.io/v1beta1".into();
+        }
+        order::to_json_line(&table)
+    };
     let (code, json, warnings) = match (reply, representation) {
         (
             EngineReply::Object {
@@ -118,10 +124,10 @@ pub(crate) fn reply(
                 object,
                 warnings,
             },
-            Representation::Table,
+            Representation::Table | Representation::BetaTable,
         ) => {
             let table = table::single(resource, object.to_value(), include, true, ambient::now());
-            (code, order::to_json_line(&table), warnings)
+            (code, encode_table(table), warnings)
         }
         (
             EngineReply::Object {
@@ -139,9 +145,9 @@ pub(crate) fn reply(
             },
             Representation::Full | Representation::Discovery,
         ) => (code, render::object(resource, &object), warnings),
-        (EngineReply::List(list), Representation::Table) => {
+        (EngineReply::List(list), Representation::Table | Representation::BetaTable) => {
             let table = table::list(resource, &list, include, ambient::now());
-            (200, order::to_json_line(&table), list.warnings)
+            (200, encode_table(table), list.warnings)
         }
         (EngineReply::List(list), Representation::Partial) => {
             (200, render::partial_list(&list), list.warnings)

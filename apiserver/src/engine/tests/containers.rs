@@ -21,14 +21,14 @@ const CONTAINER_PATCHES: &str = r#"
 - {terminationMessagePolicy: Logs}
 - {restartPolicy: Always}
 - {restartPolicy: Twice}
-- {volumeDevices: [{name: v, devicePath: /dev/v}]}
+- {volumeDevices: [{name: missing, devicePath: /dev/v}]}
 - {securityContext: {runAsUser: -1}}
 - {securityContext: {runAsUser: 7, runAsGroup: 7}}
 - {securityContext: {runAsGroup: 2147483648}}
 - {securityContext: {privileged: true}}
 - {securityContext: {allowPrivilegeEscalation: false}}
 - {securityContext: {capabilities: {add: [CAP_SYS_ADMIN]}}}
-- {securityContext: {procMount: Unmasked}}
+- {securityContext: {procMount: ""}}
 - {securityContext: {seccompProfile: {type: Localhost}}}
 - {securityContext: {seccompProfile: {type: Localhost, localhostProfile: ../p}}}
 - {securityContext: {seccompProfile: {type: RuntimeDefault}, appArmorProfile: {type: Unconfined}}}

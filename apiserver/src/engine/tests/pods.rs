@@ -199,7 +199,8 @@ async fn evictions_stop_at_the_budget_without_waiting_for_its_status() {
         fixture.get("tasks", "p").await.unwrap()["spec"]["killed"],
         true
     );
-    assert_eq!(evict(&fixture, "q").await.unwrap_err().code(), 429);
+    let refusal = evict(&fixture, "q").await.unwrap_err();
+    assert_eq!((refusal.code(), refusal.retry_after_seconds()), (429, 0));
 }
 
 #[tokio::test]
@@ -249,7 +250,7 @@ async fn quotas_count_pods_and_their_resizes() {
             .code(),
         403
     );
-    for (cpu, code) in [("3", 403), ("2", 200)] {
+    for (cpu, code) in [("3", 403), ("1500m", 200)] {
         let mut resized = fixture.get("pods", "p").await.unwrap();
         resized["spec"]["containers"][0]["resources"]["requests"]["cpu"] = cpu.into();
         let reply = fixture.put("pods", "resize", resized).await;
@@ -262,7 +263,7 @@ async fn quotas_count_pods_and_their_resizes() {
     let quota = fixture.get("resourcequotas", "q").await.unwrap();
     assert_eq!(
         quota["status"]["used"],
-        json!({"pods": "1", "requests.cpu": "2"})
+        json!({"pods": "1", "requests.cpu": "1500m"})
     );
 }
 

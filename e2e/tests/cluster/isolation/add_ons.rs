@@ -88,6 +88,10 @@ async fn check_monitor(
             404,
         ),
         (
+            IsolationRequest::get("/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas".to_owned()),
+            403,
+        ),
+        (
             IsolationRequest::new("POST", "/api/v1/namespaces".to_owned(), &open),
             403,
         ),

@@ -21,8 +21,9 @@ use runtime::{RunId, RunSpec};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
+use super::host_mount::HostMount;
 use super::publish::AttachedVolume;
-use super::{BACKOFF_MS, CsiVolumes, CsiWork, nfs};
+use super::{BACKOFF_MS, CsiVolumes, CsiWork};
 use crate::edge::kubelet_dirs;
 use crate::edge::volume::host_path;
 use crate::edge::volume::provisioner::volume_gid;
@@ -112,7 +113,8 @@ impl CsiVolumes {
         }
         let (access, response) = self.attach(key, id, user).await?;
         dir.check_single_user(&access.volume, &run)?;
-        if let Some(source) = &access.volume.nfs {
+        let group = user.fs_group.filter(|_| user.is_writable);
+        if let Some(source) = HostMount::of(&access.volume) {
             dir.update(|record| {
                 record.is_export = true;
                 set_publication(record, &run, CsiPublication::Unknown);
@@ -121,7 +123,7 @@ impl CsiVolumes {
                 access.volume.mount_options.as_deref().unwrap_or_default(),
                 !user.is_writable || is_read_only(&access.volume),
             );
-            nfs::mount(source, options, &dir.target(&run)).await?;
+            source.mount(options, group, &dir.target(&run)).await?;
         } else if access.volume.csi.is_some() {
             let volume = self.with_plugin(access, response)?;
             dir.record_intent(key, &run, &volume)?;
@@ -131,7 +133,6 @@ impl CsiVolumes {
                 self.queue(CsiWork::Node(key.to_owned(), None));
             }
         } else {
-            let group = user.fs_group.filter(|_| user.is_writable);
             let found =
                 spawn_blocking(move || host_path::resolve_provisioned(access.volume, group)).await;
             return found.map_err(|error| error.to_string())?;

@@ -10,7 +10,7 @@ use runtime::RunId;
 use tokio::time::sleep;
 
 use super::node::{CsiVolumeDir, path_text, removed};
-use super::{CsiVolumes, CsiWork, nfs};
+use super::{CsiVolumes, CsiWork, host_mount};
 use crate::edge::kubelet_dirs;
 use crate::volume::csi::{CsiPublication, INLINE_PREFIX};
 
@@ -109,7 +109,7 @@ impl CsiVolumes {
             if user.publication != CsiPublication::NotRequested {
                 let target = dir.target(&run);
                 if dir.record.is_export {
-                    nfs::unmount(target.clone()).await?;
+                    host_mount::unmount(target.clone()).await?;
                 } else {
                     let request = NodeUnpublishVolumeRequest {
                         volume_id: dir.record.handle.clone(),

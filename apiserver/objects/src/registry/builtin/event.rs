@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::api::events::v1::Event as NewEvent;
+use serde_json::Value;
 
 use super::{base_descriptor, column, parse_path, path_column, schema_of, wide};
 use crate::registry::lazy_schema::LazySchema;
@@ -12,6 +13,9 @@ use crate::registry::{Column, ColumnSource, ResourceDescriptor};
 
 /// API group of the newer Event version.
 pub(crate) const GROUP: &str = "events.k8s.io";
+
+/// Fields that are null instead of absent, as in Kubernetes. Clients that read raw JSON rely on them.
+pub const EVENT_TIMES: [&str; 3] = ["eventTime", "firstTimestamp", "lastTimestamp"];
 
 /// Fields of events.k8s.io/v1 and their names in core/v1 (kubernetes/kubernetes
 /// `pkg/apis/events/v1/conversion.go`).
@@ -56,6 +60,14 @@ pub(super) fn descriptors() -> [ResourceDescriptor; 2] {
     [stored, newer]
 }
 
+fn core_schema() -> Value {
+    let mut schema = schema_of::<Event>();
+    for key in EVENT_TIMES {
+        schema["properties"][key]["nullable"] = true.into();
+    }
+    schema
+}
+
 fn core() -> ResourceDescriptor {
     let others = [
         "reason",
@@ -70,7 +82,7 @@ fn core() -> ResourceDescriptor {
             "",
             "Event",
             "events",
-            LazySchema::new(schema_of::<Event>),
+            LazySchema::new(core_schema),
         ))
     }
 }

@@ -1,4 +1,4 @@
-//! Descriptors of APIService, and of the kinds of dynamic resource allocation.
+//! Descriptors of APIService, and of the kinds that add-ons list although Stoa has no such objects.
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::json;
@@ -17,20 +17,34 @@ pub(super) fn descriptors() -> impl Iterator<Item = ResourceDescriptor> {
         columns: vec![computed("Service"), computed("Available"), age_column()],
         ..typed::<APIService>()
     };
-    // Stoa has no such objects, but kube-scheduler binds no Pod until it has listed them.
+    // kube-scheduler binds no Pod until it has listed the first group, and an extension server is
+    // not ready until it has listed the second.
+    let (devices, flows) = ("resource.k8s.io", "flowcontrol.apiserver.k8s.io");
     let always_empty = [
-        ("DeviceClass", "deviceclasses", false),
-        ("ResourceClaim", "resourceclaims", true),
-        ("ResourceClaimTemplate", "resourceclaimtemplates", true),
-        ("ResourceSlice", "resourceslices", false),
+        (devices, "DeviceClass", "deviceclasses", false),
+        (devices, "ResourceClaim", "resourceclaims", true),
+        (
+            devices,
+            "ResourceClaimTemplate",
+            "resourceclaimtemplates",
+            true,
+        ),
+        (devices, "ResourceSlice", "resourceslices", false),
+        (flows, "FlowSchema", "flowschemas", false),
+        (
+            flows,
+            "PriorityLevelConfiguration",
+            "prioritylevelconfigurations",
+            false,
+        ),
     ];
-    let always_empty = always_empty.map(|(kind, plural, namespaced)| {
+    let always_empty = always_empty.map(|(group, kind, plural, namespaced)| {
         let schema = LazySchema::new(|| json!({"type": "object", "description": "Not supported: there are no such objects."}));
         ResourceDescriptor {
             namespaced,
             verbs: ["get", "list", "watch"].map(String::from).into(),
             columns: vec![age_column()],
-            ..base_descriptor("resource.k8s.io", kind, plural, schema)
+            ..base_descriptor(group, kind, plural, schema)
         }
     });
     [service].into_iter().chain(always_empty)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 use manifests::kinds::VolumeSpec;
-use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, amount_text, canonical};
+use manifests::resources::{CPUS, DISK, GPUS, MEM, Milli, QuantityError, canonical, quantity_text};
 use manifests::{codec, sizes, storage};
 use objects::partial;
 use serde_json::Value;
@@ -138,9 +138,11 @@ impl QuotaMeasure {
 
     /// An amount in the unit that suits this entry.
     #[must_use]
-    pub(crate) fn format(&self, amount: Milli) -> String {
+    pub(crate) fn format(&self, entry: &str, amount: Milli) -> String {
         match self {
-            Self::Requests(name) | Self::Limits(name) => amount_text(name, amount),
+            // Stoa's own name has Stoa's notation.
+            Self::Requests(_) | Self::Limits(_) if entry.ends_with(CPUS) => amount.to_string(),
+            Self::Requests(name) | Self::Limits(name) => quantity_text(name, amount),
             Self::Storage(_) => amount.bytes_text(),
             Self::Count(..)
             | Self::Tasks

@@ -51,7 +51,7 @@ pub(crate) fn check(
             let limit = measure.parse_amount(hard).unwrap_or_default();
             if sum([others, wanted].into_iter()) > limit {
                 let [wanted, others, limit] =
-                    [wanted, others, limit].map(|amount| measure.format(amount));
+                    [wanted, others, limit].map(|amount| measure.format(entry, amount));
                 return Err(format!(
                     "exceeded quota: {name}, requested: {entry}={wanted}, reserved: {entry}={others}, \
                      limited: {entry}={limit}"

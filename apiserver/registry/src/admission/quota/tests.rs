@@ -153,7 +153,10 @@ fn terminal_tasks_use_no_quota() {
     let running = TaskQuotaUsage::from_task(&task(&json!({"mem": "1Gi"}), "Running"));
     let limits = QuotaMeasure::parse("limits.mem").unwrap();
     assert_eq!(
-        limits.format(limits.usage_of(GROUP, "tasks", Some(&running))),
+        limits.format(
+            "limits.mem",
+            limits.usage_of(GROUP, "tasks", Some(&running))
+        ),
         "1Gi"
     );
 }

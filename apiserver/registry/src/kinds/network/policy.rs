@@ -87,7 +87,7 @@ fn ports(causes: &mut FieldCauses, rule: &str, ports: Option<&Vec<NetworkPolicyP
                 causes.within(last, port.end_port, i64::from(*number)..=*PORTS.end());
                 continue;
             }
-            Some(IntOrString::String(name)) => causes.name(first, Some(name), port_name),
+            Some(IntOrString::String(name)) => causes.required_name(first, name, port_name),
             None => {}
         }
         if port.end_port.is_some() {

@@ -65,6 +65,16 @@ fn program_and_resources(
     } else if !runs_processes(spec) && container.image.is_none() {
         causes.required(format!("{path}.image"), "");
     }
+    let context = container.security_context.as_ref();
+    let proc_mount = context.and_then(|context| context.proc_mount.as_deref());
+    if proc_mount == Some("Unmasked") && spec.host_users != Some(false) {
+        let text = "`hostUsers` must be false to use `Unmasked`";
+        causes.invalid(
+            format!("{path}.securityContext.procMount"),
+            proc_mount,
+            text,
+        );
+    }
     if let Some(requirements) = &container.resources {
         resources::validate(causes, &format!("{path}.resources"), requirements);
     }

@@ -373,7 +373,11 @@ fn hostname(pod: &Pod, spec: &PodSpec) -> String {
 }
 
 fn fqdn(pod: &Pod, spec: &PodSpec) -> Option<String> {
-    let (subdomain, namespace) = (spec.subdomain.as_ref()?, pod.metadata.namespace.as_ref()?);
+    let subdomain = spec
+        .subdomain
+        .as_ref()
+        .filter(|_| spec.hostname_override.is_none())?;
+    let namespace = pod.metadata.namespace.as_ref()?;
     Some(format!(
         "{}.{subdomain}.{namespace}.svc.{CLUSTER_DOMAIN}",
         hostname(pod, spec)

@@ -1,9 +1,11 @@
 //! What may change in a Pod after its creation, through the object and through each subresource.
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec, ResourceRequirements, Toleration};
+use k8s_openapi::api::core::v1::{
+    Affinity, NodeSelectorRequirement, Pod, PodSpec, ResourceRequirements, Toleration,
+};
 
 use super::task::PodAnnotations;
-use super::{containers, containers_mut, default_tolerations, is_sidecar, resources};
+use super::{containers, containers_mut, default_tolerations, resources};
 use crate::kinds::causes::FieldCauses;
 
 const IMMUTABLE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
@@ -27,6 +29,10 @@ pub(super) fn prepare(pod: &mut Pod, old: &Pod, subresource: &str, causes: &mut 
         "ephemeralcontainers" => add_ephemeral_containers(spec, before, causes),
         _ => {
             default_tolerations(spec);
+            spec.priority = spec.priority.or(before.priority);
+            if spec.preemption_policy.is_none() {
+                spec.preemption_policy.clone_from(&before.preemption_policy);
+            }
             check_spec(spec, before, causes);
         }
     }
@@ -104,9 +110,32 @@ fn check_spec(spec: &PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
     if !gates.is_empty() && before.node_selector.iter().flatten().all(keeps) {
         allowed.node_selector.clone_from(&spec.node_selector);
     }
+    if !gates.is_empty() && narrows(spec.affinity.as_ref(), before.affinity.as_ref()) {
+        allowed.affinity.clone_from(&spec.affinity);
+    }
     if allowed != *spec {
         causes.forbidden("spec", IMMUTABLE);
     }
+}
+
+/// Whether only the node affinity differs, and it admits no node that `before` excluded.
+fn narrows(affinity: Option<&Affinity>, before: Option<&Affinity>) -> bool {
+    let [(terms, rest), (old_terms, old_rest)] = [affinity, before].map(|all| {
+        let mut rest = all.cloned().unwrap_or_default();
+        let nodes = rest.node_affinity.take().unwrap_or_default();
+        let required = nodes.required_during_scheduling_ignored_during_execution;
+        (required.unwrap_or_default().node_selector_terms, rest)
+    });
+    let extends = |new: &Option<Vec<NodeSelectorRequirement>>, old: &Option<Vec<_>>| {
+        let new = new.as_deref().unwrap_or_default();
+        new.starts_with(old.as_deref().unwrap_or_default())
+    };
+    let keeps_terms = terms.len() == old_terms.len()
+        && terms.iter().zip(&old_terms).all(|(new, old)| {
+            extends(&new.match_expressions, &old.match_expressions)
+                && extends(&new.match_fields, &old.match_fields)
+        });
+    rest == old_rest && (old_terms.is_empty() || keeps_terms)
 }
 
 /// Takes only the resources and resize policies from the request.
@@ -121,14 +150,12 @@ fn resize(spec: &mut PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
             "containers may not be added, removed, renamed or reordered on resize",
         );
     }
-    if let Some(problem) = resize_problem([&before.resources, &wanted.resources], false) {
+    if let Some(problem) = resize_problem([&before.resources, &wanted.resources]) {
         causes.forbidden("spec.resources", problem);
     }
     spec.resources.clone_from(&wanted.resources);
-    let init_count = before.init_containers.as_ref().map_or(0, Vec::len);
-    for (n, (container, new)) in containers_mut(spec).zip(containers(&wanted)).enumerate() {
-        let is_fixed = n < init_count && !is_sidecar(container);
-        if let Some(problem) = resize_problem([&container.resources, &new.resources], is_fixed) {
+    for (container, new) in containers_mut(spec).zip(containers(&wanted)) {
+        if let Some(problem) = resize_problem([&container.resources, &new.resources]) {
             causes.forbidden("spec", &format!("container {}: {problem}", container.name));
         }
         container.resources.clone_from(&new.resources);
@@ -144,10 +171,7 @@ fn resize(spec: &mut PodSpec, before: &PodSpec, causes: &mut FieldCauses) {
     }
 }
 
-fn resize_problem(
-    [old, new]: [&Option<ResourceRequirements>; 2],
-    is_fixed: bool,
-) -> Option<&'static str> {
+fn resize_problem([old, new]: [&Option<ResourceRequirements>; 2]) -> Option<&'static str> {
     let lists = |resources: &Option<ResourceRequirements>| {
         let ResourceRequirements {
             requests, limits, ..
@@ -161,9 +185,7 @@ fn resize_problem(
             let mut changed = new
                 .iter()
                 .filter(|(name, amount)| old.get(*name) != Some(amount));
-            if is_fixed && old != new {
-                Some("resources of init containers that are not sidecars are immutable")
-            } else if !old.keys().all(|name| new.contains_key(name)) {
+            if !old.keys().all(|name| new.contains_key(name)) {
                 Some("resource requests and limits cannot be removed")
             } else {
                 changed

@@ -39,10 +39,10 @@ pub(super) fn spec(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
         ("nodeName", &spec.node_name),
         ("priorityClassName", &spec.priority_class_name),
         ("runtimeClassName", &spec.runtime_class_name),
-        ("hostnameOverride", &spec.hostname_override),
     ] {
         causes.name(at(field), value.as_deref(), names::dns_subdomain);
     }
+    hostname_override(causes, &at("hostnameOverride"), spec);
     causes.name(at("hostname"), spec.hostname.as_deref(), names::dns_label);
     causes.name(at("subdomain"), spec.subdomain.as_deref(), names::dns_label);
     for (path, gate) in indexed(&at("readinessGates"), spec.readiness_gates.as_ref()) {
@@ -79,6 +79,26 @@ pub(super) fn spec(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
         spec.scheduling_group.is_some(),
         "use a TaskGroup",
     );
+}
+
+fn hostname_override(causes: &mut FieldCauses, path: &str, spec: &PodSpec) {
+    /// The kernel's `HOST_NAME_MAX`.
+    const LEN_MAX: usize = 64;
+    let Some(name) = &spec.hostname_override else {
+        return;
+    };
+    causes.name(path, Some(name), names::dns_subdomain);
+    if name.len() > LEN_MAX {
+        causes.invalid(path, name, "may not be more than 64 characters");
+    }
+    for (field, value) in [
+        ("setHostnameAsFQDN", spec.set_hostname_as_fqdn),
+        ("hostNetwork", spec.host_network),
+    ] {
+        if value == Some(true) {
+            causes.forbidden(path, &format!("may not be specified when {field} is true"));
+        }
+    }
 }
 
 /// Without `os`, a Pod may have `windowsOptions`, which have no effect on Linux.

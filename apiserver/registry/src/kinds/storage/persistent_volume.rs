@@ -144,8 +144,12 @@ fn validate_source(causes: &mut FieldCauses, spec: &PersistentVolumeSpec) {
     }
     if let Some(source) = &spec.local {
         causes.required_name("spec.local.path", &source.path, volumes::absolute_path);
-        let advice = "mount the device on the host, and name the directory";
-        causes.unsupported("spec.local.fsType", source.fs_type.is_some(), advice);
+        // It becomes part of a program's name.
+        causes.name(
+            "spec.local.fsType",
+            source.fs_type.as_deref(),
+            names::dns_label,
+        );
         if spec.node_affinity.is_none() {
             causes.required("spec.nodeAffinity", "Local volume requires node affinity");
         }

@@ -207,6 +207,7 @@ fn restricted_violations(process: &TaskProcessSpec<'_>) -> impl Iterator<Item = 
             "must be true",
         ),
         (process.root(), "must not be root"),
+        (process.unmasked(), "must not be Unmasked"),
     ])
 }
 

@@ -179,6 +179,11 @@ impl<'a> TaskProcessSpec<'a> {
         (self.image.is_some() && profile.type_ == "Unconfined").then_some(field)
     }
 
+    pub(crate) fn unmasked(&self) -> Option<String> {
+        let mode = self.own?.security_context.as_ref()?.proc_mount.as_deref();
+        (mode == Some("Unmasked")).then(|| self.field("securityContext.procMount"))
+    }
+
     pub(crate) fn escalation(&self) -> SecuritySetting<&'a bool> {
         setting!(self, allow_privilege_escalation, "allowPrivilegeEscalation")
     }

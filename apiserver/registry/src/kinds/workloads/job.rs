@@ -307,7 +307,10 @@ fn check_changes(causes: &mut FieldCauses, spec: &JobSpec, old: &JobSpec, status
 /// Returns `old` with the fields of `new` that a queue may change while the Job is suspended.
 fn with_placement_of(old: &PodTemplateSpec, new: &PodTemplateSpec) -> PodTemplateSpec {
     let mut allowed = old.clone();
-    allowed.metadata.clone_from(&new.metadata);
+    if let (Some(metadata), Some(new)) = (&mut allowed.metadata, &new.metadata) {
+        metadata.labels.clone_from(&new.labels);
+        metadata.annotations.clone_from(&new.annotations);
+    }
     if let (Some(spec), Some(new)) = (&mut allowed.spec, &new.spec) {
         spec.node_selector.clone_from(&new.node_selector);
         spec.tolerations.clone_from(&new.tolerations);

@@ -297,12 +297,15 @@ impl ClaimingTask<'_> {
         };
         let spec = volume.spec.clone().unwrap_or_default();
         let is_block = storage::is_block_volume(&spec);
+        let local = spec.local.as_ref();
+        let may_be_disk =
+            local.is_some_and(|it| it.fs_type.is_some() || it.path.starts_with("/dev/"));
         if let Some(name) = storage::local_volume_name(volume) {
             let data = staged.peek::<VolumeObject>(&volume_key(name));
             data.filter(|data| data.spec.agent == self.agent)
                 .ok_or_else(elsewhere)?;
             found.volume = Some(name.to_owned());
-        } else if spec.csi.is_some() || spec.nfs.is_some() {
+        } else if spec.csi.is_some() || spec.nfs.is_some() || may_be_disk && !is_block {
             found.csi = true;
         } else if let Some(source) = spec.host_path {
             (found.host_path, found.host_path_type) = (Some(source.path), source.type_);

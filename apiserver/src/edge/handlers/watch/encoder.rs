@@ -101,7 +101,7 @@ impl WatchEncoder {
             Representation::Partial => {
                 frame(kind.as_str(), |out| object::append_partial(out, item))
             }
-            Representation::Table => {
+            Representation::Table | Representation::BetaTable => {
                 let first = std::mem::take(&mut self.first);
                 let now = ambient::now();
                 let row = table::single(&self.resource, form.to_value(), self.include, first, now);
@@ -126,7 +126,9 @@ impl WatchEncoder {
     /// The bookmark for a revision.
     pub(super) fn bookmark(&self, revision: Revision, ends_initial: bool) -> Bytes {
         let (kind, version) = match self.representation {
-            Representation::Table => ("Table".to_owned(), "meta.k8s.io/v1".to_owned()),
+            Representation::Table | Representation::BetaTable => {
+                ("Table".to_owned(), "meta.k8s.io/v1".to_owned())
+            }
             Representation::Partial => (
                 "PartialObjectMetadata".to_owned(),
                 "meta.k8s.io/v1".to_owned(),
