@@ -145,3 +145,18 @@ async fn fractions_of_a_byte_get_the_warning_of_kubernetes() {
         assert_eq!(fixture.create_warned(plural, object).await.1, expected);
     }
 }
+
+#[test]
+fn a_timeout_is_a_duration() {
+    for (query, is_valid) in [
+        ("timeout=1m30s", true),
+        ("timeout=", true),
+        ("timeout=soon", false),
+    ] {
+        assert_eq!(
+            objects::params::Params::parse(query).is_ok(),
+            is_valid,
+            "{query}"
+        );
+    }
+}

@@ -242,3 +242,21 @@ async fn a_restricted_pod_mounts_claims_through_its_task() {
         json!({"claimName": "x-tmp", "ephemeral": true})
     );
 }
+
+#[test]
+fn a_claim_and_a_volume_that_name_each_other_may_differ_in_class() {
+    let to_claim = json!({"namespace": "default", "name": "x"});
+    let claim = json!({"metadata": {"namespace": "default"}, "spec": {"storageClassName": "gold", "volumeName": "x"}});
+    let claim = serde_json::from_value(sample(CLAIMS, &claim)).unwrap();
+    for (reference, matches) in [(to_claim, true), (Value::Null, false)] {
+        let volume = sample(
+            "persistentvolumes",
+            &json!({"spec": {"claimRef": reference}}),
+        );
+        let volume = serde_json::from_value(volume).unwrap();
+        assert_eq!(
+            manifests::storage::check_match(&claim, &volume).is_ok(),
+            matches
+        );
+    }
+}
