@@ -29,6 +29,8 @@ mod lifecycle;
 mod options;
 mod pod_stats;
 mod pressure;
+
+mod idle_cpus;
 mod probe;
 mod volume;
 

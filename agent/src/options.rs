@@ -76,6 +76,11 @@ pub struct Options {
     /// Whether to stop all tasks on shutdown. If false, tasks outlive the agent, as an upgrade
     /// requires.
     pub kill_tasks_on_exit: bool,
+    /// Whether the agent is itself a task of another cluster. It then keeps its cgroups within its
+    /// own, and routes no Services, because it may share the network of the lender's host.
+    pub is_borrowed: bool,
+    /// If set, the agent offers as revocable the CPUs that runs have left idle for this long.
+    pub oversubscription_window: Option<Duration>,
 }
 
 /// `stoa agent`'s port.
@@ -111,6 +116,8 @@ impl Default for Options {
             pids_max: 4_096,
             cgroup_root: PathBuf::new(),
             kill_tasks_on_exit: false,
+            is_borrowed: false,
+            oversubscription_window: None,
         }
     }
 }

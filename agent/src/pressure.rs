@@ -8,6 +8,9 @@
 //! frozen only for a busy run of higher priority, and no run is evicted. Freezing a run ends its
 //! paging, but it keeps its memory, so it is evicted if the pressure lasts. Freezing frees no files,
 //! and does not help if memory or process ids are nearly used up.
+//!
+//! Runs on revocable CPUs go first, even within their memory request. They wait for CPU by design,
+//! and are evicted for CPU pressure only when the other runs use what they have requested.
 
 mod exhaustion;
 mod messages;
@@ -23,7 +26,7 @@ pub(crate) use self::exhaustion::{CapacityUsage, UsageAndTotal};
 pub(crate) use self::messages::{disk_limit_exceeded, memory_condition, pid_condition};
 pub(crate) use self::namespace_pids::NamespacePidLimit;
 pub(crate) use self::victim::PriorityScope;
-use self::victim::offenders;
+use self::victim::{offenders, starved_revocable};
 
 /// A resource that can be under pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,7 +139,10 @@ impl RunPressureUsage {
     /// Returns the usage above the request.
     fn excess(&self, resource: PressureResource) -> u64 {
         let UsageAndRequest { used, requested } = self.usage(resource);
-        used.saturating_sub(requested)
+        match resource == PressureResource::Memory && self.scope.is_revocable {
+            true => used,
+            false => used.saturating_sub(requested),
+        }
     }
 
     fn is_tolerated(&self, resource: PressureResource) -> bool {
@@ -310,6 +316,13 @@ impl PressureManager {
             return None;
         }
         match resource {
+            PressureResource::Cpu if runs.iter().any(|run| run.scope.is_revocable) => {
+                let is_left = |run: &&RunPressureUsage| {
+                    self.victims.get(&run.id) != Some(&PressureVictimState::Evicted)
+                };
+                let run = starved_revocable(runs).find(is_left)?;
+                Some(self.evict(resource, run, PressureAction::Evict))
+            }
             PressureResource::Cpu => self.freeze_for_cpu(runs, now_ms),
             PressureResource::Memory => self.relieve_memory(runs, now_ms),
             PressureResource::Disk | PressureResource::Inodes | PressureResource::Pids => {
@@ -414,4 +427,4 @@ pub(crate) fn parse_psi_avg10(text: &str, line: &str) -> Option<u32> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

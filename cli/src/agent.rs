@@ -1,5 +1,6 @@
 //! `stoa agent`: offers this host's resources and runs tasks.
 
+mod flag_values;
 pub(crate) mod registry;
 mod stop;
 mod traffic;
@@ -11,9 +12,13 @@ use ::agent::{HeartbeatState, NetworkOptions, Subnet};
 use manifests::duration::Span;
 use manifests::kinds::Reserved;
 use manifests::kinds::pod_network::PodRouting;
-use manifests::resources::{GPUS, Milli, ResourceList, Resources};
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use self::flag_values::parse_resources;
+use self::flag_values::{
+    DeclaredResources, parse_attribute, parse_bytes, parse_declared_resources, parse_log_file_size,
+    parse_reservation, parse_routing, validate_reservations,
+};
 use crate::exit::{CliError, CliResult};
 use crate::heap;
 use crate::runtime::{self, Logging};
@@ -153,6 +158,21 @@ pub(crate) struct Args {
     /// restart
     #[arg(long, env = "STOA_KILL_TASKS_ON_EXIT")]
     kill_tasks_on_exit: bool,
+    /// Offer the CPUs that tasks have requested and leave idle to revocable tasks
+    #[arg(long, env = "STOA_OVERSUBSCRIBE")]
+    oversubscribe: bool,
+    /// With --oversubscribe: how long CPUs must have been idle
+    #[arg(
+        long,
+        env = "STOA_OVERSUBSCRIBE_WINDOW",
+        default_value = "5m",
+        value_name = "TIME"
+    )]
+    oversubscribe_window: Span,
+    /// Run as a task of another cluster: stay within its cgroups, route no Services, and kill tasks
+    /// on exit. `stoa provision --lender` sets this
+    #[arg(long, env = "STOA_BORROWED")]
+    borrowed: bool,
     /// Read flags from a YAML file; the command line and environment variables take precedence
     #[arg(long, env = "STOA_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -211,106 +231,6 @@ impl Args {
     }
 }
 
-fn parse_routing(text: &str) -> Result<PodRouting, &'static str> {
-    match text {
-        "auto" => Ok(PodRouting::Auto),
-        "direct" => Ok(PodRouting::Direct),
-        "vxlan" => Ok(PodRouting::Vxlan),
-        _ => Err("use auto, direct or vxlan"),
-    }
-}
-
-/// The parsed value of `--resources`.
-#[derive(Clone, Debug)]
-struct DeclaredResources {
-    amounts: Resources,
-    /// True if the flag mentions GPUs, even with a count of zero.
-    has_gpus: bool,
-}
-
-fn parse_declared_resources(text: &str) -> Result<DeclaredResources, String> {
-    let list: Result<ResourceList, _> = text.parse();
-    Ok(DeclaredResources {
-        amounts: parse_resources(text)?,
-        has_gpus: list.is_ok_and(|list| list.names(GPUS)),
-    })
-}
-
-/// Parses a resource list such as `cpus=8;mem=16Gi`.
-pub(crate) fn parse_resources(text: &str) -> Result<Resources, String> {
-    let list: ResourceList = text.parse().map_err(|e| format!("{e}"))?;
-    list.exact().map_err(|problems| {
-        let texts: Vec<_> = problems.iter().map(ToString::to_string).collect();
-        texts.join("; ")
-    })
-}
-
-/// Parses a size such as `10Mi`.
-fn parse_bytes(text: &str) -> Result<u64, String> {
-    let amount: Milli = text.parse().map_err(|e| format!("{e}"))?;
-    Ok(amount.floor())
-}
-
-/// Parses a log file size, which must be large enough for several lines.
-fn parse_log_file_size(text: &str) -> Result<u64, String> {
-    match parse_bytes(text)? {
-        0..4_096 => Err("must be at least 4Ki".to_owned()),
-        size => Ok(size),
-    }
-}
-
-fn parse_attribute(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        Some(_) | None => Err("expected NAME=VALUE, e.g. rack=r1".to_owned()),
-    }
-}
-
-/// Parses a reservation such as `eng.web:cpus=2,mem=4Gi`.
-fn parse_reservation(text: &str) -> Result<Reserved, String> {
-    let pair = text.split_once(':').filter(|(pool, _)| !pool.is_empty());
-    let (pool, amounts) =
-        pair.ok_or_else(|| "expected POOL:RESOURCES, e.g. eng.web:cpus=2,mem=4Gi".to_owned())?;
-    let reserved = parse_resources(&amounts.replace(',', ";"))?;
-    if !reserved.ports().is_empty() {
-        return Err("ports cannot be reserved, only scalar resources".to_owned());
-    }
-    if reserved.is_zero() {
-        return Err(format!(
-            "specify the resources to reserve for pool {pool}, e.g. {pool}:cpus=2"
-        ));
-    }
-    Ok(Reserved {
-        pool: pool.to_owned(),
-        resources: reserved.to_list(),
-    })
-}
-
-/// Rejects reservations that exceed `--resources`.
-fn validate_reservations(
-    reservations: &[Reserved],
-    declared: Option<&DeclaredResources>,
-) -> CliResult {
-    let Some(declared) = declared else {
-        return Ok(());
-    };
-    let mut remaining = declared.amounts.clone();
-    for reservation in reservations {
-        let wanted = reservation.resources.exact().unwrap_or_default();
-        if let Err(shortfalls) = wanted.fits_in(&remaining) {
-            let reasons: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
-            let text = format!(
-                "--reserve for pool {}: {}",
-                reservation.pool,
-                reasons.join("; ")
-            );
-            return Err(CliError::usage(text).hint("reserve less, or offer more with --resources"));
-        }
-        remaining = remaining.saturating_sub(&wanted);
-    }
-    Ok(())
-}
-
 /// Runs the agent until it receives a shutdown signal, or runs the subcommand.
 pub(crate) async fn run(args: Args) -> CliResult {
     args.logging.start()?;
@@ -358,6 +278,12 @@ fn options(args: Args) -> CliResult<::agent::Options> {
     let program = std::env::current_exe().map_err(|e| {
         CliError::new("cannot determine the path of the stoa executable").with_cause(e)
     })?;
+    // As a task of another agent, it was run from a mount that has no path.
+    let program = if program.is_dir() {
+        PathBuf::from("/proc/self/exe")
+    } else {
+        program
+    };
     validate_reservations(&args.reserve, args.resources.as_ref())?;
     let name = args.name.or_else(|| ::agent::joined_name(&args.data_dir));
     let name = name.map_or_else(host_name, Ok)?;
@@ -394,13 +320,17 @@ fn options(args: Args) -> CliResult<::agent::Options> {
         registries: args.registries.into_options(),
         networks: NetworkOptions {
             subnet: args.task_subnet.unwrap_or_default(),
-            is_host_local: args.task_subnet.is_some(),
+            is_host_local: args.task_subnet.is_some() || args.borrowed,
             routing: args.pod_routing,
-            edits_firewall: !args.no_firewall_rules,
+            edits_firewall: !args.no_firewall_rules && !args.borrowed,
             loopback_services: args.loopback_services,
             ..NetworkOptions::default()
         },
-        kill_tasks_on_exit: args.kill_tasks_on_exit,
+        kill_tasks_on_exit: args.kill_tasks_on_exit || args.borrowed,
+        is_borrowed: args.borrowed,
+        oversubscription_window: args
+            .oversubscribe
+            .then(|| args.oversubscribe_window.as_duration()),
         ..::agent::Options::default()
     })
 }

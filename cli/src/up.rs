@@ -100,6 +100,9 @@ pub(crate) struct Args {
     /// host]
     #[arg(long, value_name = "RESOURCES", value_parser = checked_resources)]
     agent_resources: Option<String>,
+    /// Let the agents offer requested CPUs to revocable tasks once they have been idle for this long
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "5m")]
+    oversubscribe: Option<Span>,
     /// Mark an agent as unreachable after this long without a heartbeat
     #[arg(long, value_name = "TIME", default_value = "75s")]
     agent_timeout: Span,
@@ -111,6 +114,19 @@ pub(crate) struct Args {
     /// How to handle unknown fields
     #[arg(long, default_value = "strict", value_name = "HOW")]
     validate: FieldValidationArg,
+}
+
+impl Args {
+    fn agent_flags(&self) -> Vec<std::ffi::OsString> {
+        let window = self.oversubscribe.iter();
+        let own = window.flat_map(|window| {
+            [
+                "--oversubscribe".into(),
+                format!("--oversubscribe-window={window}").into(),
+            ]
+        });
+        own.chain(self.registries.to_args()).collect()
+    }
 }
 
 /// Validates the flag before anything starts. Returns the text, which the agents parse themselves.
@@ -162,7 +178,7 @@ async fn run_cluster(args: &Args, layout: &UpDataDir, loaded: LoadedManifests) -
             resources: args.agent_resources.clone(),
             agent_timeout: args.agent_timeout.to_string(),
             task_ports: ports.task_ports(plan.agents.len()),
-            agent_flags: args.registries.to_args(),
+            agent_flags: args.agent_flags(),
         },
     );
     let session = UpSession {

@@ -10,6 +10,7 @@ mod allocate;
 mod observe;
 mod write_results;
 
+use crate::agent_groups::AgentGroupController;
 use crate::effect::{Effect, EventRecord, QueuedWrite, WriteLane, WriteTag};
 use crate::event::Event;
 use crate::explain::Explainer;
@@ -54,6 +55,7 @@ pub struct ControllerCore {
     /// Pending tasks.
     pub queue: SchedulingQueue,
     preemptor: Preemptor,
+    agent_groups: AgentGroupController,
     explainer: Explainer,
     placeholder_explainer: Explainer,
     restore_gate: RestoreGate,
@@ -82,6 +84,7 @@ impl ControllerCore {
             allocator: Allocator::new(settings.epoch, settings.run, settings.offer_timeout_ms),
             queue: SchedulingQueue::default(),
             preemptor: Preemptor::default(),
+            agent_groups: AgentGroupController::new(settings.epoch, settings.run),
             explainer: Explainer::default(),
             placeholder_explainer: Explainer::for_placeholders(),
             restore_gate: RestoreGate::new(settings.agent_timeout_ms),
@@ -165,6 +168,7 @@ impl ControllerCore {
 
         self.allocate(now_ms);
         let mut step = self.run_reconcilers(now_ms);
+        self.scale_groups(now_ms);
         self.explain(now_ms);
         let writes = self.recorder.flush(&self.cache, now_ms);
         self.push(writes);
@@ -179,6 +183,26 @@ impl ControllerCore {
         step
     }
 
+    /// Adds and removes the agents of groups. After a restore, it is not known yet what runs on them.
+    fn scale_groups(&mut self, now_ms: u64) {
+        if self.restore_gate.until_ms().is_some() {
+            return;
+        }
+        let waiting = (&self.queue, &self.preemptor);
+        let Some(pass) =
+            self.agent_groups
+                .run_pass(&self.cache, &mut self.allocator, waiting, now_ms)
+        else {
+            return;
+        };
+        self.push(pass.writes);
+        self.record_events(pass.records, now_ms);
+        if pass.has_new_notes {
+            self.explainer.invalidate();
+            self.placeholder_explainer.invalidate();
+        }
+    }
+
     fn explain(&mut self, now_ms: u64) {
         let [(writes, records), _] =
             [&mut self.explainer, &mut self.placeholder_explainer].map(|explainer| {
@@ -186,7 +210,7 @@ impl ControllerCore {
                 explainer.run_pass(
                     &self.cache,
                     &self.allocator,
-                    &self.preemptor,
+                    (&self.preemptor, self.agent_groups.notes()),
                     &self.queue,
                     now_ms,
                 )
@@ -248,7 +272,7 @@ impl ControllerCore {
             self.explainer.next_ms(&self.queue),
             self.placeholder_explainer.next_ms(&self.queue),
             self.recorder.next_ms(),
-            self.restore_gate.until_ms(),
+            self.restore_gate.until_ms().or(self.agent_groups.next_ms()),
         ];
         times.into_iter().flatten().min()
     }

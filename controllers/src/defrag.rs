@@ -236,6 +236,7 @@ impl<'a> DefragSearch<'a> {
             ports: &task.shape.ports,
             pool,
             pinned_agent: None,
+            is_in_gang: task.group.is_some(),
             pool_tolerations: cached.map_or(&[], |pool| &pool.tolerations),
             framework: self.cache.frameworks.get(&task.framework).map(|own| &**own),
             strategy: cached.map_or(Strategy::Spread, |pool| pool.placement),

@@ -26,7 +26,7 @@ use manifests::resources::Resources;
 pub(crate) use history::OfferHistory;
 pub(crate) use placeholders::DemandContext;
 pub(crate) use reservable::{leaves_guarantees, reserved_on};
-pub(crate) use reservation::{reservation_hold, reservation_owner};
+pub(crate) use reservation::{lacks_agents, next_agent, reservation_hold, reservation_owner};
 
 use self::reservation::ReservationWait;
 use crate::fairness::{FairShares, NextRequest};
@@ -201,6 +201,14 @@ impl Demands {
     #[must_use]
     pub(crate) fn source(&self, framework: &ObjectKey) -> Option<DemandSource> {
         self.entries.get(framework)?.source
+    }
+
+    /// Whether the framework has declined an offer that fits this placeholder, and has shown no new
+    /// need since. Another agent would be declined too.
+    #[must_use]
+    pub(crate) fn has_declined(&self, cache: &ObjectCache, task: &CachedTask) -> bool {
+        let demand = self.entries.get(&task.framework);
+        demand.is_some_and(|own| own.history.has_declined(cache, task))
     }
 
     /// Records why the owner's first placeholder waits.

@@ -45,6 +45,8 @@ pub enum WriteTag {
     Evict(ObjectKey),
     /// Writes a core/v1 Event: the uid of the involved object, and the reason.
     Event(String, &'static str),
+    /// Writes an AgentGroup, or one of its agents.
+    AgentGroup(ObjectRef),
     /// A reconciler's write: the reconciler's index, and the object concerned.
     Reconciler(usize, ObjectRef),
 }

@@ -15,6 +15,8 @@ mod obstacle_text;
 mod offered;
 mod quota;
 mod reasons;
+mod revocable;
+
 mod summary;
 mod volumes;
 

@@ -58,6 +58,8 @@ pub struct Ledger {
     accounts: InternedMap<ObjectName, AgentAccount>,
     total: ClusterTotal,
     free: ClusterTotal,
+    /// The number of agents that have revocable CPUs.
+    oversubscribed: usize,
     reserved: UnusedReservations,
     load_index: LoadIndex,
     journal: CapacityJournal,
@@ -99,13 +101,22 @@ impl Ledger {
         self.free.saturated()
     }
 
+    /// Whether any agent has revocable CPUs. They are in neither [`Self::total`] nor [`Self::free`],
+    /// so they count in no share and back no guarantee.
+    #[must_use]
+    pub(crate) fn has_revocable(&self) -> bool {
+        self.oversubscribed > 0
+    }
+
     /// Sets an agent's capacity. Also marks the agent as changed, so that pending tasks are checked
     /// against it again: the agent's attributes or taints may have changed too.
     pub fn set_capacity(&mut self, agent: &ObjectName, total: Resources) {
         let known = self.accounts.get(agent);
         let none = Resources::default();
-        self.total
-            .replace(known.map_or(&none, AgentAccount::total), &total);
+        let before = known.map_or(&none, AgentAccount::total);
+        self.oversubscribed = self.oversubscribed + usize::from(total.has_revocable())
+            - usize::from(before.has_revocable());
+        self.total.replace(before, &total);
         let node_ports = Arc::clone(&self.node_ports);
         self.update_account(agent, true, |account| {
             account.set_capacity(total, node_ports)

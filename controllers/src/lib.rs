@@ -51,6 +51,8 @@ pub mod defrag;
 
 mod offers;
 
+mod agent_groups;
+
 mod explain;
 
 pub mod evict;

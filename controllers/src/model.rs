@@ -28,7 +28,7 @@ pub(crate) use key::CacheKey;
 pub use key::{ObjectKey, ObjectName};
 pub use namespace_contents::NamespaceContents;
 pub(crate) use namespace_contents::RemainingObjects;
-pub use object::{CachedAgent, CachedPool};
+pub use object::{CachedAgent, CachedPool, GroupHost};
 pub(crate) use object::{
     CachedGroup, CachedMeta, CachedOffer, CachedReservation, CachedVolume, ReservationHold,
     ReservedParts,

@@ -21,6 +21,8 @@ mod observe;
 
 mod pending_bindings;
 mod placeholders;
+mod retiring;
+mod revocable;
 mod round;
 mod shared;
 mod volumes;
@@ -38,7 +40,7 @@ use self::externals::ExternalOfferState;
 use crate::demand::Demands;
 use crate::fairness::Shares;
 use crate::ledger::{ChargeOwner, ChargeTarget, Ledger, split_by_source};
-use crate::model::{ObjectKey, ReservedParts};
+use crate::model::{ObjectKey, ObjectName, ReservedParts};
 use crate::soft_holds::{GuaranteeHolds, StarvationHolds};
 use crate::tracked_offers::{OfferIndex, OfferState, TrackedOffer};
 
@@ -68,6 +70,8 @@ pub struct Allocator {
     backoff_until: BTreeMap<ObjectKey, u64>,
     /// What external frameworks and reservations wait for.
     pub(crate) demands: Demands,
+    /// Agents that their groups are about to remove. They are closed, like cordoned ones.
+    retiring: BTreeSet<ObjectName>,
     /// Finished offers whose deletion was rejected, and when to retry it.
     removal_retries: BTreeMap<ObjectKey, u64>,
     /// Accepted offers whose tasks have changed since the last step.

@@ -44,6 +44,9 @@ pub struct BindingBody {
     /// The reservation whose resources the task uses, as `namespace/name`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reservation: Option<String>,
+    /// Whether its CPUs are revocable ones.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) revocable: bool,
     /// The host ports that the task gets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ports: Option<String>,
@@ -114,6 +117,7 @@ mod tests {
     #[test]
     fn a_binding_has_only_the_fields_that_are_set() {
         let body = BindingBody {
+            revocable: false,
             agent: "a1".into(),
             pool: Some("p".into()),
             reservation: None,

@@ -1,6 +1,7 @@
 //! Placement: whether a request fits on an agent, from which reservation, and which agent is best.
 //! It is read-only, and independent of queues and fair sharing.
 
+mod borrowed;
 mod choose;
 mod claims;
 mod colocated;
@@ -45,6 +46,8 @@ pub(crate) struct PlacementRequest<'a> {
     pub framework: Option<&'a CachedFramework>,
     /// If set, the only agent allowed.
     pub pinned_agent: Option<&'a ObjectName>,
+    /// Whether other tasks of its gang may run on other agents.
+    pub is_in_gang: bool,
     /// How to choose among the agents that fit.
     pub strategy: Strategy,
     /// Expected run time, if known.
@@ -282,6 +285,7 @@ pub(crate) fn check_suitability(
     let claims = request.shapes.iter().flat_map(|shape| shape.claims());
     claims::check(claims, agent, account)?;
     check_agent_properties(agent, request)?;
+    borrowed::check(agent, request)?;
     if !request.ports.fixed.is_empty() || !request.resources.ports().is_empty() {
         let named = request.ports.fixed.union(request.resources.ports());
         let taken = named.intersection(account.node_ports());

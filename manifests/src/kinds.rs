@@ -28,6 +28,8 @@ pub(crate) mod offer;
 
 pub mod agent;
 
+pub mod agent_group;
+
 pub(crate) mod ability;
 
 pub mod pod_network;
@@ -52,6 +54,7 @@ pub use agent::{
     Afterwards, Agent, AgentPhase, AgentSpec, AgentStatus, Drain, HostDescription, Maintenance,
     OUT_OF_SERVICE_TAINT, Reserved,
 };
+pub use agent_group::AgentGroup;
 pub use constraint::{Constraint, ConstraintOperator, HOST_TOPOLOGY_KEYS, HOSTNAME_ATTRIBUTE};
 pub use container::{Network, SandboxVolume, Security, TaskDnsPolicy, Volume};
 pub use csi::{CsiPlugin, CsiVolumeSpec, CsiVolumeStatus};
@@ -127,6 +130,7 @@ pub const KINDS: &[StoaKindInfo] = &[
         ..StoaKindInfo::new("Agent", Agent::crd)
     },
     StoaKindInfo::new("Revocation", Revocation::crd),
+    StoaKindInfo::new("AgentGroup", AgentGroup::crd),
     StoaKindInfo::new("PodNetwork", pod_network::PodNetwork::crd),
     StoaKindInfo::new("PodBlock", pod_network::PodBlock::crd),
     StoaKindInfo {

@@ -24,6 +24,10 @@ pub use scalar_map::ScalarMap;
 /// CPU cores.
 pub const CPUS: &str = "cpus";
 
+/// CPUs that other tasks have requested and leave idle, as the allocator accounts for them. Nothing
+/// requests them by this name. Only a pool's limits may list it.
+pub const REVOCABLE_CPUS: &str = "stoa.dev/revocable-cpus";
+
 /// Memory, in bytes.
 pub const MEM: &str = "mem";
 

@@ -213,8 +213,10 @@ fn matches_taint(toleration: &Toleration, taint: &Taint) -> bool {
     let [key, effect, value] = [&toleration.key, &toleration.effect, &toleration.value]
         .map(|text| text.as_deref().unwrap_or_default());
     let exists = toleration.operator.as_deref() == Some("Exists");
+    // Another cluster can read what runs there, so a toleration of all taints does not cover that.
+    let is_any = exists && key.is_empty() && taint.key != crate::kinds::agent_group::BORROWED;
     (effect.is_empty() || effect == taint.effect)
-        && (key == taint.key || exists && key.is_empty())
+        && (key == taint.key || is_any)
         && (exists || value == taint.value.as_deref().unwrap_or_default())
 }
 

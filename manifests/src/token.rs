@@ -1,7 +1,8 @@
 //! Join tokens: `stoa.<role>.<expiry>.<nonce>.<mac>.<hash of the CA certificate>`.
 //!
 //! The servers verify the expiry and the MAC. The joining host uses the last part: it sends the
-//! token only to a server whose chain ends in a CA certificate with this SHA-256.
+//! token only to a server whose chain ends in a CA certificate with this SHA-256. The token of an
+//! AgentGroup's host ends with `.<agent>`. It admits only that agent, and only one key.
 
 use std::fmt;
 
@@ -46,6 +47,8 @@ pub struct JoinToken {
     pub mac: String,
     /// Hexadecimal SHA-256 of the CA certificate (DER).
     pub ca_hash: String,
+    /// The only agent that may join with it, if it names one.
+    pub agent: Option<String>,
 }
 
 /// Why a string is not a valid join token.
@@ -73,10 +76,15 @@ impl JoinToken {
     /// # Errors
     /// The token is malformed.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let parts: Vec<&str> = text.trim().split('.').collect();
-        let ["stoa", role, expiry, nonce, mac, ca_hash] = parts[..] else {
+        let parts: Vec<&str> = text.trim().splitn(7, '.').collect();
+        let ["stoa", role, expiry, nonce, mac, ca_hash, ref agent @ ..] = parts[..] else {
             return Err(TokenError::Malformed);
         };
+        let agent = agent.first().copied();
+        if agent.is_some_and(|name| role != "agent" || crate::names::dns_subdomain(name).is_some())
+        {
+            return Err(TokenError::Malformed);
+        }
         for (part, length, name) in [
             (nonce, 16, "nonce"),
             (mac, 64, "signature"),
@@ -93,6 +101,7 @@ impl JoinToken {
             nonce: nonce.to_owned(),
             mac: mac.to_owned(),
             ca_hash: ca_hash.to_owned(),
+            agent: agent.map(str::to_owned),
         })
     }
 
@@ -106,6 +115,17 @@ impl JoinToken {
     /// Returns the part that the MAC covers.
     #[must_use]
     pub fn signed_part(&self) -> String {
+        self.prefix() + &self.suffix()
+    }
+
+    fn suffix(&self) -> String {
+        self.agent
+            .as_ref()
+            .map(|name| format!(".{name}"))
+            .unwrap_or_default()
+    }
+
+    fn prefix(&self) -> String {
         format!(
             "stoa.{}.{}.{}",
             self.role.as_str(),
@@ -117,7 +137,14 @@ impl JoinToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.signed_part(), self.mac, self.ca_hash)
+        write!(
+            f,
+            "{}.{}.{}{}",
+            self.prefix(),
+            self.mac,
+            self.ca_hash,
+            self.suffix()
+        )
     }
 }
 
@@ -144,7 +171,7 @@ mod tests {
         for (text, error) in [
             (String::new(), TokenError::Malformed),
             (good.replace("stoa", "sota"), TokenError::Malformed),
-            (format!("{good}.x"), TokenError::Malformed),
+            (format!("{good}.x.y"), TokenError::Malformed),
             (good.replace("agent", "king"), TokenError::Role),
             (good.replace("1700000000", "soon"), TokenError::Expiry),
             (good.replace(nonce, "0123"), TokenError::Hex("nonce")),

@@ -8,6 +8,8 @@ pub mod base64;
 
 mod warnings;
 
+mod agent_group;
+
 mod demand;
 
 mod revocation;
@@ -39,7 +41,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::duration::Span;
-use crate::resources::{Milli, PORTS, ResourceList, Resources, canonical};
+use crate::resources::{Milli, PORTS, REVOCABLE_CPUS, ResourceList, Resources, canonical};
 use crate::schema::{self, FieldError};
 use crate::storage::VOLUME_NAMESPACE;
 
@@ -113,6 +115,7 @@ fn run(kind: &str, object: &Value) -> SemanticValidator {
         "Reservation" => check.reservation(&spec),
         "Volume" => check.volume_object(&root, &spec),
         "Revocation" => check.revocation(&spec),
+        "AgentGroup" => check.agent_group(&root, &spec),
         "Offer" => {
             check.resources(&spec.field("resources"));
         }
@@ -120,6 +123,7 @@ fn run(kind: &str, object: &Value) -> SemanticValidator {
             // An agent of Stoa 0.1 may report its GPUs under two names.
             check.amounts(&root.field("status").field("capacity"));
             check.amounts(&root.field("status").field("allocatable"));
+            check.amounts(&root.field("status").field("revocable"));
             check.agent(&spec);
         }
         _ => {}
@@ -295,13 +299,7 @@ impl SemanticValidator {
 
     fn agent(&mut self, spec: &ValueAtPath<'_>) {
         self.duration(&spec.field("drain").field("deadline"));
-        for taint in spec.field("taints").items() {
-            let effect = taint.field("effect");
-            let known = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
-            if effect.text().is_some_and(|effect| !known.contains(&effect)) {
-                self.invalid(&effect, "write NoSchedule, PreferNoSchedule or NoExecute");
-            }
-        }
+        self.taints(&spec.field("taints"));
         for window in spec.field("maintenance").items() {
             let until = window.field("until");
             let time =
@@ -365,6 +363,10 @@ impl SemanticValidator {
         let names: ResourceList = keys.map(|(key, _)| (key, 0)).collect();
         for problem in names.duplicate_names() {
             self.invalid(&list.field(&problem.key), &problem.message);
+        }
+        if amounts.has_revocable() && !list.path.ends_with("quota.limits") {
+            let reason = "cannot be requested, reserved or guaranteed; request cpus, and make the task revocable";
+            self.invalid(&list.field(REVOCABLE_CPUS), reason);
         }
         Some(amounts)
     }

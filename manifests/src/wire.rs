@@ -183,6 +183,9 @@ pub struct KnownRun {
     /// The pool that is charged, if it is not the framework's default pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
+    /// True if it runs on revocable CPUs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revocable: bool,
 }
 
 /// The response to an [`AgentInventory`].

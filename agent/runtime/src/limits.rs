@@ -19,6 +19,9 @@ pub(crate) const CONTAINER_CGROUP_PREFIX: &str = "container-";
 pub struct CgroupLimits {
     /// The CPU share under contention, in millicores.
     pub cpu_request: u64,
+    /// Whether the cgroup runs only while no sibling wants the CPU. It then has no share.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_idle: bool,
     /// The hard CPU limit, in millicores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_limit: Option<u64>,
@@ -227,8 +230,26 @@ fn quota_us(limit: u64) -> u64 {
     (limit.saturating_mul(PERIOD_US) / 1_000).max(QUOTA_MIN_US)
 }
 
+/// Returns the settings of a cgroup's CPU weight. An idle cgroup gets the least weight too, for
+/// kernels before 5.15. Later ones reject a weight once the cgroup is idle.
+fn cpu_weight(
+    limits: &CgroupLimits,
+    file: &'static str,
+    of_shares: fn(u64) -> u64,
+) -> Vec<CgroupSetting> {
+    if !limits.is_idle {
+        return vec![required(file, of_shares(shares(limits)).to_string())];
+    }
+    let optional = |(file, value): (_, u64)| CgroupSetting {
+        file,
+        value: value.to_string(),
+        required: false,
+    };
+    [(file, of_shares(2)), ("cpu.idle", 1)].map(optional).into()
+}
+
 fn cpu_v1(limits: &CgroupLimits) -> Vec<CgroupSetting> {
-    let mut files = vec![required("cpu.shares", shares(limits).to_string())];
+    let mut files = cpu_weight(limits, "cpu.shares", |shares| shares);
     if let Some(limit) = limits.cpu_limit {
         files.push(required("cpu.cfs_period_us", PERIOD_US.to_string()));
         files.push(required("cpu.cfs_quota_us", quota_us(limit).to_string()));
@@ -245,7 +266,7 @@ fn weight(shares: u64) -> u64 {
 }
 
 fn cpu_v2(limits: &CgroupLimits) -> Vec<CgroupSetting> {
-    let mut files = vec![required("cpu.weight", weight(shares(limits)).to_string())];
+    let mut files = cpu_weight(limits, "cpu.weight", weight);
     if let Some(limit) = limits.cpu_limit {
         files.push(required(
             "cpu.max",

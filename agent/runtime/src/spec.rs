@@ -7,7 +7,7 @@ mod parent;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use manifests::kinds::{PodSettings, RestartPolicy, Task, Uri};
+use manifests::kinds::{PodSettings, RestartPolicy, Task, TaskStatus, Uri};
 use manifests::resources::{DISK, ResourceList, Resources};
 use serde::{Deserialize, Serialize};
 
@@ -227,6 +227,10 @@ impl RunSpec {
             Some(_) => CgroupLimits::for_pod(&request, &limits),
             None => CgroupLimits::new(&request, &limits, pids_max),
         };
+        spec.limits.is_idle = task
+            .status
+            .as_ref()
+            .is_some_and(TaskStatus::has_revocable_cpus);
         spec.files = FetchSpec::new(task, &request, &limits);
         let grace = task.spec.kill_policy.as_ref();
         let grace = grace.and_then(|policy| policy.grace_period);

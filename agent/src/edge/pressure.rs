@@ -3,6 +3,7 @@
 
 mod evictor;
 mod files;
+mod idle_cpus;
 mod report;
 mod usage;
 
@@ -43,6 +44,8 @@ pub(crate) struct PressureMonitor {
     pub(crate) min_free: DiskThreshold,
     pub(crate) limits: AllocatableLimits,
     pub(crate) evictor: Arc<RunEvictor>,
+    /// `Options::oversubscription_window`.
+    pub(crate) oversubscription_window: Option<Duration>,
 }
 
 impl PressureMonitor {
@@ -53,8 +56,9 @@ impl PressureMonitor {
             self.limits.cgroups(),
             NamespacePidLimit::new(self.limits.pids_max),
         );
-        let evictor = self.evictor.clone();
+        let (evictor, window) = (self.evictor.clone(), self.oversubscription_window);
         tokio::select! {
+            () = idle_cpus::run(&evictor, window, &client, &agent) => {}
             () = report_conditions(&client, &agent, memory.subscribe()) => {}
             () = report_conditions(&client, &agent, pids.subscribe()) => {}
             () = evictor.enforce_disk_limits() => {}

@@ -3,6 +3,7 @@
 
 mod effects;
 mod enrol;
+mod error;
 mod main_loop;
 mod setup;
 mod shutdown;
@@ -10,10 +11,9 @@ mod slots;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use client::{JoinError, SharedServerList};
+use client::SharedServerList;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use manifests::resources::{DISK, Resources};
@@ -31,6 +31,7 @@ use tracing::info;
 
 use self::effects::EffectRunner;
 use self::enrol::Enrolment;
+pub use self::error::{AgentRunError, AgentStartError};
 use self::main_loop::run_main_loop;
 pub(super) use self::setup::cgroup_suffix;
 use self::shutdown::AgentShutdown;
@@ -54,64 +55,6 @@ use super::volume::{self, LazyClient};
 use super::{http, lifecycle};
 use crate::options::Options;
 use crate::task::{Event, RunState, StatusReport, TaskManager, TaskManagerSettings};
-
-/// An error that prevents an agent from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum AgentStartError {
-    /// An option is invalid.
-    #[error("{0}")]
-    Option(String),
-    /// The data directory cannot be used.
-    #[error("cannot use the data directory {}", path.display())]
-    DataDir {
-        /// The data directory.
-        path: PathBuf,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
-    /// Another agent has locked the data directory.
-    #[error("another agent is running with the data directory {}", path.display())]
-    Locked {
-        /// The data directory.
-        path: PathBuf,
-    },
-    /// A listening socket cannot be bound.
-    #[error("cannot listen on {address}")]
-    Listen {
-        /// The address to bind.
-        address: SocketAddr,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
-}
-
-/// An error that stops a running agent.
-#[derive(Debug, thiserror::Error)]
-pub enum AgentRunError {
-    /// The agent has neither a certificate nor a join token.
-    #[error("this agent has not joined yet: start it with a join token")]
-    NoToken,
-    /// Joining the cluster failed.
-    #[error("cannot join the cluster")]
-    Join(#[source] JoinError),
-    /// The agent's key or certificate is unusable.
-    #[error("cannot use the key and certificates in {}", path.display())]
-    Identity {
-        /// The directory that contains the key and the certificates.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// TLS cannot be set up.
-    #[error("cannot set up TLS")]
-    Tls(#[from] rustls::Error),
-    /// The runs on disk cannot be recovered.
-    #[error("cannot recover the runs on disk")]
-    Recover(#[source] io::Error),
-    /// A background task of the agent exited unexpectedly.
-    #[error("an agent component exited unexpectedly: {0}")]
-    Component(String),
-}
 
 /// An initialized agent that is ready to run.
 #[derive(Debug)]
@@ -249,7 +192,7 @@ impl Service {
 
             let streams = Arc::<ExecutorStreams>::default();
             let client = LazyClient::default();
-            let pressure = self.limit_runs(&cgroups, &events, &client);
+            let pressure = self.limit_runs(&cgroups, &events, &client)?;
             let preparer = Arc::new(self.open_preparer(&events, &client)?);
             let shutdown = AgentShutdown::new(
                 &self.options,
@@ -427,9 +370,8 @@ impl Service {
         tasks.spawn(heartbeat::run(
             api, agent, servers, uploader, outputs, exchange, period_ms,
         ));
-        tasks.spawn(Box::pin(
-            preparer.services.clone().run(client.clone(), routing),
-        ));
+        let services = Box::pin(preparer.services.clone().run(client.clone(), routing));
+        (!self.options.is_borrowed).then(|| tasks.spawn(services));
         let subscribers = TaskSubscribers {
             runs: events.clone(),
             executors: executor_events.clone(),

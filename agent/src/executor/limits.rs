@@ -1,5 +1,6 @@
 //! The cgroup limits of a custom executor, whose tasks run inside its cgroups.
 
+use manifests::kinds::TaskStatus;
 use manifests::resources::{CPUS, MEM};
 use runtime::CgroupLimits;
 
@@ -25,7 +26,14 @@ impl ResourceShare {
             limit.is_some_and(|limit| limit["value"].as_f64().is_none_or(|own| own >= f64::MAX))
         };
         Self {
-            limits: CgroupLimits::new(&request, &limits, 0),
+            limits: CgroupLimits {
+                is_idle: object
+                    .task
+                    .status
+                    .as_ref()
+                    .is_some_and(TaskStatus::has_revocable_cpus),
+                ..CgroupLimits::new(&request, &limits, 0)
+            },
             has_infinite_cpu: is_infinite(CPUS),
             has_infinite_memory: is_infinite(MEM),
         }
@@ -45,6 +53,7 @@ impl ResourceShare {
         let limits_memory = self.limits.memory_bytes.is_some()
             && !all.iter().any(|share| share.has_infinite_memory);
         CgroupLimits {
+            is_idle: self.limits.is_idle,
             cpu_request: sum(|own| own.cpu_request),
             cpu_limit: limits_cpu.then(|| sum(|own| own.cpu_limit.unwrap_or(own.cpu_request))),
             memory_bytes: limits_memory.then(|| sum(|own| own.memory_bytes.unwrap_or(0))),

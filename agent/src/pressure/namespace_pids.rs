@@ -85,6 +85,7 @@ mod tests {
                 is_critical: namespace == "kube-system",
                 namespace: namespace.to_owned(),
                 pool: None,
+                is_revocable: false,
             },
             is_executor: false,
             memory: UsageAndRequest::default(),

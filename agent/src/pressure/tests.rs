@@ -42,7 +42,7 @@ fn id(name: &str) -> RunId {
 }
 
 /// A run that requested 64 MiB and half a CPU.
-fn run(name: &str, priority: i32, memory_mib: u64, cpu: u64) -> RunPressureUsage {
+pub(crate) fn run(name: &str, priority: i32, memory_mib: u64, cpu: u64) -> RunPressureUsage {
     RunPressureUsage {
         id: id(name),
         priority,

@@ -39,6 +39,10 @@ pub const ANONYMOUS: &str = "system:anonymous";
 /// Group of agents.
 pub const AGENTS: &str = "stoa:agents";
 
+/// Group of the agents of AgentGroups, whose certificates are valid only while their Agent exists.
+/// They are in [`AGENTS`] too.
+pub const PROVISIONED_AGENTS: &str = "stoa:provisioned-agents";
+
 /// Group of clients that authenticate with a join token.
 pub const JOINERS: &str = "stoa:joiners";
 

@@ -174,6 +174,7 @@ fn roles() -> Vec<Value> {
     ];
     roles.extend(system_roles());
     roles.extend(extensions::cluster_roles());
+    roles.push(role("stoa:provisioner", &[], &provisioner_rules()));
     roles.push(role(MESOS, &[], &framework_rules()));
     let host = [AGENT_USERS, CAPABILITIES, HOST_PATHS, PRIVILEGED];
     let host = rule(&["stoa.dev"], &host, &["use"]);
@@ -182,6 +183,19 @@ fn roles() -> Vec<Value> {
     let storage = rule(&[""], &["configmaps"], &verbs);
     roles.push(role(MESOS_STORAGE, &[], &[storage]));
     roles
+}
+
+/// The rules for `stoa provision`. The tokens that it gets admit no server.
+fn provisioner_rules() -> Vec<Value> {
+    vec![
+        rule(&["stoa.dev"], &["agentgroups", "agents"], READ),
+        rule(
+            &["stoa.dev"],
+            &["agentgroups/status", "agents", "agents/status"],
+            &["patch"],
+        ),
+        rule(&["stoa.dev"], &["agents/token"], &["create"]),
+    ]
 }
 
 /// The rules for unauthenticated Mesos clients: running frameworks and nothing else.

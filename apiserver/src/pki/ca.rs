@@ -32,6 +32,8 @@ pub enum CertSubject {
     Agent(String),
     /// The replica of this name.
     Server(String),
+    /// An agent of an AgentGroup, by name.
+    ProvisionedAgent(String),
 }
 
 /// What a certificate may be used for.
@@ -50,6 +52,12 @@ impl CertSubject {
             CertSubject::Agent(name) => {
                 (format!("stoa:agent:{name}"), AGENTS, CertUsage::Both, name)
             }
+            CertSubject::ProvisionedAgent(name) => (
+                format!("stoa:agent:{name}"),
+                objects::user::PROVISIONED_AGENTS,
+                CertUsage::Both,
+                name,
+            ),
             CertSubject::Server(name) => (
                 format!("stoa:server:{name}"),
                 SERVERS,
@@ -289,9 +297,14 @@ impl ClusterCa {
     /// Issues a join token for a role and a validity period. `random` distinguishes tokens issued
     /// in the same second.
     #[must_use]
-    pub fn issue_token(
+    pub fn issue_token(&self, role: JoinRole, period: (u64, u64), random: u32) -> String {
+        self.issue_token_for((role, None), period, random)
+    }
+
+    /// Like [`Self::issue_token`], and limits the token to one agent if that is given.
+    pub(crate) fn issue_token_for(
         &self,
-        role: JoinRole,
+        (role, agent): (JoinRole, Option<&str>),
         (now_s, expires_s): (u64, u64),
         random: u32,
     ) -> String {
@@ -302,6 +315,7 @@ impl ClusterCa {
             nonce: format!("{made_s:08x}{random:08x}"),
             mac: String::new(),
             ca_hash: self.hash.clone(),
+            agent: agent.map(str::to_owned),
         };
         token.mac = hex(hmac::sign(&self.mac, token.signed_part().as_bytes()).as_ref());
         token.to_string()

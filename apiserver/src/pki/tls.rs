@@ -67,9 +67,16 @@ pub(crate) fn user_of(certificate: &CertificateDer<'_>) -> Option<User> {
     let subject = parsed.subject();
     let name = subject.iter_common_name().next()?.as_str().ok()?;
     let groups = subject.iter_organization().filter_map(|o| o.as_str().ok());
+    let mut groups: Vec<String> = groups.map(str::to_owned).collect();
+    if groups
+        .iter()
+        .any(|group| group == objects::user::PROVISIONED_AGENTS)
+    {
+        groups.push(objects::user::AGENTS.to_owned());
+    }
     Some(User {
         name: name.to_owned(),
-        groups: groups.map(str::to_owned).collect(),
+        groups,
         ..User::default()
     })
 }

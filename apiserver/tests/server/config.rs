@@ -288,5 +288,9 @@ async fn agents_read_only_the_certificates_that_ingresses_name() {
     assert_eq!(fetch("a1", wanted).await, (200, expected));
     assert_eq!(fetch("a2", json!([cert])).await.0, 403);
     assert_eq!(fetch("a1", json!(vec![cert; 129])).await.0, 400);
+    let spec = json!({"taints": [{"key": "stoa.dev/borrowed", "effect": "NoSchedule"}]});
+    let borrowed = json!({"metadata": {"name": "a1"}, "spec": spec});
+    create(&admin, "/apis/stoa.dev/v1/agents", &borrowed).await;
+    assert_eq!(fetch("a1", json!([])).await.0, 403);
     server.stop().await;
 }

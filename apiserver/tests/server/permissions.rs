@@ -19,7 +19,7 @@ const SELF_RESOURCES: [&str; 4] = [
 ];
 
 /// Stoa's own endpoints, which discovery does not list.
-const EXTRAS: [(&str, &str); 28] = [
+const EXTRAS: [(&str, &str); 29] = [
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/exec"),
     ("POST", "/apis/stoa.dev/v1/namespaces/b/tasks/x/attach"),
     ("GET", "/apis/stoa.dev/v1/namespaces/b/tasks/x/portforward"),
@@ -38,6 +38,7 @@ const EXTRAS: [(&str, &str); 28] = [
     ("POST", "/apis/stoa.dev/v1/agents/a1/heartbeat"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/config"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/ingresssecrets"),
+    ("POST", "/apis/stoa.dev/v1/agents/a1/token"),
     ("POST", "/apis/stoa.dev/v1/agents/a1/csi"),
     ("GET", "/apis/stoa.dev/v1/heartbeats"),
     ("GET", "/apis/stoa.dev/v1/members"),

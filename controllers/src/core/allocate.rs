@@ -112,6 +112,7 @@ impl ControllerCore {
         };
         for delta in demands.update(&mut context) {
             *dirty = true;
+            self.agent_groups.invalidate();
             self.placeholder_explainer
                 .observe(&CacheChange::Task(delta), now_ms);
         }

@@ -38,6 +38,9 @@ impl ControllerCore {
                 self.preemptor.on_eviction_rejected(task);
             }
             WriteTag::Evict(_) => {}
+            WriteTag::AgentGroup(about) => {
+                self.agent_groups.on_write_result(about, &result, now_ms)
+            }
             WriteTag::Reconciler(index, about) => {
                 if let Err(rejection) = &result {
                     let (code, message) = (rejection.code, &rejection.message);

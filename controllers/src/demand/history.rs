@@ -212,9 +212,7 @@ impl OfferHistory {
             .as_ref()
             .and_then(|key| cache.tasks.get(key));
         let executor = executor.map(|executor| executor.charged_resources());
-        Some(sum_scalars(
-            executor.into_iter().chain([launch.size.as_ref()?]),
-        ))
+        Some(sum_scalars(executor.into_iter().chain([launch.size.as_ref()?])).into_regular())
     }
 
     /// Records how an offer ended. Its decline filter lasts until `filter_until_ms`.

@@ -255,9 +255,7 @@ impl Inference<'_> {
         if size == task.shape.resources {
             return Arc::clone(task);
         }
-        let mut larger = CachedTask::clone(task);
-        Arc::make_mut(&mut larger.shape).resources = size;
-        Arc::new(larger)
+        task.with_request(size)
     }
 
     fn offered(&self) -> Resources {

@@ -14,8 +14,8 @@ use super::placeholders::{DemandView, Wanted, template};
 use super::{Demands, leaves_guarantees, reserved_on};
 use crate::ledger::{Ledger, is_within, self_and_ancestors};
 use crate::model::{
-    Cacheable, CachedFramework, CachedReservation, ObjectKey, ObjectName, ReservationHold,
-    sum_scalars,
+    Cacheable, CachedFramework, CachedReservation, CachedTask, ObjectKey, ObjectName,
+    ReservationHold, sum_scalars,
 };
 use crate::preempt::may_preempt;
 use crate::select::is_critical_daemon;
@@ -52,7 +52,7 @@ pub(crate) fn reservation_hold(owner: &ObjectKey) -> ObjectKey {
 
 /// Whether the reservation waits for unreserved capacity. A new one is first left to the
 /// reconciler, which binds it at once if capacity is free.
-pub(super) fn lacks_agents(reservation: &CachedReservation) -> bool {
+pub(crate) fn lacks_agents(reservation: &CachedReservation) -> bool {
     reservation.status.phase.is_some()
         && reservation.status.agents.len() < reservation.count
         && reservation.parent.is_none()
@@ -74,6 +74,33 @@ pub(super) fn framework(owner: &ObjectKey, reservation: &CachedReservation) -> C
         key: owner.clone(),
         ..CachedFramework::parse(kinds::Framework::new("", spec), 0)
     }
+}
+
+fn constraint(attribute: &str, operator: ConstraintOperator, values: Vec<String>) -> Constraint {
+    Constraint {
+        attribute: attribute.to_owned(),
+        operator,
+        values,
+    }
+}
+
+/// Returns what the reservation requires of a further agent.
+fn agent_constraints(reservation: &CachedReservation) -> Vec<Constraint> {
+    let attributes = reservation.attributes.iter();
+    let selected = attributes
+        .map(|(name, value)| constraint(name, ConstraintOperator::In, vec![value.clone()]));
+    let chosen = Some(&reservation.status.agents).filter(|agents| !agents.is_empty());
+    let others =
+        chosen.map(|agents| constraint("agent", ConstraintOperator::NotIn, agents.clone()));
+    selected.chain(others).collect()
+}
+
+/// Returns a task that stands for the reservation on any further agent, even if none suits it yet.
+pub(crate) fn next_agent(reservation: &CachedReservation) -> CachedTask {
+    let mut task = template(reservation.resources.clone());
+    Arc::make_mut(&mut task.shape).constraints = agent_constraints(reservation);
+    task.framework = reservation_owner(&reservation.key);
+    task
 }
 
 impl Demands {
@@ -138,22 +165,7 @@ impl ReservationWait {
         {
             return Wanted::default();
         }
-        let constraint = |attribute: &str, operator, values| Constraint {
-            attribute: attribute.to_owned(),
-            operator,
-            values,
-        };
-        let attributes = reservation.attributes.iter();
-        let mut constraints: Vec<Constraint> = attributes
-            .map(|(name, value)| constraint(name, ConstraintOperator::In, vec![value.clone()]))
-            .collect();
-        if !reservation.status.agents.is_empty() {
-            constraints.push(constraint(
-                "agent",
-                ConstraintOperator::NotIn,
-                reservation.status.agents.clone(),
-            ));
-        }
+        let mut constraints = agent_constraints(reservation);
         let mut size = reservation.resources.clone();
         if reservation.exclusive {
             let Some((agent, whole)) = self.choose_agent(view, reservation, &constraints) else {
@@ -213,13 +225,20 @@ impl ReservationWait {
                 .with_only(staying.into_iter().map(Arc::as_ref))
                 .uncharged();
             let is_suitable = account.is_open()
+                && !agent.is_borrowed()
                 && account.holds().values().all(|held| held.pool.is_empty())
                 && constraints
                     .iter()
                     .all(|one| one.is_satisfied_by(name, &agent.attributes))
                 && whole.contains(&reservation.resources);
             let is_stuck = !evicts && leaving.iter().any(|task| task.is_service);
-            is_suitable.then(|| (is_stuck, name.clone(), whole.without_ports()))
+            is_suitable.then(|| {
+                (
+                    is_stuck,
+                    name.clone(),
+                    whole.without_ports().without_revocable(),
+                )
+            })
         });
         let mut candidates = candidates.peekable();
         let first = candidates.peek().cloned();

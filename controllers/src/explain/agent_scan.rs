@@ -119,6 +119,7 @@ impl ClosestAgent {
             | Obstacle::UnreachableClaim(_)
             | Obstacle::MissingCsiDriver(_)
             | Obstacle::NodePort(_)
+            | Obstacle::Borrowed(_)
             | Obstacle::NotOffered(_) => AgentRemedy::Properties,
         };
         let has = if remedy >= AgentRemedy::Size {

@@ -13,6 +13,7 @@ use manifests::explain::Explanation;
 use super::agent_scan::AgentScan;
 use super::class_explanations::{ClassExplanations, ClassKey, matches_class};
 use super::reasons::{self, Precheck};
+use crate::agent_groups::ScalingNotes;
 use crate::effect::{EventRecord, QueuedWrite};
 use crate::model::{CachedTask, ObjectKey};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta};
@@ -96,6 +97,7 @@ pub(super) struct ExplainContext<'a> {
     pub(super) cache: &'a ObjectCache,
     pub(super) allocator: &'a Allocator,
     pub(super) preemptor: &'a Preemptor,
+    pub(super) scaling: &'a ScalingNotes,
     pub(super) queue: &'a SchedulingQueue,
     pub(super) now_ms: u64,
 }
@@ -160,8 +162,14 @@ impl Explainer {
     /// Handles a cache change, which may add or remove a pending task, or invalidate explanations.
     pub(crate) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
         let CacheChange::Task(delta) = change else {
-            // Leases and namespaces are written constantly and do not affect placement.
-            let is_idle = matches!(change, CacheChange::Lease(_) | CacheChange::Namespace(_));
+            // These are written constantly and do not affect placement.
+            let is_idle = matches!(
+                change,
+                CacheChange::Lease(_)
+                    | CacheChange::Namespace(_)
+                    | CacheChange::AgentGroup(_)
+                    | CacheChange::DaemonSet(_)
+            );
             self.changes +=
                 u64::from(!is_idle || change.alters_pool_access() || change.alters_topology());
             return;
@@ -229,7 +237,7 @@ impl Explainer {
         &mut self,
         cache: &ObjectCache,
         allocator: &Allocator,
-        preemptor: &Preemptor,
+        (preemptor, scaling): (&Preemptor, &ScalingNotes),
         queue: &SchedulingQueue,
         now_ms: u64,
     ) -> (Vec<QueuedWrite>, Vec<EventRecord>) {
@@ -241,6 +249,7 @@ impl Explainer {
             cache,
             allocator,
             preemptor,
+            scaling,
             queue,
             now_ms,
         };

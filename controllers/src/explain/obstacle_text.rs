@@ -30,6 +30,10 @@ pub(super) fn describe_obstacle(
         PlacementObstacle::Closed if agent.drain.is_some() => {
             (Cause::Cordoned, "is being drained".to_owned())
         }
+        PlacementObstacle::Closed if agent.member.is_some() && !agent.unschedulable => (
+            Cause::Cordoned,
+            "is being removed from its group".to_owned(),
+        ),
         PlacementObstacle::Closed => (Cause::Cordoned, "is cordoned".to_owned()),
         _ if obstacle.is_agent_condition() => (Cause::AgentNotReady, text_of()),
         PlacementObstacle::TakesGuarantees => (Cause::Guaranteed, text_of()),
@@ -43,6 +47,7 @@ pub(super) fn describe_obstacle(
         | PlacementObstacle::MissingCsiDriver(_) => (Cause::Volume, text_of()),
         PlacementObstacle::Infeasible(_)
         | PlacementObstacle::NotOffered(_)
+        | PlacementObstacle::Borrowed(_)
         | PlacementObstacle::NodePort(_)
         | PlacementObstacle::InterTaskAffinity(_) => (Cause::Constraint, text_of()),
         PlacementObstacle::NoAddress(_) => (Cause::Insufficient, text_of()),

@@ -228,8 +228,10 @@ pub(super) fn explain_scan(
 ) -> Explanation {
     let (request, found) = scan.finish();
     let notes = volume_notes(view.cache, &request.unit);
+    let revocable = super::revocable::note(view, &request, work);
     let mut explanation = explain_result(view, class, (request, found), work);
-    explanation.notes.extend(notes);
+    explanation.notes.extend(notes.into_iter().chain(revocable));
+    view.scaling.add_to(class, &mut explanation);
     explanation
 }
 

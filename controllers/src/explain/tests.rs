@@ -76,7 +76,7 @@ impl ExplainerFixture {
         self.waits.run_pass(
             &self.cache,
             &self.allocator,
-            &self.preemptor,
+            (&self.preemptor, &Default::default()),
             &self.queue,
             self.now_ms,
         )

@@ -73,6 +73,23 @@ impl Shares {
         self.check_limits(pool, more, besides).is_ok()
     }
 
+    /// Whether the pool may allocate `more` after `planned`, which has an amount for each pool and
+    /// includes those of its descendants.
+    #[must_use]
+    pub(crate) fn within_limits_after(
+        &self,
+        pool: &str,
+        more: &Resources,
+        planned: &std::collections::BTreeMap<ObjectName, Resources>,
+    ) -> bool {
+        let besides = |level: &str, resource: &str| {
+            planned
+                .get(level)
+                .map_or(0, |all| all.get(resource).as_u128())
+        };
+        self.check_limits(pool, more, besides).is_ok()
+    }
+
     /// Returns by how much `more` would exceed the limits of the pool and of each ancestor, lowest
     /// first.
     #[must_use]

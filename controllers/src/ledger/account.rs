@@ -238,7 +238,7 @@ impl AgentAccount {
     /// Whether charges and reservations together exceed the capacity.
     #[must_use]
     pub(crate) fn is_overcommitted(&self) -> bool {
-        let charged = self.total_charged().without_ports();
+        let charged = self.total_charged().without_ports().without_revocable();
         let is_exceeded = |(key, held): (&ObjectKey, &ReservationHold)| {
             let used = self.charged(&Some(key.clone())).without_ports();
             !held.resources.contains(&used)

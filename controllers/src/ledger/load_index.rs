@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use manifests::resources::{GPUS, Ratio, Resources};
+use manifests::resources::{GPUS, REVOCABLE_CPUS, Ratio, Resources};
 
 use super::AgentAccount;
 use crate::model::InternedMap;
@@ -79,7 +79,7 @@ impl AgentLoad {
     /// Computes the load of an agent from its capacity and free resources.
     pub(super) fn new(total: &Resources, free: &Resources) -> Self {
         let mut max = Self::ZERO;
-        for (name, all) in total.scalars() {
+        for (name, all) in total.scalars().filter(|(name, _)| *name != REVOCABLE_CPUS) {
             let taken = all.saturating_sub(free.get(name)).as_u128();
             let Some(share) = Ratio::new(taken, all.as_u128()) else {
                 continue;

@@ -1,6 +1,6 @@
 //! `ClusterTotal`: the sum of scalar resources over many agents, updated incrementally.
 
-use manifests::resources::{Milli, Resources, ScalarMap};
+use manifests::resources::{Milli, REVOCABLE_CPUS, Resources, ScalarMap};
 
 /// The sum of scalar resources over many agents.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl ClusterTotal {
     }
 
     fn adjust(&mut self, name: &str, by: i128) {
-        if by == 0 {
+        if by == 0 || name == REVOCABLE_CPUS {
             return;
         }
         let sum = self.exact.get(name) + by;

@@ -3,8 +3,20 @@
 
 use manifests::resources::{Ranges, Resources};
 
-use super::{AgentAccount, ChargeOwner, ResourceSource, split_by_source};
+use super::{AgentAccount, ChargeOwner, Ledger, ResourceSource, split_by_source};
 use crate::model::{CachedTask, ObjectKey, ReservationHold, ReservedParts};
+
+impl Ledger {
+    /// Returns the account that a new agent with this capacity would have.
+    #[must_use]
+    pub(crate) fn new_account(&self, total: Resources) -> AgentAccount {
+        let mut account = AgentAccount::new(self.affinity.clone());
+        account.set_capacity(total, self.node_ports.clone());
+        account.set_open(true);
+        account.recompute_free();
+        account
+    }
+}
 
 impl AgentAccount {
     /// Returns a copy of the account without these tasks.

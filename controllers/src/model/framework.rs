@@ -94,6 +94,8 @@ pub struct OfferRequirements {
     pub total: Option<Resources>,
     /// Whether agents with GPUs may be offered.
     pub gpus: bool,
+    /// Whether revocable CPUs may be offered in any pool.
+    pub revocable: bool,
     /// If set, agents of other regions may not be offered.
     pub region: Option<String>,
     /// Whether offers may be shared with other frameworks that opt in.
@@ -216,6 +218,7 @@ impl OfferDemand {
                 pool_minimums: minimums.collect(),
                 total: (!demand.total.is_empty()).then(|| exact_resources(&demand.total)),
                 gpus: mesos.is_none_or(|info| has_capability(info, GPU_CAPABILITY)),
+                revocable: mesos.is_some_and(|info| has_capability(info, "REVOCABLE_RESOURCES")),
                 region: local.and_then(|connection| connection.region.clone()),
                 // The Mesos API cannot express an offer that another framework may accept.
                 shared: demand.shared && mesos.is_none(),

@@ -6,11 +6,11 @@ mod task;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::duration::Span;
 use manifests::kinds::{self, AbilitySet};
-use manifests::resources::{ResourceList, Resources, canonical};
+use manifests::resources::{CPUS, ResourceList, Resources, canonical};
 
 use super::{
     Cacheable, CachedAgent, CachedGroup, CachedMeta, CachedOffer, CachedPool, CachedReservation,
-    DeclaredTasks, ObjectKey, ObjectName, ReservedParts,
+    DeclaredTasks, GroupHost, ObjectKey, ObjectName, ReservedParts,
 };
 
 /// Mesos's default `refuse_seconds`, applied to the unused part of an offer.
@@ -111,6 +111,7 @@ impl Cacheable for CachedPool {
             preempts_for_share: kind.spec.fair_share_preemption,
             half_life_ms: kind.spec.usage_half_life.map(Span::ms),
             defragments: kind.spec.defragment,
+            is_revocable: kind.spec.revocable,
             lends: quota.lend,
             guarantees: exact_resources(&quota.guarantees).without_ports(),
             limits: limits.collect(),
@@ -188,6 +189,10 @@ impl Cacheable for CachedOffer {
         } else {
             &status.accepted
         };
+        let resources = match spec.revocable {
+            true => exact_resources(resources).into_revocable(),
+            false => exact_resources(resources),
+        };
         Self {
             meta: meta(&kind.metadata),
             framework: key.sibling(&spec.framework),
@@ -195,7 +200,7 @@ impl Cacheable for CachedOffer {
             accepted_by: status.accepted_by.as_ref().map(|of| key.sibling(of)),
             pool: spec.pool.as_str().into(),
             agent: spec.agent.as_str().into(),
-            resources: exact_resources(resources),
+            resources,
             accepted_with: status.accepted_with.map(|name| key.sibling(&name)),
             reservation: spec.reservation.as_deref().and_then(ObjectKey::parse),
             reserved: reserved_parts(
@@ -261,6 +266,14 @@ impl Cacheable for CachedAgent {
                 })
                 .collect(),
             allocatable: exact_resources(usable),
+            revocable_cpus: exact_resources(&status.revocable).get(CPUS),
+            member: kind.spec.group.map(|origin| {
+                Box::new(GroupHost {
+                    group: origin.name.into(),
+                    resources: exact_resources(&origin.resources),
+                    provisioning: status.provisioning,
+                })
+            }),
             conditions: status.conditions,
             cluster: status.cluster,
         }

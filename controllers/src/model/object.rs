@@ -7,11 +7,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use manifests::condition::Condition;
 use manifests::feasibility::AgentProperties;
 use manifests::kinds::agent::DISK_PRESSURE;
+use manifests::kinds::agent_group::{HostProvisioning, is_borrowed};
 use manifests::kinds::{
     AgentPhase, Drain, GroupPlacement, Launched, Maintenance, OfferPhase, Preemption, QueuePolicy,
     ReservationStatus, Strategy, TaskGroupSpec, TaskGroupStatus,
 };
-use manifests::resources::Resources;
+use manifests::resources::{Milli, Resources};
 
 use super::{CachedTask, DeclaredTasks, HasMeta, ObjectKey, ObjectName};
 
@@ -71,6 +72,8 @@ pub struct CachedPool {
     pub half_life_ms: Option<u64>,
     /// Whether tasks of this pool and its descendants may be moved for defragmentation.
     pub defragments: bool,
+    /// Whether all its tasks and offers may get revocable CPUs.
+    pub is_revocable: bool,
     /// Whether other pools may borrow the unused part of the guarantee.
     pub lends: bool,
     /// Guaranteed resources.
@@ -264,6 +267,10 @@ pub struct CachedAgent {
     pub reserved: Vec<(ObjectName, Resources)>,
     /// Resources available to tasks.
     pub allocatable: Resources,
+    /// The CPUs that its tasks have requested and leave idle.
+    pub revocable_cpus: Milli,
+    /// Set for an agent of an AgentGroup.
+    pub member: Option<Box<GroupHost>>,
     /// The number of Pod addresses that it has.
     pub pod_addresses: u32,
     /// Conditions as stored.
@@ -272,7 +279,24 @@ pub struct CachedAgent {
     pub cluster: Option<String>,
 }
 
+/// What only an agent of an AgentGroup has.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GroupHost {
+    /// The group.
+    pub group: ObjectName,
+    /// The resources of the template that it was requested with.
+    pub resources: Resources,
+    /// What the provisioner reports. `None` until one has taken the request.
+    pub provisioning: Option<HostProvisioning>,
+}
+
 impl CachedAgent {
+    /// Whether the agent runs in another cluster.
+    #[must_use]
+    pub(crate) fn is_borrowed(&self) -> bool {
+        is_borrowed(&self.taints)
+    }
+
     /// Returns the agent's plugin of a CSI driver.
     #[must_use]
     pub(crate) fn csi_plugin(&self, driver: &str) -> Option<&manifests::kinds::CsiPlugin> {

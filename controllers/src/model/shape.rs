@@ -56,8 +56,7 @@ pub struct PlacementRules {
     pub spread: Vec<TopologySpreadConstraint>,
     /// Tolerated taints.
     pub tolerations: Vec<Toleration>,
-    /// Whether the task uses revocable resources: those that are allocated to other tasks but
-    /// unused.
+    /// Whether any task that is not revocable may preempt it. Such a task may get revocable CPUs.
     pub revocable: bool,
     /// Whether the task is a critical Pod, which may preempt the tasks of every pool.
     pub critical: bool,

@@ -175,6 +175,21 @@ impl CachedTask {
             .unwrap_or(&self.shape.resources)
     }
 
+    /// Whether the task is the Pod of a DaemonSet.
+    #[must_use]
+    pub(crate) fn is_daemon(&self) -> bool {
+        let workload = self.pod.as_ref().and_then(|pod| pod.replaced_by.as_ref());
+        workload.is_some_and(|workload| workload.starts_with("DaemonSet/"))
+    }
+
+    /// Returns a copy of the task that requests these resources.
+    #[must_use]
+    pub(crate) fn with_request(&self, resources: Resources) -> Arc<Self> {
+        let mut task = self.clone();
+        Arc::make_mut(&mut task.shape).resources = resources;
+        Arc::new(task)
+    }
+
     /// Whether the task mounts the Volume.
     #[must_use]
     pub(crate) fn mounts(&self, volume: &ObjectKey) -> bool {

@@ -4,6 +4,7 @@
 use std::sync::{Arc, LazyLock};
 
 use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -39,6 +40,8 @@ macro_rules! table {
             attachments: Attachment = RawObject<VolumeAttachment>,
             offers: Offer = CachedOffer,
             agents: Agent = CachedAgent,
+            agent_groups: AgentGroup = RawObject<manifests::kinds::AgentGroup>,
+            daemon_sets: DaemonSet = RawObject<DaemonSet>,
             leases: Lease = RawObject<Lease>,
             budgets: Budget = RawObject<PodDisruptionBudget>,
             namespaces: Namespace = RawObject<Namespace>,

@@ -66,8 +66,13 @@ impl AllocationRound<'_> {
         let (shares, total) = (&self.allocator.shares, self.allocator.ledger.total());
         let pools = SchedulingQueue::candidate_pools(self.cache, shares, total, framework, &unit);
         let mut failure = BindFailure::Quota;
-        for pool in &pools {
-            match self.place_in_order(framework, pool, &unit, among.as_ref()) {
+        let revocable = pools
+            .iter()
+            .filter_map(|pool| Some((pool, self.on_revocable_cpus(&unit, pool)?)));
+        let revocable: Vec<_> = revocable.collect();
+        let regular = pools.iter().map(|pool| (pool, &unit));
+        for (pool, unit) in regular.chain(revocable.iter().map(|(pool, unit)| (*pool, unit))) {
+            match self.place_in_order(framework, pool, unit, among.as_ref()) {
                 Ok(()) => return Some(unit.tasks.len()),
                 Err(BindFailure::Capacity) => failure = BindFailure::Capacity,
                 Err(BindFailure::Quota) => {}

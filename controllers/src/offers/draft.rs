@@ -23,7 +23,9 @@ impl AllocationRound<'_> {
         recipient: &OfferRecipient,
         target: &ChargeTarget,
     ) -> ObjectKey {
-        let is_own = |offer: &&TrackedOffer| offer.is_draft && offer.target == *target;
+        let is_own = |offer: &&TrackedOffer| {
+            offer.is_draft && offer.target == *target && !offer.resources.has_revocable()
+        };
         if let Some(draft) = self.allocator.offers.on_agent(&target.agent).find(is_own) {
             return draft.key.clone();
         }
@@ -104,7 +106,8 @@ impl Allocator {
             shared_with: sharers.iter().map(|of| of.name.to_string()).collect(),
             pool: offer.pool.to_string(),
             agent: target.agent.to_string(),
-            resources: offer.resources.to_list(),
+            resources: offer.resources.clone().into_regular().to_list(),
+            revocable: offer.resources.has_revocable(),
             attributes: agent.map_or_else(BTreeMap::new, |of| of.offered_attributes.clone()),
             reservation: target.source.as_ref().map(ToString::to_string),
             reserved: self.offered_reservations(cache, offer),

@@ -87,7 +87,10 @@ impl AllocationRound<'_> {
         while let Some(name) = next {
             let agent = self.cache.agents.get(&name).cloned();
             let agent = agent.filter(|agent| may_offer(&to.framework, pool, agent, self.now_ms));
-            if agent.is_some_and(|agent| self.grant_on(to, &agent, wanted, slice)) {
+            let grant = |agent: &CachedAgent| {
+                self.grant_either(to, agent, |round| round.grant_on(to, agent, wanted, slice))
+            };
+            if agent.as_deref().is_some_and(grant) {
                 self.shrink_guarantee_holds(&to.pool);
                 self.last_granted.insert(client, name);
                 return true;
@@ -215,7 +218,8 @@ impl AllocationRound<'_> {
         let free = ledger
             .account(&target.agent)
             .free(&target.source)
-            .into_owned();
+            .into_owned()
+            .without_revocable();
         let is_enough = |amount: &Resources| {
             is_offerable(amount, minimums)
                 || !base.is_zero() && is_offerable(&amount.saturating_add(base), minimums)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Toleration;
 use manifests::kinds::Scheduler;
-use manifests::resources::Resources;
+use manifests::resources::{REVOCABLE_CPUS, Resources};
 
 use super::{Allocator, OfferState};
 use crate::effect::QueuedWrite;
@@ -144,11 +144,14 @@ impl Allocator {
         else {
             return Vec::new();
         };
-        let total = delta
+        let mut total = delta
             .new
             .as_ref()
             .map(|a| a.allocatable.clone())
             .unwrap_or_default();
+        let [revocable_before, revocable] =
+            [&delta.old, &delta.new].map(|a| a.as_ref().map(|a| a.revocable_cpus));
+        total.set(REVOCABLE_CPUS, revocable.unwrap_or_default());
         // Outstanding offers are outdated if the agent shrank, or its attributes or maintenance
         // windows changed.
         let advertised = delta.new.as_ref().map(|a| (&a.attributes, &a.maintenance));
@@ -166,6 +169,8 @@ impl Allocator {
         let here = self.offers.on_agent(&name).filter(|entry| {
             let framework = cache.frameworks.get(&entry.target.framework);
             let recipient = framework.zip(cache.pools.get(&entry.pool));
+            let agent =
+                agent.filter(|_| revocable >= revocable_before || !entry.resources.has_revocable());
             agent.is_none_or(|agent| {
                 recipient.is_some_and(|(framework, pool)| {
                     !may_offer(framework, pool, agent, self.now_ms)
@@ -219,7 +224,8 @@ impl Allocator {
         let fit = cache
             .agents
             .get(agent)
-            .filter(|agent| agent.is_ready() && !agent.has_disk_pressure() && !agent.meta.deleting);
+            .filter(|agent| agent.is_ready() && !agent.has_disk_pressure() && !agent.meta.deleting)
+            .filter(|_| !self.retiring.contains(agent));
         let inherited = self
             .offers
             .on_agent(agent)
@@ -383,7 +389,7 @@ impl Allocator {
         self.freed = true;
         let limits = |p: &Option<Arc<CachedPool>>| {
             p.as_ref()
-                .map(|p| (p.limits.clone(), p.tolerations.clone()))
+                .map(|p| (p.limits.clone(), p.tolerations.clone(), p.is_revocable))
         };
         let limited = limits(&delta.old) != limits(&delta.new);
         let guarantees_of = |p: &Option<Arc<CachedPool>>| {

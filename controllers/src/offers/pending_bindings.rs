@@ -13,7 +13,7 @@ use manifests::resources::Resources;
 use super::Allocator;
 use crate::effect::{QueuedWrite, WriteLane, WriteTag};
 use crate::ledger::{ChargeOwner, ChargeTarget};
-use crate::model::{CachedTask, ObjectKey, ReservedParts};
+use crate::model::{CachedTask, ObjectKey, ObjectName, ReservedParts};
 use crate::object_cache::ObjectCache;
 use crate::operation::{BindingBody, WriteOperation};
 
@@ -83,6 +83,11 @@ impl PendingBindings {
     pub(crate) fn on_agent(&self, agent: &str) -> impl Iterator<Item = &PendingBinding> {
         let all = self.entries.values();
         all.filter(move |binding| *binding.target.agent == *agent)
+    }
+
+    /// Returns the agent of each pending binding.
+    pub(crate) fn agents(&self) -> impl Iterator<Item = &ObjectName> {
+        self.entries.values().map(|binding| &binding.target.agent)
     }
 
     /// Returns the number of pending bindings.
@@ -164,6 +169,7 @@ impl Allocator {
                 agent: target.agent.clone(),
                 pool: target.pool.clone(),
                 reservation: target.source.as_ref().map(ToString::to_string),
+                revocable: amount.has_revocable(),
                 ports: (!amount.ports().is_empty()).then(|| amount.ports().to_string()),
                 resource_version: task.meta.version.to_string(),
             };

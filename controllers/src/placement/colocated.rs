@@ -63,6 +63,8 @@ impl<'a> ColocatedRequest<'a> {
             ports: &self.ports,
             pool: &pool.name,
             pinned_agent: self.pinned_agent,
+            is_in_gang: self.pinned_agent.is_none()
+                && matches!(self.tasks[..], [task] if task.group.is_some()),
             strategy: pool.placement,
             expected_ms: self.tasks.iter().filter_map(|task| task.expected_ms).max(),
             bypass,

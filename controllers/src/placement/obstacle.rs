@@ -28,6 +28,8 @@ pub(crate) enum PlacementObstacle {
     Infeasible(Infeasibility),
     /// The external framework does not get offers from the agent. Holds the message.
     NotOffered(&'static str),
+    /// The agent runs in another cluster, and the task must not. Holds the message.
+    Borrowed(&'static str),
     /// The agent is in maintenance, or will be before the task is expected to finish. Holds the
     /// message.
     Maintenance(String),
@@ -75,7 +77,7 @@ impl PlacementObstacle {
     pub(crate) fn message(&self) -> Option<String> {
         match self {
             Self::Infeasible(reason) => Some(reason.to_string()),
-            Self::NotOffered(reason) => Some((*reason).to_owned()),
+            Self::NotOffered(reason) | Self::Borrowed(reason) => Some((*reason).to_owned()),
             Self::MissingVolume(name) => Some(format!(
                 "does not have the volume {name}; see `stoa why volume/{name}`"
             )),

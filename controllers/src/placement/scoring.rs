@@ -16,6 +16,9 @@ const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 /// Penalty for each untolerated `PreferNoSchedule` taint. It equals the maximum affinity weight.
 const TAINT_WEIGHT: i64 = 100;
 
+/// Penalty for an agent of another cluster. It outweighs every preference of a task.
+const BORROWED_WEIGHT: i64 = 1 << 32;
+
 /// Returns the shape's preferred node affinity terms.
 fn preferred_terms(shape: &TaskShape) -> impl Iterator<Item = &PreferredSchedulingTerm> {
     let affinity = shape.rules.as_deref();
@@ -46,7 +49,12 @@ pub(super) fn penalty(
         let inter_task = account.with_topology_counts(cache, shape, |counts| counts.penalty(agent));
         soft.map(|_| TAINT_WEIGHT).sum::<i64>() - preference + inter_task.unwrap_or_default()
     };
-    request.shapes.iter().map(one).sum()
+    let distance = if agent.is_borrowed() {
+        BORROWED_WEIGHT
+    } else {
+        0
+    };
+    distance + request.shapes.iter().map(one).sum::<i64>()
 }
 
 /// Returns a lower bound on the penalty of any agent.

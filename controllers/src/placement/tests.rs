@@ -36,6 +36,7 @@ fn amount(cpus: u16, mem: u16) -> Resources {
 
 fn request<'a>(shape: &'a TaskShape, pool: &'a str, strategy: Strategy) -> PlacementRequest<'a> {
     PlacementRequest {
+        is_in_gang: false,
         shapes: vec![shape],
         resources: &shape.resources,
         ports: &shape.ports,

@@ -133,7 +133,8 @@ fn alters_plugins(delta: &ObjectDelta<CachedAgent>) -> bool {
 }
 
 fn is_selected(terms: Option<&[NodeSelectorTerm]>, agent: &CachedAgent) -> bool {
-    terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
+    !agent.is_borrowed()
+        && terms.is_none_or(|terms| terms.iter().any(|term| matches_agent(term, agent)))
 }
 
 /// Returns the agent that calls the controller service for a volume with this node affinity.
@@ -148,7 +149,11 @@ fn controller_agent<'a>(
     terms: Option<&[NodeSelectorTerm]>,
     current: &str,
 ) -> Option<&'a CachedAgent> {
-    let controller = |agent: &'a CachedAgent| agent.csi_plugin(driver).filter(|it| it.controller);
+    let controller = |agent: &'a CachedAgent| {
+        agent
+            .csi_plugin(driver)
+            .filter(|it| it.controller && !agent.is_borrowed())
+    };
     let current = cache.agents.get(current).map(AsRef::as_ref);
     current
         .filter(|agent| controller(agent).is_some() && !agent.is_out_of_service())

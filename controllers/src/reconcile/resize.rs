@@ -38,7 +38,15 @@ fn is_resizing(task: &CachedTask) -> bool {
     task.pod.is_some()
         && task.is_active()
         && task.new_volume_disk.is_zero()
-        && task.charged_resources().without_ports() != task.shape.resources
+        && task.charged_resources().without_ports() != wanted_charge(task)
+}
+
+/// Returns the task's requests, with the kind of CPUs that its run has.
+fn wanted_charge(task: &CachedTask) -> Resources {
+    match task.charged_resources().has_revocable() {
+        true => task.shape.resources.clone().into_revocable(),
+        false => task.shape.resources.clone(),
+    }
 }
 
 impl Reconciler for ResizeReconciler {
@@ -101,10 +109,7 @@ impl Reconciler for ResizeReconciler {
 /// Charges the task's growth to its agent, if the agent and the pool have capacity for it.
 fn assume(cluster: &mut ReconcileContext<'_>, task: &CachedTask) -> Option<AssumedResize> {
     let (agent, source) = (task.agent.clone()?, task.reservation.clone());
-    let growth = task
-        .shape
-        .resources
-        .saturating_sub(task.charged_resources());
+    let growth = wanted_charge(task).saturating_sub(task.charged_resources());
     let pool = cluster.cache.charged_pool(task)?;
     let fits = cluster.ledger.get(&agent)?.free(&source).contains(&growth)
         && cluster.shares.within_limits(pool, &growth).is_ok()
@@ -130,7 +135,7 @@ fn assume(cluster: &mut ReconcileContext<'_>, task: &CachedTask) -> Option<Assum
 /// Sets the run's charged resources to the requests. The patch leaves its ports alone.
 fn charge_write(task: &CachedTask) -> ReconcileWrite {
     let mut resources = json!(task.shape.resources.to_list());
-    for (name, _) in task.charged_resources().scalars() {
+    for (name, _) in task.charged_resources().clone().into_regular().scalars() {
         if resources.get(name).is_none() {
             resources[name] = Value::Null;
         }

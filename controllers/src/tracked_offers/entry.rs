@@ -234,6 +234,9 @@ impl TrackedOffer {
             }
             // The task's ports are unknown until the watch shows it as bound to its agent.
             Some(task) if !task.shape.ports.is_empty() => LaunchedTaskState::Unknown,
+            Some(task) if self.resources.has_revocable() => {
+                LaunchedTaskState::Pending(task.shape.resources.clone().into_revocable())
+            }
             Some(task) => LaunchedTaskState::Pending(task.shape.resources.clone()),
             // The task was deleted. Either the watch reported the deletion, or the task is missing
             // from a list that is at least as recent as the acceptance.

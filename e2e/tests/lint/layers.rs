@@ -159,6 +159,7 @@ const TABLES: &[LayerTable] = &[
             &["preempt", "defrag"],
             &["demand"],
             &["offers"],
+            &["agent_groups"],
             &["explain", "reconcile"],
             &["core"],
             &["edge"],
@@ -175,6 +176,7 @@ const TABLES: &[LayerTable] = &[
                 "gpu",
                 "pressure",
                 "cpu_average",
+                "idle_cpus",
                 "pod_stats",
             ],
             &[

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use manifests::kinds::{
     OfferSpec, OfferedReservation, OfferedVolume, TaskSpec, Volume, VolumeReference,
 };
-use manifests::resources::{DISK, Resources};
+use manifests::resources::{CPUS, DISK, Resources};
 use serde_json::{Value, json};
 
 pub use self::operation::{OperationAuthor, OperationError};
@@ -85,6 +85,8 @@ pub struct AgentResources {
     agent: String,
     parts: Vec<SourcePart>,
     volumes: Vec<VolumePart>,
+    /// Whether the CPUs are shown as revocable ones, which a task must then name too.
+    pub has_revocable_cpus: bool,
     /// The effects of the operations so far.
     pub changes: ResourceChanges,
 }
@@ -202,6 +204,17 @@ impl AgentResources {
         let done = list.iter().try_for_each(|resource| {
             if resource.volume_id().is_some() {
                 return self.claim_volume(resource, &mut claim);
+            }
+            if !resource.amount.get(CPUS).is_zero()
+                && resource.is_revocable != self.has_revocable_cpus
+            {
+                let (offered, used) = match self.has_revocable_cpus {
+                    true => ("revocable", "not"),
+                    false => ("not revocable", "revocable"),
+                };
+                return Err(format!(
+                    "the offered 'cpus' are {offered}, and those requested are {used}"
+                ));
             }
             for (source, amount) in self.take(resource)? {
                 if let Some(source) = source {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use manifests::kinds::{Maintenance, OfferSpec};
+use manifests::resources::CPUS;
 use serde_json::{Value, json};
 
 use crate::agent_resources::AgentResources;
@@ -29,6 +30,11 @@ pub fn to_mesos(
     });
     let format = capabilities.resource_format();
     let mut resources: Vec<Value> = visible.flat_map(|one| one.to_mesos(format)).collect();
+    // A framework without the capability gets such an offer only if its pool has opted in.
+    if offer.revocable && capabilities.revocable_resources {
+        let cpus = resources.iter_mut().filter(|one| one["name"] == CPUS);
+        cpus.for_each(|one| one["revocable"] = json!({}));
+    }
     let (host, port) = split_address(address, &offer.agent);
     let attributes = offer
         .attributes

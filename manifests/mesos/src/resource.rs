@@ -1,7 +1,7 @@
 //! `MesosResource`: one `Resource` message, with its reservations and its persistent volume.
 
 use manifests::codec;
-use manifests::resources::{DISK, Resources};
+use manifests::resources::{CPUS, DISK, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -236,6 +236,7 @@ struct ResourceFields {
     #[serde(default)]
     disk: DiskInfo,
     shared: Option<Value>,
+    revocable: Option<Value>,
 }
 
 /// An amount of resources with the same reservations, or one persistent volume.
@@ -246,6 +247,7 @@ pub struct MesosResource {
     pub(crate) amount: Resources,
     pub(crate) disk: DiskInfo,
     pub(crate) is_shared: bool,
+    pub(crate) is_revocable: bool,
 }
 
 impl MesosResource {
@@ -266,6 +268,9 @@ impl MesosResource {
         };
         stack.validate()?;
         let problem = match (&disk.persistence, &disk.volume) {
+            _ if fields.revocable.is_some() && (name != CPUS || !stack.is_empty()) => {
+                Some("only unreserved 'cpus' can be revocable")
+            }
             (Some(_), _) if name != DISK => Some("only 'disk' can be a persistent volume"),
             (Some(_), _) if stack.is_empty() => Some("a persistent volume needs reserved disk"),
             (Some(_), None) => Some("a persistent volume needs 'disk.volume'"),
@@ -283,6 +288,7 @@ impl MesosResource {
             amount: amount.exact().unwrap_or_default(),
             disk,
             is_shared: fields.shared.is_some(),
+            is_revocable: fields.revocable.is_some(),
         })
     }
 

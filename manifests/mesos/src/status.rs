@@ -27,6 +27,8 @@ pub struct FrameworkCapabilities {
     pub reservation_refinement: bool,
     /// `SHARED_RESOURCES`.
     pub shared_resources: bool,
+    /// `REVOCABLE_RESOURCES`.
+    pub revocable_resources: bool,
 }
 
 impl FrameworkCapabilities {
@@ -50,6 +52,7 @@ impl FrameworkCapabilities {
             multi_role: has("MULTI_ROLE"),
             reservation_refinement: has("RESERVATION_REFINEMENT"),
             shared_resources: has("SHARED_RESOURCES"),
+            revocable_resources: has("REVOCABLE_RESOURCES"),
         }
     }
 }

@@ -104,6 +104,12 @@ impl FromIterator<Ability> for AbilitySet {
 }
 
 impl AbilitySet {
+    /// Returns the set of all abilities.
+    #[must_use]
+    pub fn all() -> Self {
+        Ability::ALL.into_iter().collect()
+    }
+
     /// Parses an agent's reported abilities. Agents of releases before b2da768 report none: they
     /// are assumed to have every ability of their release, and fail the tasks that they cannot run.
     #[must_use]

@@ -8,6 +8,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::agent_group::{AgentOrigin, HostProvisioning};
 use super::kubernetes;
 use crate::condition::Condition;
 use crate::duration::Span;
@@ -96,6 +97,9 @@ pub struct AgentSpec {
     /// Static reservations for pools, set when the agent starts (`stoa agent --reserve`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reserved: Vec<Reserved>,
+    /// For an agent of an AgentGroup: that group. Deleting such an Agent stops its host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<AgentOrigin>,
 }
 
 impl AgentStatus {
@@ -236,7 +240,13 @@ pub struct AgentStatus {
     /// The resources available to tasks.
     #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
     pub allocatable: ResourceList,
-    /// The resources in both lists that were written to the Node, and that the agent leaves alone.
+    /// With `stoa agent --oversubscribe`: the CPUs that tasks have requested and leave idle.
+    #[serde(default, skip_serializing_if = "ResourceList::is_empty")]
+    pub revocable: ResourceList,
+    /// For an agent of an AgentGroup: what the provisioner reports of its host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provisioning: Option<HostProvisioning>,
+    /// The resources in `capacity` and `allocatable` that were written to the Node, and that the agent leaves alone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extended_resources: Vec<String>,
     /// `host:port` of the agent's HTTPS endpoint, which serves logs.

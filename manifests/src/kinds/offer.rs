@@ -56,6 +56,10 @@ pub struct OfferSpec {
     pub agent: String,
     /// The offered resources.
     pub resources: ResourceList,
+    /// True if the offered CPUs are revocable. Tasks that use them run at idle priority, and are
+    /// preempted first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revocable: bool,
     /// The agent's attributes, so that a framework can choose placements without reading Agents.
     // Schedulers rely on the field even if it is empty. The schema needs no default for that.
     #[serde(default)]

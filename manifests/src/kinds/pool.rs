@@ -95,6 +95,10 @@ pub struct ResourcePoolSpec {
     /// restart are not moved. Default false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub defragment: bool,
+    /// If true, all tasks and offers of this pool may get revocable CPUs when no others fit.
+    /// Descendants do not inherit this. Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revocable: bool,
     /// The pool's guaranteed resources, and the limits for it and its descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<Quota>,

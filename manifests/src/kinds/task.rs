@@ -182,7 +182,8 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_duration: Option<Span>,
     /// If true, the task may be preempted for any task that is not revocable, and is preempted
-    /// first. Like any task it runs on unallocated resources; Stoa does not oversubscribe.
+    /// first. If no unallocated CPUs fit it, it may run at idle priority on the revocable CPUs of an
+    /// agent: those that other tasks have requested and leave idle.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revocable: bool,
     /// Requirements on the agent's attributes. All must hold.
@@ -247,6 +248,14 @@ impl Task {
         let queued = status.and_then(|status| Some(status.queued_at.as_ref()?.0));
         let created = self.metadata.creation_timestamp.as_ref().map(|time| time.0);
         queued.or(created).map_or(0, |time| time.as_microsecond())
+    }
+}
+
+impl TaskStatus {
+    /// Whether the current or last run was bound to revocable CPUs.
+    #[must_use]
+    pub fn has_revocable_cpus(&self) -> bool {
+        self.process.as_ref().is_some_and(|run| run.revocable)
     }
 }
 

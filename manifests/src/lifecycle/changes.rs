@@ -228,6 +228,7 @@ pub const CHANGES: &[SpecChangeRule] = &[
     future_only("ResourcePool", "fairSharePreemption", ""),
     future_only("ResourcePool", "usageHalfLife", ""),
     future_only("ResourcePool", "defragment", ""),
+    future_only("ResourcePool", "revocable", ""),
     future_only("ResourcePool", "namespaces", ""),
     future_only("ResourcePool", "frameworkDemand", ""),
     tolerations("ResourcePool"),
@@ -332,6 +333,28 @@ pub const CHANGES: &[SpecChangeRule] = &[
         "reserved",
         "The agent overwrites its static reservations when it starts.",
     ),
+    SpecChangeRule {
+        note: "The controllers set it when they create the Agent.",
+        ..immutable("Agent", "group")
+    },
+    future_only(
+        "AgentGroup",
+        "template",
+        "Agents that exist stay as they are.",
+    ),
+    future_only("AgentGroup", "min", ""),
+    future_only(
+        "AgentGroup",
+        "max",
+        "Agents above it take no new tasks, and are stopped once they are empty.",
+    ),
+    future_only("AgentGroup", "idleAfter", ""),
+    future_only("AgentGroup", "startTimeout", ""),
+    future_only("AgentGroup", "priority", ""),
+    SpecChangeRule {
+        note: "Create another group.",
+        ..immutable("AgentGroup", "borrowed")
+    },
     SpecChangeRule {
         note: "Only the allocator creates offers. Accept or decline them.",
         ..immutable("Offer", "")

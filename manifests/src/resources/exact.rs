@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use super::{Milli, PORTS, Ranges, Ratio, ResourceList, ScalarMap, is_byte_resource};
+use super::{
+    CPUS, Milli, PORTS, REVOCABLE_CPUS, Ranges, Ratio, ResourceList, ScalarMap, is_byte_resource,
+};
 
 /// Exact resource amounts. Zero entries are never stored, so equal amounts compare equal. There is
 /// no `Ord`, because neither of two values need contain the other.
@@ -82,6 +84,38 @@ impl Resources {
     #[must_use]
     pub fn ports(&self) -> &Ranges {
         &self.ports
+    }
+
+    /// Returns these resources with their CPUs counted as revocable ones.
+    #[must_use]
+    pub fn into_revocable(self) -> Self {
+        self.renamed(CPUS, REVOCABLE_CPUS)
+    }
+
+    /// Returns these resources with their revocable CPUs counted as ordinary ones.
+    #[must_use]
+    pub fn into_regular(self) -> Self {
+        self.renamed(REVOCABLE_CPUS, CPUS)
+    }
+
+    /// Returns these resources without their revocable CPUs.
+    #[must_use]
+    pub fn without_revocable(mut self) -> Self {
+        self.set(REVOCABLE_CPUS, Milli::ZERO);
+        self
+    }
+
+    /// Whether these resources include revocable CPUs.
+    #[must_use]
+    pub fn has_revocable(&self) -> bool {
+        !self.get(REVOCABLE_CPUS).is_zero()
+    }
+
+    fn renamed(mut self, from: &str, to: &str) -> Self {
+        let sum = self.get(to).checked_add(self.get(from));
+        self.set(to, sum.unwrap_or(Milli::MAX));
+        self.set(from, Milli::ZERO);
+        self
     }
 
     /// Sets the ports.

@@ -57,13 +57,30 @@ impl RunUsageMeter {
                 .or_default()
                 .insert(run.requested.priority);
         }
+        let has_revocable = priorities.keys().any(|scope| scope.is_revocable);
         let runs = self.runs.iter_mut().map(|(id, run)| {
             // Nothing is frozen for CPU among equal priorities, which saves thousands of measurements.
-            let may_pause = priorities.get(&run.scope).is_some_and(|all| all.len() > 1);
+            let may_pause =
+                has_revocable || priorities.get(&run.scope).is_some_and(|all| all.len() > 1);
             let matters = |of: PressureResource| {
                 under_pressure.contains(&of) && (of != PressureResource::Cpu || may_pause)
             };
             run.usage(data_dir, id, matters)
+        });
+        Ok(runs.collect())
+    }
+
+    /// Returns the CPU usage of each run. A run's requests are read again, since a Pod may be resized.
+    pub(super) fn measure_cpu(
+        &mut self,
+        data_dir: &AgentDataDir,
+    ) -> io::Result<Vec<RunPressureUsage>> {
+        self.refresh(data_dir)?;
+        let runs = self.runs.iter_mut().map(|(id, run)| {
+            if let Some(now) = run.is_pod.then(|| MeteredRun::read(data_dir, id)).flatten() {
+                run.requested = now.requested;
+            }
+            run.usage(data_dir, id, |resource| resource == PressureResource::Cpu)
         });
         Ok(runs.collect())
     }
@@ -167,6 +184,7 @@ impl MeteredRun {
         Some(Self {
             scope: PriorityScope {
                 is_critical: requested.is_critical,
+                is_revocable: spec.limits.is_idle,
                 namespace: spec.namespace,
                 pool: requested.pool.clone(),
             },

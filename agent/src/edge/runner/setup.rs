@@ -57,7 +57,10 @@ impl Service {
             address: self.tracker.clone(),
             allocatable: self.resources.clone(),
             client: client.clone(),
-            services: Arc::new(ServiceNetwork::new(&self.options.name)),
+            services: Arc::new(match self.options.is_borrowed {
+                true => ServiceNetwork::default(),
+                false => ServiceNetwork::new(&self.options.name),
+            }),
         };
         RunPreparer::open(self.data_dir.clone(), events.clone(), config)
             .map_err(AgentRunError::Recover)
@@ -119,7 +122,9 @@ impl Service {
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let has_root = !self.options.cgroup_root.as_os_str().is_empty();
         for mount in &mut mounts {
-            if mount.hierarchy == CgroupVersion::V2 && !has_root {
+            if self.options.is_borrowed {
+                mount.path = cgroup::delegation::own_cgroup(mount, &own);
+            } else if mount.hierarchy == CgroupVersion::V2 && !has_root {
                 mount.path.push(cgroup::delegation::delegated_subtree(&own));
             }
             mount.path.push(&self.options.cgroup_root);
@@ -140,12 +145,17 @@ impl Service {
         cgroups: &Cgroups,
         events: &mpsc::Sender<Event>,
         client: &LazyClient,
-    ) -> PressureMonitor {
+    ) -> Result<PressureMonitor, AgentRunError> {
+        let window = self.options.oversubscription_window;
+        if window.is_some() && !cgroups.has_cpu() {
+            return Err(AgentRunError::NoIdlePriority);
+        }
         let mut limits = AllocatableLimits::new(cgroups, &self.resources);
         if let Err(error) = limits.enforce() {
             warn!(%error, "cannot limit the memory and process ids of all tasks together; retrying");
         }
-        PressureMonitor {
+        Ok(PressureMonitor {
+            oversubscription_window: window,
             min_free: DiskThreshold::from_bytes(self.options.keep_free_bytes),
             limits,
             evictor: Arc::new(RunEvictor {
@@ -153,7 +163,7 @@ impl Service {
                 events: events.clone(),
                 event_writer: PodEventWriter::spawn(client.clone()),
             }),
-        }
+        })
     }
 
     /// Returns what the agent reports about itself.

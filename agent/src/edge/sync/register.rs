@@ -52,9 +52,13 @@ pub(crate) async fn ensure_registered(
         }
     };
     let params = PatchParams::default();
-    if present.spec.attributes != registration.attributes {
-        let wanted = registration
-            .attributes
+    let mut attributes = registration.attributes.clone();
+    if present.spec.group.is_some() {
+        // Work has waited for the attributes of the group's template.
+        attributes.extend(present.spec.attributes.clone());
+    }
+    if present.spec.attributes != attributes {
+        let wanted = attributes
             .iter()
             .map(|(name, value)| (name.clone(), json!(value)));
         let attributes = replace_map_patch(present.spec.attributes.keys(), wanted.collect());
@@ -101,6 +105,7 @@ fn status_patch(current: &Agent, registration: &AgentRegistration) -> Value {
     json!({
         "capacity": resources_patch(capacity, &wanted, kept),
         "allocatable": resources_patch(allocatable, &wanted, kept),
+        "revocable": null,
         "version": env!("CARGO_PKG_VERSION"),
         "host": describe_host(),
         "bootId": registration.boot_id,

@@ -54,6 +54,7 @@ fn known_run(id: &RunId, entry: &RunEntry) -> KnownRun {
         started_us: started_us(&entry.run),
         reservation: entry.spec.reservation.clone(),
         pool: entry.spec.pool.clone(),
+        revocable: entry.spec.limits.is_idle,
     }
 }
 

@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use manifests::kinds::{AcceptedTask, OfferSpec, TaskSpec};
 use mesos::agent_resources::{AgentResources, ResourceChanges};
 use mesos::message::{ExecutorInfo, FrameworkInfo, MesosLabels, OfferOperation, TaskInfo};
+use mesos::status::FrameworkCapabilities;
 use mesos::{launch, names};
 use serde_json::Value;
 
@@ -119,6 +120,8 @@ pub(crate) fn plan(
         .map_or(("", ""), |offer| (&offer.agent, &offer.pool));
     let mut remaining = AgentResources::new(framework.namespace, agent);
     offers.iter().for_each(|offer| remaining.add_offer(offer));
+    remaining.has_revocable_cpus = offers.iter().any(|offer| offer.revocable)
+        && FrameworkCapabilities::from_info(framework.info).revocable_resources;
     let mut planner = AcceptPlanner {
         framework: framework.id,
         info: framework.info,

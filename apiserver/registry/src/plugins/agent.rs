@@ -9,7 +9,7 @@ use manifests::codec;
 use manifests::kinds::{Agent, TaskSpec, VOLUME_FINALIZER};
 use objects::metadata;
 use objects::registry::ResourceOrigin;
-use objects::status::StatusError;
+use objects::status::{StatusCause, StatusError};
 use objects::user::AGENTS;
 use serde_json::{Map, Value};
 
@@ -93,6 +93,27 @@ pub(crate) fn check_agent(request: &mut AdmissionAttributes<'_>) -> Result<(), S
         changed.join(", ")
     );
     Err(request.forbidden(&text))
+}
+
+/// Checks that an Agent stays in its group, whose provisioner alone can stop its host.
+///
+/// # Errors
+/// 422.
+pub(crate) fn check_group(request: &mut AdmissionAttributes<'_>) -> Result<(), StatusError> {
+    let new = &*request.object;
+    let is_changed = request
+        .old
+        .is_some_and(|old| old["spec"]["group"] != new["spec"]["group"]);
+    let cause = is_changed.then(|| {
+        StatusCause::forbidden(
+            "spec.group",
+            "is immutable; delete the Agent to stop its host",
+        )
+    });
+    request
+        .write
+        .resource
+        .reject_invalid(new, cause.into_iter().collect())
 }
 
 /// Checks that an agent adds or changes no restricted label of its Node, through its attributes or

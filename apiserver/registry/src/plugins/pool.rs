@@ -8,7 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::codec;
-use manifests::kinds::{GROUP, Quota};
+use manifests::kinds::agent_group::is_borrowed;
+use manifests::kinds::{AgentSpec, GROUP, Quota};
 use manifests::resources::{Milli, ResourceList, Resources, amount_text, canonical};
 use objects::status::{StatusCause, StatusError};
 use objects::{keys, metadata};
@@ -36,6 +37,8 @@ struct PoolQuotaSpecJson {
 /// The part of an agent that is read here.
 #[derive(Debug, Deserialize)]
 struct AgentCapacityJson {
+    #[serde(default)]
+    spec: AgentSpec,
     status: AgentCapacityStatusJson,
 }
 
@@ -104,13 +107,14 @@ fn stored_quotas(staged: &StagedTxn) -> PoolQuotas {
     quotas.collect()
 }
 
-/// Returns the total capacity of all agents, or `None` if there are no agents yet.
+/// Returns the total capacity of all agents that are not borrowed, or `None` if there are none yet.
 fn total_capacity(staged: &StagedTxn) -> Option<Resources> {
     let keys = staged.keys(&keys::resource_prefix(GROUP, "agents"));
     let agents = keys
         .iter()
-        .filter_map(|key| staged.peek::<AgentCapacityJson>(key));
-    let capacities = agents.map(|AgentCapacityJson { status }| {
+        .filter_map(|key| staged.peek::<AgentCapacityJson>(key))
+        .filter(|agent| !is_borrowed(&agent.spec.taints));
+    let capacities = agents.map(|AgentCapacityJson { status, .. }| {
         let known = [status.allocatable, status.capacity];
         let mut known = known.iter().filter(|list| !list.is_empty());
         let capacity = known.next().and_then(|list| list.exact().ok());

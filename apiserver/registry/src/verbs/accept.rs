@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use bind::{AcceptedOffers, StoredOffer};
 use manifests::codec;
-use manifests::kinds::{Acceptance, AcceptedTask, GROUP};
+use manifests::kinds::{Acceptance, AcceptedTask, GROUP, OfferSpec};
 use objects::body::ParsedBody;
 use objects::registry::ResourceDescriptor;
 use objects::status::{StatusCause, StatusError};
@@ -62,7 +62,7 @@ pub(crate) fn accept(
         mesos: MesosOrigin::read(staged, write, acceptor, &offer.spec.agent),
         write,
         tasks: &tasks,
-        agent: &offer.spec.agent,
+        offer: &offer.spec,
         acceptor,
     };
     let mut found = Vec::with_capacity(acceptance.tasks.len());
@@ -159,7 +159,7 @@ pub(crate) fn decline(
 struct AcceptContext<'a> {
     write: &'a ObjectWrite,
     tasks: &'a Arc<ResourceDescriptor>,
-    agent: &'a str,
+    offer: &'a OfferSpec,
     /// Name of the framework that accepts.
     acceptor: &'a str,
     mesos: MesosOrigin,
@@ -172,7 +172,7 @@ impl AcceptContext<'_> {
         let key = keys::for_object(self.tasks, self.write.namespace.as_deref(), executor);
         let item = staged.view().get(&key);
         let task = item.and_then(|item| codec::from_slice(object::stored_json(&item)).ok());
-        task.is_some_and(|task| fit::is_executor(&task, self.agent, self.acceptor))
+        task.is_some_and(|task| fit::is_executor(&task, self.offer, self.acceptor))
     }
 
     /// Returns the task to bind, a pending one or a new one, and warnings. New tasks are staged

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
+use manifests::kinds::agent_group::{AgentGroupSpec, AgentGroupStatus};
 use manifests::kinds::{
     AgentSpec, AgentStatus, FrameworkSpec, FrameworkStatus, GROUP, ReservationSpec,
     ReservationStatus, ResourcePoolSpec, ResourcePoolStatus, TaskGroupSpec, TaskGroupStatus,
@@ -94,6 +95,11 @@ const CHAIN: &[AdmissionStep] = &[
         decodable::check::<ResourcePoolSpec, ResourcePoolStatus>,
     ),
     (&[AGENTS], All, decodable::check::<AgentSpec, AgentStatus>),
+    (
+        &[(GROUP, "agentgroups")],
+        All,
+        decodable::check::<AgentGroupSpec, AgentGroupStatus>,
+    ),
     (&[SECRETS], Object, login::admit),
     (&[id_of::<Service>()], Object, service::admit),
     // Validation. The object no longer changes.
@@ -107,6 +113,7 @@ const CHAIN: &[AdmissionStep] = &[
     (&[FRAMEWORKS], Object, framework::check_tolerations),
     (&[TASKS], Object, pod::protect_task),
     (&[AGENTS], Object, agent::check_agent),
+    (&[AGENTS], Object, agent::check_group),
     (&[AGENTS], All, agent::check_labels),
     (&[VOLUMES], All, agent::check_volume),
     (ANY, Object, dangling::warn),

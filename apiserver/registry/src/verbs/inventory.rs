@@ -153,6 +153,7 @@ fn adopt(
         reservation: run.reservation.as_deref(),
         reserved: &Default::default(),
         pool: run.pool.as_deref(),
+        is_revocable: run.revocable,
         reason: "Adopted",
         // Only the agent knows which ports the run was given.
         allocation: &TaskAllocation::default(),

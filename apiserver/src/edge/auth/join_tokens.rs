@@ -1,13 +1,15 @@
 //! Join tokens: issues them on request, and makes server tokens single-use. A server token gives
-//! its holder the cluster's CA key, so the store records each used one until it expires.
+//! its holder the cluster's CA key, so the store records each used one until it expires. So it does
+//! for the token of an AgentGroup's host.
 
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, header};
 use jiff::Timestamp;
+use manifests::kinds::{Agent, GROUP};
 use manifests::token::{JoinRole, JoinToken};
 use objects::status::StatusError;
-use objects::{keys, metadata};
+use objects::{keys, metadata, object};
 use serde::Deserialize;
 use serde_json::json;
 use store::{Txn, TxnGuard, TxnOp, TxnOutcome};
@@ -73,6 +75,43 @@ pub(crate) async fn create(
     ))
 }
 
+/// `POST agents/NAME/token`: issues the token with which the host of a group's agent joins. It is of
+/// no use once that agent has registered or is deleted.
+pub(crate) async fn create_for_agent(
+    context: &ApiContext,
+    name: &str,
+) -> Result<Response, StatusError> {
+    let agent = group_agent(context, name).await?;
+    if agent
+        .is_none_or(|agent| agent.metadata.deletion_timestamp.is_some() || agent.has_registered())
+    {
+        return Err(StatusError::conflict_text(format!(
+            "agent {name:?} is not an agent of an AgentGroup that waits for its host; for other agents, use `stoa token create`"
+        )));
+    }
+    let now_s = ambient::now_s();
+    let period = (now_s, now_s + lifetimes_s(JoinRole::Agent).0);
+    let serving = &context.cas.current().serving;
+    let token =
+        serving.issue_token_for((JoinRole::Agent, Some(name)), period, ambient::random_u32());
+    let body = json!({"kind": "JoinToken", "apiVersion": "stoa.dev/v1", "metadata": {}, "status": {"token": token}});
+    Ok(response::value(201, &body))
+}
+
+/// Returns the Agent, if it exists and belongs to an AgentGroup.
+pub(crate) async fn group_agent(
+    context: &ApiContext,
+    name: &str,
+) -> Result<Option<Agent>, StatusError> {
+    context.store().barrier().await?;
+    let item = context
+        .store()
+        .view()
+        .get(&keys::object(GROUP, "agents", None, name));
+    let agent = item.and_then(|item| object::decode_as::<Agent>(&item.value));
+    Ok(agent.filter(|agent| agent.spec.group.is_some()))
+}
+
 /// Returns the request's bearer token if it is a join token. It has already been verified.
 pub(crate) fn from_headers(headers: &HeaderMap) -> Option<JoinToken> {
     let header = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
@@ -107,11 +146,16 @@ pub(crate) async fn use_once<T>(
         TxnOutcome::Applied { .. } => true,
         TxnOutcome::Refused { current, .. } => {
             if current.is_none_or(|item| item.value != value.as_bytes()) {
-                return Err(StatusError::forbidden_text(
-                    "this join token has already been used, and each token admits one server. Get \
+                return Err(StatusError::forbidden_text(match token.agent {
+                    Some(_) => {
+                        "another host has already joined with this token; the start command must start one host"
+                    }
+                    None => {
+                        "this join token has already been used, and each token admits one server. Get \
                      a new one from DATA_DIR/tokens/server on a member, or with `stoa token create \
-                     --role server`",
-                ));
+                     --role server`"
+                    }
+                }));
             }
             false
         }

@@ -13,7 +13,8 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use manifests::kinds::{GROUP, TaskSpec};
+use manifests::kinds::agent_group::is_borrowed;
+use manifests::kinds::{Agent, GROUP, TaskSpec};
 use manifests::references::TaskReferences;
 use manifests::wire::{
     ConfigData, ConfigRequest, ConfigResponse, ConfigTask, TaskConfigResult, config_key,
@@ -248,6 +249,21 @@ fn field_or_default<T: DeserializeOwned + Default>(object: &Value, name: &str) -
     match object.get(name) {
         Some(found) => manifests::codec::from_value(found).unwrap_or_default(),
         None => T::default(),
+    }
+}
+
+/// Refuses an agent of another cluster. Its lender has its key, and gets only the Secrets of its tasks.
+pub(super) fn refuse_borrowed(context: &ApiContext, agent: &str) -> Result<(), StatusError> {
+    let item = context
+        .store()
+        .view()
+        .get(&keys::object(GROUP, "agents", None, agent));
+    let stored = item.and_then(|item| object::decode_as::<Agent>(&item.value));
+    match stored.is_some_and(|stored| is_borrowed(&stored.spec.taints)) {
+        true => Err(StatusError::forbidden_text(format!(
+            "agent {agent:?} is borrowed from another cluster, and serves no Ingress or CSI volume"
+        ))),
+        false => Ok(()),
     }
 }
 

@@ -6,12 +6,14 @@ use axum::response::Response;
 use bytes::Bytes;
 use manifests::kinds::GROUP;
 use manifests::names;
-use manifests::token::JoinRole;
+use manifests::token::{JoinRole, JoinToken};
 use manifests::wire::{JoinRequest, JoinResponse};
 use objects::status::StatusError;
-use objects::user::User;
+use objects::user::{PROVISIONED_AGENTS, User};
 use objects::{keys, object};
 use registry::authorize;
+use registry::staged_txn::StagedTxn;
+use registry::write::WriteContext;
 use serde_json::Value;
 use store::{KvItem, NewMember, StoreView, Txn, TxnGuard, TxnOp, TxnOutcome};
 
@@ -19,11 +21,15 @@ use super::stoa_routes;
 use crate::edge::auth::join_tokens;
 use crate::edge::context::ApiContext;
 use crate::edge::transport::response;
+use crate::engine::write::WriteRequest;
 use crate::pki::{CertIdentity, CertSubject, ClusterCa, PkiError};
 use crate::{ambient, authn};
 
 /// The name in every agent's certificate, which servers check when they connect to agents.
 pub(crate) const AGENT_NAME: &str = "stoa-agent";
+
+/// The length of a host name with a port.
+const ADDRESS_CHARS_MAX: usize = 260;
 
 /// How many times to retry if the Agent object changes concurrently.
 const CLAIM_ATTEMPTS: u32 = 8;
@@ -55,7 +61,10 @@ pub(crate) async fn handle(
         return Err(StatusError::bad_request(format!("name: {problem}")));
     }
     let response = match role {
-        JoinRole::Agent => join_agent(context, &join_request).await?,
+        JoinRole::Agent => match token.filter(|token| token.agent.is_some()) {
+            Some(token) => Box::pin(join_provisioned(context, &join_request, token)).await?,
+            None => join_agent(context, &join_request).await?,
+        },
         JoinRole::Server => {
             join_tokens::use_once(
                 context,
@@ -75,16 +84,75 @@ pub(crate) async fn handle(
     response::object(200, &response)
 }
 
+/// Admits the first host that presents the token of a group's agent.
+async fn join_provisioned(
+    context: &ApiContext,
+    join_request: &JoinRequest,
+    token: JoinToken,
+) -> Result<JoinResponse, StatusError> {
+    let name = token.agent.clone().unwrap_or_default();
+    if name != join_request.name {
+        return Err(StatusError::forbidden_text(format!(
+            "this token admits only the agent {name:?}; start it with --name {name}"
+        )));
+    }
+    let agent = join_tokens::group_agent(context, &name).await?;
+    if agent.is_none_or(|agent| agent.metadata.deletion_timestamp.is_some()) {
+        return Err(StatusError::forbidden_text(format!(
+            "agent {name:?} is no longer wanted by its group; stop this host"
+        )));
+    }
+    let subject = CertSubject::ProvisionedAgent(name);
+    let join = issue_to_agent(context, join_request, &subject);
+    let joined = join_tokens::use_once(context, Some(token), &join_request.csr, join).await;
+    if joined.as_ref().is_err_and(|error| error.code() == 403) {
+        record_duplicate(context, join_request).await;
+    }
+    joined
+}
+
+/// Records that a second host has used an agent's token, which its group then shows.
+async fn record_duplicate(context: &ApiContext, join_request: &JoinRequest) {
+    let key = keys::object(GROUP, "agents", None, &join_request.name);
+    let address: String = join_request
+        .address
+        .chars()
+        .take(ADDRESS_CHARS_MAX)
+        .collect();
+    let plan = |staged: &mut StagedTxn, _: &mut WriteContext<'_>| {
+        if let Some(agent) = staged.read(&key) {
+            let mut agent = Value::clone(&agent);
+            agent["status"]["provisioning"]["duplicate"] = address.as_str().into();
+            staged.put(&key, agent);
+        }
+        Ok(Vec::new())
+    };
+    let request = WriteRequest::internal(ambient::now(), ambient::seed());
+    let _is_refused_anyway = Box::pin(context.engine.write(&request, &plan)).await;
+}
+
 async fn join_agent(
     context: &ApiContext,
     join_request: &JoinRequest,
 ) -> Result<JoinResponse, StatusError> {
-    let subject = CertSubject::Agent(join_request.name.clone());
+    let name = join_request.name.clone();
+    let subject = match join_tokens::group_agent(context, &name).await? {
+        Some(_) => CertSubject::ProvisionedAgent(name),
+        None => CertSubject::Agent(name),
+    };
+    issue_to_agent(context, join_request, &subject).await
+}
+
+async fn issue_to_agent(
+    context: &ApiContext,
+    join_request: &JoinRequest,
+    subject: &CertSubject,
+) -> Result<JoinResponse, StatusError> {
     let certificate = context
         .cas
         .sign_request(
             &join_request.csr,
-            &subject,
+            subject,
             &[AGENT_NAME.to_owned()],
             ambient::now_s(),
         )
@@ -179,6 +247,12 @@ pub(crate) fn recheck_name(
         return Ok(());
     };
     let noted = view.get(&keys::agent_identity(name));
+    // It would otherwise register again, without the taints of its group.
+    if noted.is_none() && certificate.user.is_in(PROVISIONED_AGENTS) {
+        return Err(StatusError::unauthorized_text(format!(
+            "agent \"{name}\" was removed from its group: stop this host"
+        )));
+    }
     if noted.is_none_or(|noted| noted.value == certificate.key.as_bytes()) {
         return Ok(());
     }

@@ -41,7 +41,7 @@ use crate::{ambient, members};
 
 /// Cluster-scoped resources and subresources of `stoa.dev` that have their own handlers. Discovery
 /// does not list them.
-pub const CLUSTER_ROUTES: [&str; 23] = [
+pub const CLUSTER_ROUTES: [&str; 24] = [
     "transactions",
     "join",
     "jointokens",
@@ -58,6 +58,7 @@ pub const CLUSTER_ROUTES: [&str; 23] = [
     "datakeys",
     "agents/heartbeat",
     "agents/inventory",
+    "agents/token",
     "agents/line",
     "agents/metrics",
     "agents/images",
@@ -170,13 +171,18 @@ async fn handle_cluster_route(
         ("create", "agents", Some(agent), Some("inventory")) => {
             inventory::handle(context, agent, request).await
         }
+        ("create", "agents", Some(agent), Some("token")) => {
+            join_tokens::create_for_agent(context, agent).await
+        }
         ("create", "agents", Some(agent), Some("config")) => {
             agent_config::handle(context, agent, &info.user, request).await
         }
         ("create", "agents", Some(agent), Some("csi")) => {
+            agent_config::refuse_borrowed(context, agent)?;
             csi::handle(context, agent, &info.user, request).await
         }
         ("create", "agents", Some(agent), Some("ingresssecrets")) => {
+            agent_config::refuse_borrowed(context, agent)?;
             ingress_secrets::handle(context, agent, &info.user, request).await
         }
         ("create", "agents", Some(agent), Some("mesosaccess")) => {

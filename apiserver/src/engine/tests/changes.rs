@@ -10,18 +10,11 @@ use super::rig::{EngineFixture, task};
 fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
     let resources = json!({"cpus": "1"});
     let member = json!({"name": "m", "spec": {"command": ["true"]}});
+    let of_task = |change| ("tasks", task("x")["spec"].clone(), change);
     let (plural, spec, change) = match (kind, field) {
-        ("Task", "framework") => (
-            "tasks",
-            task("x")["spec"].clone(),
-            json!({"framework": "g"}),
-        ),
-        ("Task", "agent") => ("tasks", task("x")["spec"].clone(), json!({"agent": "a9"})),
-        ("Task", "reservation") => (
-            "tasks",
-            task("x")["spec"].clone(),
-            json!({"reservation": "default/r"}),
-        ),
+        ("Task", "framework") => of_task(json!({"framework": "g"})),
+        ("Task", "agent") => of_task(json!({"agent": "a9"})),
+        ("Task", "reservation") => of_task(json!({"reservation": "default/r"})),
         ("Task", "group") => (
             "tasks",
             json!({"framework": "f", "command": ["true"], "group": "g"}),
@@ -38,7 +31,7 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
             json!({"pool": "p", "resources": resources}),
             json!({"pool": "q"}),
         ),
-        ("Task", "pool") => ("tasks", task("x")["spec"].clone(), json!({"pool": "other"})),
+        ("Task", "pool") => of_task(json!({"pool": "other"})),
         ("Task", "executor") => (
             "tasks",
             json!({"framework": "f", "executor": "e"}),
@@ -49,10 +42,12 @@ fn example(kind: &str, field: &str) -> (&'static str, Value, Value) {
             json!({"framework": "f", "command": ["true"], "mesos": {"task": {"name": "t"}}}),
             json!({"mesos": {"task": {"name": "other"}}}),
         ),
-        ("Task", "pod") => (
-            "tasks",
-            task("x")["spec"].clone(),
-            json!({"pod": {"uid": "u"}}),
+        ("Task", "pod") => of_task(json!({"pod": {"uid": "u"}})),
+        ("Agent", "group") => ("agents", json!({}), json!({"group": {"name": "g"}})),
+        ("AgentGroup", "borrowed") => (
+            "agentgroups",
+            json!({"max": 1, "template": {"resources": {"cpus": "1", "mem": "1Gi"}}}),
+            json!({"borrowed": true}),
         ),
         ("Offer", "") => (
             "offers",

@@ -19,6 +19,8 @@ pub struct ModelBinding<'a> {
     pool: Option<&'a str>,
     reservation: Option<&'a str>,
     ports: Option<&'a str>,
+    #[serde(default)]
+    revocable: bool,
 }
 
 impl ModelBinding<'_> {
@@ -57,6 +59,7 @@ impl ServerModel {
         let taken = allocate(&task.spec)?;
         let mut process = lifecycle::process_at_bind(&task.spec, &status);
         taken.record_ports(&mut process);
+        process.revocable = binding.revocable;
         let placement = json!({
             "metadata": { "finalizers": [AGENT_FINALIZER] },
             "spec": { "agent": binding.agent, "pool": binding.pool, "reservation": binding.reservation },

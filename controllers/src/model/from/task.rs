@@ -80,6 +80,15 @@ fn request(list: &ResourceList) -> (Resources, Option<String>) {
     }
 }
 
+/// Returns what the current or last run is charged, unless that is what the spec requests.
+fn bound_resources(spec: &kinds::TaskSpec, status: &kinds::TaskStatus) -> Option<Resources> {
+    let run = status.process.as_ref()?;
+    match run.revocable {
+        true => Some(exact_resources(&run.resources).into_revocable()),
+        false => (run.resources != spec.resources).then(|| exact_resources(&run.resources)),
+    }
+}
+
 fn requeue_cause(status: &kinds::TaskStatus) -> Option<RequeueCause> {
     let is_pending = status.state == lifecycle::TaskState::Pending;
     match status.reason.as_deref().filter(|_| is_pending)? {
@@ -145,8 +154,8 @@ impl Cacheable for CachedTask {
         let (resources, request_error) = request(&spec.resources);
         // For an active task, the agent decides whether the run is outdated.
         let idle = !status.state.is_active() && status.process.is_some();
-        let changed = |process: &&kinds::Process| process.resources != spec.resources;
-        let bound = status.process.as_ref().filter(changed);
+        spec.revocable |= status.has_revocable_cpus() && status.state.is_active();
+        let bound_resources = bound_resources(&spec, &status);
         let retry_at_ms = lifecycle::should_retry(&spec, &status, now_ms);
         let labels = kind.metadata.labels.take().unwrap_or_default();
         let shape = Arc::new(shape(&key, &mut spec, resources));
@@ -166,7 +175,7 @@ impl Cacheable for CachedTask {
             requeued_by: requeue_cause(&status),
             retries_now: retry_at_ms.is_some_and(|at| at <= now_ms)
                 && kind.metadata.deletion_timestamp.is_none(),
-            bound_resources: bound.map(|process| exact_resources(&process.resources)),
+            bound_resources,
             outdated: idle && lifecycle::is_outdated(&spec, &status),
             retry_at_ms,
             unreachable_timeout: lifecycle::UnreachableTimeout::from_spec(&spec),

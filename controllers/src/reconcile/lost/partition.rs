@@ -22,11 +22,16 @@ pub(super) struct PartitionDetector {
 }
 
 impl PartitionDetector {
-    /// Counts the ready and unreachable agents, ignoring agents that reported their shutdown.
+    /// Counts the ready and unreachable agents, ignoring agents that reported their shutdown, and
+    /// borrowed ones, which are expected to be lost together.
     /// Agents in `missing_heartbeats` count as unreachable, although their phase is still Ready.
     pub(super) fn new(cache: &ObjectCache, missing_heartbeats: &BTreeSet<ObjectName>) -> Self {
         let (mut ready, mut unreachable_since_ms) = (0, Vec::new());
-        for agent in cache.agents.iter().filter(|agent| !agent.is_stopped()) {
+        for agent in cache
+            .agents
+            .iter()
+            .filter(|agent| !agent.is_stopped() && !agent.is_borrowed())
+        {
             match agent.phase {
                 AgentPhase::Registering => {}
                 AgentPhase::Ready if missing_heartbeats.contains(&agent.name) => {
@@ -50,7 +55,7 @@ impl PartitionDetector {
         let before = self
             .unreachable_since_ms
             .partition_point(|since_ms| *since_ms < from_ms);
-        self.unreachable_since_ms.len() - before > self.ready
+        !agent.is_borrowed() && self.unreachable_since_ms.len() - before > self.ready
     }
 }
 

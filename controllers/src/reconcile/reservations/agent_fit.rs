@@ -26,6 +26,8 @@ pub(super) enum ReservationObstacle {
     Cordoned,
     /// The agent is under disk pressure.
     DiskPressure,
+    /// The agent runs in another cluster, which may take it back.
+    Borrowed,
     /// The agent lacks a required attribute.
     Attribute(String, String),
     /// Another reservation holds the agent exclusively.
@@ -59,6 +61,7 @@ impl ReservationObstacle {
             Self::Unreachable => "are unreachable",
             Self::NotReady => "are not ready",
             Self::Cordoned => "are cordoned",
+            Self::Borrowed => "are borrowed from another cluster",
             Self::DiskPressure => "have a disk that is nearly full",
             Self::Attribute(..) => "lack the required attributes",
             Self::HeldExclusively(_) => "are held by other reservations",
@@ -83,6 +86,7 @@ impl ReservationObstacle {
             Self::Unreachable => "is unreachable".to_owned(),
             Self::NotReady => "is not ready".to_owned(),
             Self::Cordoned => "is cordoned".to_owned(),
+            Self::Borrowed => "is borrowed from another cluster".to_owned(),
             Self::DiskPressure => "has a disk that is nearly full".to_owned(),
             Self::Attribute(name, value) => format!("lacks the attribute {name}={value}"),
             Self::HeldExclusively(other) | Self::Shared(other) if other.namespace.is_empty() => {
@@ -184,6 +188,13 @@ pub(super) fn check_candidate(
     }
     if agent.has_disk_pressure() {
         return Err(ReservationObstacle::DiskPressure);
+    }
+    if agent.is_borrowed() {
+        return Err(ReservationObstacle::Borrowed);
+    }
+    // Its group is about to remove it.
+    if agent.member.is_some() && !ledger.account(&agent.name).is_open() {
+        return Err(ReservationObstacle::NotReady);
     }
     check_attributes(reservation, agent)?;
     origin.check_parent(cache, reservation, &agent.name)?;

@@ -155,6 +155,9 @@ pub struct Process {
     /// (`namespace/name`) provides. The rest is unreserved.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reserved: BTreeMap<String, ResourceList>,
+    /// True if the run's CPUs are revocable: other tasks have requested them, and go first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revocable: bool,
     /// The volumes of the claims that the run mounts, by the name of the claim.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, crate::kinds::BoundClaim>,

@@ -168,6 +168,13 @@ impl Cgroups {
         (directories, not_enforced)
     }
 
+    /// Whether runs get CPU weights.
+    pub fn has_cpu(&self) -> bool {
+        self.parents
+            .iter()
+            .any(|(one, ..)| *one == CgroupController::Cpu)
+    }
+
     /// Returns the agent's parent cgroup under the first controller.
     pub(super) fn parent(&self) -> Option<&Path> {
         self.parents.first().map(|(_, _, parent)| parent.as_path())
@@ -442,6 +449,7 @@ mod tests {
 
     const LIMITS: CgroupLimits = CgroupLimits {
         cpu_request: 500,
+        is_idle: false,
         cpu_limit: Some(250),
         memory_bytes: Some(1 << 26),
         pids_max: 64,

@@ -42,6 +42,7 @@ pub(crate) struct PodAnnotations {
     /// The pool that is charged.
     pub pool: Option<String>,
     bid: Option<f64>,
+    is_revocable: bool,
     expected_duration: Option<Span>,
     uris: Vec<Uri>,
     gang: Option<PodGang>,
@@ -53,12 +54,14 @@ impl PodAnnotations {
     pub(crate) const POOL: &str = "stoa.dev/pool";
     const BID: &str = "stoa.dev/bid";
     const EXPECTED_DURATION: &str = "stoa.dev/expected-duration";
+    const REVOCABLE: &str = "stoa.dev/revocable";
     const URIS: &str = "stoa.dev/uris";
     pub(super) const HOST_PORTS: &str = "stoa.dev/host-ports";
 
     /// The annotations that take effect when the Pod is created.
-    pub(super) const IMMUTABLE: [&str; 5] = [
+    pub(super) const IMMUTABLE: [&str; 6] = [
         Self::POOL,
+        Self::REVOCABLE,
         Self::URIS,
         Self::HOST_PORTS,
         PodGang::NAME_ANNOTATION,
@@ -128,6 +131,7 @@ impl PodAnnotations {
                 self.gang.get_or_insert_default().size =
                     size.ok_or("must be a number from 1 to 256")?;
             }
+            Self::REVOCABLE => self.is_revocable = text.parse().or(Err("must be true or false"))?,
             Self::URIS => self.uris = parse_uris(text)?,
             Self::HOST_PORTS => {
                 self.host_ports = text.split(',').map(|name| name.trim().to_owned()).collect()
@@ -204,6 +208,7 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
         killed: pod.metadata.deletion_timestamp.is_some(),
         pod: Some(Box::new(settings)),
         bid: annotations.bid,
+        revocable: annotations.is_revocable,
         expected_duration: annotations.expected_duration,
         uris: annotations.uris,
         ..TaskSpec::default()

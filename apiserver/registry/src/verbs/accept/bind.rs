@@ -174,6 +174,7 @@ pub(crate) fn bind(
             reservation: only.or(offered.reservation.as_ref()).map(String::as_str),
             reserved,
             pool: Some(&offered.pool),
+            is_revocable: offered.revocable,
             reason: "OfferAccepted",
             allocation,
         };

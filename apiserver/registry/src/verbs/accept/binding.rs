@@ -43,6 +43,9 @@ struct TaskBindingBody {
     /// The reservation whose resources it uses.
     #[serde(default)]
     reservation: Option<String>,
+    /// Whether its CPUs are revocable ones.
+    #[serde(default)]
+    revocable: bool,
     /// The ports of the agent that it gets.
     #[serde(default)]
     ports: Option<String>,
@@ -73,9 +76,8 @@ pub(crate) fn bind(
     let key = write.key();
     let missing = || StatusError::not_found(&resource.group_resource(), &write.name);
     let stored = staged.read_encoded(&key).ok_or_else(missing)?;
-    let text = ObjectText::split(&stored);
-    let mut text =
-        text.ok_or_else(|| StatusError::internal("the stored task cannot be decoded"))?;
+    let undecodable = || StatusError::internal("the stored task cannot be decoded");
+    let mut text = ObjectText::split(&stored).ok_or_else(undecodable)?;
     let task = text.take(FIELDS, stored.mod_revision);
     let binding: TaskBindingBody = deserialize(&write.input.value, "the body")?;
     let expected = binding.resource_version.as_deref();
@@ -116,6 +118,7 @@ pub(crate) fn bind(
         reservation: binding.reservation.as_deref(),
         reserved: &Default::default(),
         pool: binding.pool.as_deref(),
+        is_revocable: binding.revocable,
         reason: "Scheduled",
         allocation: &taken,
     };

@@ -51,6 +51,12 @@ pub(super) fn apply(
     if acceptance.conversions.is_empty() && claims.peek().is_none() && !has_volumes {
         return Ok(converted);
     }
+    if offer.spec.revocable && !acceptance.conversions.is_empty() {
+        return Err(StatusCause::forbidden(
+            "conversions",
+            "a revocable offer cannot be reserved",
+        ));
+    }
     let offers = std::iter::once(offer).chain(additional).map(|it| &it.spec);
     let mut offered = OfferedObjects::new(staged, write, &offers.collect::<Vec<_>>());
     for volume in offered.volumes.clone() {

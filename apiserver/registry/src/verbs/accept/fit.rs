@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use manifests::kinds::{Task, TaskSpec};
+use manifests::kinds::{OfferSpec, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::TaskState;
 use manifests::ports::{self, TaskAllocation};
 use manifests::resources::{Ranges, ResourceShortfall, Resources};
@@ -27,6 +27,7 @@ pub(super) fn offered_total(
         let differences = [
             ("agent", offer.spec.agent != first.agent),
             ("pool", offer.spec.pool != first.pool),
+            ("kind of CPUs", offer.spec.revocable != first.revocable),
             ("reservation", offer.spec.reservation != first.reservation),
         ];
         if !names.insert(name) {
@@ -93,7 +94,7 @@ fn fit(
         && !executors.contains(executor.as_str())
     {
         let text = format!(
-            "Not found: executor {executor:?} does not run on the agent, and is not launched with the task"
+            "Not found: executor {executor:?} does not run on the agent, and is not launched with the task; a revocable offer needs one on revocable CPUs"
         );
         return Err(StatusCause::new("spec.executor", text));
     }
@@ -136,12 +137,18 @@ fn take(
     Ok(own)
 }
 
-/// Returns true if the task is an executor of this framework that is running on the agent.
-pub(super) fn is_executor(task: &Task, agent: &str, framework: &str) -> bool {
+/// Returns true if the task is an executor of this framework that is running on the offer's agent.
+/// Its tasks share its cgroup, so those on revocable CPUs need an executor at idle priority.
+pub(super) fn is_executor(task: &Task, offer: &OfferSpec, framework: &str) -> bool {
     let (spec, state) = (&task.spec, task.status.as_ref().map(|it| it.state));
     spec.mesos.as_ref().is_some_and(|it| it.executor.is_some())
         && spec.framework == framework
-        && spec.agent.as_deref() == Some(agent)
+        && spec.agent.as_ref() == Some(&offer.agent)
+        && (!offer.revocable
+            || task
+                .status
+                .as_ref()
+                .is_some_and(TaskStatus::has_revocable_cpus))
         && state.is_some_and(|state| state.is_active() && state != TaskState::Killing)
         && !spec.killed
         && task.metadata.deletion_timestamp.is_none()
@@ -239,7 +246,7 @@ mod tests {
     fn each_task_that_does_not_fit_is_named_and_takes_nothing_from_the_others() {
         let gone = |executor: &str| {
             format!(
-                "Not found: executor {executor:?} does not run on the agent, and is not launched with the task"
+                "Not found: executor {executor:?} does not run on the agent, and is not launched with the task; a revocable offer needs one on revocable CPUs"
             )
         };
         let table = [
@@ -308,7 +315,11 @@ mod tests {
             task["spec"]["agent"] = "a1".into();
             task["status"] = json!({"state": "Running"});
             *task.pointer_mut(field).unwrap() = value;
-            is_executor(&manifests::codec::from_value(&task).unwrap(), "a1", "f")
+            let offer = OfferSpec {
+                agent: "a1".to_owned(),
+                ..OfferSpec::default()
+            };
+            is_executor(&manifests::codec::from_value(&task).unwrap(), &offer, "f")
         };
         for (field, value, expected) in [
             ("/status/state", "Staging", true),

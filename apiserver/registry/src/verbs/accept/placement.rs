@@ -29,6 +29,8 @@ pub(crate) struct TaskPlacement<'a> {
     pub reserved: &'a BTreeMap<String, ResourceList>,
     /// The pool that is charged. The task names it, so that the charge outlasts its framework.
     pub pool: Option<&'a str>,
+    /// Whether its CPUs are revocable ones.
+    pub is_revocable: bool,
     /// The reason for the `Scheduled` condition.
     pub reason: &'static str,
     /// The resources that it takes from the agent, with concrete port numbers.
@@ -82,6 +84,7 @@ impl TaskPlacement<'_> {
         let mut process = lifecycle::process_at_bind(spec, before);
         self.allocation.record_ports(&mut process);
         process.reserved.clone_from(self.reserved);
+        process.revocable = self.is_revocable;
         let scheduled = Condition {
             kind: "Scheduled".to_owned(),
             status: "True".to_owned(),

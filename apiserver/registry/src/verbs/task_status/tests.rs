@@ -231,6 +231,7 @@ proptest! {
             let requested = spec.resources.exact().unwrap();
             let taken = manifests::ports::allocate(&spec, requested.clone(), &requested, &Default::default());
             let placement = TaskPlacement {
+is_revocable: false,
                 agent: "a3",
                 reserved: &Default::default(),
                 reservation: None,

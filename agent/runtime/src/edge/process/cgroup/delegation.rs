@@ -7,7 +7,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{ensure_dir, own_pids};
+use super::{CgroupMount, ensure_dir, own_pids};
+use crate::CgroupVersion;
 
 /// The name of the leaf. The packaged systemd unit has it as `DelegateSubgroup`.
 const LEAF: &str = "stoa-agent";
@@ -28,6 +29,23 @@ pub fn delegated_subtree(own_cgroups: &str) -> PathBuf {
     let leaf = own.map(Path::new).filter(|own| own.ends_with(LEAF));
     leaf.and_then(Path::parent)
         .map_or_else(PathBuf::new, Path::to_path_buf)
+}
+
+/// Returns the directory of this process's own cgroup, given the content of `/proc/self/cgroup`. In
+/// a container, the mount point itself may be that cgroup.
+pub fn own_cgroup(mount: &CgroupMount, own_cgroups: &str) -> PathBuf {
+    let own = own_cgroups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        let is_wanted = match mount.hierarchy {
+            CgroupVersion::V1 => controllers
+                .split(',')
+                .any(|one| one == mount.controller.name()),
+            CgroupVersion::V2 => controllers.is_empty(),
+        };
+        is_wanted.then(|| mount.path.join(path))
+    });
+    own.filter(|own| own.is_dir())
+        .unwrap_or_else(|| mount.path.clone())
 }
 
 /// Moves the processes of the delegated cgroup into the leaf. The top of a container's cgroup

@@ -1,0 +1,333 @@
+//! `AgentGroupController`: adds agents to groups when work waits, and removes idle ones.
+//!
+//! A pass places the waiting work on the existing agents, on those that are starting, and on new
+//! ones from the groups' templates (`plan.rs`). It then creates an Agent for each new one, and deletes
+//! those that have failed or that nothing needs (`removal.rs`). `stoa provision` starts and stops
+//! their hosts.
+//!
+//! An agent counts towards its group's maximum from the decision to create it until its host has
+//! stopped. One that has work is deleted only if its host is gone.
+
+mod demand;
+mod group;
+mod notes;
+mod plan;
+mod removal;
+mod slot;
+mod status;
+mod template;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use manifests::bundle::{TransactionOperation, TransactionVerb};
+use manifests::kinds::AgentPhase;
+use manifests::kinds::agent_group::HOST_FINALIZER;
+use serde_json::json;
+
+use self::group::{CachedAgentGroup, GroupState, GroupView};
+pub(crate) use self::notes::ScalingNotes;
+use self::plan::CapacityPlanner;
+use self::removal::RemovalPass;
+use crate::effect::{EventRecord, QueuedWrite, WriteOutcome, WriteTag};
+use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef};
+use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
+use crate::offers::Allocator;
+use crate::ops;
+use crate::preempt::Preemptor;
+use crate::queue::SchedulingQueue;
+
+/// Minimum interval between passes.
+const PASS_INTERVAL_MS: u64 = 200;
+
+/// The interval grows by a millisecond for this many checks of a task against an agent.
+const CHECKS_PER_MS: u64 = 200;
+
+/// Delay before the next pass after a write was rejected.
+const RETRY_MS: u64 = 1_000;
+
+/// Scales all AgentGroups.
+#[derive(Debug, Default)]
+pub(crate) struct AgentGroupController {
+    /// By name. An entry lasts while the group or one of its agents exists.
+    groups: BTreeMap<ObjectName, GroupState>,
+    /// Since when each agent has had no work, and no waiting work has needed it.
+    idle_since_ms: BTreeMap<ObjectName, u64>,
+    /// The objects with a write in flight.
+    writing: BTreeSet<ObjectRef>,
+    notes: ScalingNotes,
+    /// What the names of new agents are derived from: the epoch, the run and a counter.
+    name_seed: (u64, u64, u64),
+    is_stale: bool,
+    next_pass_ms: u64,
+    timer_ms: Option<u64>,
+}
+
+/// The result of a pass.
+#[derive(Debug, Default)]
+pub(crate) struct ScalingPass {
+    pub writes: Vec<QueuedWrite>,
+    pub records: Vec<EventRecord>,
+    /// Whether the explanations of waiting work are outdated.
+    pub has_new_notes: bool,
+    timer_ms: Option<u64>,
+}
+
+impl ScalingPass {
+    fn wake_at(&mut self, at_ms: u64) {
+        self.timer_ms = Some(self.timer_ms.map_or(at_ms, |known| known.min(at_ms)));
+    }
+
+    fn record(
+        &mut self,
+        group: &CachedAgentGroup,
+        (reason, warning): (&'static str, bool),
+        message: String,
+    ) {
+        self.records.push(EventRecord {
+            kind: "AgentGroup",
+            namespace: String::new(),
+            name: group.key.name.to_string(),
+            uid: group.meta.uid.clone(),
+            framework: None,
+            warning,
+            reason,
+            message,
+        });
+    }
+
+    /// Queues a write, unless one for the object is in flight.
+    fn write(
+        &mut self,
+        writing: &mut BTreeSet<ObjectRef>,
+        about: ObjectRef,
+        operations: Vec<TransactionOperation>,
+    ) {
+        if writing.insert(about.clone()) {
+            self.writes.push(QueuedWrite::background(
+                WriteTag::AgentGroup(about),
+                operations,
+            ));
+        }
+    }
+}
+
+impl AgentGroupController {
+    pub(crate) fn new(epoch: u64, run: u64) -> Self {
+        Self {
+            name_seed: (epoch, run, 0),
+            ..Self::default()
+        }
+    }
+
+    /// Returns what the groups do for waiting work.
+    pub(crate) const fn notes(&self) -> &ScalingNotes {
+        &self.notes
+    }
+
+    /// Requests a pass after a change that the cache does not show.
+    pub(crate) fn invalidate(&mut self) {
+        self.is_stale |= !self.groups.is_empty();
+    }
+
+    /// Handles a cache change.
+    pub(crate) fn observe(&mut self, change: &CacheChange, now_ms: u64) {
+        if let CacheChange::AgentGroup(delta) = change {
+            let state = self
+                .groups
+                .entry(delta.latest().key.name.clone())
+                .or_default();
+            state.observe_group(delta, now_ms);
+        } else if let CacheChange::Agent(delta) = change {
+            self.observe_agent(delta, now_ms);
+        } else if let CacheChange::Task(delta) = change {
+            // A short task may start and end between two passes.
+            let active = delta
+                .versions()
+                .filter(|task| task.is_active() && !task.is_daemon());
+            for agent in active.filter_map(|task| task.agent.as_ref()) {
+                self.idle_since_ms.remove(agent);
+            }
+        } else if let CacheChange::Lease(_) = change {
+            return;
+        }
+        self.invalidate();
+    }
+
+    fn observe_agent(&mut self, delta: &ObjectDelta<CachedAgent>, now_ms: u64) {
+        let agent = delta.latest();
+        for version in delta.versions() {
+            let Some(host) = &version.member else {
+                continue;
+            };
+            let state = self.groups.entry(host.group.clone()).or_default();
+            state.requested.remove(&agent.name);
+            if delta.new.as_ref() == Some(version) {
+                state.members.insert(agent.name.clone());
+            } else {
+                state.members.remove(&agent.name);
+            }
+            let [was, is] = [&delta.old, &delta.new].map(|own| own.as_ref().map(|own| own.phase));
+            if (was, is) == (Some(AgentPhase::Registering), Some(AgentPhase::Ready)) {
+                state.on_ready(now_ms);
+            }
+        }
+        if delta.new.is_none() {
+            self.idle_since_ms.remove(&agent.name);
+        }
+    }
+
+    /// Handles the result of a write.
+    pub(crate) fn on_write_result(
+        &mut self,
+        about: &ObjectRef,
+        outcome: &WriteOutcome,
+        now_ms: u64,
+    ) {
+        self.writing.remove(about);
+        if let Err(rejection) = outcome.as_ref() {
+            let (code, message) = (rejection.code, &rejection.message);
+            tracing::debug!(?about, code, message, "write rejected");
+            let delay_ms = if code == 409 { 0 } else { RETRY_MS };
+            self.next_pass_ms = self.next_pass_ms.max(now_ms + delay_ms);
+        }
+        if about.resource_type.kind == "Agent" {
+            self.groups
+                .values_mut()
+                .for_each(|state| state.on_agent_written(&about.key.name, outcome));
+        }
+        self.invalidate();
+    }
+
+    /// Returns the time of the next pass.
+    pub(crate) fn next_ms(&self) -> Option<u64> {
+        let due_ms = if self.is_stale {
+            Some(0)
+        } else {
+            self.timer_ms
+        };
+        due_ms.map(|at_ms| at_ms.max(self.next_pass_ms))
+    }
+
+    /// Runs a pass if one is due.
+    pub(crate) fn run_pass(
+        &mut self,
+        cache: &ObjectCache,
+        allocator: &mut Allocator,
+        waiting: (&SchedulingQueue, &Preemptor),
+        now_ms: u64,
+    ) -> Option<ScalingPass> {
+        self.next_ms().filter(|at_ms| *at_ms <= now_ms)?;
+        let mut pass = ScalingPass::default();
+        self.groups.retain(|name, state| {
+            let group = cache.agent_groups.get(&ObjectKey::new("", name));
+            state.refresh(cache, group.map(|group| &**group), &mut pass, now_ms);
+            group.is_some() || state.size() > 0
+        });
+        let views: Vec<GroupView<'_>> = self
+            .groups
+            .iter()
+            .map(|(name, state)| GroupView::new(cache, allocator, (name, state), now_ms))
+            .collect();
+        let plan = CapacityPlanner::new(cache, allocator, &views, now_ms).run(waiting);
+        let mut removal = RemovalPass::new(
+            cache,
+            allocator,
+            (&plan.needed, &mut self.idle_since_ms),
+            now_ms,
+        );
+        let leaving: Vec<_> = views
+            .iter()
+            .flat_map(|view| removal.select(view, &mut pass))
+            .collect();
+        let (mut requested, mut removed) = (Vec::new(), Vec::new());
+        for (view, outcome) in views.iter().zip(&plan.groups) {
+            let Some(group) = view.group else { continue };
+            let count = outcome.added.max(view.below_min());
+            let names: Vec<ObjectName> = (0..count)
+                .map(|_| next_name(&mut self.name_seed, view.name))
+                .collect();
+            request_agents(group, &names, &mut self.writing, &mut pass);
+            requested.push((view.name.clone(), names));
+            if let Some(operation) = status::group_write(view, outcome, count, now_ms) {
+                pass.write(&mut self.writing, object_ref(group), vec![operation]);
+            }
+        }
+        let notes = ScalingNotes::new(&views, &plan);
+        pass.has_new_notes = std::mem::replace(&mut self.notes, notes) != self.notes;
+        drop(views);
+        let closed = leaving.iter().map(|one| one.agent.name.clone()).collect();
+        pass.writes.extend(allocator.set_retiring(cache, closed));
+        for one in leaving.iter().filter(|one| one.may_delete(allocator)) {
+            if !self.writing.contains(&object_ref(one.agent)) {
+                removed.push((one.group.clone(), one.agent.name.clone()));
+                one.delete(cache, &mut self.writing, &mut pass);
+            }
+        }
+        self.remember(requested, removed);
+        (self.is_stale, self.timer_ms) = (false, pass.timer_ms);
+        self.next_pass_ms = now_ms + PASS_INTERVAL_MS + plan.checks / CHECKS_PER_MS;
+        Some(pass)
+    }
+
+    /// Counts the writes of this pass until the cache shows them.
+    fn remember(
+        &mut self,
+        requested: Vec<(ObjectName, Vec<ObjectName>)>,
+        removed: Vec<(ObjectName, ObjectName)>,
+    ) {
+        for (group, names) in requested {
+            let state = self.groups.entry(group).or_default();
+            state
+                .requested
+                .extend(names.into_iter().map(|name| (name, None)));
+        }
+        for (group, agent) in removed {
+            self.groups.entry(group).or_default().deleted.insert(agent);
+        }
+    }
+}
+
+/// Returns a name that no earlier host has had, so that its token and its stop command concern only
+/// this one.
+fn next_name(seed: &mut (u64, u64, u64), group: &str) -> ObjectName {
+    seed.2 += 1;
+    let mut hasher = DefaultHasher::new();
+    seed.hash(&mut hasher);
+    let (hash, digits) = (hasher.finish(), b"0123456789abcdefghjkmnpqrstvwxyz");
+    let suffix = (0..7).map(|at| char::from(digits[(hash >> (5 * at)) as usize % digits.len()]));
+    format!("{group}-{}", suffix.collect::<String>()).into()
+}
+
+fn request_agents(
+    group: &CachedAgentGroup,
+    names: &[ObjectName],
+    writing: &mut BTreeSet<ObjectRef>,
+    pass: &mut ScalingPass,
+) {
+    for name in names {
+        let agent = group.object.new_agent(name);
+        let body = json!(agent);
+        let about = object_ref(&<CachedAgent as crate::model::Cacheable>::parse(agent, 0));
+        let create = TransactionOperation {
+            target: ops::object_target(&about),
+            subresource: None,
+            verb: TransactionVerb::Create,
+            body,
+        };
+        pass.write(writing, about, vec![create]);
+    }
+    if let [first, rest @ ..] = names {
+        let more = (!rest.is_empty()).then(|| format!(" and {} more", rest.len()));
+        pass.record(
+            group,
+            ("ScaledUp", false),
+            format!("starting agent {first}{}", more.unwrap_or_default()),
+        );
+    }
+}
+
+/// Returns the finalizers without the one that waits for hosts.
+fn other_finalizers(all: &[String]) -> Vec<&String> {
+    all.iter().filter(|one| *one != HOST_FINALIZER).collect()
+}

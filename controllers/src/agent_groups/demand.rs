@@ -1,0 +1,139 @@
+//! The waiting work for which agents may be started: pending tasks and gangs, and what external
+//! frameworks and reservations wait for.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use manifests::resources::{CPUS, MEM, Resources};
+
+use super::notes::WaitingKey;
+use crate::demand::{lacks_agents, next_agent, reservation_hold, reservation_owner};
+use crate::model::{CachedReservation, ObjectKey};
+use crate::object_cache::ObjectCache;
+use crate::offers::Allocator;
+use crate::preempt::Preemptor;
+use crate::queue::{SchedulingQueue, SchedulingUnit, TaskClass};
+
+/// Maximum number of classes in a plan. The rest are planned once those have started.
+const CLASSES_MAX: usize = 2_000;
+
+/// How a unit shares an agent with others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sharing {
+    Any,
+    /// Not with a unit of the same reservation.
+    OnePerAgent,
+    Exclusive,
+}
+
+/// Units with the same requirements.
+pub(super) struct WaitingClass<'a> {
+    pub(super) key: WaitingKey,
+    pub(super) sharing: Sharing,
+    /// For each unit, the sizes that would do, the best first. Only a guess has several.
+    pub(super) units: Box<dyn Iterator<Item = Vec<SchedulingUnit>> + 'a>,
+}
+
+/// Returns the classes that wait, the largest tasks first. `sizes` are those of the templates. A
+/// class for which tasks are being preempted is left out, since more may be.
+pub(super) fn waiting_classes<'a>(
+    cache: &'a ObjectCache,
+    allocator: &'a Allocator,
+    (queue, preemptor): (&'a SchedulingQueue, &'a Preemptor),
+    sizes: &'a [Resources],
+) -> Vec<WaitingClass<'a>> {
+    let classes = queue
+        .classes()
+        .filter(|(framework, ..)| framework.placeholder_owner().is_none());
+    let classes = classes.filter_map(|(framework, class, ..)| {
+        let first = queue.peek_unit(cache, framework, class)?;
+        let is_preempting = preemptor
+            .nominations_of(framework, class)
+            .any(|(_, mut victims)| victims.next().is_some());
+        let is_daemon = first.tasks.iter().any(|task| task.is_daemon());
+        let largest = first
+            .tasks
+            .iter()
+            .map(|task| &task.shape.resources)
+            .map(|all| (all.get(CPUS), all.get(MEM)))
+            .max();
+        (!is_preempting && !is_daemon).then_some((Reverse(largest), framework, class))
+    });
+    let mut classes: Vec<_> = classes.take(CLASSES_MAX).collect();
+    classes.sort();
+    let queued = classes.into_iter().map(|(_, framework, class)| {
+        let units = queue.peek_units(cache, framework, class);
+        let units = units.filter(|unit| {
+            !unit
+                .tasks
+                .iter()
+                .any(|task| preemptor.is_nominated(&task.key))
+        });
+        WaitingClass {
+            key: (framework.clone(), Some(class.clone())),
+            sharing: Sharing::Any,
+            units: Box::new(
+                units
+                    .map(|unit| alternatives(cache, allocator, unit, sizes))
+                    .filter(|all| !all.is_empty()),
+            ),
+        }
+    });
+    let reservations = cache.reservations.iter().filter(|one| lacks_agents(one));
+    let reservations = reservations.map(|one| reservation_class(allocator, one));
+    reservations.chain(queued).collect()
+}
+
+/// Returns the sizes for which an agent may be started. A framework has none that it has declined,
+/// or a group would start and stop an agent for it forever. Any template may suit a guess.
+fn alternatives(
+    cache: &ObjectCache,
+    allocator: &Allocator,
+    unit: SchedulingUnit,
+    sizes: &[Resources],
+) -> Vec<SchedulingUnit> {
+    let Some(task) = unit
+        .tasks
+        .first()
+        .filter(|task| task.key.placeholder_owner().is_some())
+    else {
+        return vec![unit];
+    };
+    let whole = sizes
+        .iter()
+        .filter(|_| task.is_guess)
+        .map(|size| task.with_request(size.clone()));
+    let all = std::iter::once(Arc::clone(task)).chain(whole);
+    let wanted = all.filter(|task| !allocator.demands.has_declined(cache, task));
+    wanted
+        .map(|task| SchedulingUnit::single(&unit.class, &task))
+        .collect()
+}
+
+/// Returns a unit for each agent that the reservation lacks. Its placeholder stands only for the next.
+fn reservation_class<'a>(
+    allocator: &Allocator,
+    reservation: &CachedReservation,
+) -> WaitingClass<'a> {
+    let owner: ObjectKey = reservation_owner(&reservation.key);
+    let hold = reservation_hold(&owner);
+    let held = allocator.ledger.iter().filter(|(agent, account)| {
+        account.holds().contains_key(&hold) && !reservation.is_on(agent)
+    });
+    let missing = reservation
+        .count
+        .saturating_sub(reservation.status.agents.len() + held.count());
+    let unit = SchedulingUnit::single(
+        &TaskClass::Shape((0, 0)),
+        &Arc::new(next_agent(reservation)),
+    );
+    WaitingClass {
+        key: (owner, None),
+        sharing: if reservation.exclusive {
+            Sharing::Exclusive
+        } else {
+            Sharing::OnePerAgent
+        },
+        units: Box::new(std::iter::repeat_n(vec![unit], missing)),
+    }
+}

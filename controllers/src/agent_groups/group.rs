@@ -1,0 +1,371 @@
+//! What the controller remembers of a group, and how the group stands in one pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::kinds::agent_group::{
+    AgentGroupSpec, GroupBackoff, HOST_FINALIZER, HostProvisioning, HostState, LEASE_MS,
+    ProvisionerLease,
+};
+use manifests::kinds::{AgentGroup, AgentPhase};
+
+use super::ScalingPass;
+use crate::effect::WriteOutcome;
+use crate::model::{CachedAgent, ObjectKey, ObjectName, RawObject};
+use crate::object_cache::{ObjectCache, ObjectDelta};
+use crate::offers::Allocator;
+use crate::ops;
+
+pub(super) type CachedAgentGroup = RawObject<AgentGroup>;
+
+/// The first backoff after a host has failed. It doubles with each failure in a row.
+const BACKOFF_MS: u64 = 10_000;
+const BACKOFF_MAX_MS: u64 = 600_000;
+
+/// A provisioner counts as running for this long after a renewal. A standby takes over sooner.
+const ALIVE_MS: u64 = 2 * LEASE_MS;
+
+/// A new leader trusts a lease that is younger than this by its own clock.
+const CLOCK_SKEW_MS: u64 = 300_000;
+
+/// The controller's memory of one group.
+#[derive(Debug, Default)]
+pub(super) struct GroupState {
+    /// Its agents in the cache.
+    pub(super) members: BTreeSet<ObjectName>,
+    /// New agents that the cache does not show yet, each with its resourceVersion once it is stored.
+    pub(super) requested: BTreeMap<ObjectName, Option<u64>>,
+    /// Agents whose deletion was sent, and has not been rejected.
+    pub(super) deleted: BTreeSet<ObjectName>,
+    /// Agents whose failure has been counted.
+    failed: BTreeSet<ObjectName>,
+    pub(super) backoff: Option<GroupBackoff>,
+    /// When the leases of the provisioner and of its standby end.
+    lease_ends_ms: [u64; 2],
+    /// Why the last new Agent was rejected.
+    pub(super) rejection: Option<String>,
+}
+
+impl GroupState {
+    /// Returns the number of agents that count towards the maximum.
+    pub(super) fn size(&self) -> usize {
+        self.members.len() + self.requested.len()
+    }
+
+    pub(super) fn observe_group(&mut self, delta: &ObjectDelta<CachedAgentGroup>, now_ms: u64) {
+        let is_same = delta
+            .old
+            .as_ref()
+            .zip(delta.new.as_ref())
+            .is_some_and(|(old, new)| old.meta.uid == new.meta.uid);
+        let [old, new] = [&delta.old, &delta.new]
+            .map(|own| own.as_ref().and_then(|own| own.object.status.as_ref()));
+        if !is_same {
+            self.backoff = new.and_then(|status| status.backoff.clone());
+        }
+        let [old, new] = [old.filter(|_| is_same), new].map(|own| {
+            own.map_or([None, None], |own| {
+                [own.provisioner.as_ref(), own.standby.as_ref()]
+            })
+        });
+        for ((end_ms, old), new) in self.lease_ends_ms.iter_mut().zip(old).zip(new) {
+            let is_recent = |lease: &ProvisionerLease| {
+                let renewed_ms = lease
+                    .renewed_at
+                    .as_ref()
+                    .and_then(|at| u64::try_from(at.0.as_millisecond()).ok());
+                is_same || renewed_ms.is_some_and(|at_ms| now_ms < at_ms + CLOCK_SKEW_MS)
+            };
+            if old != new || !is_same {
+                *end_ms = if new.is_some_and(is_recent) {
+                    now_ms + ALIVE_MS
+                } else {
+                    0
+                };
+            }
+        }
+    }
+
+    /// Ends the backoff, unless the agent is of the same attempt as one that failed.
+    pub(super) fn on_ready(&mut self, now_ms: u64) {
+        if self.backoff_until_ms() <= now_ms {
+            self.backoff = None;
+        }
+    }
+
+    pub(super) fn on_agent_written(&mut self, agent: &ObjectName, outcome: &WriteOutcome) {
+        match (outcome, self.requested.get_mut(agent)) {
+            (Ok(written), Some(version)) => {
+                *version = written
+                    .first()
+                    .and_then(|one| one.metadata.resource_version.parse().ok());
+                self.rejection = None;
+            }
+            (Err(rejection), Some(_)) => {
+                self.requested.remove(agent);
+                self.rejection = Some(rejection.message.clone());
+            }
+            (Err(_), None) => _ = self.deleted.remove(agent),
+            (Ok(_), None) => {}
+        }
+    }
+
+    fn backoff_until_ms(&self) -> u64 {
+        let until = self
+            .backoff
+            .as_ref()
+            .and_then(|backoff| backoff.until.as_ref());
+        until
+            .and_then(|at| u64::try_from(at.0.as_millisecond()).ok())
+            .unwrap_or(0)
+    }
+
+    /// Counts new failures, forgets the agents that are gone, and sets the group's timers.
+    pub(super) fn refresh(
+        &mut self,
+        cache: &ObjectCache,
+        group: Option<&CachedAgentGroup>,
+        pass: &mut ScalingPass,
+        now_ms: u64,
+    ) {
+        // A list that is newer than an agent and lacks it shows that it is already gone.
+        self.requested
+            .retain(|_, version| version.is_none_or(|own| cache.agents.list_version() < own));
+        self.deleted.retain(|agent| self.members.contains(agent));
+        self.failed.retain(|agent| self.members.contains(agent));
+        let Some(group) = group else { return };
+        let agents: Vec<_> = self
+            .members
+            .iter()
+            .filter_map(|name| cache.agents.get(name))
+            .collect();
+        for agent in agents.into_iter().filter(|agent| !agent.meta.deleting) {
+            match failure(agent, &group.object.spec, now_ms) {
+                Some((reason, message)) if self.failed.insert(agent.name.clone()) => {
+                    pass.record(group, (reason, true), message.clone());
+                    self.back_off(reason, message, now_ms);
+                }
+                None if agent.phase == AgentPhase::Registering => {
+                    pass.wake_at(deadline_ms(agent, &group.object.spec))
+                }
+                Some(_) | None => {}
+            }
+        }
+        let ends = self
+            .lease_ends_ms
+            .into_iter()
+            .chain([self.backoff_until_ms()]);
+        ends.filter(|at_ms| now_ms < *at_ms)
+            .for_each(|at_ms| pass.wake_at(at_ms));
+    }
+
+    fn back_off(&mut self, reason: &str, message: String, now_ms: u64) {
+        if now_ms < self.backoff_until_ms() {
+            return;
+        }
+        let before = self.backoff.as_ref().map_or(0, |backoff| backoff.failures);
+        let delay_ms = (BACKOFF_MS << before.min(16)).min(BACKOFF_MAX_MS);
+        self.backoff = Some(GroupBackoff {
+            failures: before.saturating_add(1),
+            until: Some(ops::condition_time(now_ms + delay_ms + 999)),
+            reason: reason.to_owned(),
+            message,
+        });
+    }
+}
+
+/// Returns what the provisioner reports of the agent's host.
+pub(super) fn provisioning(agent: &CachedAgent) -> Option<&HostProvisioning> {
+    agent.member.as_ref()?.provisioning.as_ref()
+}
+
+/// A creation time has whole seconds.
+fn deadline_ms(agent: &CachedAgent, spec: &AgentGroupSpec) -> u64 {
+    agent
+        .meta
+        .created_ms
+        .saturating_add(spec.start_timeout().ms() + 1_000)
+}
+
+/// Returns the reason and the message if the agent's host has failed. A start command that fails
+/// after its agent has registered is no failure.
+fn failure(
+    agent: &CachedAgent,
+    spec: &AgentGroupSpec,
+    now_ms: u64,
+) -> Option<(&'static str, String)> {
+    let host = provisioning(agent);
+    let (state, is_new) = (
+        host.map(|host| host.state),
+        agent.phase == AgentPhase::Registering,
+    );
+    let reported = host.and_then(|host| host.reason.as_deref());
+    let (reason, what) = match state {
+        Some(HostState::Ended) if !is_new => (HostProvisioning::HOST_ENDED, "has ended".to_owned()),
+        Some(HostState::Failed)
+            if is_new && reported == Some(HostProvisioning::START_INTERRUPTED) =>
+        {
+            (
+                HostProvisioning::START_INTERRUPTED,
+                "did not start".to_owned(),
+            )
+        }
+        Some(HostState::Failed | HostState::Ended) if is_new => {
+            (HostProvisioning::START_FAILED, "did not start".to_owned())
+        }
+        _ if is_new && deadline_ms(agent, spec) <= now_ms => (
+            "StartTimedOut",
+            format!("did not register within {}", spec.start_timeout()),
+        ),
+        Some(_) | None => return None,
+    };
+    let detail = host
+        .and_then(|host| host.message.as_ref())
+        .map(|text| format!(": {text}"));
+    Some((
+        reason,
+        format!("agent {} {what}{}", agent.name, detail.unwrap_or_default()),
+    ))
+}
+
+/// The stage of an agent in its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MemberStage {
+    Starting,
+    /// It has registered. It may be unreachable.
+    Registered,
+    /// Its host has failed, or no provisioner will start it.
+    Failed,
+    /// It is deleted, and its host is being stopped.
+    Stopping,
+}
+
+/// Why a group starts no agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum GroupBlocker {
+    Deleted,
+    NoProvisioner,
+    LenderUnreachable,
+    Backoff(u64),
+    AtMaximum,
+}
+
+/// A group in one pass.
+#[derive(Debug)]
+pub(super) struct GroupView<'a> {
+    pub(super) name: &'a ObjectName,
+    /// `None` if only agents are left of it.
+    pub(super) group: Option<&'a CachedAgentGroup>,
+    pub(super) state: &'a GroupState,
+    pub(super) members: Vec<(&'a CachedAgent, MemberStage)>,
+    /// The provisioner and its standby, if they run.
+    pub(super) leases: [Option<&'a ProvisionerLease>; 2],
+    /// What keeps it from starting agents, other than its size.
+    pub(super) blocker: Option<GroupBlocker>,
+    /// The minimum and the maximum, which are zero once it is deleted.
+    pub(super) bounds: (usize, usize),
+    /// The number of agents that are starting, or are ready and stay.
+    live: usize,
+}
+
+impl<'a> GroupView<'a> {
+    pub(super) fn new(
+        cache: &'a ObjectCache,
+        allocator: &Allocator,
+        (name, state): (&'a ObjectName, &'a GroupState),
+        now_ms: u64,
+    ) -> Self {
+        let group = cache
+            .agent_groups
+            .get(&ObjectKey::new("", name))
+            .map(|group| &**group);
+        let status = group.and_then(|group| group.object.status.as_ref());
+        let mut leases = status.map_or([None, None], |own| {
+            [own.provisioner.as_ref(), own.standby.as_ref()]
+        });
+        for (lease, end_ms) in leases.iter_mut().zip(state.lease_ends_ms) {
+            lease.take_if(|_| end_ms <= now_ms);
+        }
+        let spec = group
+            .filter(|group| !group.meta.deleting)
+            .map(|group| &group.object.spec);
+        let blocker = match leases[0] {
+            None => Some(GroupBlocker::NoProvisioner),
+            Some(lease) if lease.lender_error.is_some() => Some(GroupBlocker::LenderUnreachable),
+            Some(_) if spec.is_none() => Some(GroupBlocker::Deleted),
+            Some(_) => Some(state.backoff_until_ms())
+                .filter(|at_ms| now_ms < *at_ms)
+                .map(GroupBlocker::Backoff),
+        };
+        let has_provider =
+            blocker.is_none_or(|blocker| matches!(blocker, GroupBlocker::Backoff(_)));
+        let stage = |agent: &CachedAgent| match agent.phase {
+            _ if agent.meta.deleting || state.deleted.contains(&agent.name) => {
+                MemberStage::Stopping
+            }
+            _ if group
+                .is_some_and(|group| failure(agent, &group.object.spec, now_ms).is_some()) =>
+            {
+                MemberStage::Failed
+            }
+            AgentPhase::Registering if !has_provider && provisioning(agent).is_none() => {
+                MemberStage::Failed
+            }
+            AgentPhase::Registering => MemberStage::Starting,
+            AgentPhase::Ready | AgentPhase::Unreachable => MemberStage::Registered,
+        };
+        let agents = state
+            .members
+            .iter()
+            .filter_map(|name| cache.agents.get(name));
+        let members: Vec<_> = agents.map(|agent| (&**agent, stage(agent))).collect();
+        let live = members.iter().filter(|(agent, stage)| {
+            matches!(stage, MemberStage::Starting | MemberStage::Registered)
+                && agent.phase != AgentPhase::Unreachable
+                && !allocator.is_retiring(&agent.name)
+        });
+        Self {
+            live: live.count() + state.requested.len(),
+            bounds: spec.map_or((0, 0), |spec| (spec.min as usize, spec.max as usize)),
+            name,
+            group,
+            state,
+            members,
+            leases,
+            blocker,
+        }
+    }
+
+    /// Returns the number of agents in this stage.
+    pub(super) fn count(&self, wanted: MemberStage) -> usize {
+        let unseen = if wanted == MemberStage::Starting {
+            self.state.requested.len()
+        } else {
+            0
+        };
+        self.members
+            .iter()
+            .filter(|(_, stage)| *stage == wanted)
+            .count()
+            + unseen
+    }
+
+    /// Returns how many agents may be added. None is before the group has its finalizer.
+    pub(super) fn headroom(&self) -> usize {
+        let is_protected = self.group.is_some_and(|group| {
+            group
+                .meta
+                .finalizers
+                .iter()
+                .any(|one| one == HOST_FINALIZER)
+        });
+        match self.blocker.is_none() && is_protected {
+            true => self.bounds.1.saturating_sub(self.state.size()),
+            false => 0,
+        }
+    }
+
+    /// Returns how many agents to add for the minimum.
+    pub(super) fn below_min(&self) -> usize {
+        self.bounds.0.saturating_sub(self.live).min(self.headroom())
+    }
+}

@@ -1,0 +1,373 @@
+//! `CapacityPlanner`: places the waiting work, with the scheduler's own checks, on copies of the
+//! agents' accounts. It opens a new agent for a task that fits on none.
+//!
+//! A gang is planned whole or not at all. Nothing is planned that a limit blocks.
+
+mod growth;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::resources::{CPUS, MEM, Resources};
+
+use super::demand::{Sharing, WaitingClass, waiting_classes};
+use super::group::{GroupView, MemberStage};
+use super::notes::{GroupEffect, WaitingKey};
+use super::slot::{PlanSlot, SlotOrigin};
+use super::template;
+use crate::ledger::{has_gpus, self_and_ancestors};
+use crate::model::{CachedAgent, CachedPool, CachedTask, ObjectName, sum_scalars};
+use crate::object_cache::ObjectCache;
+use crate::offers::Allocator;
+use crate::placement::{ColocatedRequest, PlacementRequest};
+use crate::preempt::Preemptor;
+use crate::queue::{SchedulingQueue, SchedulingUnit};
+
+/// Maximum number of units in a plan. The rest are planned once those have started.
+const UNITS_MAX: usize = 50_000;
+
+/// What the waiting work needs.
+#[derive(Debug, Default)]
+pub(super) struct CapacityPlan {
+    /// For each group, in the order of the views.
+    pub(super) groups: Vec<GroupOutcome>,
+    /// The agents that the plan relies on.
+    pub(super) needed: BTreeSet<ObjectName>,
+    /// What each group, given by its index, does for a class.
+    pub(super) effects: BTreeMap<WaitingKey, BTreeSet<(usize, GroupEffect)>>,
+    /// The number of checks of a task against an agent, as a measure of cost.
+    pub(super) checks: u64,
+}
+
+/// The part of a plan that concerns one group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct GroupOutcome {
+    /// The number of agents to start.
+    pub(super) added: usize,
+    /// Whether work that suits the group is left without an agent.
+    pub(super) has_unmet_demand: bool,
+}
+
+/// The state from which a unit's placement is undone.
+struct PlanUndo<'a> {
+    slot_count: usize,
+    changed: Vec<(usize, PlanSlot<'a>)>,
+    groups: Vec<GroupOutcome>,
+    free: Resources,
+}
+
+/// A class while it is planned.
+struct ClassProgress {
+    sharing: Sharing,
+    /// For each request, the first slot that has not refused it. Free capacity only shrinks.
+    cursors: Vec<(u64, Resources, usize)>,
+    effects: BTreeSet<(usize, GroupEffect)>,
+    /// What kept the last task from new agents.
+    obstacles: Vec<(usize, GroupEffect)>,
+}
+
+/// Computes one plan.
+pub(super) struct CapacityPlanner<'a> {
+    cache: &'a ObjectCache,
+    allocator: &'a Allocator,
+    views: &'a [GroupView<'a>],
+    now_ms: u64,
+    /// A new agent of each group, in order of preference.
+    templates: Vec<(usize, PlanSlot<'a>)>,
+    slots: Vec<PlanSlot<'a>>,
+    /// What is planned for each pool and its descendants.
+    planned: BTreeMap<ObjectName, Resources>,
+    /// What the cluster would have free.
+    free: Resources,
+    plan: CapacityPlan,
+}
+
+impl<'a> CapacityPlanner<'a> {
+    pub(super) fn new(
+        cache: &'a ObjectCache,
+        allocator: &'a Allocator,
+        views: &'a [GroupView<'a>],
+        now_ms: u64,
+    ) -> Self {
+        let groups = views
+            .iter()
+            .enumerate()
+            .filter_map(|(at, view)| Some((at, view.group.filter(|group| !group.meta.deleting)?)));
+        let mut templates: Vec<_> = groups
+            .map(|(at, group)| {
+                let slot = PlanSlot::expected(
+                    &allocator.ledger,
+                    template::new_agent(cache, group),
+                    SlotOrigin::New(at),
+                );
+                let (spec, size) = (&group.object.spec, slot.account.total());
+                (
+                    (
+                        spec.borrowed,
+                        Reverse(spec.priority),
+                        has_gpus(size),
+                        size.get(CPUS),
+                        size.get(MEM),
+                    ),
+                    at,
+                    slot,
+                )
+            })
+            .collect();
+        templates.sort_by_key(|(rank, at, _)| (*rank, *at));
+        Self {
+            templates: templates
+                .into_iter()
+                .map(|(_, at, slot)| (at, slot))
+                .collect(),
+            slots: Vec::new(),
+            planned: BTreeMap::new(),
+            free: allocator.ledger.free().clone(),
+            plan: CapacityPlan {
+                groups: vec![GroupOutcome::default(); views.len()],
+                ..CapacityPlan::default()
+            },
+            cache,
+            allocator,
+            views,
+            now_ms,
+        }
+    }
+
+    pub(super) fn run(mut self, waiting: (&SchedulingQueue, &Preemptor)) -> CapacityPlan {
+        let sizes = self.templates.iter().map(|(_, slot)| slot.account.total());
+        let sizes: Vec<_> = sizes
+            .map(|all| Resources::new([CPUS, MEM].map(|name| (name, all.get(name)))))
+            .collect();
+        let classes = waiting_classes(self.cache, self.allocator, waiting, &sizes);
+        if !classes.is_empty() {
+            self.add_existing_agents();
+        }
+        let mut budget = UNITS_MAX;
+        classes
+            .into_iter()
+            .for_each(|class| self.plan_class(class, &mut budget));
+        let needed = self
+            .slots
+            .iter()
+            .filter(|slot| slot.is_needed && slot.agent.member.is_some());
+        self.plan
+            .needed
+            .extend(needed.map(|slot| slot.agent.name.clone()));
+        self.plan
+    }
+
+    /// Adds the ready agents, those of no group first, and then those that are starting.
+    fn add_existing_agents(&mut self) {
+        let (cache, allocator, ledger) = (self.cache, self.allocator, &self.allocator.ledger);
+        let mut stopping: BTreeMap<&ObjectName, Vec<&CachedTask>> = BTreeMap::new();
+        for task in cache.stopping_tasks() {
+            task.agent
+                .iter()
+                .for_each(|agent| stopping.entry(agent).or_default().push(task));
+        }
+        let open = cache
+            .agents
+            .iter()
+            .filter(|agent| ledger.account(&agent.name).is_open());
+        let mut open: Vec<&CachedAgent> = open.map(|agent| &**agent).collect();
+        open.sort_by_key(|agent| (agent.is_borrowed(), agent.member.is_some()));
+        for agent in open {
+            let slot = PlanSlot::ready(
+                allocator,
+                agent,
+                stopping.get(&agent.name).map_or(&[], Vec::as_slice),
+            );
+            let released = slot
+                .account
+                .free(&None)
+                .saturating_sub(&ledger.account(&agent.name).free(&None));
+            self.free = sum_scalars([&self.free, &released]);
+            self.slots.push(slot);
+        }
+        for (at, new) in &self.templates {
+            let (view, origin) = (&self.views[*at], SlotOrigin::Starting(*at));
+            let starting = view.members.iter().filter(|(agent, stage)| {
+                *stage == MemberStage::Starting && !allocator.is_retiring(&agent.name)
+            });
+            let starting = starting.map(|(agent, _)| template::once_ready(cache, agent));
+            let unseen = view.state.requested.keys().map(|name| CachedAgent {
+                name: name.clone(),
+                ..CachedAgent::clone(&new.agent)
+            });
+            self.slots.extend(
+                starting
+                    .chain(unseen)
+                    .map(|agent| PlanSlot::expected(ledger, agent, origin)),
+            );
+        }
+    }
+
+    fn plan_class(&mut self, class: WaitingClass<'_>, budget: &mut usize) {
+        let mut progress = ClassProgress {
+            sharing: class.sharing,
+            cursors: Vec::new(),
+            effects: BTreeSet::new(),
+            obstacles: Vec::new(),
+        };
+        for alternatives in class.units.take(*budget) {
+            *budget -= 1;
+            progress.obstacles.clear();
+            if !alternatives
+                .iter()
+                .any(|unit| self.plan_unit(unit, &mut progress))
+            {
+                for (group, effect) in progress.obstacles.drain(..) {
+                    self.plan.groups[group].has_unmet_demand |= effect == GroupEffect::Blocked;
+                    progress.effects.insert((group, effect));
+                }
+                break;
+            }
+        }
+        if !progress.effects.is_empty() {
+            self.plan.effects.insert(class.key, progress.effects);
+        }
+    }
+
+    /// Plans the unit in the first of its framework's pools in which that is possible.
+    fn plan_unit(&mut self, unit: &SchedulingUnit, progress: &mut ClassProgress) -> bool {
+        let (cache, Allocator { ledger, shares, .. }) = (self.cache, self.allocator);
+        let framework = unit
+            .tasks
+            .first()
+            .and_then(|task| cache.queued_framework(&task.framework));
+        let Some((framework, members)) = framework
+            .filter(|own| !own.meta.deleting)
+            .zip(unit.members(ledger.total()))
+        else {
+            return false;
+        };
+        let total = unit.total();
+        for name in SchedulingQueue::candidate_pools(cache, shares, ledger.total(), framework, unit)
+        {
+            let is_allowed = shares.within_limits_after(&name, &total, &self.planned)
+                && (!framework.is_reservation()
+                    || shares
+                        .within_limits_with_reserved(ledger, &name, None, &total)
+                        .is_ok());
+            let Some(pool) = cache.pools.get(&name).filter(|_| is_allowed) else {
+                continue;
+            };
+            let mut undo = PlanUndo {
+                slot_count: self.slots.len(),
+                changed: Vec::new(),
+                groups: self.plan.groups.clone(),
+                free: self.free.clone(),
+            };
+            if let Some(used) = self.place_all(unit, &members, pool, progress, &mut undo) {
+                let groups = used
+                    .into_iter()
+                    .filter_map(|at| match self.slots[at].origin {
+                        SlotOrigin::Starting(group) | SlotOrigin::New(group) => {
+                            Some((group, GroupEffect::Starting))
+                        }
+                        SlotOrigin::Ready => None,
+                    });
+                progress.effects.extend(groups);
+                for level in self_and_ancestors(&name) {
+                    let sum = self.planned.entry(level.into()).or_default();
+                    *sum = sum.saturating_add(&total);
+                }
+                self.free = self.free.saturating_sub(&total);
+                return true;
+            }
+            self.slots.truncate(undo.slot_count);
+            for (at, slot) in undo
+                .changed
+                .into_iter()
+                .rev()
+                .filter(|(at, _)| *at < undo.slot_count)
+            {
+                self.slots[at] = slot;
+            }
+            (self.plan.groups, self.free) = (undo.groups, undo.free);
+            progress.cursors.clear();
+        }
+        false
+    }
+
+    /// Places every member. Then takes further agents until the unit leaves what is guaranteed to
+    /// other pools. Returns the slots.
+    fn place_all(
+        &mut self,
+        unit: &SchedulingUnit,
+        members: &[ColocatedRequest<'_>],
+        pool: &CachedPool,
+        progress: &mut ClassProgress,
+        undo: &mut PlanUndo<'a>,
+    ) -> Option<Vec<usize>> {
+        let mut bypass = self.allocator.starvation.own_bypass(unit, self.now_ms);
+        // What is kept free for a guarantee can move to a new agent.
+        bypass.guarantees = true;
+        let mut used = Vec::new();
+        for member in members {
+            let request = member.placement(self.cache, pool, &bypass);
+            let at = self
+                .find_slot((member, &request), progress)
+                .or_else(|| self.open_slot((member, &request), progress))?;
+            let source = self.slots[at]
+                .check(
+                    self.cache,
+                    (member, &request),
+                    progress.sharing,
+                    self.now_ms,
+                )
+                .ok()?;
+            self.take_slot(at, undo);
+            self.slots[at].add(member, &source, progress.sharing);
+            used.push(at);
+        }
+        let (shares, total) = (&self.allocator.shares, unit.total());
+        while shares.has_unmet_guarantees() && !unit.is_critical() {
+            let excess = shares.withheld_excess(&pool.name, &self.free, &total);
+            if excess.is_zero() {
+                break;
+            }
+            let at = self.spare_slot(&excess, progress)?;
+            self.take_slot(at, undo);
+            used.push(at);
+        }
+        Some(used)
+    }
+
+    /// Makes the plan rely on a slot, whose capacity then counts as free if it is not ready yet.
+    fn take_slot(&mut self, at: usize, undo: &mut PlanUndo<'a>) {
+        let slot = &mut self.slots[at];
+        undo.changed.push((at, slot.clone()));
+        if !std::mem::replace(&mut slot.is_needed, true) && slot.origin != SlotOrigin::Ready {
+            self.free = sum_scalars([&self.free, slot.account.total()]);
+        }
+    }
+
+    fn find_slot(
+        &mut self,
+        wanted: (&ColocatedRequest<'_>, &PlacementRequest<'_>),
+        progress: &mut ClassProgress,
+    ) -> Option<usize> {
+        let (id, resources) = (wanted.1.shapes.first()?.id, wanted.1.resources);
+        let known = progress
+            .cursors
+            .iter()
+            .position(|(own, size, _)| *own == id && size == resources);
+        let first = known.map_or(0, |at| progress.cursors.swap_remove(at).2);
+        let fits = |slot: &PlanSlot<'_>| {
+            slot.may_fit(resources)
+                && slot
+                    .check(self.cache, wanted, progress.sharing, self.now_ms)
+                    .is_ok()
+        };
+        let found = self.slots[first..]
+            .iter()
+            .position(fits)
+            .map(|at| first + at);
+        let last = found.unwrap_or(self.slots.len());
+        self.plan.checks += (last - first + 1) as u64;
+        progress.cursors.push((id, resources.clone(), last));
+        found
+    }
+}

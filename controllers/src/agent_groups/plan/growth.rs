@@ -1,0 +1,116 @@
+//! Chooses the group from which a plan gets a further agent.
+
+use manifests::resources::Resources;
+
+use super::{CapacityPlanner, ClassProgress};
+use crate::agent_groups::demand::Sharing;
+use crate::agent_groups::notes::GroupEffect;
+use crate::agent_groups::slot::{PlanSlot, SlotOrigin};
+use crate::agent_groups::template;
+use crate::model::ObjectName;
+use crate::placement::{ColocatedRequest, PlacementObstacle, PlacementRequest};
+
+impl CapacityPlanner<'_> {
+    /// Adds a new agent of the best group that suits the request, and may grow.
+    pub(super) fn open_slot(
+        &mut self,
+        wanted: (&ColocatedRequest<'_>, &PlacementRequest<'_>),
+        progress: &mut ClassProgress,
+    ) -> Option<usize> {
+        for at in 0..self.templates.len() {
+            let (group, new) = &self.templates[at];
+            if new
+                .check(self.cache, wanted, progress.sharing, self.now_ms)
+                .is_err()
+            {
+                continue;
+            }
+            // The template is wrong about this task. Keeping the agent that shows it is cheaper than
+            // starting and stopping others forever.
+            if let Some(agent) = self.refusing_member(new, wanted, progress.sharing) {
+                progress.obstacles.push((*group, GroupEffect::Unsuitable));
+                self.plan.needed.insert(agent);
+            } else if let Some(opened) = self.grow(at, progress) {
+                return Some(opened);
+            }
+        }
+        None
+    }
+
+    /// Returns an empty agent that was made from this template and does not take the request.
+    fn refusing_member(
+        &self,
+        new: &PlanSlot<'_>,
+        wanted: (&ColocatedRequest<'_>, &PlacementRequest<'_>),
+        sharing: Sharing,
+    ) -> Option<ObjectName> {
+        let group = &new.agent.member.as_ref()?.group;
+        let mut own = self
+            .slots
+            .iter()
+            .take_while(|slot| slot.origin == SlotOrigin::Ready)
+            .filter(|slot| {
+                slot.agent
+                    .member
+                    .as_ref()
+                    .is_some_and(|host| host.group == *group)
+                    && slot.is_empty(self.cache)
+                    && template::is_like(&slot.agent, &new.agent)
+            });
+        // Capacity that is held, or bound and not yet observed, says nothing about the template.
+        let is_permanent = |obstacle| {
+            !matches!(
+                obstacle,
+                PlacementObstacle::Held(_) | PlacementObstacle::Maintenance(_)
+            )
+        };
+        let found = own.find(|slot| {
+            self.allocator
+                .pending_bindings
+                .on_agent(&slot.agent.name)
+                .next()
+                .is_none()
+                && self
+                    .allocator
+                    .offers
+                    .on_agent(&slot.agent.name)
+                    .all(|offer| offer.may_be_accepted() || offer.charged.is_zero())
+                && slot
+                    .check(self.cache, wanted, sharing, self.now_ms)
+                    .is_err_and(is_permanent)
+        });
+        found.map(|slot| slot.agent.name.clone())
+    }
+
+    /// Returns an unused starting or new agent that could keep a part of `short` free for guarantees.
+    pub(super) fn spare_slot(
+        &mut self,
+        short: &Resources,
+        progress: &mut ClassProgress,
+    ) -> Option<usize> {
+        let helps = |slot: &PlanSlot<'_>| {
+            slot.agent.taints.is_empty() && !Resources::min(slot.account.total(), short).is_zero()
+        };
+        let starting = self
+            .slots
+            .iter()
+            .position(|slot| slot.origin != SlotOrigin::Ready && !slot.is_needed && helps(slot));
+        starting.or_else(|| {
+            (0..self.templates.len())
+                .find_map(|at| helps(&self.templates[at].1).then(|| self.grow(at, progress))?)
+        })
+    }
+
+    /// Adds a slot from this template, unless its group may not grow.
+    fn grow(&mut self, template: usize, progress: &mut ClassProgress) -> Option<usize> {
+        let (group, new) = &self.templates[template];
+        let outcome = &mut self.plan.groups[*group];
+        if outcome.added >= self.views[*group].headroom() {
+            progress.obstacles.push((*group, GroupEffect::Blocked));
+            return None;
+        }
+        outcome.added += 1;
+        self.slots.push(new.clone());
+        Some(self.slots.len() - 1)
+    }
+}

@@ -1,0 +1,284 @@
+//! Chooses the agents to remove: those that have failed, those above the maximum, and idle ones.
+//!
+//! Such an agent is closed first, and its offers are rescinded. It is deleted once no offer is left
+//! and it still has no work, so nothing is bound to it between the check and the deletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use manifests::kinds::AgentPhase;
+use manifests::kinds::agent_group::HostState;
+use manifests::resources::Resources;
+use serde_json::json;
+
+use super::group::{GroupView, MemberStage, provisioning};
+use super::{ScalingPass, other_finalizers};
+use crate::ledger::self_and_ancestors;
+use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef, sum_scalars};
+use crate::object_cache::{ObjectCache, object_ref};
+use crate::offers::Allocator;
+use crate::ops;
+
+/// How long frameworks have to respond to the offers of a new agent, whatever its group's idle time.
+const FIRST_OFFER_MS: u64 = 30_000;
+
+/// Why an agent leaves its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RemovalCause {
+    /// It is deleted already.
+    Stopping,
+    Failed,
+    AboveMaximum,
+    Idle,
+}
+
+/// An agent that takes no more work.
+#[derive(Debug)]
+pub(super) struct LeavingAgent<'a> {
+    pub(super) agent: &'a CachedAgent,
+    pub(super) group: ObjectName,
+    cause: RemovalCause,
+    has_work: bool,
+}
+
+impl LeavingAgent<'_> {
+    /// Whether the agent, which is closed, may be deleted now.
+    pub(super) fn may_delete(&self, allocator: &Allocator) -> bool {
+        let is_gone = provisioning(self.agent).is_some_and(|host| host.state == HostState::Ended);
+        let mut offers = allocator.offers.on_agent(&self.agent.name);
+        self.cause != RemovalCause::Stopping
+            && (is_gone || !self.has_work && offers.next().is_none())
+    }
+
+    /// Deletes the Agent. If no provisioner has taken it, there is no host to wait for.
+    pub(super) fn delete(
+        &self,
+        cache: &ObjectCache,
+        writing: &mut BTreeSet<ObjectRef>,
+        pass: &mut ScalingPass,
+    ) {
+        let (agent, about) = (self.agent, object_ref(self.agent));
+        let mut metadata = ops::preconditions(&agent.meta);
+        metadata["finalizers"] = json!(other_finalizers(&agent.meta.finalizers));
+        let is_untouched = provisioning(agent).is_none() && agent.phase == AgentPhase::Registering;
+        let release =
+            is_untouched.then(|| ops::patch_object(&about, json!({ "metadata": metadata })));
+        let delete = ops::delete_target(ops::object_target(&about), &agent.meta.uid, None);
+        pass.write(
+            writing,
+            about,
+            release.into_iter().chain([delete]).collect(),
+        );
+        let why = match self.cause {
+            RemovalCause::Idle => "it is idle",
+            RemovalCause::AboveMaximum => "the group is above its maximum",
+            RemovalCause::Failed | RemovalCause::Stopping => return,
+        };
+        if let Some(group) = cache.agent_groups.get(&ObjectKey::new("", &self.group)) {
+            pass.record(
+                group,
+                ("ScaledDown", false),
+                format!("stopping agent {}: {why}", agent.name),
+            );
+        }
+    }
+}
+
+/// The choice of one pass.
+pub(super) struct RemovalPass<'a, 'p> {
+    cache: &'a ObjectCache,
+    allocator: &'p Allocator,
+    needed: &'p BTreeSet<ObjectName>,
+    idle_since_ms: &'p mut BTreeMap<ObjectName, u64>,
+    /// The agents with a Volume, an attachment or a pending binding.
+    occupied: BTreeSet<&'p str>,
+    /// The resources of the agents that are chosen so far, and are open.
+    removed: Resources,
+    now_ms: u64,
+}
+
+impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
+    pub(super) fn new(
+        cache: &'a ObjectCache,
+        allocator: &'p Allocator,
+        (needed, idle_since_ms): (&'p BTreeSet<ObjectName>, &'p mut BTreeMap<ObjectName, u64>),
+        now_ms: u64,
+    ) -> Self {
+        // The agent of a CSI Volume only calls the plugin, and another can do that.
+        let volumes = cache
+            .volumes
+            .iter()
+            .map(|volume| &volume.object.spec)
+            .filter(|spec| spec.csi.is_none());
+        let attached = cache
+            .attachments
+            .iter()
+            .map(|one| one.object.spec.node_name.as_str());
+        let bound = allocator.pending_bindings.agents().map(|agent| &**agent);
+        Self {
+            occupied: volumes
+                .map(|spec| spec.agent.as_str())
+                .chain(attached)
+                .chain(bound)
+                .collect(),
+            removed: Resources::default(),
+            cache,
+            allocator,
+            needed,
+            idle_since_ms,
+            now_ms,
+        }
+    }
+
+    /// Returns the agents that leave the group.
+    pub(super) fn select(
+        &mut self,
+        view: &GroupView<'_>,
+        pass: &mut ScalingPass,
+    ) -> Vec<LeavingAgent<'a>> {
+        let members = view
+            .members
+            .iter()
+            .filter_map(|(agent, stage)| Some((&**self.cache.agents.get(&agent.name)?, *stage)));
+        let mut members: Vec<_> = members
+            .map(|(agent, stage)| (agent, stage, self.has_work(agent)))
+            .collect();
+        // Those that are closed already stay so, and the least useful go next.
+        members.sort_by_key(|(agent, _, has_work)| {
+            (
+                !self.allocator.is_retiring(&agent.name),
+                *has_work,
+                agent.is_ready(),
+                self.needed.contains(&agent.name),
+            )
+        });
+        let is_staying =
+            |stage: &MemberStage| matches!(stage, MemberStage::Starting | MemberStage::Registered);
+        let staying = members.iter().filter(|(_, stage, _)| is_staying(stage));
+        let mut count = staying.clone().count() + view.state.requested.len();
+        let mut reachable = count
+            - staying
+                .filter(|(agent, ..)| agent.phase == AgentPhase::Unreachable)
+                .count();
+        let leaving = members.into_iter().filter_map(|(agent, stage, has_work)| {
+            let is_lost = agent.phase == AgentPhase::Unreachable;
+            let cause = match stage {
+                MemberStage::Stopping => RemovalCause::Stopping,
+                MemberStage::Failed => RemovalCause::Failed,
+                MemberStage::Starting | MemberStage::Registered if count > view.bounds.1 => {
+                    RemovalCause::AboveMaximum
+                }
+                MemberStage::Starting | MemberStage::Registered => {
+                    let is_due = self.is_idle_long(view, agent, has_work, pass);
+                    let may_go = is_due
+                        && (is_lost || reachable > view.bounds.0 && self.leaves_guarantees(agent));
+                    may_go.then_some(RemovalCause::Idle)?
+                }
+            };
+            count -= usize::from(is_staying(&stage));
+            reachable -= usize::from(is_staying(&stage) && !is_lost);
+            Some(LeavingAgent {
+                agent,
+                group: view.name.clone(),
+                cause,
+                has_work,
+            })
+        });
+        leaving.collect()
+    }
+
+    /// Whether the agent has a task other than a daemon, a volume, or capacity that a Reservation or
+    /// a waiting task holds.
+    fn has_work(&self, agent: &CachedAgent) -> bool {
+        let mut holds = self.allocator.ledger.account(&agent.name).holds().iter();
+        self.occupied.contains(&*agent.name)
+            || holds.any(|(key, held)| !key.namespace.is_empty() || held.pool.is_empty())
+            || self
+                .cache
+                .tasks_on(&agent.name)
+                .any(|task| !task.is_daemon())
+    }
+
+    /// Updates the time since which the agent is idle. Returns whether that is long enough.
+    fn is_idle_long(
+        &mut self,
+        view: &GroupView<'_>,
+        agent: &CachedAgent,
+        has_work: bool,
+        pass: &mut ScalingPass,
+    ) -> bool {
+        if has_work || self.needed.contains(&agent.name) {
+            self.idle_since_ms.remove(&agent.name);
+            return false;
+        }
+        let since_ms = *self
+            .idle_since_ms
+            .entry(agent.name.clone())
+            .or_insert(self.now_ms);
+        let idle_ms = view
+            .group
+            .map_or(0, |group| group.object.spec.idle_after().ms());
+        let is_offered = self.allocator.offers.on_agent(&agent.name).next().is_some();
+        let offered_ms = if is_offered {
+            agent.since_ms + FIRST_OFFER_MS
+        } else {
+            0
+        };
+        let due_ms = since_ms.saturating_add(idle_ms).max(offered_ms);
+        if self.now_ms < due_ms {
+            pass.wake_at(due_ms);
+        }
+        due_ms <= self.now_ms
+    }
+
+    /// Whether the other agents cover all guarantees, and have free what is not lent. If so, the agent
+    /// counts as removed.
+    fn leaves_guarantees(&mut self, agent: &CachedAgent) -> bool {
+        let Allocator { ledger, shares, .. } = self.allocator;
+        if !agent.taints.is_empty()
+            || !ledger.account(&agent.name).is_open()
+            || !shares.has_unmet_guarantees()
+        {
+            return true;
+        }
+        let plain = self
+            .cache
+            .agents
+            .iter()
+            .filter(|one| !one.is_borrowed() && one.is_ready() && !one.meta.deleting);
+        let plain = plain.filter(|one| !self.allocator.is_retiring(&one.name));
+        let removed = sum_scalars([&self.removed, &agent.allocatable]);
+        let total = sum_scalars(plain.map(|one| &one.allocatable)).saturating_sub(&removed);
+        let withheld: Vec<Resources> = shares
+            .withheld_by_pool()
+            .map(|(_, amount)| amount)
+            .collect();
+        let lacks = [
+            all_guarantees(self.cache).saturating_sub(&total),
+            sum_scalars(&withheld).saturating_sub(&ledger.free().saturating_sub(&removed)),
+        ];
+        let is_spare = lacks
+            .iter()
+            .all(|lacks| Resources::min(lacks, &agent.allocatable).is_zero());
+        if is_spare {
+            self.removed = removed;
+        }
+        is_spare
+    }
+}
+
+/// Returns the sum of all guarantees. That of a pool includes those of its descendants.
+fn all_guarantees(cache: &ObjectCache) -> Resources {
+    let own = cache.pools.iter().map(|pool| {
+        let above = || {
+            self_and_ancestors(&pool.name)
+                .skip(1)
+                .filter_map(|name| cache.pools.get(name))
+        };
+        Resources::new(
+            pool.guarantees
+                .scalars()
+                .filter(|(name, _)| above().all(|above| above.guarantees.get(name).is_zero())),
+        )
+    });
+    own.fold(Resources::default(), |sum, part| sum.saturating_add(&part))
+}

@@ -1,0 +1,110 @@
+//! Allocates revocable CPUs: those that an agent's tasks have requested and leave idle.
+//!
+//! The ledger has them as a resource of their own. A task or offer gets them instead of ordinary
+//! CPUs, and its other resources are charged as usual.
+
+use manifests::resources::{CPUS, MEM, Milli, REVOCABLE_CPUS};
+
+use super::grant::slice_ports;
+use super::round::{AllocationRound, OfferRecipient};
+use crate::model::{CachedAgent, ObjectName, ReservedParts};
+use crate::object_cache::VictimRank;
+use crate::placement::HoldBypass;
+use crate::queue::SchedulingUnit;
+use crate::tracked_offers::TrackedOffer;
+use crate::tracked_offers::size::{cap_to_total, is_offerable};
+
+impl AllocationRound<'_> {
+    /// Returns the unit with requests for revocable CPUs, if it may have those in this pool.
+    pub(super) fn on_revocable_cpus(
+        &self,
+        unit: &SchedulingUnit,
+        pool: &ObjectName,
+    ) -> Option<SchedulingUnit> {
+        if !self.allocator.ledger.has_revocable() || unit.total().get(CPUS).is_zero() {
+            return None;
+        }
+        let is_open = self.cache.pools.get(pool)?.is_revocable;
+        let tasks = unit.tasks.iter().map(|task| {
+            let has_opted_in = is_open || !VictimRank::from_task(task).non_revocable;
+            let is_task = task.key.placeholder_owner().is_none() && !task.shape.is_critical();
+            (has_opted_in && is_task)
+                .then(|| task.with_request(task.shape.resources.clone().into_revocable()))
+        });
+        Some(SchedulingUnit {
+            tasks: tasks.collect::<Option<_>>()?,
+            ..unit.clone()
+        })
+    }
+
+    /// Adds resources of the agent to an offer, first with the kind of CPUs of which more are free. A
+    /// framework has offers of one kind on an agent, because it cannot accept both together.
+    pub(super) fn grant_either(
+        &mut self,
+        to: &OfferRecipient,
+        agent: &CachedAgent,
+        regular: impl FnOnce(&mut Self) -> bool,
+    ) -> bool {
+        let free = self.allocator.ledger.account(&agent.name).free(&None);
+        let prefers_revocable = free.get(REVOCABLE_CPUS) > free.get(CPUS);
+        let is_own = |offer: &&TrackedOffer| {
+            offer.may_be_accepted() && offer.target.framework == to.framework.key
+        };
+        let own = self.allocator.offers.on_agent(&agent.name).find(is_own);
+        match own.map(|offer| offer.resources.has_revocable()) {
+            Some(true) => false,
+            Some(false) => regular(self),
+            None if prefers_revocable => self.grant_revocable(to, agent) || regular(self),
+            None => regular(self) || self.grant_revocable(to, agent),
+        }
+    }
+
+    fn grant_revocable(&mut self, to: &OfferRecipient, agent: &CachedAgent) -> bool {
+        let (ledger, shares) = (&self.allocator.ledger, &self.allocator.shares);
+        let (account, requirements) = (
+            ledger.account(&agent.name),
+            &to.framework.demand.requirements,
+        );
+        let has_opted_in = || {
+            requirements.revocable
+                || self
+                    .cache
+                    .pools
+                    .get(&to.pool)
+                    .is_some_and(|pool| pool.is_revocable)
+        };
+        if !account.free(&None).has_revocable()
+            || !has_opted_in()
+            || !account.is_open()
+            || account.excluding_reservation(&to.pool).is_some()
+        {
+            return false;
+        }
+        let mut amount = HoldBypass::NONE.leave(account, &to.pool, &account.free(&None));
+        amount.set(CPUS, Milli::ZERO);
+        amount.set_ports(slice_ports(account.total(), &amount));
+        let amount = shares.clamp_to_limits(ledger, &to.pool, None, &amount);
+        let amount = shares.clamp_to_guarantees(&to.pool, ledger.free(), &amount);
+        let shown = cap_to_total(
+            &self.allocator.offers,
+            &to.framework,
+            &amount.into_regular(),
+        );
+        if [CPUS, MEM].iter().any(|name| shown.get(name).is_zero())
+            || !is_offerable(&shown, requirements.minimums(&to.pool))
+        {
+            self.allocator
+                .external_state
+                .withheld
+                .insert(to.client_key());
+            return false;
+        }
+        let amount = shown.into_revocable();
+        if self.is_declined(to, &agent.name, &amount) {
+            return false;
+        }
+        let key = self.ensure_draft(to, &to.charge_target(&agent.name, None));
+        self.extend_draft(&key, &amount, &ReservedParts::new());
+        true
+    }
+}

@@ -1,0 +1,40 @@
+//! What an agent of another cluster does not take, even if the task tolerates its taint.
+
+use manifests::kinds::ConstraintOperator;
+use manifests::kinds::agent_group::GROUP_LABEL;
+
+use super::{PlacementObstacle, PlacementRequest};
+use crate::model::CachedAgent;
+
+/// Keeps claims at home, since the lender may take the agent back, and a gang in one cluster.
+pub(super) fn check(
+    agent: &CachedAgent,
+    request: &PlacementRequest<'_>,
+) -> Result<(), PlacementObstacle> {
+    if !agent.is_borrowed() {
+        return Ok(());
+    }
+    if request
+        .shapes
+        .iter()
+        .any(|shape| shape.claims().next().is_some())
+    {
+        return Err(PlacementObstacle::Borrowed(
+            "is borrowed from another cluster, and mounts no claims",
+        ));
+    }
+    let names_group = || {
+        let mut all = request.constraints();
+        all.any(|one| {
+            one.attribute == GROUP_LABEL
+                && one.operator == ConstraintOperator::In
+                && one.values.len() == 1
+        })
+    };
+    if request.is_in_gang && !names_group() {
+        return Err(PlacementObstacle::Borrowed(
+            "is borrowed from another cluster, and takes only gangs that select its group by stoa.dev/agent-group",
+        ));
+    }
+    Ok(())
+}
