@@ -5,8 +5,8 @@ use clap::{Parser, Subcommand};
 use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, patch, proxy, replace, resources, rollout, run, scale,
-    secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
+    hello_server, label, logs, man, member, patch, provision, proxy, replace, resources, rollout,
+    run, scale, secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
 };
 use crate::connect::ConnectionFlags;
 use crate::{agent, doctor, server, up};
@@ -128,6 +128,8 @@ pub(crate) enum CliCommand {
     Server(Box<server::Args>),
     /// Run an agent, which offers this host's resources and runs tasks
     Agent(Box<agent::Args>),
+    /// Start and stop the hosts of an AgentGroup, with your commands or in another cluster
+    Provision(Box<provision::Args>),
     /// Check whether this host can run Stoa and reach its cluster; changes nothing
     Doctor(doctor::Args),
     /// Check permissions and identity, and manage credentials

@@ -49,6 +49,8 @@ pub(crate) struct ClusterConnection {
     pub(crate) default_namespace: String,
     /// The server that is tried first.
     pub(crate) server: String,
+    /// All servers, without a final slash.
+    pub(crate) servers: Vec<String>,
     origin: String,
     proxy: Option<Proxy>,
     /// Validity period of the user's client certificate.
@@ -161,6 +163,12 @@ impl ClusterConnection {
         let (namespace, proxy) = (config.default_namespace.clone(), proxy.clone());
         let server = config.cluster_url.to_string();
         let cert_validity = client_cert_validity(&config.auth_info);
+        let urls = endpoints
+            .iter()
+            .map(|one| one.config.cluster_url.to_string());
+        let servers = urls
+            .map(|url| url.trim_end_matches('/').to_owned())
+            .collect();
         let client = failover::client(endpoints).map_err(|e| {
             CliError::new(format!("cannot use the credentials in {origin}")).with_cause(e)
         })?;
@@ -169,6 +177,7 @@ impl ClusterConnection {
             default_namespace: namespace.clone(),
             namespace,
             server,
+            servers,
             origin,
             proxy,
             cert_validity,

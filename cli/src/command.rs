@@ -78,6 +78,8 @@ pub(crate) mod defrag;
 
 pub(crate) mod simulate;
 
+pub(crate) mod provision;
+
 pub(crate) mod member;
 
 pub(crate) mod snapshot;

@@ -11,8 +11,8 @@ use crate::args::{Cli, CliCommand};
 use crate::command::{
     apply, attach, auth, cluster_info, completion, console, contexts, convert, cordon, cp, create,
     defrag, delete, describe, diff, drain, edit, events, exec, explain, expose, forward, get,
-    hello_server, label, logs, man, member, patch, proxy, replace, resources, rollout, run, scale,
-    secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
+    hello_server, label, logs, man, member, patch, provision, proxy, replace, resources, rollout,
+    run, scale, secrets, set, simulate, snapshot, taint, token, top, version, wait, why,
 };
 use crate::exit::{CliError, CliResult};
 use crate::{agent, config, doctor, kubectl, server, up};
@@ -129,6 +129,7 @@ fn build_runtime(command: &CliCommand) -> std::io::Result<Runtime> {
         | CliCommand::Member(_)
         | CliCommand::ApiResources(_)
         | CliCommand::Secrets(_)
+        | CliCommand::Provision(_)
         | CliCommand::Doctor(_)
         | CliCommand::Image(_)
         | CliCommand::Token(_)
@@ -201,6 +202,7 @@ async fn run_command(cli: Cli) -> CliResult {
         CliCommand::ApiResources(args) => Box::pin(resources::run(args, &outer)).await,
         CliCommand::Server(args) => Box::pin(server::run(*args)).await,
         CliCommand::Agent(args) => Box::pin(agent::run(*args)).await,
+        CliCommand::Provision(args) => Box::pin(provision::run(*args, &outer)).await,
         CliCommand::Doctor(args) => Box::pin(doctor::run(args, &outer)).await,
         CliCommand::Image(args) => Box::pin(crate::command::image::run(*args, &outer)).await,
         CliCommand::Token(args) => Box::pin(token::run(args, &outer)).await,

@@ -71,6 +71,10 @@ const MAY_LINK: &[(&str, &[&str])] = &[
         "stoa-workloads",
         &["stoa-manifests", "stoa-cron", "stoa-health", "stoa-client"],
     ),
+    (
+        "stoa-provisioner",
+        &["stoa-manifests", "stoa-client", "stoa-log-throttle"],
+    ),
     ("stoa-simulator", &["stoa-manifests", "stoa-controllers"]),
     (
         "stoa-services",
@@ -138,6 +142,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-console",
             "stoa-master",
             "stoa-controllers",
+            "stoa-provisioner",
             "stoa-simulator",
             "stoa-workloads",
             "stoa-marathon",
@@ -179,6 +184,7 @@ const MAY_LINK: &[(&str, &[&str])] = &[
             "stoa-client",
             "stoa-apiserver",
             "stoa-controllers",
+            "stoa-provisioner",
             "stoa-simulator",
             "stoa-workloads",
             "stoa-agent",

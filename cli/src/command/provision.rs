@@ -1,0 +1,168 @@
+//! `stoa provision`: starts and stops the hosts of an AgentGroup.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::Pod;
+use manifests::codec;
+use manifests::duration::Span;
+use manifests::kinds::AgentGroup;
+use provisioner::edge::{HostProvider, Lender, ProvisionOptions};
+
+use crate::cluster::{CliRequest, ClusterConnection, path_segment};
+use crate::connect::ConnectionFlags;
+use crate::exit::{CliError, CliResult};
+use crate::runtime::{self, Logging};
+use crate::source::{FieldValidationArg, ManifestFlags};
+
+/// Flags of `provision`.
+#[derive(Debug, clap::Args)]
+#[command(
+    group(clap::ArgGroup::new("provider").required(true).args(["start", "lender"])),
+    after_help = "The commands run in /bin/sh, with STOA_NAME and STOA_AGENT_GROUP in their environment. \
+        The start command also gets STOA_TOKEN, STOA_SERVER and STOA_RESOURCES, which `stoa agent` reads."
+)]
+pub(crate) struct Args {
+    /// The AgentGroup
+    group: String,
+    /// Command that starts a host, on which `stoa agent` then runs; it runs once for each name
+    #[arg(long, value_name = "COMMAND", requires = "stop", value_parser = parse_command)]
+    start: Option<String>,
+    /// Command that stops a host; it must also succeed if there is none of that name
+    #[arg(long, value_name = "COMMAND", conflicts_with = "lender", value_parser = parse_command)]
+    stop: Option<String>,
+    /// Kubeconfig of another Stoa or Kubernetes cluster; the agents run as Pods in its namespace
+    #[arg(long, value_name = "KUBECONFIG")]
+    lender: Option<PathBuf>,
+    /// Image of those Pods, with `stoa` in its PATH [default: none; a process of a Stoa lender]
+    #[arg(long, value_name = "IMAGE", conflicts_with = "start")]
+    image: Option<String>,
+    /// Manifest of a Pod that those Pods are based on, e.g. for their pool; its first container is
+    /// the agent
+    #[arg(long, value_name = "FILE", conflicts_with = "start")]
+    pod_template: Option<PathBuf>,
+    /// URLs at which the hosts reach this cluster [default: those that this command uses]
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    agent_server: Vec<String>,
+    /// The most starts, and the most stops, that run at one time
+    #[arg(long, default_value = "16", value_name = "N")]
+    parallel: NonZeroUsize,
+    /// How long an attempt to stop a host may take; it is then repeated
+    #[arg(long, default_value = "5m", value_name = "TIME")]
+    stop_timeout: Span,
+    #[command(flatten)]
+    connect: ConnectionFlags,
+    #[command(flatten)]
+    logging: Logging,
+}
+
+/// An empty command is usually an unset variable, and would succeed without stopping anything.
+fn parse_command(text: &str) -> Result<String, &'static str> {
+    Some(text.to_owned())
+        .filter(|text| !text.trim().is_empty())
+        .ok_or("the command is empty")
+}
+
+/// Runs until it receives a shutdown signal, or until the group is deleted.
+pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
+    args.logging.start()?;
+    let home = args.connect.clone().or(outer).cluster().await?;
+    let path = format!(
+        "/apis/stoa.dev/v1/agentgroups/{}",
+        path_segment(&args.group)
+    );
+    let group: AgentGroup = codec::from_value(&home.fetch(CliRequest::get(path)).await?)
+        .map_err(|e| CliError::new("cannot read the AgentGroup").with_cause(e))?;
+    check_permission(&home).await?;
+    let provider = match (&args.lender, args.start.clone().zip(args.stop.clone())) {
+        (Some(kubeconfig), _) => lender(&args, kubeconfig, &group).await?,
+        (None, commands) => {
+            let (start, stop) = commands.unwrap_or_default();
+            HostProvider::Commands { start, stop }
+        }
+    };
+    let options = ProvisionOptions {
+        host_name: rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned(),
+        servers: if args.agent_server.is_empty() {
+            home.servers.clone()
+        } else {
+            args.agent_server
+        },
+        provider,
+        parallel: args.parallel.get(),
+        stop_timeout: args.stop_timeout.as_duration(),
+    };
+    let shutdown = runtime::shutdown_token(false)?;
+    Box::pin(provisioner::edge::run(
+        home.client(),
+        &group,
+        options,
+        &shutdown,
+    ))
+    .await;
+    Ok(())
+}
+
+async fn check_permission(home: &ClusterConnection) -> CliResult {
+    let attributes = serde_json::json!({"verb": "create", "group": "stoa.dev", "resource": "agents", "subresource": "token"});
+    let review = serde_json::json!({"spec": {"resourceAttributes": attributes}});
+    let review = home
+        .fetch(CliRequest::post(
+            "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
+            &review,
+        ))
+        .await?;
+    match review["status"]["allowed"] == true {
+        true => Ok(()),
+        false => Err(CliError::new("this user may not start agents")
+            .hint("bind the ClusterRole stoa:provisioner to it")),
+    }
+}
+
+/// Does not contact the lender: while it is unreachable, the group shows that.
+async fn lender(args: &Args, kubeconfig: &Path, group: &AgentGroup) -> CliResult<HostProvider> {
+    if !group.spec.borrowed {
+        let text = format!(
+            "--lender needs a group with `borrowed: true`, and {} has none",
+            args.group
+        );
+        return Err(CliError::usage(text)
+            .hint("only work that opts in may run in another cluster; create such a group"));
+    }
+    let flags = ConnectionFlags {
+        kubeconfig: Some(kubeconfig.to_owned()),
+        ..ConnectionFlags::default()
+    };
+    let lender = flags.cluster().await?;
+    let given = args.pod_template.as_deref().map(read_pod).transpose()?;
+    let namespace = given
+        .as_ref()
+        .and_then(|pod| pod.metadata.namespace.clone());
+    let template = provisioner::agent_pod_template(given, args.image.clone());
+    let namespace = namespace.as_ref().unwrap_or(&lender.namespace);
+    Ok(HostProvider::Lender(Box::new(Lender::new(
+        lender.client(),
+        namespace,
+        template,
+    ))))
+}
+
+fn read_pod(file: &Path) -> CliResult<Pod> {
+    let flags = ManifestFlags {
+        files: vec![file.to_owned()],
+        recursive: false,
+    };
+    let loaded = flags.load(FieldValidationArg::Strict)?;
+    let unusable =
+        |why: String| CliError::usage(format!("--pod-template {}: {why}", file.display()));
+    match (loaded.objects.as_slice(), loaded.problems.first()) {
+        (_, Some(problem)) => Err(unusable(problem.clone())),
+        ([one], None) if one.object["kind"] == "Pod" => {
+            codec::from_value(&one.object).map_err(|e| unusable(e.to_string()))
+        }
+        _ => Err(unusable("it must contain one Pod".to_owned())),
+    }
+}

@@ -1,0 +1,48 @@
+//! Runs real commands.
+
+use super::*;
+
+async fn run_with(script: &str, control: &CommandControl) -> Result<(), String> {
+    let env = vec![
+        ("STOA_TOKEN", "secret".to_owned()),
+        ("STOA_NAME", "a b; exit 9".to_owned()),
+    ];
+    timeout(Duration::from_secs(60), run(script, env, "a", control))
+        .await
+        .unwrap()
+}
+
+#[tokio::test]
+async fn a_failure_has_the_last_lines_without_the_token() {
+    for (script, expected) in [
+        (r#"[ "$STOA_NAME" = "a b; exit 9" ]"#, Ok(())),
+        ("cat; sleep 1 & true", Ok(())),
+        ("exit 4", Err("has exited with code 4")),
+        (
+            "seq 5; echo $STOA_TOKEN >&2; false",
+            Err("has exited with code 1: 4 | 5 | $STOA_TOKEN"),
+        ),
+    ] {
+        assert_eq!(
+            run_with(script, &CommandControl::default()).await,
+            expected.map_err(str::to_owned),
+            "{script}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_command_is_killed_at_its_deadline_unless_it_is_detached() {
+    let deadline = watch::Sender::new(Instant::now() + Duration::from_secs(3));
+    let [attached, detached] = [(); 2].map(|()| CommandControl {
+        deadline: Some(deadline.subscribe()),
+        ..CommandControl::default()
+    });
+    detached.detach.cancel();
+    let (killed, finished) = tokio::join!(
+        run_with("sleep 600", &attached),
+        run_with("sleep 4", &detached)
+    );
+    assert!(killed.unwrap_err().contains("SIGKILL"));
+    assert_eq!(finished, Ok(()));
+}
