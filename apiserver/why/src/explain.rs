@@ -4,6 +4,7 @@
 //! For a pending task they come from the scheduler (`status.waiting`) and are not recomputed.
 
 pub(crate) mod agent;
+pub(crate) mod agent_group;
 pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
 pub mod deletion;

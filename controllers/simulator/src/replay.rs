@@ -13,6 +13,7 @@ mod chart;
 mod driver;
 mod duration_range;
 mod fair_share;
+mod hosts;
 mod job;
 mod job_waits;
 mod meter;

@@ -29,6 +29,7 @@ const FACTS = {
     Requests: amounts(spec.resources),
     Limits: amounts(spec.limits),
     Priority: plain(spec.priority),
+    CPUs: status.process?.revocable && "revocable, at idle priority",
     Attempt: plain(status.attempt),
     "Exit code": plain(status.exitCode),
     Address: plain(status.address),
@@ -45,9 +46,26 @@ const FACTS = {
   "agents.stoa.dev": ({ spec = {}, status = {} }) => ({
     Address: plain(status.address),
     Allocatable: amounts(status.allocatable),
+    Revocable: amounts(status.revocable),
+    Group: to("agentgroups", null, spec.group?.name),
     Attributes: pairs(spec.attributes),
     Host: plain(Object.values(status.host ?? {}).join(", ")),
     Version: plain(status.version),
+  }),
+  "agentgroups.stoa.dev": ({ metadata, spec, status = {} }) => ({
+    ...scalars(spec),
+    Resources: amounts(spec.template.resources),
+    Attributes: pairs(spec.template.attributes),
+    Provisioner: plain(status.provisioner?.holder),
+    Agents: h(
+      "a",
+      {
+        href: listLink("agents.stoa.dev", {
+          labelSelector: `stoa.dev/agent-group=${metadata.name}`,
+        }),
+      },
+      `${status.ready ?? 0} ready, ${status.starting ?? 0} starting, ${status.stopping ?? 0} stopping`,
+    ),
   }),
   "resourcepools.stoa.dev": ({ spec = {}, status = {} }) => ({
     ...scalars(spec),

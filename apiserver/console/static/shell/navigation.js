@@ -33,6 +33,7 @@ const GROUPS = [
     "Scheduling",
     [
       ["agents.stoa.dev", "Agents", "agent"],
+      ["agentgroups.stoa.dev", "Agent groups", "agent"],
       ["resourcepools.stoa.dev", "Pools", "pool"],
       ["frameworks.stoa.dev", "Frameworks", "framework"],
       ["reservations.stoa.dev", "Reservations", "reservation"],

@@ -12,7 +12,7 @@ use health::Health;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kube::{Client, Resource, ResourceExt};
-use manifests::kinds::{API_VERSION, Agent};
+use manifests::kinds::{API_VERSION, Agent, AgentGroup};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -30,7 +30,8 @@ use crate::workload::PodOwnerKind;
 const PROBLEMS_MAX: usize = 50;
 
 /// The values of the parameter `resource`.
-const RESOURCES: [&str; 13] = [
+const RESOURCES: [&str; 14] = [
+    "agentgroups",
     "agents",
     "cronjobs",
     "daemonsets",
@@ -109,14 +110,7 @@ pub async fn list_problems(
             .for_each("autoscaling/v2", "horizontalpodautoscalers", add)
             .await?;
     }
-    if groups.wants("agents") {
-        let path = read::stoa_collection(None, "agents");
-        match read::for_each(client, &path, |agent| add_agent(&mut groups, &agent)).await {
-            // Agents belong to no namespace, so a tenant does not expect them.
-            Err(error) if error.code() == Some(403) && resource.is_none() => {}
-            listed => listed?,
-        }
-    }
+    add_hosts(client, &mut groups, resource.is_some()).await?;
     let forbidden = Vec::from_iter(lister.forbidden.into_keys()).join(", ");
     unchecked.extend(
         (!forbidden.is_empty()).then(|| format!("{forbidden}: no permission to list them")),
@@ -246,6 +240,47 @@ fn add_autoscaler(groups: &mut ProblemGroups, own: HorizontalPodAutoscaler) {
             ProblemExample::Autoscaler(Box::new(own)),
         );
     }
+}
+
+/// Adds agents and their groups. They belong to no namespace, so a tenant expects them only if
+/// `is_requested`.
+async fn add_hosts(
+    client: &Client,
+    groups: &mut ProblemGroups,
+    is_requested: bool,
+) -> ReadResult<()> {
+    let optional = |listed: ReadResult<()>| match listed {
+        Err(error) if matches!(error.code(), Some(403 | 404)) && !is_requested => Ok(()),
+        listed => listed,
+    };
+    if groups.wants("agents") {
+        let path = read::stoa_collection(None, "agents");
+        optional(read::for_each(client, &path, |agent| add_agent(groups, &agent)).await)?;
+    }
+    if groups.wants("agentgroups") {
+        let path = read::stoa_collection(None, "agentgroups");
+        optional(read::for_each(client, &path, |group| add_agent_group(groups, &group)).await)?;
+    }
+    Ok(())
+}
+
+fn add_agent_group(groups: &mut ProblemGroups, group: &AgentGroup) {
+    let mut conditions = group.status.iter().flat_map(|status| &status.conditions);
+    let Some(ready) = conditions.find(|one| one.kind == "Ready" && one.status == "False") else {
+        return;
+    };
+    let (health, subject) = (
+        Health::problem(ready.reason.as_deref().unwrap_or_default()),
+        format!("agentgroup/{}", group.name_any()),
+    );
+    let lines = ProblemExample::Lines(
+        ready
+            .message
+            .iter()
+            .map(|text| format!("{subject}: {text}"))
+            .collect(),
+    );
+    groups.add((String::new(), subject.clone()), subject, health, lines);
 }
 
 fn add_agent(groups: &mut ProblemGroups, agent: &Agent) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::kinds::{Agent, AgentPhase, AgentStatus, Reservation, Task};
-use manifests::resources::{Milli, Resources};
+use manifests::resources::{CPUS, Milli, REVOCABLE_CPUS, Resources};
 
 use super::pool::format_resources;
 
@@ -17,6 +17,7 @@ pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservatio
     let none = AgentStatus::default();
     let status = agent.status.as_ref().unwrap_or(&none);
     let mut lines = unschedulable_reasons(agent, status);
+    lines.extend(super::agent_group::describe_host(agent));
     lines.extend(tasks_by_framework(tasks));
     let configured = agent.spec.reserved.iter().map(|held| {
         format!(
@@ -35,6 +36,13 @@ pub(crate) fn describe(agent: &Agent, tasks: &[Task], reservations: &[Reservatio
     let all = status.allocatable.exact().unwrap_or_default();
     let free = in_whole_mebibytes(all.saturating_sub(&used));
     lines.push(format!("not used by any task: {free}"));
+    let (idle, taken) = (
+        status.revocable.exact().unwrap_or_default().get(CPUS),
+        used.get(REVOCABLE_CPUS),
+    );
+    if !idle.is_zero() || !taken.is_zero() {
+        lines.push(format!("requested and idle: cpus {idle}; revocable tasks have cpus {taken} of that, at idle priority"));
+    }
     lines
 }
 
@@ -133,7 +141,12 @@ fn allocated<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Resources {
     let given = tasks.into_iter().map(|task| {
         let process = task.status.as_ref().and_then(|s| s.process.as_ref());
         let given = process.map_or(&task.spec.resources, |process| &process.resources);
-        given.exact().unwrap_or_default().without_ports()
+        let given = given.exact().unwrap_or_default().without_ports();
+        if process.is_some_and(|process| process.revocable) {
+            given.into_revocable()
+        } else {
+            given
+        }
     });
     // Skip amounts that would overflow the sum.
     given.fold(Resources::default(), |sum, one| {

@@ -1,6 +1,7 @@
 //! Explains which finalizers block the deletion of an object.
 
 use manifests::kinds::VOLUME_FINALIZER;
+use manifests::kinds::agent_group::HOST_FINALIZER;
 use manifests::storage::{CLAIM_FINALIZER, PERSISTENT_VOLUME_FINALIZER};
 use serde_json::Value;
 
@@ -39,6 +40,7 @@ fn reason(finalizer: &str, object: &ObjectOutline) -> String {
             let agent = blocking_agent(object).unwrap_or("its agent");
             format!("waiting for {agent} to stop its process")
         }
+        HOST_FINALIZER => "waiting for `stoa provision` to stop hosts, which it does once they have no work or their Agent is deleted".to_owned(),
         CLAIM_FINALIZER => "waiting until no task uses it".to_owned(),
         PERSISTENT_VOLUME_FINALIZER => {
             "waiting until its claim is gone, and with the policy Delete also its data".to_owned()

@@ -48,6 +48,9 @@ pub(super) fn render(report: &ReplayReport) -> String {
     }
     classes.add_row(row("all", &report.waits));
     parts.push(classes.render());
+    if !report.agent_groups.is_empty() {
+        parts.push(agent_groups(report));
+    }
     let left =
         [report.pools.len(), report.classes.len()].map(|count| count.saturating_sub(ROWS_MAX));
     if left != [0, 0] {
@@ -73,6 +76,31 @@ fn worst_jobs(report: &ReplayReport) -> String {
         ]);
     }
     jobs.render()
+}
+
+/// Sets what the groups cost against how long tasks have waited.
+fn agent_groups(report: &ReplayReport) -> String {
+    let mut groups = Grid::new(&["GROUP", "MAX", "PEAK", "STARTED", "AGENT-HOURS"]);
+    for group in &report.agent_groups {
+        let hours = format!("{:.1}", group.agent_hours);
+        groups.add_row(vec![
+            group.name.clone(),
+            group.max.to_string(),
+            group.peak.to_string(),
+            group.started.to_string(),
+            hours,
+        ]);
+    }
+    let hours: f64 = report
+        .agent_groups
+        .iter()
+        .map(|group| group.agent_hours)
+        .sum();
+    let WaitStats { p50, p99, .. } = report.waits;
+    format!(
+        "{}\n\n{hours:.1} agent-hours for waits of {p50} at the median and {p99} at the 99th percentile",
+        groups.render()
+    )
 }
 
 /// Returns the lines on fairness, evictions and timeouts.
@@ -117,7 +145,6 @@ fn cells(waits: &WaitStats) -> [String; 5] {
     ]
 }
 
-/// Formats a percentage without spaces, so that scripts can split columns.
 /// Formats the effect of a new weight.
 pub(super) fn render_what_if(effect: &WhatIf) -> String {
     let mut pools = Grid::new(&["POOL", "WEIGHT", "SHARE", "DUE"]);
@@ -150,6 +177,7 @@ pub(super) fn render_what_if(effect: &WhatIf) -> String {
     parts.join("\n\n")
 }
 
+/// Formats a percentage without spaces, so that scripts can split columns.
 fn percent(part: f64) -> String {
     format!("{:.1}%", part * 100.0)
 }

@@ -16,6 +16,7 @@ use manifests::duration::Span;
 use serde_json::{Value, json};
 
 use super::agents::{PlannedRunEnd, ReplayAgents};
+use super::hosts::ReplayHosts;
 use super::job::ReplayJob;
 use super::plan::ReplayPlan;
 use super::{ReplayError, ReplayReport};
@@ -47,10 +48,15 @@ pub fn run(mut plan: ReplayPlan) -> Result<ReplayReport, ReplayError> {
     for (resource, object) in std::mem::take(&mut plan.objects) {
         driver.write(resource, object)?;
     }
+    driver.hosts = ReplayHosts::new(&driver.server, plan.host_start().ms());
+    driver.hosts.run_due(&mut driver.server);
     driver.run_until_idle()?;
     driver.run_plan(&plan)?;
     let meter = driver.agents.close(driver.now_ms);
-    Ok(meter.report(&driver.core.cache, plan.notes))
+    Ok(ReplayReport {
+        agent_groups: driver.hosts.reports(),
+        ..meter.report(&driver.core.cache, plan.notes)
+    })
 }
 
 /// The controllers, the server model and the simulated agents.
@@ -58,6 +64,7 @@ struct ReplayDriver<'a> {
     core: ControllerCore,
     server: ServerModel,
     agents: ReplayAgents,
+    hosts: ReplayHosts,
     start_ms: u64,
     now_ms: u64,
     wake_ms: Option<u64>,
@@ -79,6 +86,7 @@ impl<'a> ReplayDriver<'a> {
             core: ControllerCore::new(settings),
             server,
             agents: ReplayAgents::default(),
+            hosts: ReplayHosts::default(),
             start_ms,
             now_ms: start_ms,
             wake_ms: None,
@@ -104,7 +112,11 @@ impl<'a> ReplayDriver<'a> {
             let changes_ms = host_events.peek().map(|(at_ms, ..)| *at_ms);
             let planned = [comes_ms, changes_ms].into_iter().flatten();
             let planned = planned.map(|ms| START_MS.saturating_add(ms));
-            let next_ms = planned.chain(self.agents.next_end_ms()).min();
+            let start_ms = self.hosts.next_start_ms();
+            let next_ms = planned
+                .chain(self.agents.next_end_ms())
+                .chain(start_ms)
+                .min();
             let timer_ms = self
                 .wake_ms
                 .map(|at_ms| at_ms.next_multiple_of(TIMER_RESOLUTION_MS));
@@ -114,9 +126,13 @@ impl<'a> ReplayDriver<'a> {
             let last_ms = match end_ms {
                 Some(end_ms) => end_ms,
                 None if next_ms.is_some() => u64::MAX,
-                None => quiet_ms.saturating_add(IDLE_TIMEOUT_MS),
+                None => quiet_ms.saturating_add(IDLE_TIMEOUT_MS + self.hosts.idle_ms),
             };
-            let due_ms = next_ms.into_iter().chain(timer_ms).min();
+            let due_ms = next_ms
+                .into_iter()
+                .chain(timer_ms)
+                .chain(self.hosts.next_renewal_ms())
+                .min();
             let due_ms = due_ms.filter(|due_ms| *due_ms <= last_ms);
             let Some(due_ms) = due_ms else {
                 // Tasks without a duration keep running until the plan's end.
@@ -131,10 +147,13 @@ impl<'a> ReplayDriver<'a> {
             while let Some(job) = jobs.next_if(|job| job.at_ms <= past_ms) {
                 self.submit(job)?;
             }
+            self.hosts.run_due(&mut self.server);
             self.finish_due_tasks();
             self.core.handle(Event::Tick, self.now_ms);
             self.run_until_idle()?;
-            if next_ms == Some(due_ms) && self.agents.meter.tasks.waiting > 0 {
+            if next_ms == Some(due_ms)
+                && (self.agents.meter.tasks.waiting > 0 || self.hosts.idle_ms > 0)
+            {
                 quiet_ms = self.now_ms;
             }
         }
@@ -159,6 +178,7 @@ impl<'a> ReplayDriver<'a> {
         self.agents
             .meter
             .advance(passed_ms, &self.core.cache, total);
+        self.hosts.advance(passed_ms);
         self.now_ms += passed_ms;
         self.server.now_ms = self.now_ms;
     }
@@ -182,7 +202,6 @@ impl<'a> ReplayDriver<'a> {
         key: &ObjectKey,
         agent: Option<&Value>,
     ) -> Result<(), ReplayError> {
-        self.agents.meter.invalidate();
         match agent {
             Some(agent) => self.write("agents", agent.clone()),
             None => {
@@ -268,6 +287,13 @@ impl<'a> ReplayDriver<'a> {
             while let Some(event) = self.server.objects.deliver(resource) {
                 busy = true;
                 touched.extend(task_key(&event));
+                if let Event::Watched(WatchedEvent::Agent(
+                    ListWatchEvent::Item(agent) | ListWatchEvent::Deleted(agent),
+                )) = &event
+                {
+                    self.agents.meter.invalidate();
+                    self.hosts.on_agent_change(&mut self.server, agent);
+                }
                 self.core.handle(event, self.now_ms);
             }
         }

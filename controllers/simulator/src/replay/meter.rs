@@ -211,6 +211,7 @@ impl ReplayMeter {
             waits: self.waits.all(),
             pools,
             classes,
+            agent_groups: Vec::new(),
             evictions: self.evictions,
             lost: Span::from_ms(self.lost_ms),
             course,

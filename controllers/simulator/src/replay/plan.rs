@@ -25,7 +25,7 @@ use controllers::model::ObjectKey;
 use manifests::codec;
 use manifests::decode::{self, ManifestDocument, ManifestProblem};
 use manifests::duration::Span;
-use manifests::kinds::API_VERSION;
+use manifests::kinds::{API_VERSION, AgentGroup};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -54,6 +54,7 @@ pub struct ReplayPlan {
     pub(super) jobs: Vec<ReplayJob>,
     /// The time at which the simulation stops. With `None`, it stops after the last event.
     pub(super) until_ms: Option<u64>,
+    host_start: Option<Span>,
     /// Messages about input that was ignored.
     pub notes: Vec<String>,
 }
@@ -64,6 +65,8 @@ pub struct ReplayPlan {
 struct SimulationSpec {
     #[serde(default)]
     until: Option<Span>,
+    #[serde(default)]
+    host_start: Option<Span>,
     #[serde(default)]
     agents: Vec<Value>,
     #[serde(default)]
@@ -139,6 +142,7 @@ impl ReplayPlan {
                 }
             }
         }
+        self.host_start = spec.host_start.or(self.host_start);
         if let Some(until) = spec.until {
             self.stop_at(until);
         }
@@ -155,7 +159,8 @@ impl ReplayPlan {
 
     /// Creates the frameworks and pools that are referenced but not defined, and sorts the jobs.
     pub(super) fn complete(&mut self) -> Result<(), ReplayError> {
-        if self.agents().next().is_none() {
+        self.complete_groups()?;
+        if self.agents().next().is_none() && self.keys("agentgroups").is_empty() {
             return Err(ReplayError::NoAgents);
         }
         if self.jobs.is_empty() && self.keys("taskgroups").is_empty() {
@@ -184,6 +189,35 @@ impl ReplayPlan {
                 .push(("resourcepools", object("ResourcePool", &key, &json!({}))));
         }
         Ok(())
+    }
+
+    /// Checks that hosts start in time. An agent whose group is not in the plan stays.
+    fn complete_groups(&mut self) -> Result<(), ReplayError> {
+        let (groups, start) = (self.keys("agentgroups"), self.host_start());
+        for (_, object) in &mut self.objects {
+            let group = object["spec"]["group"]["name"].as_str();
+            if group.is_some_and(|name| !groups.contains(&ObjectKey::new("", name))) {
+                object["spec"]["group"].take();
+            }
+            if object["kind"] == "AgentGroup"
+                && codec::from_value::<AgentGroup>(object)
+                    .is_ok_and(|group| group.spec.start_timeout().ms() <= start.ms())
+            {
+                let why = format!(
+                    "its startTimeout must be longer than the Simulation's hostStart of {start}"
+                );
+                return Err(ReplayError::Rejected {
+                    what: format!("AgentGroup {}", key_of(object).name),
+                    why,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how long the host of an AgentGroup takes to register.
+    pub(super) fn host_start(&self) -> Span {
+        self.host_start.unwrap_or(Span::from_secs(60))
     }
 
     /// Returns the initial agents, and each later version of an agent.

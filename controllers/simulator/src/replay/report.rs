@@ -28,6 +28,9 @@ pub struct ReplayReport {
     pub pools: Vec<PoolReport>,
     /// Wait times by task class, longest wait first.
     pub classes: Vec<TaskClassReport>,
+    /// The cost of each AgentGroup.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub agent_groups: Vec<AgentGroupReport>,
     /// Number of evictions by reason.
     pub evictions: BTreeMap<String, u64>,
     /// Total run time lost to evictions.
@@ -146,6 +149,22 @@ pub struct PoolReport {
     pub due: f64,
     /// Wait times of the pool's own tasks.
     pub waits: WaitStats,
+}
+
+/// The results for one AgentGroup.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AgentGroupReport {
+    /// The group's name.
+    pub name: String,
+    /// Its maximum.
+    pub max: u32,
+    /// The most agents that it had at one time.
+    pub peak: usize,
+    /// The number of hosts that were started.
+    pub started: u64,
+    /// The sum of the times from each host's start to its stop.
+    pub agent_hours: f64,
 }
 
 /// The results for one class of tasks.

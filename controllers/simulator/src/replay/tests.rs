@@ -46,6 +46,22 @@ fn tasks_that_do_not_fit_wait_for_earlier_ones() {
 }
 
 #[test]
+fn a_larger_group_costs_more_and_shortens_the_waits() {
+    let results = [1, 4].map(|max| {
+        let spec = format!("{{max: {max}, idleAfter: 6m, template: {{resources: {{cpus: 2, mem: 1Gi}}}}}}");
+        let group = format!("{{apiVersion: stoa.dev/v1, kind: AgentGroup, metadata: {{name: g}}, spec: {spec}}}");
+        let tasks = "  hostStart: 6m\n  tasks: [{name: t, count: 8, lasts: 30m, spec: {framework: f, resources: {cpus: 1}}}]";
+        let report = run(plan(&format!("{group}\n---\n{}", simulation(tasks)))).unwrap();
+        let group = &report.agent_groups[0];
+        (report.tasks.finished, group.started, format!("{:.1}", group.agent_hours), report.waits.longest.ms() / 60_000)
+    });
+    assert_eq!(
+        results,
+        [(8, 1, "2.2".to_owned(), 96), (8, 4, "2.8".to_owned(), 6)]
+    );
+}
+
+#[test]
 fn a_plan_is_deterministic_and_stops_at_its_end_time() {
     let text = simulation(
         "  until: 2h

@@ -153,10 +153,15 @@ impl AllocatorSnapshot {
     }
 
     /// Returns the kinds that a snapshot holds. Offers and Leases belong to external schedulers,
-    /// which are not simulated, and Services do not affect shares.
+    /// which are not simulated, and Services do not affect shares. No agents are added or removed.
     pub fn resource_types() -> impl Iterator<Item = &'static ResourceType> {
         let all = RESOURCE_TYPES.iter().map(|one| &**one);
-        all.filter(|one| !matches!(one.kind.as_str(), "Offer" | "Lease" | "Service"))
+        all.filter(|one| {
+            !matches!(
+                one.kind.as_str(),
+                "Offer" | "Lease" | "Service" | "AgentGroup" | "DaemonSet"
+            )
+        })
     }
 
     /// Adds an object as a server returns it, and returns the bytes that it takes.
@@ -171,7 +176,7 @@ impl AllocatorSnapshot {
         })?;
         let unused: &[_] = match resource.kind.as_str() {
             // Placement would wait for the agent's heartbeat.
-            "Agent" => &[("status", "cluster")],
+            "Agent" => &[("status", "cluster"), ("spec", "group")],
             // The built-in scheduler replaces an external one.
             "Framework" => &[("spec", "scheduler"), ("spec", "mesos"), ("spec", "demand")],
             _as_stored => &[],

@@ -71,7 +71,11 @@ impl ReplayPlan {
             }
             // External schedulers are not simulated; the built-in scheduler replaces them.
             "frameworks" => object.remove_spec_fields(&["scheduler", "mesos", "demand"]),
-            "resourcepools" | "taskgroups" | "reservations" | "poddisruptionbudgets" => {}
+            "agentgroups"
+            | "resourcepools"
+            | "taskgroups"
+            | "reservations"
+            | "poddisruptionbudgets" => {}
             _other => return None,
         }
         self.objects.push((&resource.plural, json!(object)));

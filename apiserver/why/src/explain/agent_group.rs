@@ -1,0 +1,77 @@
+//! Explains an AgentGroup, and the host of one of its agents.
+
+use kube::ResourceExt;
+use manifests::kinds::agent_group::{HostState, is_borrowed};
+use manifests::kinds::{Agent, AgentGroup};
+
+use super::count;
+use super::pool::format_resources;
+
+/// Explains a group: its size, and what keeps it from growing or shrinking.
+pub(crate) fn describe(group: &AgentGroup) -> Vec<String> {
+    let (name, spec, status) = (
+        group.name_any(),
+        &group.spec,
+        group.status.clone().unwrap_or_default(),
+    );
+    let mut lines = vec![format!(
+        "agentgroup/{name} has {}: {} ready, {} starting, {} stopping",
+        count(status.agents as usize, "agent"),
+        status.ready,
+        status.starting,
+        status.stopping
+    )];
+    let notable = status
+        .conditions
+        .iter()
+        .filter(|one| one.kind == "Ready" || one.status == "True");
+    lines.extend(notable.filter_map(|one| one.message.clone()));
+    let retry = status
+        .backoff
+        .filter(|backoff| status.reason.as_ref() == Some(&backoff.reason))
+        .and_then(|backoff| backoff.until);
+    lines.extend(retry.map(|at| format!("after that failure, it starts no agent before {}", at.0)));
+    let place = if spec.borrowed {
+        " in another cluster"
+    } else {
+        ""
+    };
+    lines.push(format!(
+        "it keeps {} to {} agents{place}, each with {}, and stops one that has had no work for {}",
+        spec.min,
+        spec.max,
+        format_resources(&spec.template.resources),
+        spec.idle_after()
+    ));
+    lines
+}
+
+/// Says which group an agent belongs to, and how its host stands.
+pub(super) fn describe_host(agent: &Agent) -> Option<String> {
+    let group = &agent.spec.group.as_ref()?.name;
+    let host = agent
+        .status
+        .as_ref()
+        .and_then(|status| status.provisioning.as_ref());
+    let state = match host.map(|host| host.state) {
+        _ if agent.metadata.deletion_timestamp.is_some() => "; its host is being stopped",
+        Some(HostState::Ended) => "; its host has ended",
+        _ if agent.has_registered() => "",
+        None => "; no provisioner has begun to start its host",
+        Some(HostState::Starting) => "; its host is being started",
+        Some(HostState::Started) => "; its host has not registered yet",
+        Some(HostState::Failed) => "; its host did not start",
+    };
+    let place = if is_borrowed(&agent.spec.taints) {
+        " and is borrowed from another cluster"
+    } else {
+        ""
+    };
+    let detail = host
+        .and_then(|host| host.message.as_ref())
+        .map(|text| format!(": {text}"));
+    Some(format!(
+        "belongs to agentgroup/{group}{place}{state}{}",
+        detail.unwrap_or_default()
+    ))
+}
