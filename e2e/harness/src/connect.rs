@@ -198,3 +198,19 @@ pub(crate) async fn send_json(
     };
     send_body(client, method, path, content_type, body.to_string()).await
 }
+
+/// Returns the kubeconfig at `path` for another user and namespace, as JSON.
+///
+/// # Errors
+/// Fails if it cannot be read.
+pub fn kubeconfig_with_token(path: &Path, token: &str, namespace: &str) -> TestResult<String> {
+    let clusters = Kubeconfig::read_from(path)
+        .map_err(|e| TestError::new(e.to_string()))?
+        .clusters;
+    let context = serde_json::json!({"cluster": clusters.first().map(|one| &one.name), "user": "u", "namespace": namespace});
+    let config = serde_json::json!({
+        "apiVersion": "v1", "kind": "Config", "clusters": clusters, "current-context": "c",
+        "contexts": [{"name": "c", "context": context}], "users": [{"name": "u", "user": {"token": token.trim()}}],
+    });
+    Ok(config.to_string())
+}

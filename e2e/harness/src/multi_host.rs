@@ -7,6 +7,7 @@
 //! injects faults, `load.rs` generates load, and `verify.rs` checks that nothing acknowledged is
 //! lost. The other files are the scenarios.
 
+mod borrowing;
 mod cluster;
 mod load;
 mod lost_agent;
@@ -53,6 +54,9 @@ pub enum MultiHostScenario {
     Cut,
     /// Disconnect an agent; its restartable tasks move elsewhere, and it reconnects
     LostAgent,
+    /// Overflow 200 tasks into a second cluster, which takes its guarantee back, is cut off for two
+    /// minutes, and loses its leader as the first does
+    Borrowing,
     /// Lose all servers and restore a snapshot while the agents keep running
     Restore,
     /// Check the Pod network and NetworkPolicies; then update a Deployment, drain an agent and kill
@@ -107,6 +111,7 @@ impl MultiHostScenario {
             | Self::LostMajority
             | Self::Cut
             | Self::LostAgent
+            | Self::Borrowing
             | Self::Restore => None,
         }
     }
@@ -125,6 +130,7 @@ impl MultiHostScenario {
             Self::LostMajority => Box::pin(lost_majority::run(options)).await,
             Self::Cut => Box::pin(partition::run(options)).await,
             Self::LostAgent => Box::pin(lost_agent::run(options)).await,
+            Self::Borrowing => Box::pin(borrowing::run(options)).await,
             Self::Restore => Box::pin(restore::run(options)).await,
             Self::Services => Box::pin(services::run(options)).await,
             Self::Neighbours => Box::pin(services::neighbours::run(options)).await,

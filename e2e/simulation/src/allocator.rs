@@ -18,8 +18,10 @@
 //! After every step of the core, `audit.rs` checks the allocator's accounting against the objects.
 //! Nothing here uses a clock or random numbers, so scenarios are deterministic.
 
+mod agent_groups;
 mod audit;
 mod budget;
+pub mod elastic;
 mod fields;
 mod mesos;
 mod placement_rules;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use harness::{TestError, TestResult};
+use simulation::allocator::elastic;
 use simulation::allocator::promises::{PromiseCase, PromiseOutcome, PromiseReport};
 use simulation::allocator::random::{run_script, script, shrink};
 
@@ -25,6 +26,9 @@ pub(crate) struct Args {
     /// Check the promises of fair sharing instead of the accounting. A single seed prints its steps.
     #[arg(long, conflicts_with = "mutants")]
     promises: bool,
+    /// Run histories of AgentGroups, with provisioners and faults, instead.
+    #[arg(long, conflicts_with_all = ["mutants", "promises"])]
+    agent_groups: bool,
     /// Run only the seeds whose promise or pair contains this text, such as `guarantee` or
     /// `Mesos waits`.
     #[arg(long, value_name = "TEXT", requires = "promises")]
@@ -47,20 +51,47 @@ pub(crate) fn run(args: &Args) -> TestResult<ExitCode> {
     if args.promises {
         return Ok(check_promises(args, from, to));
     }
-    match first_failure(from, to, args.threads.max(1), audit_seed) {
+    let (flag, run_seed): (_, SeedRun) = match args.agent_groups {
+        true => (" --agent-groups", run_history),
+        false => ("", audit_seed),
+    };
+    match first_failure(from, to, args.threads.max(1), run_seed) {
         None => {
+            if args.agent_groups {
+                let [starts, stops, faults] = HISTORY_COUNTS
+                    .each_ref()
+                    .map(|count| count.load(Ordering::Relaxed));
+                println!(
+                    "{starts} starts, {stops} stops, {faults} faults of provisioners, hosts and links"
+                );
+            }
             println!("{} scenarios passed every audit", to - from);
             Ok(ExitCode::SUCCESS)
         }
         Some((seed, message)) => {
             println!("seed {seed} FAILED: {message}");
             println!(
-                "to reproduce: stoa-e2e allocation --seeds {seed}..{}",
+                "to reproduce: stoa-e2e allocation{flag} --seeds {seed}..{}",
                 seed + 1
             );
             Ok(ExitCode::FAILURE)
         }
     }
+}
+
+/// The starts, stops and faults of all histories.
+static HISTORY_COUNTS: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
+
+fn run_history(seed: u64) -> Option<String> {
+    let outcome = elastic::run_history(seed).inspect(|counts| {
+        for (sum, count) in HISTORY_COUNTS
+            .iter()
+            .zip([counts.starts, counts.stops, counts.faults])
+        {
+            sum.fetch_add(count, Ordering::Relaxed);
+        }
+    });
+    outcome.err()
 }
 
 /// Runs one seed, and describes its failure.

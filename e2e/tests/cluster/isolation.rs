@@ -7,6 +7,7 @@
 
 mod add_ons;
 mod agent;
+mod agent_groups;
 mod api;
 mod console;
 mod mesos;
@@ -84,6 +85,7 @@ fn tenant_cannot_read_or_change_another_tenant() {
         workloads::check_templates(&admin, &client).await?;
         agent::check_images(&client).await?;
         Box::pin(network::check(&cluster, &admin, &client)).await?;
+        Box::pin(agent_groups::check(&admin, &client)).await?;
         Box::pin(add_ons::check(&admin, &b, &client)).await?;
         cluster.finish();
         Ok(())

@@ -5,6 +5,7 @@
     reason = "a test's unwrap is its assertion; what a benchmark measures is shown"
 )]
 
+mod agent_groups;
 mod agent_reset;
 mod bad_input;
 mod campaign;

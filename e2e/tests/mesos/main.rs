@@ -17,6 +17,7 @@ mod lifecycle;
 mod others;
 mod pods;
 mod protocol;
+mod revocable;
 mod strangers;
 mod table;
 mod tasks;
@@ -101,6 +102,6 @@ fn trials() -> Vec<Trial> {
         .chain(volumes::trials())
         .chain(tasks::trials())
         .chain(others::trials())
-        .chain([demand::trial(), jvm::trial()])
+        .chain([demand::trial(), revocable::trial(), jvm::trial()])
         .collect()
 }

@@ -3,12 +3,14 @@
 //! are injected by node name.
 
 mod command_lines;
+mod network;
 mod ready;
 mod settings;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kube::Client;
@@ -47,7 +49,9 @@ struct MultiHostNode {
 pub(super) struct MultiHostCluster {
     root: PathBuf,
     stoa: PathBuf,
-    net: TestNetwork,
+    net: Arc<TestNetwork>,
+    /// Distinguishes the hosts of two clusters in one network.
+    site: &'static str,
     nodes: BTreeMap<String, MultiHostNode>,
     settings: ClusterSettings,
     startup_time: Duration,
@@ -75,8 +79,33 @@ impl MultiHostCluster {
         stoa: &Path,
         settings: ClusterSettings,
     ) -> TestResult<Self> {
-        let started = Instant::now();
-        let mut cluster = Self::create_hosts(options, stoa, settings)?;
+        let net = Arc::new(TestNetwork::create(&HOSTS.map(str::to_owned))?);
+        Self::create_hosts(options, stoa, settings, (net, ""))?
+            .bring_up()
+            .await
+    }
+
+    /// Starts two clusters in one network.
+    ///
+    /// # Errors
+    /// Fails if a server or agent is not ready in time.
+    pub(super) async fn start_two(
+        options: &Options,
+        [first, second]: [ClusterSettings; 2],
+    ) -> TestResult<[Self; 2]> {
+        let names = ["", "b"].map(|site| HOSTS.map(|host| format!("{site}{host}")));
+        let net = Arc::new(TestNetwork::create(&names.concat())?);
+        let start = |settings, site| {
+            Self::create_hosts(options, &options.stoa, settings, (Arc::clone(&net), site))
+        };
+        Ok([
+            start(first, "")?.bring_up().await?,
+            start(second, "b")?.bring_up().await?,
+        ])
+    }
+
+    async fn bring_up(self) -> TestResult<Self> {
+        let (started, settings, mut cluster) = (Instant::now(), self.settings, self);
         cluster.create_ca().await?;
         for server in SERVERS {
             let args = cluster.initial_member_args(server)?;
@@ -101,8 +130,12 @@ impl MultiHostCluster {
         Ok(cluster)
     }
 
-    fn create_hosts(options: &Options, stoa: &Path, settings: ClusterSettings) -> TestResult<Self> {
-        let net = TestNetwork::create(&HOSTS.map(str::to_owned))?;
+    fn create_hosts(
+        options: &Options,
+        stoa: &Path,
+        settings: ClusterSettings,
+        (net, site): (Arc<TestNetwork>, &'static str),
+    ) -> TestResult<Self> {
         let root = tempfile::Builder::new()
             .prefix("stoa-hosts-")
             .tempdir()?
@@ -114,6 +147,7 @@ impl MultiHostCluster {
             root,
             stoa: stoa.to_owned(),
             net,
+            site,
             nodes: BTreeMap::new(),
             settings,
             startup_time: Duration::ZERO,
@@ -144,11 +178,11 @@ impl MultiHostCluster {
     }
 
     /// Starts a node on its host.
-    fn launch(&mut self, name: &str, args: Vec<String>) -> TestResult<()> {
+    pub(super) fn launch(&mut self, name: &str, args: Vec<String>) -> TestResult<()> {
         let mut line: Vec<OsString> = vec![
             format!(
                 "--net={}",
-                TestNetwork::namespace_path(&host_of(name)).display()
+                TestNetwork::namespace_path(&self.network_name(name)).display()
             )
             .into(),
             self.stoa.clone().into(),
@@ -268,18 +302,6 @@ impl MultiHostCluster {
         self.restart(name)
     }
 
-    /// Returns the network namespace and the address of a node's host.
-    ///
-    /// # Errors
-    /// Fails if there is no such host.
-    pub(super) fn host_network(&self, name: &str) -> TestResult<(PathBuf, String)> {
-        let host = host_of(name);
-        Ok((
-            TestNetwork::namespace_path(&host),
-            self.net.ip_address(&host)?,
-        ))
-    }
-
     /// Starts a wiped server so that it joins the cluster of `other`.
     ///
     /// # Errors
@@ -321,30 +343,6 @@ impl MultiHostCluster {
             format!("{name} is still running")
         })?;
         Ok(std::fs::remove_dir_all(self.data_dir(name))?)
-    }
-
-    /// Sets the network link of the node's host up or down.
-    ///
-    /// # Errors
-    /// Fails if there is no such host.
-    pub(super) fn set_link(&self, name: &str, is_up: bool) -> TestResult<()> {
-        self.net.set_link(&host_of(name), is_up)
-    }
-
-    /// Drops all traffic from one node to another.
-    ///
-    /// # Errors
-    /// Fails if the network cannot be reconfigured.
-    pub(super) fn drop_traffic(&self, from: &str, to: &str) -> TestResult<()> {
-        self.net.drop_traffic(&host_of(from), &host_of(to))
-    }
-
-    /// Removes all partitions.
-    ///
-    /// # Errors
-    /// Fails if the network cannot be reconfigured.
-    pub(super) fn heal(&self) -> TestResult<()> {
-        self.net.heal()
     }
 
     /// Returns an admin client for this server.

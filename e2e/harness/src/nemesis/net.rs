@@ -13,8 +13,7 @@ use crate::{TestError, TestResult};
 /// Prefix of all namespaces and links, used to find leftovers.
 const PREFIX: &str = "stoa-e2e-";
 const BRIDGE: &str = "stoa-e2e-br";
-/// The bridge's address. Node addresses count up from `FIRST_HOST_OCTET`.
-const BRIDGE_ADDRESS: &str = "10.77.0.1/24";
+/// Node addresses count up from this.
 const FIRST_HOST_OCTET: usize = 11;
 /// An unused MAC address.
 const BLACKHOLE_MAC: &str = "02:de:ad:00:00:01";
@@ -26,6 +25,9 @@ pub struct TestNetwork {
 }
 
 impl TestNetwork {
+    /// The address at which nodes reach this process.
+    pub(crate) const BRIDGE_IP: &str = "10.77.0.1";
+
     /// Creates a connected namespace for each name, after removing leftovers of an earlier run.
     ///
     /// # Errors
@@ -36,7 +38,7 @@ impl TestNetwork {
             names: names.to_vec(),
         };
         ip(&format!("link add {BRIDGE} type bridge"))?;
-        ip(&format!("addr add {BRIDGE_ADDRESS} dev {BRIDGE}"))?;
+        ip(&format!("addr add {}/24 dev {BRIDGE}", Self::BRIDGE_IP))?;
         ip(&format!("link set {BRIDGE} up"))?;
         for name in names {
             net.attach(name)?;

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use manifests::kinds::AgentPhase;
 use manifests::lifecycle::TaskState;
-use manifests::resources::{Milli, Ranges, Resources};
+use manifests::resources::{Milli, REVOCABLE_CPUS, Ranges, Resources};
 use serde_json::Value;
 use simulator::server::ModelBinding;
 
@@ -52,7 +52,7 @@ impl ResourceClaim {
         if process.is_null() {
             return Some(claim);
         }
-        let resources = parse_resources(&process["resources"]).ok()?;
+        let resources = as_charged(parse_resources(&process["resources"]).ok()?, process);
         Some(Self { resources, ..claim })
     }
 
@@ -69,7 +69,11 @@ impl ResourceClaim {
     #[must_use]
     pub(crate) fn from_offer(offer: &Value) -> Option<Self> {
         let phase = offer["status"]["phase"].as_str().unwrap_or("Open");
-        Self::new(offer).filter(|_| phase == "Open")
+        let claim = Self::new(offer).filter(|_| phase == "Open")?;
+        Some(Self {
+            resources: as_charged(claim.resources.clone(), &offer["spec"]),
+            ..claim
+        })
     }
 
     /// Returns the claim that this binding would create, or `None` if the server will reject the
@@ -83,11 +87,11 @@ impl ResourceClaim {
         for field in ["agent", "reservation", "pool"] {
             bound["spec"][field] = binding[field].clone();
         }
-        let binding: ModelBinding<'_> = manifests::codec::from_value(binding).ok()?;
-        let taken = binding.allocation(&spec(task)?).ok()?;
+        let parsed: ModelBinding<'_> = manifests::codec::from_value(binding).ok()?;
+        let taken = parsed.allocation(&spec(task)?).ok()?;
         let claim = Self::new(&bound).filter(|_| state(task) == TaskState::Pending)?;
         Some(Self {
-            resources: taken.resources,
+            resources: as_charged(taken.resources, binding),
             ..claim
         })
     }
@@ -102,6 +106,15 @@ impl ResourceClaim {
             resources: parse_resources(&spec["resources"]).ok()?,
             key,
         })
+    }
+}
+
+/// Revocable CPUs are a resource of their own.
+fn as_charged(resources: Resources, source: &Value) -> Resources {
+    if source["revocable"] == true {
+        resources.into_revocable()
+    } else {
+        resources
     }
 }
 
@@ -242,8 +255,14 @@ impl<'a> AccountingAuditor<'a> {
                 }
             }
         }
-        let over =
-            |(name, _): &(&str, Milli)| amount_of(&taken, name) > agent.allocatable.get(name).get();
+        let capacity = |name: &str| {
+            if name == REVOCABLE_CPUS {
+                agent.revocable_cpus
+            } else {
+                agent.allocatable.get(name)
+            }
+        };
+        let over = |(name, _): &(&str, Milli)| amount_of(&taken, name) > capacity(name).get();
         let (name, _) = offer.resources.scalars().find(over)?;
         Some(format!("of more {name} than {} has left", agent.name))
     }

@@ -41,6 +41,7 @@ pub(super) fn pool(from: &mut CommandFields<'_>) -> Result<Value, ScenarioProble
         "fairSharePreemption": from.flag("fair"),
         "usageHalfLife": from.text("halflife"),
         "defragment": from.flag("defrag"),
+        "revocable": from.flag("revocable"),
         "frameworkDemand": task_demand(from, "wants")?,
         "tolerations": tolerations(from).unwrap_or(json!([])),
         "quota": {

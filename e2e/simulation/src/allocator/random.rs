@@ -163,7 +163,10 @@ pub fn run_script(script: &str) -> Result<(), Error> {
     ended.map_err(|problem| Error::new(script.lines().count() + 1, problem))
 }
 
-fn run_line(simulation: &mut ControllerSimulation, line: &str) -> Result<(), ScenarioProblem> {
+pub(super) fn run_line(
+    simulation: &mut ControllerSimulation,
+    line: &str,
+) -> Result<(), ScenarioProblem> {
     let mut words = line.split_whitespace();
     let (word, what) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
     match word {

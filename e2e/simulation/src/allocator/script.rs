@@ -6,6 +6,9 @@
 //! | `pool NAME weight= policy= ageing=1m reserve=2 placement=Pack limits=cpus:4 guarantees=cpus:2` | writes a pool; `reserve` is its reserve price |
 //! | `agent NAME cpus= mem= cordoned full phase= cluster= block= rack=r1` | writes an agent; `full` is disk pressure; `cluster` is the cluster it reported its runs to, `1` being the current one; other fields are attributes |
 //! | `agent NAME drain deadline=1h away=1010..1060 taint=gpu:NoExecute reserve=POOL:cpus:2 can=Images` | an agent with a drain, a maintenance window (Unix seconds; scenarios start at 1000), a taint, a static reservation, or only these abilities |
+//! | `agent NAME idle=2`, `pool NAME revocable` | an agent that reports requested and idle CPUs, and a pool whose tasks may use them |
+//! | `agentgroup NAME cpus= mem= min= max= idle=10s timeout=1m priority= borrowed taint= rack=r1` | writes an AgentGroup |
+//! | `provision GROUP`, `provision GROUP ready`, `provision GROUP fail` | its provisioner renews its lease and stops the deleted hosts; the starting ones register, or fail |
 //! | `framework NAME pool= policy= external pools=a,b suppressed suppress=a revived=1 total=cpus:2 timeout=5s shared` | writes a framework |
 //! | `framework NAME pool= external mesos=GPU_RESOURCES failover=10s` | a Mesos framework with these capabilities |
 //! | `framework NAME external wants=cpus:2 requests=cpus:2 count=3 minimum=cpus:2 tolerates=gpu` | declared or requested tasks, the minimum offer for its first pool, and a toleration. A pool takes `wants` and `tolerates` too |
@@ -42,6 +45,7 @@ use manifests::kinds::agent::DISK_PRESSURE;
 use manifests::lifecycle::TaskState;
 use serde_json::{Value, json};
 
+use super::agent_groups::{ProvisionCommand, agent_group};
 use super::budget::budget;
 use super::fields::{CommandFields, invalid_value, parse_number};
 use super::mesos::MesosSimEvent;
@@ -81,6 +85,8 @@ pub enum ScenarioCommand {
     Reply(OfferReply),
     /// An event of a Mesos framework.
     Mesos(MesosSimEvent),
+    /// A step of the provisioner of an AgentGroup.
+    Provision(ProvisionCommand),
     /// These agents sent their last heartbeat this many milliseconds ago.
     Heartbeats(Vec<String>, u64),
     /// Advances time by this many milliseconds.
@@ -134,6 +140,8 @@ fn command(
     let command = match word {
         "pool" => write("resourcepools", "ResourcePool", name, &pool(from)?),
         "agent" => agent(name, from)?,
+        "agentgroup" => write("agentgroups", "AgentGroup", name, &agent_group(from)?),
+        "provision" => ScenarioCommand::Provision(ProvisionCommand::new(name, from)),
         "framework" => write("frameworks", "Framework", name, &framework(from)?),
         "task" => tasks(name, from)?,
         "group" => write("taskgroups", "TaskGroup", name, &group(from)?),
@@ -171,7 +179,7 @@ fn command(
         _unknown => {
             return Err(ScenarioProblem::UnknownWord {
                 word: word.to_owned(),
-                known: "pool, agent, framework, task, group, reservation, volume, budget, namespace, delete, \
+                known: "pool, agent, agentgroup, provision, framework, task, group, reservation, volume, budget, namespace, delete, \
                         run, finish, fail, killed, accept, decline, connect, disconnect, end, renew, beat, \
                         silence, pass, leader, show"
                     .to_owned(),
@@ -221,7 +229,7 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
     let drain = from.flag("drain");
     let drain = drain.then(|| json!({ "deadline": from.text("deadline") }));
     let away = from.text("away").map(maintenance_window).transpose()?;
-    let taints = taints(from);
+    let (taints, idle) = (taints(from), from.text("idle"));
     let reserved = from.text("reserve").map(static_reservation).transpose()?;
     let mut spec = json!({
         "unschedulable": cordoned,
@@ -235,6 +243,9 @@ fn agent(name: &str, from: &mut CommandFields<'_>) -> Result<ScenarioCommand, Sc
     }
     let mut agent = object("agents", "Agent", name, &spec);
     agent["status"] = json!({ "phase": phase, "allocatable": resources, "cluster": cluster });
+    if let Some(cpus) = idle {
+        agent["status"]["revocable"]["cpus"] = cpus.into();
+    }
     agent["status"]["podCidr"] = json!(block);
     agent["status"]["abilities"] = json!(abilities);
     agent["status"]["conditions"] = full.into_iter().collect();

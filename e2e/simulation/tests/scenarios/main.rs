@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod accounting;
+mod agent_groups;
 mod changes;
 mod chaos;
 mod defrag;
@@ -23,6 +24,7 @@ mod quota;
 mod random;
 mod refusals;
 mod reservations;
+mod revocable;
 mod rules;
 mod sharing;
 mod stories;

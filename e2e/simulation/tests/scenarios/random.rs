@@ -1,5 +1,6 @@
 //! A smoke run of random scenarios. `stoa-e2e allocation` runs the full campaign.
 
+use simulation::allocator::elastic;
 use simulation::allocator::random::{run_script, script, shrink};
 
 /// The number of scenarios, unless `STOA_SEEDS` is set.
@@ -14,4 +15,12 @@ fn random_scenarios_pass_every_audit() {
             panic!("seed {seed}: {error}\n{}", shrink(&script));
         }
     }
+}
+
+#[test]
+fn histories_of_agent_groups_pass_every_check() {
+    let counts = (0..20).map(|seed| {
+        elastic::run_history(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"))
+    });
+    assert!(counts.map(|counts| counts.stops).sum::<u64>() > 20);
 }

@@ -19,13 +19,16 @@ impl MultiHostCluster {
         self.root.join(host_of(server)).join("pki")
     }
 
-    pub(super) fn kubeconfig(&self, server: &str) -> PathBuf {
+    pub(in crate::multi_host) fn kubeconfig(&self, server: &str) -> PathBuf {
         self.data_dir(server).join("kubeconfig")
     }
 
     /// Returns `host:port` for the node's host.
     fn address(&self, name: &str, port: u16) -> TestResult<String> {
-        Ok(format!("{}:{port}", self.net.ip_address(&host_of(name))?))
+        Ok(format!(
+            "{}:{port}",
+            self.net.ip_address(&self.network_name(name))?
+        ))
     }
 
     /// Returns the value of `--initial-cluster`.

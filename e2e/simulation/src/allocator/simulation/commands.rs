@@ -53,6 +53,11 @@ impl ControllerSimulation {
             ScenarioCommand::Mesos(event) => event
                 .apply(&mut self.server)
                 .map_err(ScenarioProblem::Rejected)?,
+            ScenarioCommand::Provision(step) => {
+                self.run_until_idle()?;
+                step.apply(&mut self.server)
+                    .map_err(ScenarioProblem::Rejected)?;
+            }
             ScenarioCommand::Heartbeats(agents, ago_ms) => {
                 self.run_until_idle()?;
                 self.deliver_heartbeats(agents, *ago_ms);
