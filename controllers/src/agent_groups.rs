@@ -241,7 +241,7 @@ impl AgentGroupController {
             .flat_map(|view| removal.select(view, &mut pass))
             .collect();
         let (mut requested, mut removed) = (Vec::new(), Vec::new());
-        for (view, outcome) in views.iter().zip(&plan.groups) {
+        for (at, (view, outcome)) in views.iter().zip(&plan.groups).enumerate() {
             let Some(group) = view.group else { continue };
             let count = outcome.added.max(view.below_min());
             let names: Vec<ObjectName> = (0..count)
@@ -249,7 +249,9 @@ impl AgentGroupController {
                 .collect();
             request_agents(group, &names, &mut self.writing, &mut pass);
             requested.push((view.name.clone(), names));
-            if let Some(operation) = status::group_write(view, outcome, count, now_ms) {
+            if let Some(operation) =
+                status::group_write(view, (outcome, plan.mismatched.get(&at)), count, now_ms)
+            {
                 pass.write(&mut self.writing, object_ref(group), vec![operation]);
             }
         }

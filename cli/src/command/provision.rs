@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 use manifests::codec;
+use manifests::decode::parse_value;
 use manifests::duration::Span;
 use manifests::kinds::AgentGroup;
 use provisioner::edge::{HostProvider, Lender, ProvisionOptions};
+use serde_json::{Value, json};
 
 use crate::cluster::{CliRequest, ClusterConnection, path_segment};
 use crate::connect::ConnectionFlags;
 use crate::exit::{CliError, CliResult};
 use crate::runtime::{self, Logging};
-use crate::source::{FieldValidationArg, ManifestFlags};
 
 /// Flags of `provision`.
 #[derive(Debug, clap::Args)]
@@ -42,7 +43,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", conflicts_with = "start")]
     pod_template: Option<PathBuf>,
     /// URLs at which the hosts reach this cluster [default: those that this command uses]
-    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = parse_url)]
     agent_server: Vec<String>,
     /// The most starts, and the most stops, that run at one time
     #[arg(long, default_value = "16", value_name = "N")]
@@ -61,6 +62,15 @@ fn parse_command(text: &str) -> Result<String, &'static str> {
     Some(text.to_owned())
         .filter(|text| !text.trim().is_empty())
         .ok_or("the command is empty")
+}
+
+fn parse_url(text: &str) -> Result<String, &'static str> {
+    let is_valid = text
+        .parse::<http::Uri>()
+        .is_ok_and(|url| url.scheme_str() == Some("https"));
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("expected a URL such as https://10.0.0.1:7443")
 }
 
 /// Runs until it receives a shutdown signal, or until the group is deleted.
@@ -95,6 +105,16 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
         parallel: args.parallel.get(),
         stop_timeout: args.stop_timeout.as_duration(),
     };
+    let is_loopback = |url: &String| {
+        ["//127.", "//localhost", "//[::1]"]
+            .iter()
+            .any(|host| url.contains(host))
+    };
+    if args.lender.is_some() && options.servers.iter().all(is_loopback) {
+        tracing::warn!(
+            "the servers' address is loopback, which only Pods in this host's network reach; for others, set --agent-server"
+        );
+    }
     let shutdown = runtime::shutdown_token(false)?;
     Box::pin(provisioner::edge::run(
         home.client(),
@@ -107,8 +127,8 @@ pub(crate) async fn run(args: Args, outer: &ConnectionFlags) -> CliResult {
 }
 
 async fn check_permission(home: &ClusterConnection) -> CliResult {
-    let attributes = serde_json::json!({"verb": "create", "group": "stoa.dev", "resource": "agents", "subresource": "token"});
-    let review = serde_json::json!({"spec": {"resourceAttributes": attributes}});
+    let attributes = json!({"verb": "create", "group": "stoa.dev", "resource": "agents", "subresource": "token"});
+    let review = json!({"spec": {"resourceAttributes": attributes}});
     let review = home
         .fetch(CliRequest::post(
             "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
@@ -137,7 +157,11 @@ async fn lender(args: &Args, kubeconfig: &Path, group: &AgentGroup) -> CliResult
         ..ConnectionFlags::default()
     };
     let lender = flags.cluster().await?;
-    let given = args.pod_template.as_deref().map(read_pod).transpose()?;
+    let read = |file: &Path| {
+        read_pod(file)
+            .map_err(|why| CliError::usage(format!("--pod-template {}: {why}", file.display())))
+    };
+    let given = args.pod_template.as_deref().map(read).transpose()?;
     let namespace = given
         .as_ref()
         .and_then(|pod| pod.metadata.namespace.clone());
@@ -150,19 +174,57 @@ async fn lender(args: &Args, kubeconfig: &Path, group: &AgentGroup) -> CliResult
     ))))
 }
 
-fn read_pod(file: &Path) -> CliResult<Pod> {
-    let flags = ManifestFlags {
-        files: vec![file.to_owned()],
-        recursive: false,
-    };
-    let loaded = flags.load(FieldValidationArg::Strict)?;
-    let unusable =
-        |why: String| CliError::usage(format!("--pod-template {}: {why}", file.display()));
-    match (loaded.objects.as_slice(), loaded.problems.first()) {
-        (_, Some(problem)) => Err(unusable(problem.clone())),
-        ([one], None) if one.object["kind"] == "Pod" => {
-            codec::from_value(&one.object).map_err(|e| unusable(e.to_string()))
-        }
-        _ => Err(unusable("it must contain one Pod".to_owned())),
+fn read_pod(file: &Path) -> Result<Pod, String> {
+    let text = std::fs::read(file).map_err(|e| e.to_string())?;
+    let given = &parse_value(&text).map_err(|problem| problem.to_string())?;
+    if given["kind"] != "Pod" {
+        return Err("it must contain one Pod".to_owned());
+    }
+    let pod = codec::from_value_with_path(given).map_err(|e| e.to_string())?;
+    match unknown_field(given, &json!(pod)) {
+        Some(path) => Err(format!("unknown field {}", path.trim_start_matches('.'))),
+        None => Ok(pod),
+    }
+}
+
+/// Returns the path of a field that decoding has dropped.
+fn unknown_field(given: &Value, kept: &Value) -> Option<String> {
+    let fields = given
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| (format!(".{name}"), value, &kept[name]));
+    let items = given
+        .as_array()
+        .into_iter()
+        .flatten()
+        .enumerate()
+        .map(|(at, value)| (format!("[{at}]"), value, &kept[at]));
+    fields
+        .chain(items)
+        .find_map(|(path, given, kept)| match kept.is_null() {
+            true => (!given.is_null()).then_some(path),
+            false => Some(path + &unknown_field(given, kept)?),
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_template_needs_no_name_and_has_no_unknown_field() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |spec: &str| {
+            std::fs::write(
+                &file,
+                format!("{{apiVersion: v1, kind: Pod, spec: {spec}}}"),
+            )
+            .unwrap();
+            read_pod(file.path()).map(drop)
+        };
+        assert_eq!(read("{nodeSelector: {a: b}}"), Ok(()));
+        let expected = "unknown field spec.containers[0].imag".to_owned();
+        assert_eq!(read("{containers: [{name: c, imag: x}]}"), Err(expected));
     }
 }

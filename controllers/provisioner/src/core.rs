@@ -31,6 +31,8 @@ pub struct Provisioner {
     /// While a list is in flight: the hosts that it must contain.
     listing: Option<BTreeSet<String>>,
     next_list_ms: u64,
+    /// False until the lender has been listed, and while that fails.
+    is_provider_usable: bool,
     orphans: Vec<String>,
     is_shutting_down: bool,
 }
@@ -44,6 +46,7 @@ impl Provisioner {
             hosts: BTreeMap::new(),
             listing: None,
             next_list_ms: 0,
+            is_provider_usable: !settings.has_lender,
             orphans: Vec::new(),
             is_shutting_down: false,
             settings,
@@ -91,6 +94,7 @@ impl Provisioner {
     fn on_listed(&mut self, listed: Result<BTreeMap<String, LentHost>, String>, now_ms: u64) {
         let expected = self.listing.take().unwrap_or_default();
         self.next_list_ms = now_ms + LIST_MS;
+        self.is_provider_usable = listed.is_ok();
         self.lease.lender_error = listed.as_ref().err().cloned();
         let Ok(listed) = listed else { return };
         for name in expected {
@@ -117,7 +121,7 @@ impl Provisioner {
             );
             let permits = HostPermits {
                 is_holder,
-                may_start: starts < self.settings.parallel && self.lease.lender_error.is_none(),
+                may_start: starts < self.settings.parallel && self.is_provider_usable,
                 may_stop: stops < self.settings.parallel,
             };
             actions.extend(std::iter::from_fn(|| host.step(name, permits, now_ms)));

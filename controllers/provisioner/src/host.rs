@@ -101,6 +101,8 @@ impl HostRecord {
                 .is_none_or(|new| version(&known.metadata) < version(&new.metadata))
         };
         if self.agent.as_deref().is_some_and(is_newer) {
+            // After a restore from an older snapshot, it is gone without having been deleted.
+            self.is_unrecorded |= agent.is_none() && !self.is_deleted() && self.may_have_host();
             self.agent = agent;
         }
     }
@@ -213,7 +215,14 @@ impl HostRecord {
             Some(LentHost::Waiting(reason, text)) => {
                 report(HostState::Started, *reason, text.clone())
             }
-            Some(LentHost::Running) => report(HostState::Started, None, None),
+            Some(LentHost::Running) => {
+                let text = "its Pod runs at the lender, but has not reached the servers; see its log there, and --agent-server";
+                report(
+                    HostState::Started,
+                    None,
+                    (!self.is_registered()).then(|| text.to_owned()),
+                )
+            }
         });
     }
 

@@ -13,6 +13,9 @@ use crate::model::ObjectKey;
 use crate::ops;
 use crate::queue::TaskClass;
 
+/// The most groups for which an explanation says why they do not suit.
+const UNSUITED_MAX: usize = 3;
+
 /// A framework and one of its classes, or a reservation's placeholder framework.
 pub(super) type WaitingKey = (ObjectKey, Option<TaskClass>);
 
@@ -44,7 +47,16 @@ impl ScalingNotes {
                 (texts.collect::<Vec<_>>().join("; "), is_starting),
             )
         });
-        Self(notes.collect())
+        let unsuited = plan.unsuited.iter().map(|(key, reasons)| {
+            let texts = reasons.iter().take(UNSUITED_MAX).map(|(at, why)| {
+                format!(
+                    "a new agent of group {} would not take it: {why}",
+                    views[*at].name
+                )
+            });
+            (key.clone(), (texts.collect::<Vec<_>>().join("; "), false))
+        });
+        Self(notes.chain(unsuited).collect())
     }
 
     /// Adds the class's note to its explanation.
@@ -123,7 +135,7 @@ pub(super) fn lender_note(view: &GroupView<'_>) -> Option<&'static str> {
     let mut reasons = starting.filter_map(|(agent, _)| provisioning(agent)?.reason.as_deref());
     reasons.find_map(|reason| match reason {
         HostProvisioning::LENDER_AT_LIMIT => Some("the lender's pool is at its limit"),
-        HostProvisioning::LENDER_FULL => Some("the lender has no free capacity"),
+        HostProvisioning::LENDER_FULL => Some("the lender has no suitable free capacity"),
         _ => None,
     })
 }

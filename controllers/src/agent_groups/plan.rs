@@ -35,6 +35,10 @@ pub(super) struct CapacityPlan {
     pub(super) needed: BTreeSet<ObjectName>,
     /// What each group, given by its index, does for a class.
     pub(super) effects: BTreeMap<WaitingKey, BTreeSet<(usize, GroupEffect)>>,
+    /// For a class that no template suits: why not, by group.
+    pub(super) unsuited: BTreeMap<WaitingKey, BTreeMap<usize, String>>,
+    /// By group: an empty agent that does not take work which its template suits.
+    pub(super) mismatched: BTreeMap<usize, ObjectName>,
     /// The number of checks of a task against an agent, as a measure of cost.
     pub(super) checks: u64,
 }
@@ -64,6 +68,8 @@ struct ClassProgress {
     effects: BTreeSet<(usize, GroupEffect)>,
     /// What kept the last task from new agents.
     obstacles: Vec<(usize, GroupEffect)>,
+    /// Why templates did not suit it.
+    unsuited: BTreeMap<usize, String>,
 }
 
 /// Computes one plan.
@@ -209,6 +215,7 @@ impl<'a> CapacityPlanner<'a> {
             cursors: Vec::new(),
             effects: BTreeSet::new(),
             obstacles: Vec::new(),
+            unsuited: BTreeMap::new(),
         };
         for alternatives in class.units.take(*budget) {
             *budget -= 1;
@@ -220,6 +227,11 @@ impl<'a> CapacityPlanner<'a> {
                 for (group, effect) in progress.obstacles.drain(..) {
                     self.plan.groups[group].has_unmet_demand |= effect == GroupEffect::Blocked;
                     progress.effects.insert((group, effect));
+                }
+                if progress.effects.is_empty() && !progress.unsuited.is_empty() {
+                    self.plan
+                        .unsuited
+                        .insert(class.key.clone(), progress.unsuited);
                 }
                 break;
             }

@@ -11,7 +11,7 @@ use manifests::resources::Resources;
 use serde_json::json;
 
 use super::group::{GroupView, MemberStage, provisioning};
-use super::{ScalingPass, other_finalizers};
+use super::{ScalingPass, other_finalizers, template};
 use crate::ledger::self_and_ancestors;
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef, sum_scalars};
 use crate::object_cache::{ObjectCache, object_ref};
@@ -169,8 +169,11 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
                 }
                 MemberStage::Starting | MemberStage::Registered => {
                     let is_due = self.is_idle_long(view, agent, has_work, pass);
-                    let may_go = is_due
-                        && (is_lost || reachable > view.bounds.0 && self.leaves_guarantees(agent));
+                    let is_spare = reachable > view.bounds.0
+                        || view
+                            .group
+                            .is_some_and(|group| template::is_outdated(agent, group));
+                    let may_go = is_due && (is_lost || is_spare && self.leaves_guarantees(agent));
                     may_go.then_some(RemovalCause::Idle)?
                 }
             };
@@ -187,15 +190,16 @@ impl<'a: 'p, 'p> RemovalPass<'a, 'p> {
     }
 
     /// Whether the agent has a task other than a daemon, a volume, or capacity that a Reservation or
-    /// a waiting task holds.
+    /// a waiting task holds. If it is unreachable, only stopping its host ends the tasks that should stop.
     fn has_work(&self, agent: &CachedAgent) -> bool {
+        let is_lost = agent.phase == AgentPhase::Unreachable;
         let mut holds = self.allocator.ledger.account(&agent.name).holds().iter();
         self.occupied.contains(&*agent.name)
             || holds.any(|(key, held)| !key.namespace.is_empty() || held.pool.is_empty())
             || self
                 .cache
                 .tasks_on(&agent.name)
-                .any(|task| !task.is_daemon())
+                .any(|task| !(task.is_daemon() || is_lost && task.is_stopping()))
     }
 
     /// Updates the time since which the agent is idle. Returns whether that is long enough.

@@ -9,6 +9,7 @@ use super::group::{GroupBlocker, GroupView, MemberStage, provisioning};
 use super::notes::lender_note;
 use super::other_finalizers;
 use super::plan::GroupOutcome;
+use crate::model::ObjectName;
 use crate::object_cache::object_ref;
 use crate::ops;
 
@@ -18,7 +19,7 @@ type Finding = (String, String);
 /// Returns the write that the group needs, if any. `added` agents are requested in this pass.
 pub(super) fn group_write(
     view: &GroupView<'_>,
-    outcome: &GroupOutcome,
+    (outcome, mismatched): (&GroupOutcome, Option<&ObjectName>),
     added: usize,
     now_ms: u64,
 ) -> Option<TransactionOperation> {
@@ -41,7 +42,7 @@ pub(super) fn group_write(
         standby: None,
         ..group.object.status.clone().unwrap_or_default()
     };
-    let wanted = status(view, &stored, (outcome, added), now_ms);
+    let wanted = status(view, &stored, (outcome, added), mismatched, now_ms);
     let body =
         || json!({ "metadata": { "uid": meta.uid }, "status": ops::merge_patch(&stored, &wanted) });
     (wanted != stored).then(|| ops::patch_object_status(&about, body()))
@@ -51,6 +52,7 @@ fn status(
     view: &GroupView<'_>,
     stored: &AgentGroupStatus,
     (outcome, added): (&GroupOutcome, usize),
+    mismatched: Option<&ObjectName>,
     now_ms: u64,
 ) -> AgentGroupStatus {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -58,7 +60,10 @@ fn status(
         .members
         .iter()
         .filter(|(agent, stage)| *stage == MemberStage::Registered && agent.is_ready());
-    let (problem, limit) = (problem(view), limit(view, outcome));
+    let (problem, limit) = (
+        problem(view).or(mismatched.map(mismatch)),
+        limit(view, outcome),
+    );
     let reason = problem
         .as_ref()
         .or(limit.as_ref())
@@ -146,6 +151,13 @@ fn problem(view: &GroupView<'_>) -> Option<Finding> {
         .as_ref()
         .filter(|one| is_backing_off || one.reason != HostProvisioning::HOST_ENDED)?;
     finding(&backoff.reason, backoff.message.clone())
+}
+
+fn mismatch(agent: &ObjectName) -> Finding {
+    let text = format!(
+        "agent {agent} is empty, and does not take waiting work that the template suits; it is kept so that no others are started for that work; make spec.template say what the hosts have, less their daemons"
+    );
+    ("TemplateMismatch".to_owned(), text)
 }
 
 /// Returns why work that suits the group waits for agents.

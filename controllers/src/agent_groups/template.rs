@@ -3,7 +3,7 @@
 use k8s_openapi::api::apps::v1::DaemonSet;
 use manifests::feasibility::TaskRequirements;
 use manifests::kinds::{AbilitySet, AgentPhase, TaskSpec};
-use manifests::resources::{Ranges, Resources};
+use manifests::resources::{DISK, Milli, Ranges, Resources};
 use manifests::selector::node_label;
 use manifests::sizes;
 
@@ -13,6 +13,9 @@ use crate::object_cache::ObjectCache;
 
 /// The ports that an agent offers by default.
 const DEFAULT_PORTS: (u16, u16) = (31_000, 32_000);
+
+/// The disk of a host whose template has none. Tenants' Pods request some by default.
+const DEFAULT_DISK: Option<Milli> = Milli::from_units(10 << 30);
 
 /// Returns an agent of the group that has not been requested yet, as [`once_ready`] does.
 pub(super) fn new_agent(cache: &ObjectCache, group: &CachedAgentGroup) -> CachedAgent {
@@ -45,6 +48,9 @@ pub(super) fn once_ready(cache: &ObjectCache, starting: &CachedAgent) -> CachedA
         .unwrap_or_default();
     if left.ports().is_empty() {
         left.set_ports(Ranges::new([DEFAULT_PORTS]));
+    }
+    if let Some(disk) = DEFAULT_DISK.filter(|_| left.get(DISK).is_zero()) {
+        left.set(DISK, disk);
     }
     for set in cache.daemon_sets.iter().filter(|set| !set.meta.deleting) {
         left = left.saturating_sub(&daemon_request(&set.object, &agent).unwrap_or_default());
@@ -94,4 +100,14 @@ pub(super) fn is_like(agent: &CachedAgent, new: &CachedAgent) -> bool {
                 .iter()
                 .any(|one| (&one.key, &one.effect) == (&taint.key, &taint.effect))
         })
+}
+
+/// Whether the agent is cordoned, or was made from an older template. It then does not serve the
+/// group's minimum.
+pub(super) fn is_outdated(agent: &CachedAgent, group: &CachedAgentGroup) -> bool {
+    let template = &group.object.spec.template;
+    let (resources, mut attributes) = (template.resources.exact().ok(), template.attributes.iter());
+    agent.unschedulable
+        || agent.member.as_ref().map(|host| &host.resources) != resources.as_ref()
+        || attributes.any(|(name, value)| agent.attributes.get(name) != Some(value))
 }

@@ -85,6 +85,15 @@ impl PendingBindings {
         all.filter(move |binding| *binding.target.agent == *agent)
     }
 
+    /// Returns the tasks that are being bound to the agent.
+    pub(crate) fn tasks_on(&self, agent: &str) -> impl Iterator<Item = &ObjectKey> {
+        let own = self
+            .entries
+            .iter()
+            .filter(move |(_, binding)| *binding.target.agent == *agent);
+        own.map(|(task, _)| task)
+    }
+
     /// Returns the agent of each pending binding.
     pub(crate) fn agents(&self) -> impl Iterator<Item = &ObjectName> {
         self.entries.values().map(|binding| &binding.target.agent)

@@ -316,7 +316,7 @@ fn work_that_opts_in_overflows_to_a_lender() {
         .await?;
         apply(&home, &pod("third", "true", opt_in)).await?;
         prints(&home, "why pod/third", "the lender's pool is at its limit").await?;
-        assert!(!stoa(&home, "why pod/stays").await?.contains("group far"));
+        prints(&home, "why pod/stays", "group far would not take it").await?;
 
         lender.kill("s1").await?;
         prints(&home, "why pod/third", "the lender is unreachable").await?;

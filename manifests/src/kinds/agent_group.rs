@@ -82,8 +82,8 @@ pub struct AgentGroupSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentTemplate {
-    /// The resources of one agent. `cpus` and `mem` are required. No agent is started for a task
-    /// that requests a resource which is not listed, other than ports.
+    /// The resources of one agent. `cpus` and `mem` are required. Without `disk`, 10Gi is assumed. No
+    /// agent is started for a task that requests another resource which is not listed, except ports.
     pub resources: ResourceList,
     /// Attributes that constraints and node selectors match.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -57,7 +57,7 @@ pub async fn explain_object(
         (API_VERSION, "Task") => explain_task(client, diagnosis, object).await?,
         (API_VERSION, "TaskGroup") => Box::pin(diagnosis.group(&decode(object)?)).await?,
         (API_VERSION, "Reservation") => reservation::describe(&decode(object)?),
-        (API_VERSION, "AgentGroup") => explain::agent_group::describe(&decode(object)?),
+        (API_VERSION, "AgentGroup") => explain::agent_group::describe(&decode(object)?, now),
         (API_VERSION, "Framework") if is_external(&decode(object)?) => {
             Box::pin(diagnosis.offers_of(decode(object)?))
                 .await

@@ -1,5 +1,6 @@
 //! Explains an AgentGroup, and the host of one of its agents.
 
+use jiff::Timestamp;
 use kube::ResourceExt;
 use manifests::kinds::agent_group::{HostState, is_borrowed};
 use manifests::kinds::{Agent, AgentGroup};
@@ -8,7 +9,7 @@ use super::count;
 use super::pool::format_resources;
 
 /// Explains a group: its size, and what keeps it from growing or shrinking.
-pub(crate) fn describe(group: &AgentGroup) -> Vec<String> {
+pub(crate) fn describe(group: &AgentGroup, now: Timestamp) -> Vec<String> {
     let (name, spec, status) = (
         group.name_any(),
         &group.spec,
@@ -21,6 +22,10 @@ pub(crate) fn describe(group: &AgentGroup) -> Vec<String> {
         status.starting,
         status.stopping
     )];
+    let unreachable = status
+        .agents
+        .saturating_sub(status.ready + status.starting + status.stopping);
+    lines.extend((unreachable > 0).then(|| format!("{unreachable} unreachable; such an agent is stopped once it has no tasks that may still run, or with `stoa delete agent`")));
     let notable = status
         .conditions
         .iter()
@@ -28,8 +33,8 @@ pub(crate) fn describe(group: &AgentGroup) -> Vec<String> {
     lines.extend(notable.filter_map(|one| one.message.clone()));
     let retry = status
         .backoff
-        .filter(|backoff| status.reason.as_ref() == Some(&backoff.reason))
-        .and_then(|backoff| backoff.until);
+        .and_then(|backoff| backoff.until)
+        .filter(|at| now < at.0);
     lines.extend(retry.map(|at| format!("after that failure, it starts no agent before {}", at.0)));
     let place = if spec.borrowed {
         " in another cluster"

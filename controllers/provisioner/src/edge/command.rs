@@ -15,20 +15,23 @@ use tokio_util::sync::CancellationToken;
 
 /// Runs `$1` beside a watchdog, so that it does not go on after another provisioner has taken over.
 /// A line of input has the seconds until the watchdog kills the process group. It does so at once at
-/// the end of the input, and never after an empty line.
+/// the end of the input, and never after an empty line or once the command has returned.
 const WRAPPER: &str = r#"exec 3<&0 </dev/null 2>&1
+trap : TERM
 (
     trap '' TERM
-    timer=
+    trap 'kill -s KILL $!; exit' USR1
     while read -r seconds <&3; do
-        [ -z "$timer" ] || kill -s KILL "$timer"
+        kill -s KILL $!
         [ -n "$seconds" ] || exit
         (sleep "$seconds" && kill -s KILL 0) &
-        timer=$!
     done
     kill -s KILL 0
 ) >/dev/null 2>&1 &
-exec /bin/sh -c "$1" 3<&-"#;
+/bin/sh -c "$1" 3<&-
+status=$?
+kill -s USR1 $! 2>/dev/null
+exit $status"#;
 
 /// How long an aborted command has between SIGTERM and SIGKILL.
 const TERM_GRACE: Duration = Duration::from_secs(3);

@@ -70,23 +70,28 @@ pub async fn run(
             .into_iter()
             .chain(service.end_ms)
             .min();
+        let wait_ms = wait_ms.map_or(1_000, |at_ms| at_ms.saturating_sub(now_ms));
         tokio::select! {
-                   update = agents.next_retrying() => {
-                       std::iter::successors(Some(update), |_| agents.try_next()).for_each(|update| service.observe_agent(&update));
-                   }
-                   update = groups.next_retrying(), if service.agents.is_synced() => service.observe_group(&update),
-                   Some(ended) = service.tasks.join_next() => {
-        let Ok(Some(event)) = ended else { continue };
-                       // The connection may be dead without having been closed.
-                       if matches!(event, ProvisionEvent::LeaseWritten(None)) && !service.core.is_holder(service.now_ms()) {
-                           groups.relist();
-                           agents.relist();
-                       }
-                       service.handle(event);
-                   }
-                   () = shutdown.cancelled(), if service.end_ms.is_none() => service.shut_down(),
-                   () = tokio::time::sleep(Duration::from_millis(wait_ms.unwrap_or(u64::MAX).saturating_sub(now_ms).min(1_000))) => {}
-               }
+            update = agents.next_retrying() => {
+                let updates = std::iter::successors(Some(update), |_| agents.try_next());
+                updates.for_each(|update| service.observe_agent(&update));
+            }
+            update = groups.next_retrying(), if service.agents.is_synced() => {
+                service.observe_group(&update);
+            }
+            Some(ended) = service.tasks.join_next() => {
+                let Ok(Some(event)) = ended else { continue };
+                let has_failed = matches!(event, ProvisionEvent::LeaseWritten(None));
+                // The connection may be dead without having been closed.
+                if has_failed && !service.core.is_holder(service.now_ms()) {
+                    groups.relist();
+                    agents.relist();
+                }
+                service.handle(event);
+            }
+            () = shutdown.cancelled(), if service.end_ms.is_none() => service.shut_down(),
+            () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
+        }
     }
     service.release().await;
 }

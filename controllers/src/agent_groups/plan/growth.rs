@@ -19,17 +19,20 @@ impl CapacityPlanner<'_> {
     ) -> Option<usize> {
         for at in 0..self.templates.len() {
             let (group, new) = &self.templates[at];
-            if new
-                .check(self.cache, wanted, progress.sharing, self.now_ms)
-                .is_err()
-            {
+            if let Err(obstacle) = new.check(self.cache, wanted, progress.sharing, self.now_ms) {
+                let shortfalls = wanted.1.resources.fits_in(new.account.total()).err();
+                let shortfall = shortfalls.and_then(|all| Some(all.first()?.to_string()));
+                progress
+                    .unsuited
+                    .extend(obstacle.message().or(shortfall).map(|why| (*group, why)));
                 continue;
             }
             // The template is wrong about this task. Keeping the agent that shows it is cheaper than
             // starting and stopping others forever.
             if let Some(agent) = self.refusing_member(new, wanted, progress.sharing) {
                 progress.obstacles.push((*group, GroupEffect::Unsuitable));
-                self.plan.needed.insert(agent);
+                self.plan.needed.insert(agent.clone());
+                self.plan.mismatched.insert(*group, agent);
             } else if let Some(opened) = self.grow(at, progress) {
                 return Some(opened);
             }
@@ -65,16 +68,17 @@ impl CapacityPlanner<'_> {
             )
         };
         let found = own.find(|slot| {
-            self.allocator
-                .pending_bindings
+            let mut bound = self.allocator.pending_bindings.tasks_on(&slot.agent.name);
+            bound.all(|task| {
+                self.cache
+                    .tasks
+                    .get(task)
+                    .is_some_and(|task| task.is_daemon())
+            }) && self
+                .allocator
+                .offers
                 .on_agent(&slot.agent.name)
-                .next()
-                .is_none()
-                && self
-                    .allocator
-                    .offers
-                    .on_agent(&slot.agent.name)
-                    .all(|offer| offer.may_be_accepted() || offer.charged.is_zero())
+                .all(|offer| offer.may_be_accepted() || offer.charged.is_zero())
                 && slot
                     .check(self.cache, wanted, sharing, self.now_ms)
                     .is_err_and(is_permanent)

@@ -132,3 +132,31 @@ fn borrowed_agents_are_the_last_choice_and_need_an_opt_in() {
         "0\n2",
     );
 }
+
+#[test]
+fn a_template_without_disk_serves_small_requests_and_says_why_not_large_ones() {
+    check_size(
+        "cpus=1",
+        "task small framework=f cpus=1 disk=1Mi
+         task large framework=f cpus=1 disk=1Ti
+         pass 3000
+         show why",
+        "large: the only agent cannot take it now: is Registering; a new agent of group g would not take it: needs 1Ti disk, 10Gi free
+         small: 1 agent of group g is starting",
+    );
+}
+
+#[test]
+fn an_idle_agent_of_an_older_template_is_replaced_despite_the_minimum() {
+    check_size(
+        "cpus=1 min=1 max=1",
+        "provision g ready
+         agentgroup g cpus=2 min=1 max=1
+         task t framework=f cpus=2
+         pass 12000
+         provision g
+         pass 3000
+         show why",
+        "t: 1 agent of group g is starting",
+    );
+}

@@ -78,6 +78,7 @@ fn only_a_framework_with_the_capability_gets_an_offer() {
              connect plain
              pass 1000
              show offers
+             decline n1 refuse=600
              framework eager pool=p external mesos=REVOCABLE_RESOURCES
              connect eager
              pass 1000
@@ -85,7 +86,8 @@ fn only_a_framework_with_the_capability_gets_an_offer() {
              accept n1 tasks=t cpus=2
              show status kind=tasks name=t fields=process.revocable"
         ),
-        "eager on n1: cpus 3, mem 4Gi Open
+        "plain on n1: mem 4Gi Open
+         eager on n1: cpus 3, mem 4Gi Open
          true",
     );
 }

@@ -5,6 +5,7 @@ mod provisioners;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use controllers::model::ObjectKey;
+use manifests::lifecycle::EVICTED;
 use provisioner::{ProvisionAction, ProvisionEvent, Provisioner, ProvisionerSettings};
 use serde_json::Value;
 
@@ -79,6 +80,7 @@ pub(super) struct SimulatedSite {
     started: BTreeSet<String>,
     /// The hosts that the lender has taken back.
     ended: BTreeSet<String>,
+    silenced: BTreeSet<String>,
     lender_cut_until_ms: u64,
     now_ms: u64,
 }
@@ -96,6 +98,7 @@ impl SimulatedSite {
             hosts: BTreeMap::new(),
             started: BTreeSet::new(),
             ended: BTreeSet::new(),
+            silenced: BTreeSet::new(),
             lender_cut_until_ms: 0,
             now_ms: 0,
         }
@@ -250,6 +253,7 @@ impl SimulatedSite {
                 self.hosts
                     .entry(name.clone())
                     .and_modify(|host| host.silent_until_ms = until_ms);
+                self.silenced.insert(name.clone());
                 format!("{name} is silent")
             }
             _ => {
@@ -286,7 +290,11 @@ impl SimulatedSite {
         let mut tasks = server
             .all("tasks")
             .filter(|task| task["spec"]["agent"] == agent && state(task).is_active());
-        match tasks.next().filter(|_| !self.has_ended(agent)) {
+        // Nothing else can stop an evicted task on an agent that is unreachable.
+        let is_evicted = |task: &&Value| {
+            task["status"]["process"]["digest"] == EVICTED && self.silenced.contains(agent)
+        };
+        match tasks.find(|task| !is_evicted(task) && !self.has_ended(agent)) {
             Some(task) => Err(format!(
                 "agent {agent} is {what} while it has task {}",
                 key_of(task)
