@@ -13,6 +13,7 @@ mod group;
 mod notes;
 mod plan;
 mod removal;
+mod reserving;
 mod slot;
 mod status;
 mod template;
@@ -29,6 +30,7 @@ use self::group::{CachedAgentGroup, GroupState, GroupView};
 pub(crate) use self::notes::ScalingNotes;
 use self::plan::CapacityPlanner;
 use self::removal::RemovalPass;
+use self::reserving::ReservationWrites;
 use crate::effect::{EventRecord, QueuedWrite, WriteOutcome, WriteTag};
 use crate::model::{CachedAgent, ObjectKey, ObjectName, ObjectRef};
 use crate::object_cache::{CacheChange, ObjectCache, ObjectDelta, object_ref};
@@ -55,6 +57,7 @@ pub(crate) struct AgentGroupController {
     idle_since_ms: BTreeMap<ObjectName, u64>,
     /// The objects with a write in flight.
     writing: BTreeSet<ObjectRef>,
+    pub(crate) reservation_writes: ReservationWrites,
     notes: ScalingNotes,
     /// What the names of new agents are derived from: the epoch, the run and a counter.
     name_seed: (u64, u64, u64),
@@ -199,6 +202,13 @@ impl AgentGroupController {
         self.invalidate();
     }
 
+    /// Handles the result of a reconciler's write.
+    pub(crate) fn on_reconciled(&mut self, about: &ObjectRef, outcome: &WriteOutcome) {
+        if self.reservation_writes.on_result(about, outcome) {
+            self.invalidate();
+        }
+    }
+
     /// Returns the time of the next pass.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let due_ms = if self.is_stale {
@@ -260,8 +270,9 @@ impl AgentGroupController {
         drop(views);
         let closed = leaving.iter().map(|one| one.agent.name.clone()).collect();
         pass.writes.extend(allocator.set_retiring(cache, closed));
+        let is_current = self.reservation_writes.are_observed(cache);
         for one in leaving.iter().filter(|one| one.may_delete(allocator)) {
-            if !self.writing.contains(&object_ref(one.agent)) {
+            if is_current && !self.writing.contains(&object_ref(one.agent)) {
                 removed.push((one.group.clone(), one.agent.name.clone()));
                 one.delete(cache, &mut self.writing, &mut pass);
             }

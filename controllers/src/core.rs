@@ -250,6 +250,9 @@ impl ControllerCore {
             };
             let result = reconciler.reconcile(cluster, now_ms);
             for write in result.writes {
+                self.agent_groups
+                    .reservation_writes
+                    .on_sent(&write.object, &self.cache);
                 let token = WriteTag::Reconciler(index, write.object);
                 self.outbox
                     .push(QueuedWrite::background(token, write.operations));

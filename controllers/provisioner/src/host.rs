@@ -139,7 +139,7 @@ impl HostRecord {
 
     /// Whether the host must be in a list that is requested from now on.
     pub(crate) fn should_exist(&self) -> bool {
-        self.command.is_none()
+        matches!(self.command, None | Some(HostCommand::Detached))
             && !self.is_deleted()
             && matches!(self.state(), Some(HostState::Started | HostState::Failed))
     }

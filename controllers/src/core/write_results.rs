@@ -42,6 +42,7 @@ impl ControllerCore {
                 self.agent_groups.on_write_result(about, &result, now_ms)
             }
             WriteTag::Reconciler(index, about) => {
+                self.agent_groups.on_reconciled(about, &result);
                 if let Err(rejection) = &result {
                     let (code, message) = (rejection.code, &rejection.message);
                     tracing::debug!(?about, code, message, "write rejected");
