@@ -127,8 +127,6 @@ def measure_idle(cluster: Cluster) -> None:
         port = probe.getsockname()[1]
     cluster.run_pod("service", [sys.executable, str(Path(__file__).resolve()), "serve", str(port), str(blocks)], CPUS)
     wait(lambda: cluster.stoa("get", "agent/a1", "-o", "jsonpath={.status.revocable}").strip())
-    # The client stands for one on another host, so it must not wait for a CPU. Its threads inherit this.
-    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     batch, results = [f"batch-{number}" for number in range(CPUS)], []
     for _ in range(PAIRS):
         alone = load(port)

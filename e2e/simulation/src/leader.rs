@@ -28,7 +28,6 @@ static COLLECTED: LazyLock<Vec<Arc<ResourceType>>> = LazyLock::new(|| {
         ("apps/v1", "ReplicaSet"),
         ("apps/v1", "Deployment"),
         ("apps/v1", "StatefulSet"),
-        ("apps/v1", "DaemonSet"),
         ("apps/v1", "ControllerRevision"),
         ("batch/v1", "Job"),
         ("batch/v1", "CronJob"),
