@@ -272,6 +272,114 @@ fn a_task_stopped_with_its_agent_is_requeued_immediately_in_its_old_position() {
 const SCENARIOS: &[(&str, &str, &str, &str)] = &[
     (
         "ResourcePool",
+        "revocable",
+        "pool p
+         framework f pool=p
+         agent n1 cpus=1 idle=1
+         task a framework=f cpus=1
+         pass 1
+         task b framework=f cpus=1
+         show shares
+         pool p revocable
+         show shares",
+        "f 1\nf 2",
+    ),
+    (
+        "AgentGroup",
+        "template",
+        "pool p
+         framework f pool=p
+         agentgroup g cpus=1
+         provision g
+         task t count=2 framework=f cpus=2
+         pass 2000
+         show status kind=agentgroups name=g fields=agents
+         agentgroup g cpus=4
+         pass 2000
+         show status kind=agentgroups name=g fields=agents",
+        "0\n1",
+    ),
+    (
+        "AgentGroup",
+        "min",
+        "pool p
+         framework f pool=p
+         agentgroup g cpus=1
+         provision g
+         pass 2000
+         show status kind=agentgroups name=g fields=agents
+         agentgroup g cpus=1 min=2
+         pass 2000
+         show status kind=agentgroups name=g fields=agents",
+        "0\n2",
+    ),
+    (
+        "AgentGroup",
+        "max",
+        "pool p
+         framework f pool=p
+         agentgroup g cpus=2 max=1
+         provision g
+         task t count=2 framework=f cpus=2
+         pass 2000
+         show status kind=agentgroups name=g fields=agents
+         agentgroup g cpus=2 max=2
+         pass 2000
+         show status kind=agentgroups name=g fields=agents",
+        "1\n2",
+    ),
+    (
+        "AgentGroup",
+        "idleAfter",
+        "pool p
+         framework f pool=p
+         agentgroup g cpus=1 min=1
+         provision g
+         pass 1000
+         provision g ready
+         agentgroup g cpus=1 idle=1h
+         pass 12000
+         show status kind=agentgroups name=g fields=agents
+         agentgroup g cpus=1 idle=1s
+         pass 2000
+         provision g
+         pass 1000
+         show status kind=agentgroups name=g fields=agents",
+        "1\n0",
+    ),
+    (
+        "AgentGroup",
+        "startTimeout",
+        "pool p
+         framework f pool=p
+         agentgroup g cpus=4
+         provision g
+         task t count=2 framework=f cpus=2
+         pass 5000
+         show status kind=agentgroups name=g fields=agents
+         agentgroup g cpus=4 timeout=1s
+         pass 2000
+         show status kind=agentgroups name=g fields=agents",
+        "1\n0",
+    ),
+    (
+        "AgentGroup",
+        "priority",
+        "pool p
+         framework f pool=p
+         agentgroup a cpus=4
+         agentgroup g cpus=4
+         provision a
+         provision g
+         agentgroup g cpus=4 priority=1
+         pass 1000
+         task t count=2 framework=f cpus=2
+         pass 2000
+         show status kind=agentgroups name=g fields=agents",
+        "1",
+    ),
+    (
+        "ResourcePool",
         "weight",
         "pool a
          pool b
