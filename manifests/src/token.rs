@@ -168,10 +168,11 @@ mod tests {
             ..token
         };
         assert_eq!(odd.issued_s(), None, "later than its end");
+        let named = JoinToken::parse(&format!("{good}.x.y")).unwrap();
+        assert_eq!(named.agent.as_deref(), Some("x.y"));
         for (text, error) in [
             (String::new(), TokenError::Malformed),
             (good.replace("stoa", "sota"), TokenError::Malformed),
-            (format!("{good}.x.y"), TokenError::Malformed),
             (good.replace("agent", "king"), TokenError::Role),
             (good.replace("1700000000", "soon"), TokenError::Expiry),
             (good.replace(nonce, "0123"), TokenError::Hex("nonce")),
