@@ -5,18 +5,17 @@
     e2e/capacity.py STOA idle     a service's latency with and without revocable work, in alternating runs
 """
 import hashlib
-import json
 import os
 import random
 import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
+
+from local_cluster import Cluster, cpu_ticks, local_cluster, wait
 
 CPUS = len(os.sched_getaffinity(0))
 PAIRS, RUN_S, REQUEST_S = 5, 20, 0.004
@@ -25,33 +24,14 @@ RATE = CPUS / 5 / REQUEST_S
 BLOCK = bytes(4096)
 
 
-class Cluster:
-    """A cluster of `stoa up` in a directory."""
-
-    def __init__(self, stoa: str, directory: Path) -> None:
-        self.binary, self.directory = stoa, directory
-
-    def stoa(self, *args: str, manifest: object = None) -> str:
-        command = [self.binary, *args]
-        return subprocess.check_output(command, cwd=self.directory, input=json.dumps(manifest), text=True)
-
-    def run_pod(self, name: str, command: list[str], cpus: float, revocable: bool = False) -> None:
-        container = {"name": "c", "command": command, "resources": {"requests": {"cpu": str(cpus)}}}
-        spec = {"runtimeClassName": "process", "restartPolicy": "Never", "containers": [container]}
-        metadata = {"name": name, "annotations": {"stoa.dev/revocable": str(revocable).lower()}}
-        self.stoa("create", "-f", "-", manifest={"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
-
-
-def wait(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 120
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit("timed out")
-        time.sleep(0.1)
+def run_pod(cluster: Cluster, name: str, command: list[str], cpus: float, revocable: bool = False) -> None:
+    container = {"name": "c", "command": command, "resources": {"requests": {"cpu": str(cpus)}}}
+    spec = {"runtimeClassName": "process", "restartPolicy": "Never", "containers": [container]}
+    metadata = {"name": name, "annotations": {"stoa.dev/revocable": str(revocable).lower()}}
+    cluster.stoa("create", "-f", "-", manifest={"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
 
 def measure_start(cluster: Cluster) -> None:
-    cluster.stoa("up", "-d", "--agents=0")
     spec = {"max": 20, "template": {"resources": {"cpus": "1", "mem": "1Gi"}}}
     group = {"apiVersion": "stoa.dev/v1", "kind": "AgentGroup", "metadata": {"name": "g"}, "spec": spec}
     cluster.stoa("create", "-f", "-", manifest=group)
@@ -63,7 +43,7 @@ def measure_start(cluster: Cluster) -> None:
         delays: list[float] = []
         while len(delays) < 20:
             began = time.time()
-            cluster.run_pod(f"p{len(delays)}", ["true"], 1)
+            run_pod(cluster, f"p{len(delays)}", ["true"], 1)
             wait(lambda: len(starts.read_text().split()) > len(delays))
             delays.append(float(starts.read_text().split()[-1]) - began)
         provisioner.terminate()
@@ -86,12 +66,6 @@ def serve(port: int, blocks: int) -> None:
         data, client = server.recvfrom(64)
         work(blocks)
         server.sendto(data, client)
-
-
-def cpu_ticks() -> tuple[int, int]:
-    """Returns the host's busy time and all its time."""
-    ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
-    return sum(ticks) - ticks[3] - ticks[4], sum(ticks)
 
 
 def load(port: int) -> tuple[float, float]:
@@ -118,20 +92,20 @@ def load(port: int) -> tuple[float, float]:
 
 
 def measure_idle(cluster: Cluster) -> None:
-    cluster.stoa("up", "-d", f"--agent-resources=cpus={CPUS};mem=1Gi", "--oversubscribe=20s")
     began = time.process_time()
     work(100_000)
     blocks = int(100_000 * REQUEST_S / (time.process_time() - began))
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
-    cluster.run_pod("service", [sys.executable, str(Path(__file__).resolve()), "serve", str(port), str(blocks)], CPUS)
+    command = [sys.executable, str(Path(__file__).resolve()), "serve", str(port), str(blocks)]
+    run_pod(cluster, "service", command, CPUS)
     wait(lambda: cluster.stoa("get", "agent/a1", "-o", "jsonpath={.status.revocable}").strip())
     batch, results = [f"batch-{number}" for number in range(CPUS)], []
     for _ in range(PAIRS):
         alone = load(port)
         for name in batch:
-            cluster.run_pod(name, ["sha256sum", "/dev/zero"], 0.5, revocable=True)
+            run_pod(cluster, name, ["sha256sum", "/dev/zero"], 0.5, revocable=True)
         wait(lambda: cluster.stoa("get", "pods").count("Running") == CPUS + 1)
         shared = load(port)
         cluster.stoa("delete", "pod", *batch, "--grace-period=1")
@@ -145,13 +119,12 @@ def main() -> None:
     match sys.argv[1:]:
         case ["serve", port, blocks]:
             serve(int(port), int(blocks))
-        case [stoa, "start" | "idle" as what]:
-            with tempfile.TemporaryDirectory() as directory:
-                cluster = Cluster(os.path.abspath(stoa), Path(directory))
-                try:
-                    (measure_start if what == "start" else measure_idle)(cluster)
-                finally:
-                    cluster.stoa("down")
+        case [stoa, "start"]:
+            with local_cluster(stoa, "--agents=0") as cluster:
+                measure_start(cluster)
+        case [stoa, "idle"]:
+            with local_cluster(stoa, f"--agent-resources=cpus={CPUS};mem=1Gi", "--oversubscribe=20s") as cluster:
+                measure_idle(cluster)
         case _:
             sys.exit(__doc__)
 

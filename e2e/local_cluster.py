@@ -1,0 +1,64 @@
+"""What the measurement scripts share: a cluster in a temporary directory, and its processes."""
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+Json = dict[str, Any]
+
+
+class Cluster:
+    """A cluster of `stoa up` in a directory."""
+
+    def __init__(self, stoa: str, directory: Path) -> None:
+        self.binary, self.directory = stoa, directory
+
+    def stoa(self, *args: str, manifest: object = None) -> str:
+        command = [self.binary, *args]
+        return subprocess.check_output(command, cwd=self.directory, input=json.dumps(manifest), text=True)
+
+    def build_image(self) -> str:
+        layout = self.directory / "image"
+        subprocess.run([Path(__file__).with_name("image.sh"), layout], check=True, stdout=subprocess.DEVNULL)
+        return f"oci:{layout}:latest"
+
+
+@contextmanager
+def local_cluster(stoa: str, *flags: str) -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(os.path.abspath(stoa), Path(directory))
+        cluster.stoa("up", "-d", *flags)
+        try:
+            yield cluster
+        finally:
+            cluster.stoa("down")
+
+
+def wait(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 120
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit("timed out")
+        time.sleep(0.1)
+
+
+def cpu_ticks() -> tuple[int, int]:
+    """Returns the host's busy time and all its time."""
+    ticks = [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+    return sum(ticks) - ticks[3] - ticks[4], sum(ticks)
+
+
+def container(image: str, *command: str) -> Json:
+    return {"name": "main", "image": image, "imagePullPolicy": "IfNotPresent", "command": command}
+
+
+def job(name: str, image: str, completions: int, parallelism: int) -> Json:
+    pod = {"restartPolicy": "Never", "containers": [container(image, "/bin/true")]}
+    spec = {"completions": completions, "parallelism": parallelism, "template": {"spec": pod}}
+    return {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec}

@@ -1,0 +1,100 @@
+#!/usr/bin/env python3
+"""Measures rates of Pods in three alternating runs, each on a new cluster. Needs a host that does nothing else.
+
+    e2e/pod_rates.py creates STOA|KUBECONFIG...   Pods created a second on one server, by wrk on 64 connections
+    e2e/pod_rates.py job STOA...                  Pods finished a second in a Job of 400, 20 at a time. Needs root
+
+A KUBECONFIG has the bearer token of an administrator. The Pods stay in its namespace `default`.
+"""
+import json
+import os
+import re
+import secrets
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from local_cluster import container, cpu_ticks, job, local_cluster, wait
+
+RUNS, CREATE_S, COMPLETIONS, PARALLELISM = 3, 5, 400, 20
+POD = {
+    "apiVersion": "v1",
+    "kind": "Pod",
+    "metadata": {"generateName": "rate-", "labels": {"app": "rate"}},
+    "spec": {"containers": [container("localhost/none", "/bin/true")]},
+}
+
+
+def timed(operations: Callable[[], int]) -> tuple[float, float]:
+    """Returns the operations a second, and the host's CPU time for each in ms."""
+    began, busy = time.monotonic(), cpu_ticks()[0]
+    count = operations()
+    busy_ms = (cpu_ticks()[0] - busy) * 1e3 / os.sysconf("SC_CLK_TCK")
+    return count / (time.monotonic() - began), busy_ms / count
+
+
+def kubeconfig_field(kubeconfig: Path, name: str) -> str:
+    found = re.search(rf'\b{name}"?: *"?([^\s",}}]+)', kubeconfig.read_text())
+    return found[1] if found else sys.exit(f"{kubeconfig} has no {name}")
+
+
+def create_pods(server: str, token: str) -> int:
+    with tempfile.NamedTemporaryFile("w") as script:
+        print(f"wrk.method, wrk.body = 'POST', [[{json.dumps(POD)}]]", file=script)
+        print(f"wrk.headers['Authorization'] = 'Bearer {token}'", file=script)
+        print("wrk.headers['Content-Type'] = 'application/json'", file=script, flush=True)
+        url = f"{server}/api/v1/namespaces/default/pods"
+        report = subprocess.check_output(["wrk", "-t1", "-c64", f"-d{CREATE_S}", "-s", script.name, url], text=True)
+    created = re.search(r"(\d+) requests in", report)
+    return int(created[1]) if created and "Non-2xx" not in report else sys.exit(report)
+
+
+def measure_creates(target: str) -> tuple[float, float]:
+    if not os.access(target, os.X_OK):
+        server, token = (kubeconfig_field(Path(target), name) for name in ("server", "token"))
+        return timed(lambda: create_pods(server, token))
+    with tempfile.TemporaryDirectory() as directory:
+        tokens, kubeconfig, token = Path(directory, "tokens"), Path(directory, "s1/kubeconfig"), secrets.token_hex()
+        tokens.write_text(f"{token},admin,admin,system:masters\n")
+        flags = ["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", f"--token-auth-file={tokens}", "--log-level=error"]
+        with subprocess.Popen([target, "server", f"--data-dir={kubeconfig.parent}", *flags]) as process:
+            try:
+                account = [target, f"--kubeconfig={kubeconfig}", "get", "serviceaccount/default"]
+                wait(lambda: subprocess.run(account, capture_output=True).returncode == 0)
+                return timed(lambda: create_pods(kubeconfig_field(kubeconfig, "server"), token))
+            finally:
+                process.kill()
+
+
+def measure_job(stoa: str) -> tuple[float, float]:
+    with local_cluster(stoa) as cluster:
+        image = cluster.build_image()
+
+        def run(name: str, completions: int) -> int:
+            cluster.stoa("create", "-f", "-", manifest=job(name, image, completions, PARALLELISM))
+            cluster.stoa("wait", f"job/{name}", "--for=condition=Complete", "--timeout=10m")
+            return completions
+
+        # The first Pod unpacks the image.
+        run("first", 1)
+        return timed(lambda: run("rate", COMPLETIONS))
+
+
+def main() -> None:
+    measure = {"creates": measure_creates, "job": measure_job}.get("".join(sys.argv[1:2]))
+    targets = sys.argv[2:]
+    if not measure or not targets:
+        sys.exit(__doc__)
+    runs = [[measure(target) for target in targets] for _ in range(RUNS)]
+    for target, results in zip(targets, zip(*runs, strict=True), strict=True):
+        rates, cpu_ms = zip(*results, strict=True)
+        spread = f"{min(rates):.0f} to {max(rates):.0f}"
+        print(f"{target}: {statistics.median(rates):.0f}/s ({spread}), {statistics.median(cpu_ms):.2f} ms of CPU each")
+
+
+if __name__ == "__main__":
+    main()

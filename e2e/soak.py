@@ -1,0 +1,154 @@
+#!/usr/bin/env python3
+"""Runs Jobs, rollouts, claims and a Mesos framework without pause on three servers and two agents. Needs root.
+
+    e2e/soak.py STOA [MINUTES]
+
+The time, 60 minutes by default, is divided into six periods, and each has another leader. Memory, descriptors, files
+and rates in the last period must be within 10 % of those in the third.
+"""
+import http.client
+import itertools
+import json
+import os
+import re
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from local_cluster import Cluster, Json, container, job, local_cluster
+
+PERIODS, SAMPLES, TOLERANCE = 6, 30, 0.1
+JOB_PODS, REPLICAS, MESOS_TASKS = 20, 4, 4
+WAIT = "--timeout=5m"
+
+# Yields the number of operations that it has completed since it last yielded.
+Workload = Callable[[Cluster, str], Iterator[int]]
+
+
+def jobs(cluster: Cluster, image: str) -> Iterator[int]:
+    for name in (f"job-{number}" for number in itertools.count()):
+        cluster.stoa("apply", "-f", "-", manifest=job(name, image, JOB_PODS, 4))
+        cluster.stoa("wait", f"job/{name}", "--for=condition=Complete", WAIT)
+        cluster.stoa("delete", f"job/{name}")
+        yield JOB_PODS
+
+
+def rollouts(cluster: Cluster, image: str) -> Iterator[int]:
+    labels, metadata = {"app": "web"}, {"name": "web"}
+    service = {"selector": labels, "ports": [{"port": 80}]}
+    cluster.stoa("apply", "-f", "-", manifest={"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": service})
+    for version in itertools.count():
+        main = container(image, "/bin/sh", "-c", f"trap 'exit 0' TERM; echo {version}; sleep 3600 & wait")
+        template = {"metadata": {"labels": labels}, "spec": {"containers": [main]}}
+        spec = {"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template}
+        deployment = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec}
+        cluster.stoa("apply", "-f", "-", manifest=deployment)
+        cluster.stoa("rollout", "status", "deployment/web", WAIT)
+        yield 1
+
+
+def claims(cluster: Cluster, image: str) -> Iterator[int]:
+    main = container(image, "/bin/sh", "-c", "echo data >/data/file")
+    main["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}
+    for name in (f"claim-{number}" for number in itertools.count()):
+        volume = {"name": "data", "persistentVolumeClaim": {"claimName": name}}
+        pod = {"restartPolicy": "Never", "containers": [main], "volumes": [volume]}
+        for kind, spec in (("PersistentVolumeClaim", claim), ("Pod", pod)):
+            cluster.stoa("apply", "-f", "-", manifest={"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+        cluster.stoa("wait", f"pod/{name}", "--for=jsonpath={.status.phase}=Succeeded", WAIT)
+        cluster.stoa("delete", f"pod/{name}", f"pvc/{name}")
+        yield 1
+
+
+def mesos_tasks(cluster: Cluster, _image: str) -> Iterator[int]:
+    """A framework that keeps a few short tasks running. Its stream must outlast the changes of leader."""
+    master = re.findall(r"mesos +([\d.]+:\d+)", cluster.stoa("status"))[0]
+    headers, identity = {"Content-Type": "application/json"}, Json()
+
+    def call(kind: str, body: Json) -> http.client.HTTPResponse:
+        connection = http.client.HTTPConnection(master, timeout=300)
+        connection.request("POST", "/api/v1/scheduler", json.dumps({"type": kind, kind.lower(): body, **identity}), headers)
+        return connection.getresponse()
+
+    stream = call("SUBSCRIBE", {"framework_info": {"user": "root", "name": "soak"}})
+    headers["Mesos-Stream-Id"] = stream.headers["Mesos-Stream-Id"]
+    resources = [{"name": name, "type": "SCALAR", "scalar": {"value": n}} for name, n in (("cpus", 0.01), ("mem", 32))]
+    numbers, running = itertools.count(), set[str]()
+    while True:
+        event = json.loads(stream.read(int(stream.readline())))
+        if event["type"] == "SUBSCRIBED":
+            identity["framework_id"] = event["subscribed"]["framework_id"]
+        for offer in event.get("offers", {}).get("offers", []):
+            names = [f"task-{next(numbers)}" for _ in range(MESOS_TASKS - len(running))]
+            running.update(names)
+            task = {"agent_id": offer["agent_id"], "resources": resources, "command": {"value": "echo done"}}
+            tasks = [{"name": name, "task_id": {"value": name}, **task} for name in names]
+            operations = [{"type": "LAUNCH", "launch": {"task_infos": tasks}}] if tasks else []
+            call("ACCEPT", {"offer_ids": [offer["id"]], "operations": operations, "filters": {"refuse_seconds": 0.2}})
+        status = event.get("update", {}).get("status", {"state": "TASK_RUNNING"})
+        if "uuid" in status:
+            call("ACKNOWLEDGE", {field: status[field] for field in ("agent_id", "task_id", "uuid")})
+        if status["state"] not in ("TASK_STARTING", "TASK_RUNNING"):
+            running.discard(status["task_id"]["value"])
+            yield int(status["state"] == "TASK_FINISHED")
+
+
+def sample(cluster: Cluster) -> Counter[str]:
+    usage, data = Counter[str](), cluster.directory / "stoa-data"
+    for role, prefix in (("server", "s"), ("agent", "a")):
+        for pid in subprocess.check_output(["pgrep", "-f", f" {role} .*--data-dir {data}/"], text=True).split():
+            anonymous_kb = re.findall(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]
+            usage[f"{role}s: anonymous KB"] += int(anonymous_kb)
+            usage[f"{role}s: descriptors"] += len(os.listdir(f"/proc/{pid}/fd"))
+        trees = (os.walk(directory) for directory in data.glob(f"{prefix}[0-9]"))
+        usage[f"{role}s: files"] = sum(1 + len(files) for _, _, files in itertools.chain(*trees))
+    return usage
+
+
+def soak(cluster: Cluster, period_s: float) -> list[dict[str, float]]:
+    """Returns each period's mean usage, and its operations a minute."""
+    image, done, periods = cluster.build_image(), Counter[str](), []
+
+    def run(workload: Workload) -> None:
+        for count in workload(cluster, image):
+            done[f"{workload.__name__} a minute"] += count
+
+    threads = [threading.Thread(target=run, args=[one], daemon=True) for one in (jobs, rollouts, claims, mesos_tasks)]
+    for thread in threads:
+        thread.start()
+    for period in range(PERIODS):
+        cluster.stoa("member", "transfer", f"s{period % 3 + 1}")
+        began, before, samples = time.monotonic(), done.copy(), []
+        for number in range(1, SAMPLES + 1):
+            time.sleep(max(0, began + period_s * number / SAMPLES - time.monotonic()))
+            samples.append(sample(cluster))
+            if not all(thread.is_alive() for thread in threads):
+                sys.exit("a workload has failed")
+        rates = {name: (count - before[name]) * 60 / (time.monotonic() - began) for name, count in done.items()}
+        periods.append({name: statistics.fmean(one[name] for one in samples) for name in samples[0]} | rates)
+        print(f"period {period + 1}:", ", ".join(f"{name} {value:.0f}" for name, value in periods[-1].items()), flush=True)
+    # Deleting the cluster fails the workloads.
+    threading.excepthook = lambda _: None
+    return periods
+
+
+def main() -> None:
+    if len(sys.argv) not in (2, 3):
+        sys.exit(__doc__)
+    minutes = float(sys.argv[2]) if sys.argv[2:] else 60
+    with local_cluster(sys.argv[1], "--replicas=3", "--agents=2") as cluster:
+        periods = soak(cluster, minutes * 60 / PERIODS)
+    changes = {name: last / periods[2][name] - 1 for name, last in periods[-1].items()}
+    for name, change in changes.items():
+        print(f"{name}: {periods[2][name]:.0f} to {periods[-1][name]:.0f}, {change:+.1%}")
+    sys.exit(any(abs(change) > TOLERANCE for change in changes.values()))
+
+
+if __name__ == "__main__":
+    main()
