@@ -11,14 +11,18 @@
 //! Offsets count from the first byte of the JSON. Metadata is never empty, since every object has a
 //! name.
 
+mod sorted;
 mod text;
 
 use bytes::Bytes;
 use manifests::codec;
+use manifests::kinds::{API_VERSION, Task};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use store::KvItem;
 
+use self::sorted::write_sorted;
 pub use self::text::{FieldNames, ObjectText};
 
 const LAYOUT_VERSION: u8 = 1;
@@ -79,6 +83,25 @@ pub fn encode(object: &Value) -> Bytes {
     finish(out, start, end)
 }
 
+/// Like [`encode`], for a typed Task that has no resourceVersion.
+#[must_use]
+pub fn encode_task(task: &Task) -> Bytes {
+    let mut out = Vec::with_capacity(TYPICAL_BYTES);
+    out.resize(HEADER_BYTES, LAYOUT_VERSION);
+    write_prefix(&mut out, "Task", API_VERSION);
+    let start = out.len();
+    out.pop();
+    write_sorted(&mut out, &task.metadata);
+    let end = out.len() - 1;
+    out.extend_from_slice(b",\"spec\":");
+    write_sorted(&mut out, &task.spec);
+    if let Some(status) = &task.status {
+        out.extend_from_slice(b",\"status\":");
+        write_sorted(&mut out, status);
+    }
+    finish(out, start, end)
+}
+
 /// Closes the object and fills in the header. `start` and `end` delimit the metadata's fields in `out`.
 fn finish(mut out: Vec<u8>, start: usize, end: usize) -> Bytes {
     let (start, end) = (start - HEADER_BYTES, end - HEADER_BYTES);
@@ -124,7 +147,7 @@ fn write_rest(out: &mut Vec<u8>, object: &Value) {
     }
 }
 
-fn write_json<T: serde::Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
+fn write_json<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     serde_json::to_writer(out, value).expect("a string or a JSON value always encodes");
 }
 
@@ -258,11 +281,13 @@ pub fn uid(item: &KvItem) -> Option<&str> {
         .filter(|_| name == b"uid" && colon == b":" && after.is_empty())
 }
 
-/// Parses a stored object and inserts its resourceVersion.
+/// Parses a stored object and inserts its resourceVersion. Revision 0 stands for an object that is
+/// not stored yet, and has none.
 #[must_use]
 pub fn decode(item: &KvItem) -> Value {
     let mut object = decode_without_version(&item.value);
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+    let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
+    if let Some(metadata) = metadata.filter(|_| item.mod_revision > 0) {
         metadata.insert(
             "resourceVersion".into(),
             item.mod_revision.to_string().into(),

@@ -69,7 +69,8 @@ impl DraftObject {
         &mut self,
         change: impl FnOnce(&mut T) -> R,
     ) -> Result<R, StatusError> {
-        let mut typed = std::mem::take(&mut self.decoded).into_typed(&self.json)?;
+        let typed = std::mem::take(&mut self.decoded).into_typed();
+        let mut typed = typed.map_or_else(|| decode(&self.json).map(Box::new), Ok)?;
         let result = change(&mut typed);
         encode_into(&mut self.json, &*typed);
         _ = self.decoded.typed.set(typed);
@@ -94,12 +95,10 @@ impl DraftObject {
 }
 
 impl DecodedForms {
-    /// Returns the typed form of `json`. Fails as [`decode`] does.
-    pub(crate) fn into_typed<T: TypedObject>(self, json: &Value) -> Result<Box<T>, StatusError> {
-        match self.typed.into_inner() {
-            Some(typed) => Ok(typed.downcast().expect("an object has one type")),
-            None => decode(json).map(Box::new),
-        }
+    /// Returns the typed form, if a step has needed it.
+    pub(crate) fn into_typed<T: TypedObject>(self) -> Option<Box<T>> {
+        let typed = self.typed.into_inner()?;
+        Some(typed.downcast().expect("an object has one type"))
     }
 }
 

@@ -1,6 +1,8 @@
 //! A staged transaction (optimistic concurrency): a view of the store plus planned changes. Every
 //! read becomes a guard, so a plan that was made on a stale view cannot be committed.
 
+mod commit;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -11,8 +13,9 @@ use objects::status::StatusError;
 use objects::{keys, metadata};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use store::{KvItem, StoreView, Txn, TxnGuard, TxnOp};
+use store::{KvItem, StoreView};
 
+pub use self::commit::PreparedCommit;
 use crate::draft::DecodedForms;
 use crate::vault::Vault;
 use crate::vault::seal::DataKey;
@@ -42,7 +45,7 @@ struct TouchedKey {
     decoded: DecodedForms,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum StagedValue {
     /// Unchanged, and not parsed yet.
     Unread,
@@ -139,28 +142,29 @@ impl StagedTxn {
         match &touched.after {
             StagedValue::Unread | StagedValue::Parsed(_) => touched.before.clone(),
             StagedValue::Encoded(item) => Some(item.clone()),
-            StagedValue::Put(object) => Some(KvItem {
-                key: key.clone(),
-                value: object::encode(object),
-                mod_revision: metadata::text(object, "resourceVersion")
-                    .parse()
-                    .unwrap_or(0),
-                create_revision: 0,
-                version: 0,
-            }),
+            StagedValue::Put(object) => Some(staged_item(
+                key,
+                object::encode(object),
+                revision_of(object),
+            )),
             StagedValue::Removed => None,
         }
     }
 
-    /// Plans to replace the value of an item from `read_encoded`. `writes` omits it until it is
-    /// read again, so it must not be one of a pair.
-    pub(crate) fn put_encoded(&mut self, item: &KvItem, value: Bytes) {
+    /// Like `put`, for an object in its stored form.
+    pub(crate) fn put_encoded(&mut self, key: &Bytes, value: Bytes) {
+        let touched = self.touch(key);
+        let mod_revision = match &touched.after {
+            StagedValue::Put(object) => revision_of(object),
+            StagedValue::Encoded(item) => item.mod_revision,
+            StagedValue::Unread | StagedValue::Parsed(_) => {
+                touched.before.as_ref().map_or(0, |it| it.mod_revision)
+            }
+            StagedValue::Removed => 0,
+        };
         self.write(
-            &item.key,
-            StagedValue::Encoded(KvItem {
-                value,
-                ..item.clone()
-            }),
+            key,
+            StagedValue::Encoded(staged_item(key, value, mod_revision)),
         );
     }
 
@@ -213,8 +217,8 @@ impl StagedTxn {
     /// the plan goes on to remove the object.
     pub(crate) fn keep_revision(&mut self, key: &Bytes) {
         let touched = self.touch(key);
-        if let (Some(_), StagedValue::Put(object)) = (&touched.before, &touched.after) {
-            touched.interim = Some(StagedValue::Put(Arc::clone(object)));
+        if touched.before.is_some() {
+            touched.interim = Some(touched.after.clone());
         }
     }
 
@@ -223,15 +227,18 @@ impl StagedTxn {
         self.write(key, StagedValue::Removed);
     }
 
-    /// The keys that the plan writes, in order, each with its new object unless it is removed. Omits
-    /// what `put_encoded` has staged.
+    /// The keys that the plan writes, in order, each with its new object. That is `None` if it is
+    /// removed, or was staged with `put_encoded`.
     pub fn writes(&self) -> impl Iterator<Item = (&Bytes, Option<&Value>)> {
-        let staged = |key| match &self.touched.get(key)?.after {
-            StagedValue::Put(object) => Some((key, Some(&**object))),
-            StagedValue::Removed => Some((key, None)),
-            StagedValue::Encoded(_) | StagedValue::Unread | StagedValue::Parsed(_) => None,
-        };
-        self.written.iter().filter_map(staged)
+        self.written
+            .iter()
+            .map(|key| match &self.touched[key].after {
+                StagedValue::Put(object) => (key, Some(&**object)),
+                StagedValue::Removed
+                | StagedValue::Encoded(_)
+                | StagedValue::Unread
+                | StagedValue::Parsed(_) => (key, None),
+            })
     }
 
     /// True if the plan writes this key.
@@ -249,13 +256,12 @@ impl StagedTxn {
     #[must_use]
     pub fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
         let mut keys: BTreeSet<Bytes> = self.view.keys(prefix).map(|(key, _)| key).collect();
-        for (key, touched) in &self.touched {
-            if key.starts_with(prefix) {
-                match touched.after {
-                    StagedValue::Put(_) | StagedValue::Encoded(_) => _ = keys.insert(key.clone()),
-                    StagedValue::Removed => _ = keys.remove(key),
-                    StagedValue::Unread | StagedValue::Parsed(_) => {}
-                }
+        let touched = self.touched.range(Bytes::copy_from_slice(prefix)..);
+        for (key, touched) in touched.take_while(|(key, _)| key.starts_with(prefix)) {
+            match touched.after {
+                StagedValue::Put(_) | StagedValue::Encoded(_) => _ = keys.insert(key.clone()),
+                StagedValue::Removed => _ = keys.remove(key),
+                StagedValue::Unread | StagedValue::Parsed(_) => {}
             }
         }
         keys.into_iter().collect()
@@ -300,148 +306,19 @@ impl StagedTxn {
             | None => ResponseObject::Value(Value::Null),
         }
     }
-
-    /// Builds the store transaction for the plan.
-    ///
-    /// # Errors
-    /// 413 if an object is too large to be stored.
-    pub fn commit(
-        mut self,
-        request_id: u128,
-        stamp_ms: u64,
-    ) -> Result<PreparedCommit, StatusError> {
-        let sealer = self.data_key()?;
-        let epochs = self.epochs.iter().map(|epoch| TxnGuard::Epoch(*epoch));
-        let reads = self
-            .touched
-            .iter()
-            .map(|(key, touched)| guard(key, touched.before.as_ref()));
-        let guards: Vec<TxnGuard> = epochs.chain(reads).collect();
-        let mut ops = Vec::with_capacity(self.written.len());
-        let mut op_indices = BTreeMap::new();
-        for key in self.written {
-            let Some(touched) = self.touched.get_mut(&key) else {
-                continue;
-            };
-            let sealer = sealer.as_deref().filter(|_| self.vault.covers(&key));
-            if let Some(interim) = &touched.interim {
-                // A state that is too large to store must not prevent the removal.
-                ops.extend(operation(&key, interim, touched, sealer).unwrap_or_default());
-            }
-            if let Some(op) = operation(&key, &touched.after, touched, sealer)? {
-                op_indices.insert(key, ops.len());
-                ops.push(op);
-            }
-        }
-        let untouched = self
-            .touched
-            .into_iter()
-            .filter_map(|(key, t)| Some((key, t.before?)));
-        Ok(PreparedCommit {
-            epochs: self.epochs.len(),
-            view_revision: self.view.revision(),
-            before: untouched.collect(),
-            vault: self.vault,
-            op_indices,
-            txn: Txn {
-                request_id,
-                stamp_ms,
-                guards,
-                ops,
-            },
-        })
-    }
 }
 
-fn guard(key: &Bytes, before: Option<&KvItem>) -> TxnGuard {
-    let key = key.clone();
-    match before {
-        Some(item) => TxnGuard::Revision {
-            key,
-            revision: item.mod_revision,
-        },
-        None => TxnGuard::Absent(key),
-    }
+fn revision_of(object: &Value) -> u64 {
+    let version = metadata::text(object, "resourceVersion");
+    version.parse().unwrap_or(0)
 }
 
-fn operation(
-    key: &Bytes,
-    staged: &StagedValue,
-    touched: &TouchedKey,
-    sealer: Option<&DataKey>,
-) -> Result<Option<TxnOp>, StatusError> {
-    let value = match staged {
-        StagedValue::Put(object) => object::encode(object),
-        StagedValue::Encoded(item) => item.value.clone(),
-        StagedValue::Removed if touched.before.is_some() => {
-            return Ok(Some(TxnOp::Delete { key: key.clone() }));
-        }
-        StagedValue::Removed | StagedValue::Unread | StagedValue::Parsed(_) => return Ok(None),
-    };
-    if value.len() > OBJECT_BYTES_MAX {
-        let text = "Request entity too large: a stored object may have at most";
-        return Err(StatusError::too_large(format!(
-            "{text} {OBJECT_BYTES_MAX} bytes"
-        )));
-    }
-    Ok(Some(TxnOp::Put {
+fn staged_item(key: &Bytes, value: Bytes, mod_revision: u64) -> KvItem {
+    KvItem {
         key: key.clone(),
-        value: match sealer {
-            Some(sealer) => sealer.seal(key, &value),
-            None => value,
-        },
-    }))
-}
-
-/// A store transaction, and the data needed to build its response.
-#[derive(Debug)]
-pub struct PreparedCommit {
-    /// The transaction for the store.
-    pub txn: Txn,
-    /// Revision of the view on which the plan was made.
-    pub view_revision: u64,
-    epochs: usize,
-    before: BTreeMap<Bytes, KvItem>,
-    vault: Arc<Vault>,
-    op_indices: BTreeMap<Bytes, usize>,
-}
-
-impl PreparedCommit {
-    /// True if the guard that failed was the one on the leader's epoch.
-    #[must_use]
-    pub fn is_epoch_guard(&self, guard: usize) -> bool {
-        guard < self.epochs
-    }
-
-    /// True if it writes nothing.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.txn.ops.is_empty()
-    }
-
-    /// The object with this key after the commit, given the revisions of the operations.
-    #[must_use]
-    pub fn committed(&self, ops: &[TxnOp], key: &Bytes, revisions: &[u64]) -> Option<KvItem> {
-        let before = self.before.get(key);
-        let Some(&index) = self.op_indices.get(key) else {
-            return before.cloned();
-        };
-        let mod_revision = revisions.get(index).copied()?;
-        match ops.get(index)? {
-            TxnOp::Put { value, .. } => Some(self.vault.open(KvItem {
-                key: key.clone(),
-                value: value.clone(),
-                create_revision: before.map_or(mod_revision, |item| item.create_revision),
-                mod_revision,
-                version: before.map_or(1, |item| item.version + 1),
-            })),
-            TxnOp::Delete { .. } => None,
-        }
-    }
-
-    /// The revision of the operation on a key.
-    #[must_use]
-    pub fn revision(&self, key: &Bytes, revisions: &[u64]) -> Option<u64> {
-        revisions.get(*self.op_indices.get(key)?).copied()
+        value,
+        mod_revision,
+        create_revision: 0,
+        version: 0,
     }
 }

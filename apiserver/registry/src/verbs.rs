@@ -13,6 +13,8 @@ pub(crate) mod update;
 
 pub mod patch;
 
+mod pod_binding;
+
 mod task_status;
 
 mod member;
@@ -139,7 +141,7 @@ fn dispatch(
         (WriteAction::Create, "accept") => accept::accept(staged, write, context),
         (WriteAction::Create, "eviction") => eviction::evict(staged, write, context),
         (WriteAction::Create, "binding") if write.is_pod() => {
-            paired::pod::bind(staged, write, context)
+            pod_binding::bind(staged, write, context)
         }
         (WriteAction::Create, "binding") => accept::binding::bind(staged, write, context),
         (WriteAction::Create, "decline") => accept::decline(staged, write, context),

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use manifests::codec;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use store::KvItem;
 
+use super::sorted::write_sorted;
 use super::{HEADER_BYTES, LAYOUT_VERSION, finish, parts, write_json, write_prefix};
 
 /// The text of each field of a JSON object.
@@ -26,14 +27,14 @@ pub struct ObjectText<'a> {
     metadata: FieldTexts<'a>,
     #[serde(borrow)]
     spec: FieldTexts<'a>,
-    #[serde(default)]
-    status: Option<Value>,
+    #[serde(borrow, default)]
+    status: Option<&'a RawValue>,
     #[serde(skip)]
     stored_bytes: usize,
 }
 
 /// Some fields of the metadata and the spec.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct FieldNames<'a> {
     /// Fields of the metadata, in sorted order.
     pub metadata: &'a [&'a str],
@@ -60,20 +61,40 @@ impl<'a> ObjectText<'a> {
         self.metadata.get(field).map_or("", |text| text.get())
     }
 
-    /// Deserialises the spec.
+    /// Deserialises the metadata without `managedFields`. It has no resourceVersion.
+    ///
+    /// # Errors
+    /// The metadata does not match `T`.
+    pub fn metadata<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        codec::from_str(&join_fields(&self.metadata, &["managedFields"]))
+    }
+
+    /// Deserialises the spec without these fields.
     ///
     /// # Errors
     /// The spec does not match `T`.
-    pub fn spec<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
-        let mut text = Vec::with_capacity(self.stored_bytes);
-        serde_json::to_writer(&mut text, &self.spec)?;
-        codec::from_slice(&text)
+    pub fn spec<T: DeserializeOwned>(&self, omitted: &[&str]) -> serde_json::Result<T> {
+        codec::from_str(&join_fields(&self.spec, omitted))
     }
 
-    /// Returns an object that has only these fields, the resourceVersion and the status. The status
-    /// is moved into it.
+    /// Returns true if the spec has this field.
     #[must_use]
-    pub fn take(&mut self, fields: FieldNames<'_>, revision: u64) -> Value {
+    pub fn has_spec_field(&self, field: &str) -> bool {
+        self.spec.contains_key(field)
+    }
+
+    /// Deserialises the status, if there is one.
+    ///
+    /// # Errors
+    /// The status does not match `T`.
+    pub fn status<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
+        let status = self.status.map(|text| codec::from_str(text.get()));
+        status.transpose()
+    }
+
+    /// Returns an object that has only these fields, the resourceVersion and the status.
+    #[must_use]
+    pub fn parse(&self, fields: FieldNames<'_>, revision: u64) -> Value {
         let mut metadata = parse_fields(&self.metadata, fields.metadata);
         metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
         let mut object = Map::new();
@@ -84,7 +105,8 @@ impl<'a> ObjectText<'a> {
                 parse_fields(&self.spec, fields.spec).into(),
             );
         }
-        object.extend(self.status.take().map(|it| ("status".to_owned(), it)));
+        let status = self.status().ok().flatten();
+        object.extend(status.map(|it| ("status".to_owned(), it)));
         object.into()
     }
 
@@ -92,6 +114,29 @@ impl<'a> ObjectText<'a> {
     /// field that it lacks is removed.
     #[must_use]
     pub fn encode(&self, changed: &Value, fields: FieldNames<'_>) -> Bytes {
+        let status = changed.get("status");
+        let status = status.map(|status| |out: &mut _| write_json(out, status));
+        self.encode_with(changed, fields, status)
+    }
+
+    /// Like [`Self::encode`], with a typed status.
+    #[must_use]
+    pub fn encode_with_status(
+        &self,
+        changed: &Value,
+        fields: FieldNames<'_>,
+        status: Option<&impl Serialize>,
+    ) -> Bytes {
+        let status = status.map(|status| |out: &mut _| write_sorted(out, status));
+        self.encode_with(changed, fields, status)
+    }
+
+    fn encode_with(
+        &self,
+        changed: &Value,
+        fields: FieldNames<'_>,
+        write_status: Option<impl FnOnce(&mut Vec<u8>)>,
+    ) -> Bytes {
         // A binding or a status report adds a few hundred bytes.
         let mut out = Vec::with_capacity(self.stored_bytes + 512);
         out.resize(HEADER_BYTES, LAYOUT_VERSION);
@@ -107,12 +152,23 @@ impl<'a> ObjectText<'a> {
         out.extend_from_slice(b"},\"spec\":{");
         write_fields(&mut out, &self.spec, &changed["spec"], fields.spec);
         out.push(b'}');
-        if let Some(status) = changed.get("status") {
+        if let Some(write_status) = write_status {
             out.extend_from_slice(b",\"status\":");
-            write_json(&mut out, status);
+            write_status(&mut out);
         }
         finish(out, start, end)
     }
+}
+
+/// Returns the JSON of an object that has the fields that are not omitted. No name needs escaping,
+/// because one that is escaped cannot be borrowed.
+fn join_fields(texts: &FieldTexts<'_>, omitted: &[&str]) -> String {
+    let kept = texts.iter().filter(|(name, _)| !omitted.contains(name));
+    let words = kept.flat_map(|(name, text)| [",\"", name, "\":", text.get()]);
+    let mut json = String::with_capacity(words.clone().map(str::len).sum::<usize>() + 2);
+    json.extend(words);
+    json.replace_range(..json.len().min(1), "{");
+    json + "}"
 }
 
 fn parse_fields(texts: &FieldTexts<'_>, names: &[&str]) -> Map<String, Value> {
@@ -187,9 +243,9 @@ mod tests {
                 mod_revision: 1,
                 version: 1,
             };
-            let mut text = ObjectText::split(&item).unwrap();
-            prop_assert_eq!(&text.spec::<Value>().unwrap(), &whole["spec"]);
-            let taken = text.take(CHANGED, 1);
+            let text = ObjectText::split(&item).unwrap();
+            prop_assert_eq!(&text.spec::<Value>(&[]).unwrap(), &whole["spec"]);
+            let taken = text.parse(CHANGED, 1);
             prop_assert_eq!(&text.encode(&taken, CHANGED), &item.value);
 
             for (part, names) in [("metadata", CHANGED.metadata), ("spec", CHANGED.spec)] {

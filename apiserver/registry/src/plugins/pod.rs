@@ -2,6 +2,7 @@
 //! tolerations, RuntimeClass and Pod Security.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, ServiceAccount, Volume, VolumeMount};
@@ -16,7 +17,7 @@ use serde_json::json;
 
 use crate::admission::limits;
 use crate::kinds::pod::pair::{read_task, updated_task_spec};
-use crate::kinds::pod::{self, PREEMPTION_POLICIES, task};
+use crate::kinds::pod::{self, PREEMPTION_POLICIES, SYSTEM_PRIORITIES, task};
 use crate::plugins::{AdmissionAttributes, limit_range, security};
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::is_pod_task;
@@ -25,6 +26,17 @@ use crate::write::WriteContext;
 const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
 
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+static TOKEN_VOLUME: LazyLock<Volume> = LazyLock::new(|| {
+    let namespace = json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
+    let sources = json!([
+        {"serviceAccountToken": {"expirationSeconds": 3607, "path": "token"}},
+        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+        {"downwardAPI": {"items": [namespace]}},
+    ]);
+    let volume = json!({"name": "", "projected": {"defaultMode": 0o644, "sources": sources}});
+    codec::from_value(&volume).expect("it is a Volume")
+});
 
 /// Completes a new Pod. Running it again changes only what a webhook has added since.
 ///
@@ -197,16 +209,11 @@ fn mount_token(spec: &mut PodSpec, uid: &str) {
         }
     }
     if is_used && existing.is_none() {
-        let namespace = json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
-        let sources = json!([
-            {"serviceAccountToken": {"expirationSeconds": 3607, "path": "token"}},
-            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-            {"downwardAPI": {"items": [namespace]}},
-        ]);
-        let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": sources}});
-        spec.volumes
-            .get_or_insert_default()
-            .extend(codec::from_value::<Volume>(&volume));
+        let volume = Volume {
+            name,
+            ..TOKEN_VOLUME.clone()
+        };
+        spec.volumes.get_or_insert_default().push(volume);
     }
 }
 
@@ -221,9 +228,13 @@ fn priority(staged: &StagedTxn, spec: &mut PodSpec) -> Result<(), String> {
                 PriorityClass::GROUP,
                 PriorityClass::URL_PATH_SEGMENT,
             ));
-            let all = all
-                .iter()
-                .filter_map(|key| staged.peek::<PriorityClass>(key));
+            // The classes that every cluster has are never the default.
+            let is_system = |key: &[u8]| {
+                keys::parse(key)
+                    .is_some_and(|it| SYSTEM_PRIORITIES.iter().any(|(name, _)| *name == it.name))
+            };
+            let all = all.iter().filter(|key| !is_system(key));
+            let all = all.filter_map(|key| staged.peek::<PriorityClass>(key));
             all.filter(|class| class.global_default == Some(true))
                 .min_by_key(|class| class.value)
         }

@@ -221,7 +221,12 @@ pub(crate) fn remove_author(staged: &mut StagedTxn, key: &Bytes) {
     let Some(resource) = keys::parse(key).map(|own| (own.group, own.plural)) else {
         return;
     };
-    let is_pod = resource == ("", "pods");
+    // Most Pods need not be parsed.
+    let is_pod = resource == ("", "pods")
+        && staged.read_encoded(key).is_some_and(|pod| {
+            str::from_utf8(objects::object::stored_json(&pod))
+                .is_ok_and(|json| json.contains("\"ephemeral\":"))
+        });
     if (is_pod || resource == REVISIONS || template_path(resource.0, resource.1).is_some())
         && let Some(object) = staged.read(key)
         && (!is_pod || has_ephemeral_volume(&object))

@@ -17,19 +17,19 @@ pub(crate) mod claim_binding;
 pub mod attachment;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use manifests::codec;
 use manifests::kinds::GROUP;
-use objects::keys;
 use objects::status::StatusError;
 use objects::user::RequestAttributes;
+use objects::{keys, object};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use store::KvItem;
 
 use super::{PlannedResult, ResultBody, delete};
 use crate::staged_txn::StagedTxn;
@@ -37,7 +37,7 @@ use crate::task_fields::is_pod_task;
 use crate::write::{ObjectWrite, WriteContext};
 
 /// The last state of each object that the completion of a plan removes.
-type RemovedObjects = BTreeMap<Bytes, Arc<Value>>;
+type RemovedObjects = BTreeMap<Bytes, KvItem>;
 
 /// Adds the writes that keep pairs in step to a plan, and adjusts its results.
 ///
@@ -61,7 +61,13 @@ pub fn complete(
         };
         let is_paired = match (parts.group, parts.plural) {
             ("", "pods" | "nodes") | (GROUP, "agents") => true,
-            (GROUP, "tasks") => object.is_some_and(is_pod_task),
+            (GROUP, "tasks") => object.map_or_else(
+                || {
+                    staged.exists(key)
+                        && staged.exists(&keys::object("", "pods", parts.namespace, parts.name))
+                },
+                is_pod_task,
+            ),
             _ => false,
         };
         if is_paired && seen.insert((parts.namespace, parts.name)) {
@@ -81,7 +87,7 @@ pub fn complete(
         if let ResultBody::Stored(key) = &result.body
             && let Some(last) = removed.get(key)
         {
-            result.body = ResultBody::Removed(key.clone(), Value::clone(last));
+            result.body = ResultBody::Removed(key.clone(), object::decode(last));
         }
     }
     Ok(results)
@@ -149,7 +155,7 @@ fn put(staged: &mut StagedTxn, key: &Bytes, object: &impl Serialize) {
 }
 
 fn remove(staged: &mut StagedTxn, key: &Bytes, removed: &mut RemovedObjects) {
-    if let Some(last) = staged.read(key) {
+    if let Some(last) = staged.read_encoded(key) {
         removed.insert(key.clone(), last);
         delete::remove(staged, key);
     }

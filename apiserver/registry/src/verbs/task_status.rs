@@ -11,11 +11,11 @@ use objects::object::{FieldNames, ObjectText};
 use objects::params::FieldValidation;
 use serde_json::{Map, Value};
 
+use super::paired::pod::UNREAD_TASK_FIELDS;
 use super::{PlannedResult, fields, patch, validation};
 use crate::draft::DraftObject;
 use crate::kinds::ObjectChange;
 use crate::staged_txn::StagedTxn;
-use crate::task_fields::is_pod_task;
 use crate::verbs::admit;
 use crate::write::{ObjectWrite, WriteContext};
 
@@ -33,7 +33,7 @@ pub(super) fn try_patch(
     }
     let key = write.key();
     let stored = staged.read_encoded(&key).filter(|it| it.mod_revision > 0)?;
-    let mut text = ObjectText::split(&stored)?;
+    let text = ObjectText::split(&stored)?;
     // The cluster's components change managedFields only if another manager owns a part of the status.
     let has_owners = context.field_manager.tracked
         || text
@@ -47,16 +47,26 @@ pub(super) fn try_patch(
         metadata,
         spec: &[],
     };
-    let old = text.take(parsed, stored.mod_revision);
-    let mut new = patched(write, media, &old)?;
-
-    (new["kind"], new["spec"]) = ("Task".into(), text.spec().ok()?);
-    // A Pod changes with its task, and the write of a deleted task without finalizers removes it.
-    let is_released = !text.metadata_text("deletionTimestamp").is_empty()
-        && text.metadata_text("finalizers").is_empty();
-    if is_released || is_pod_task(&new) {
+    // The write of a deleted task without finalizers removes it.
+    if !text.metadata_text("deletionTimestamp").is_empty()
+        && text.metadata_text("finalizers").is_empty()
+    {
         return None;
     }
+    let mut old = text.parse(parsed, stored.mod_revision);
+    if !has_owners && context.user.is_system() && is_acknowledgement(write, media) {
+        // No rule depends on the updates that are queued.
+        patch::apply_to(write, media, &mut old).ok()?;
+        staged.put_encoded(&key, text.encode(&old, parsed));
+        return Some(PlannedResult::stored(write, 200, key, Vec::new()));
+    }
+    let mut new = patched(write, media, &old)?;
+    // Only the conditions depend on the whole spec, and a Pod's Task has none of those.
+    let omitted: &[&str] = match text.has_spec_field("pod") {
+        true => &UNREAD_TASK_FIELDS,
+        false => &[],
+    };
+    (new["kind"], new["spec"]) = ("Task".into(), text.spec(omitted).ok()?);
     context.check_owner(staged, resource, &new).ok()?;
     let mut new = DraftObject::from(new);
     let change = ObjectChange {
@@ -70,8 +80,21 @@ pub(super) fn try_patch(
 
     fields::on_update(write, &old, new.json_mut(), None, context);
     validation::check(resource, &new, Some(&old)).ok()?;
-    staged.put_encoded(&stored, text.encode(&new, parsed));
+    staged.put_encoded(&key, text.encode(&new, parsed));
     Some(PlannedResult::stored(write, 200, key, Vec::new()))
+}
+
+/// Returns true if the patch only removes a Mesos task's oldest status update.
+fn is_acknowledgement(write: &ObjectWrite, media: BodyMediaType) -> bool {
+    let is_step = |step: &Value| {
+        matches!(
+            (step["op"].as_str(), step["path"].as_str()),
+            (Some("test"), Some("/status/updates/0/uuid"))
+                | (Some("remove"), Some("/status/updates/0"))
+        )
+    };
+    let steps = write.input.value.as_array();
+    media == BodyMediaType::JsonPatch && steps.is_some_and(|all| all.iter().all(is_step))
 }
 
 /// Returns `old` with the patched status, pruned and defaulted, and without managedFields. Returns

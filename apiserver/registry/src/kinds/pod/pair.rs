@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
-use manifests::codec;
 use manifests::kinds::{GROUP, Task, TaskSpec};
-use objects::{keys, metadata};
+use objects::{keys, metadata, object};
 use serde_json::Value;
 
 use super::task;
@@ -24,8 +23,13 @@ pub(crate) fn read_task(staged: &mut StagedTxn, pod: &Value) -> Option<Task> {
         metadata::text(pod, "namespace"),
         metadata::text(pod, "name"),
     );
-    let task: Task = codec::from_value(&*staged.read(&key)?).ok()?;
-    (task.spec.pod.as_ref()?.uid == metadata::text(pod, "uid")).then_some(task)
+    read_task_at(staged, &key, metadata::text(pod, "uid"))
+}
+
+/// Reads the Task with this key if it runs the Pod with this uid. It has no resourceVersion.
+pub(crate) fn read_task_at(staged: &mut StagedTxn, key: &Bytes, pod_uid: &str) -> Option<Task> {
+    let task: Task = object::decode_as(&staged.read_encoded(key)?.value)?;
+    (task.spec.pod.as_ref()?.uid == pod_uid).then_some(task)
 }
 
 /// Returns the spec of a Task after its Pod has changed. It keeps what was decided when the Task was

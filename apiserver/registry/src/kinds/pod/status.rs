@@ -28,20 +28,19 @@ pub(crate) fn derive(
     agent: &dyn Fn() -> Option<AgentStatus>,
     now: Timestamp,
 ) -> PodStatus {
-    let (spec, mut status) = (
-        pod.spec.clone().unwrap_or_default(),
-        pod.status.clone().unwrap_or_default(),
-    );
+    let no_spec = PodSpec::default();
+    let spec = pod.spec.as_ref().unwrap_or(&no_spec);
+    let mut status = pod.status.clone().unwrap_or_default();
     status
         .qos_class
-        .get_or_insert_with(|| resources::qos_class(&spec).to_owned());
+        .get_or_insert_with(|| resources::qos_class(spec).to_owned());
     status.phase.get_or_insert_with(|| "Pending".to_owned());
     let conditions = ConditionWriter {
         generation: pod.metadata.generation,
         now,
     };
     if task.agent.is_none() {
-        if let Some(unmet) = unscheduled(&spec, task, run) {
+        if let Some(unmet) = unscheduled(spec, task, run) {
             conditions.set(&mut status, "PodScheduled", Some(unmet));
         }
         return status;
@@ -65,10 +64,10 @@ pub(crate) fn derive(
         charged.retain(|name, _| name == "cpu" || name == "memory");
         status.allocated_resources = Some(charged).filter(|all| !all.is_empty());
     }
-    set_containers(&mut status, &spec, run);
-    set_phase(&mut status, &spec, run);
-    conditions.set_all(&mut status, &spec, run);
-    let resize = resize_condition(&spec, (task, run), agent);
+    set_containers(&mut status, spec, run);
+    set_phase(&mut status, spec, run);
+    conditions.set_all(&mut status, spec, run);
+    let resize = resize_condition(spec, (task, run), agent);
     let is_current = |type_: &str| resize.is_some_and(|(own, ..)| own == type_);
     let all = status.conditions.get_or_insert_default();
     all.retain(|one| !one.type_.starts_with("PodResize") || is_current(&one.type_));

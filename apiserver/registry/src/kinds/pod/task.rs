@@ -168,16 +168,17 @@ fn parse_uris(text: &str) -> Result<Vec<Uri>, String> {
 pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
     #[cfg(test)]
     crate::testing::count("TaskSpec");
+    let no_spec = PodSpec::default();
     let (spec, annotations) = (
-        pod.spec.clone().unwrap_or_default(),
+        pod.spec.as_ref().unwrap_or(&no_spec),
         PodAnnotations::of(pod),
     );
-    let container = |container: &Container| task_container(container.clone(), &spec, &annotations);
+    let container = |container: &Container| task_container(container.clone(), spec, &annotations);
     let grace_s = pod
         .metadata
         .deletion_grace_period_seconds
         .or(spec.termination_grace_period_seconds);
-    let (settings, network) = (settings(pod, &spec), network(pod, &spec));
+    let (settings, network) = (settings(pod, spec), network(pod, spec));
     let mut task = TaskSpec {
         init_containers: spec
             .init_containers
@@ -186,18 +187,18 @@ pub(crate) fn task_spec(pod: &Pod) -> TaskSpec {
             .map(container)
             .collect(),
         containers: spec.containers.iter().map(container).collect(),
-        volumes: task_volumes(pod, &spec),
+        volumes: task_volumes(pod, spec),
         image_pull_secrets: spec.image_pull_secrets.clone().unwrap_or_default(),
         security_context: Some(convert::<Box<Security>>(&spec.security_context))
             .filter(|context| **context != Security::default()),
         host_users: spec.host_users,
         network: Some(network),
         priority: spec.priority.unwrap_or(0),
-        constraints: constraints(&spec),
+        constraints: constraints(spec),
         affinity: spec.affinity.clone().map(Box::new),
         topology_spread_constraints: (spec.topology_spread_constraints.clone())
-            .unwrap_or_else(|| default_spread(&pod.metadata, &spec)),
-        tolerations: tolerations(&spec),
+            .unwrap_or_else(|| default_spread(&pod.metadata, spec)),
+        tolerations: tolerations(spec),
         unreachable: Some(Unreachable {
             replace_after: None,
             wait: true,

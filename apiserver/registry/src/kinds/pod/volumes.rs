@@ -6,9 +6,8 @@ use k8s_openapi::api::core::v1::Volume;
 use manifests::names;
 use manifests::validate::causes::{FieldCauses, indexed};
 use manifests::validate::{SpecKind, volumes};
-use serde_json::{Map, Value};
+use serde_json::Map;
 
-use super::convert;
 use crate::kinds::storage::claim;
 
 /// The supported sources, in the order in which Kubernetes validates them.
@@ -28,12 +27,9 @@ const SOURCES: [&str; 11] = [
 
 /// Returns the field names of the volume's sources.
 pub(super) fn sources(volume: &Volume) -> Vec<String> {
-    let fields: Map<String, Value> = convert(volume);
-    let mut names: Vec<String> = fields
-        .into_iter()
-        .map(|(name, _)| name)
-        .filter(|name| name != "name")
-        .collect();
+    let fields = serde_json::to_value(volume).unwrap_or_default();
+    let names = fields.as_object().into_iter().flat_map(Map::keys);
+    let mut names = Vec::from_iter(names.filter(|name| *name != "name").cloned());
     names.sort_by_key(|name| SOURCES.iter().position(|known| known == name));
     names
 }

@@ -77,8 +77,8 @@ pub(crate) fn bind(
     let missing = || StatusError::not_found(&resource.group_resource(), &write.name);
     let stored = staged.read_encoded(&key).ok_or_else(missing)?;
     let undecodable = || StatusError::internal("the stored task cannot be decoded");
-    let mut text = ObjectText::split(&stored).ok_or_else(undecodable)?;
-    let task = text.take(FIELDS, stored.mod_revision);
+    let text = ObjectText::split(&stored).ok_or_else(undecodable)?;
+    let task = text.parse(FIELDS, stored.mod_revision);
     let binding: TaskBindingBody = deserialize(&write.input.value, "the body")?;
     let expected = binding.resource_version.as_deref();
     if expected.is_some_and(|expected| stored.mod_revision.to_string() != expected) {
@@ -92,7 +92,7 @@ pub(crate) fn bind(
         StatusError::invalid(&resource.group, &resource.kind, &write.name, causes)
     };
     let spec = text
-        .spec::<TaskSpec>()
+        .spec::<TaskSpec>(&[])
         .map_err(|error| invalid("spec", format!("Invalid value: {error}")))?;
     let before = status_before(&task)
         .map_err(|error| invalid("status", format!("Invalid value: {error}")))?;
@@ -123,13 +123,13 @@ pub(crate) fn bind(
         allocation: &taken,
     };
     let bound = placement.bind(task, &spec, &before, context.now);
-    staged.put_encoded(&stored, text.encode(&bound, FIELDS));
-    // Its Pod and its claims change with it, and they need the whole task.
+    staged.put_encoded(&key, text.encode(&bound, FIELDS));
+    // Its claims change with it, and they need the whole task.
     let has_claims = spec
         .volumes
         .iter()
         .any(|it| it.persistent_volume_claim.is_some());
-    if has_claims || spec.pod.is_some() {
+    if has_claims {
         let mut bound = Value::clone(&*staged.read(&key).ok_or_else(missing)?);
         bind_claims(staged, context, &mut bound)?;
         staged.put(&key, bound);

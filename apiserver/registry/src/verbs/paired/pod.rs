@@ -1,26 +1,48 @@
 //! Keeps a Pod in step with its Task: the Task's spec follows the Pod, and the Pod's status follows
 //! the Task.
 
+use std::fmt::Display;
+
+use bytes::Bytes;
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::{Binding, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use manifests::kinds::{Agent, GROUP, Task, TaskSpec, TaskStatus};
 use manifests::lifecycle::{self, TaskState};
-use manifests::{codec, names};
 use objects::keys;
+use objects::object::{self, FieldNames, ObjectText};
 use objects::status::{GroupResource, StatusError};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{RemovedObjects, new_metadata, pod_framework, put, remove};
-use crate::draft::{self, DraftObject};
-use crate::kinds::ObjectChange;
-use crate::kinds::pod::pair::{read_task, task_key, updated_task_spec};
+use super::{RemovedObjects, new_metadata, pod_framework, remove};
+use crate::kinds::pod::pair::{read_task_at, task_key, updated_task_spec};
 use crate::kinds::pod::{DEFAULT_SCHEDULER, status, task};
 use crate::plugins::{pod, workload};
 use crate::staged_txn::StagedTxn;
 use crate::task_fields::is_pod_task;
-use crate::verbs::{PlannedResult, eviction, validation, versions};
-use crate::write::{ObjectWrite, WriteContext};
+use crate::write::WriteContext;
+
+/// What a Pod takes from its Task, besides its status.
+const SYNCED_FIELDS: FieldNames<'_> = FieldNames {
+    metadata: &["deletionGracePeriodSeconds", "deletionTimestamp"],
+    spec: &["nodeName"],
+};
+
+/// The large fields of the two specs on which the status of a bound Pod does not depend.
+const UNREAD_POD_FIELDS: [&str; 4] = [
+    "affinity",
+    "tolerations",
+    "topologySpreadConstraints",
+    "volumes",
+];
+pub(crate) const UNREAD_TASK_FIELDS: [&str; 6] = [
+    "affinity",
+    "containers",
+    "initContainers",
+    "tolerations",
+    "topologySpreadConstraints",
+    "volumes",
+];
 
 /// Brings the Pod and the Task with this name into step, after a plan has written either, or after
 /// the Framework that the Pod names has changed.
@@ -37,7 +59,7 @@ pub fn sync(
         keys::object("", "pods", Some(namespace), name),
         task_key(namespace, name),
     );
-    let Some(stored) = staged.read(&pod_key) else {
+    let Some(stored) = staged.read_encoded(&pod_key) else {
         if staged
             .read(&task_key)
             .is_some_and(|task| is_pod_task(&task))
@@ -46,48 +68,23 @@ pub fn sync(
         }
         return Ok(());
     };
-    let mut decoded = std::mem::take(staged.decoded_mut(&pod_key));
-    let admitted = decoded.task_spec.take();
-    let mut pod = decoded.into_typed::<Pod>(&stored)?;
-    if admitted.is_some() {
-        // The verb has set them after it decoded the Pod.
-        pod.metadata.managed_fields = codec::from_value(&stored["metadata"]["managedFields"]).ok();
-    }
+    let text = ObjectText::split(&stored).ok_or_else(|| undecodable("it has no spec"))?;
     let is_task_written = staged.is_written(&task_key);
-    let (mut task, is_new) = match read_task(staged, &stored) {
-        Some(task) => (task, false),
-        None => (
-            new_task(staged, context, &pod, (namespace, name), admitted)?,
-            true,
-        ),
+    let follows_task = is_task_written && !staged.is_written(&pod_key);
+    let followed = follows_task.then(|| follow_bound_task(staged, context, &text, &task_key));
+    let (mut pod, state) = match followed.flatten() {
+        Some(followed) => followed,
+        None => sync_both(staged, context, &text, (&pod_key, &task_key))?,
     };
-    let is_reassigned = !is_new && reassign(staged, context, &pod, &mut task)?;
-    if start_eviction(&mut pod, &task, context) || is_reassigned || staged.is_written(&pod_key) {
-        if !is_new {
-            update_spec(&mut task, &pod);
-        }
-        update_task(&mut task, &pod);
-        put(staged, &task_key, &task);
-    }
-    let spec = pod.spec.get_or_insert_default();
-    spec.node_name = task.spec.agent.clone().or(spec.node_name.take());
-    // A status that a client has written stays until the Task changes, as with a kubelet.
-    let observed = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.observed_generation);
-    let is_outdated =
-        is_task_written || spec.readiness_gates.is_some() || observed != pod.metadata.generation;
-    if is_outdated && update_status(staged, &mut pod, &mut task, context) {
-        put(staged, &task_key, &task);
-    }
-    let run = task.status.unwrap_or_default();
-    let is_stopped = pod.metadata.deletion_timestamp.is_some() && !run.state.is_active();
+    let is_stopped = pod.metadata.deletion_timestamp.is_some() && !state.is_active();
     if is_stopped {
         pod.metadata.deletion_grace_period_seconds = Some(0);
     }
-    put(staged, &pod_key, &*pod);
-    if is_stopped && pod.metadata.finalizers.is_none() {
+    let value = encode(&text, &pod);
+    if value != stored.value || staged.is_written(&pod_key) {
+        staged.put_encoded(&pod_key, value);
+    }
+    if is_stopped && pod.metadata.finalizers.as_ref().is_none_or(Vec::is_empty) {
         // Watchers learn from this status how the containers ended.
         if is_task_written {
             staged.keep_revision(&pod_key);
@@ -96,6 +93,106 @@ pub fn sync(
         remove(staged, &task_key, removed);
     }
     Ok(())
+}
+
+/// Updates the Pod after a binding or a report, which are the most frequent writes. It decodes less
+/// than [`sync_both`], and has the same result. Returns the Pod and the state of its Task, or `None`
+/// if the Task is not bound, or its spec must change.
+fn follow_bound_task(
+    staged: &mut StagedTxn,
+    context: &WriteContext<'_>,
+    pod: &ObjectText<'_>,
+    task_key: &Bytes,
+) -> Option<(Box<Pod>, TaskState)> {
+    let stored = staged.read_encoded(task_key)?;
+    let text = ObjectText::split(&stored).filter(|text| text.has_spec_field("agent"))?;
+    let mut run: TaskStatus = text.status().ok()??;
+    let spec: TaskSpec = text.spec(&UNREAD_TASK_FIELDS).ok()?;
+    let mut pod = decode(pod, &UNREAD_POD_FIELDS).ok()?;
+    let is_evicted = lifecycle::is_evicted(&run) && pod.metadata.deletion_timestamp.is_none();
+    if is_evicted || pod.metadata.uid.as_ref() != Some(&spec.pod.as_ref()?.uid) {
+        return None;
+    }
+    pod.spec.as_mut()?.node_name = Some(spec.agent.clone()?);
+    if update_status(staged, &mut pod, (&spec, &mut run), context) {
+        let value = text.encode_with_status(&Value::Null, FieldNames::default(), Some(&run));
+        staged.put_encoded(task_key, value);
+    }
+    Some((pod, run.state))
+}
+
+/// Creates or updates the Task. Returns the updated Pod, and the state of its Task.
+fn sync_both(
+    staged: &mut StagedTxn,
+    context: &mut WriteContext<'_>,
+    text: &ObjectText<'_>,
+    (pod_key, task_key): (&Bytes, &Bytes),
+) -> Result<(Box<Pod>, TaskState), StatusError> {
+    let mut decoded = std::mem::take(staged.decoded_mut(pod_key));
+    let admitted = decoded.task_spec.take();
+    let mut pod = decoded.into_typed().map_or_else(|| decode(text, &[]), Ok)?;
+    let is_task_written = staged.is_written(task_key);
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let (mut task, is_new) = match read_task_at(staged, task_key, uid) {
+        Some(task) => (task, false),
+        None => (new_task(staged, context, &pod, admitted)?, true),
+    };
+    let is_reassigned = !is_new && reassign(staged, context, &pod, &mut task)?;
+    let mut is_changed =
+        start_eviction(&mut pod, &task, context) || is_reassigned || staged.is_written(pod_key);
+    if is_changed {
+        if !is_new {
+            update_spec(&mut task, &pod);
+        }
+        update_task(&mut task, &pod);
+    }
+    let spec = pod.spec.get_or_insert_default();
+    spec.node_name = task.spec.agent.clone().or(spec.node_name.take());
+    // A status that a client has written stays until the Task changes, as with a kubelet.
+    let observed = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.observed_generation);
+    if is_task_written || spec.readiness_gates.is_some() || observed != pod.metadata.generation {
+        let run = task.status.get_or_insert_default();
+        is_changed |= update_status(staged, &mut pod, (&task.spec, run), context);
+    }
+    if let Some(value) = is_changed.then(|| object::encode_task(&task))
+        && staged
+            .read_encoded(task_key)
+            .is_none_or(|old| old.value != value)
+    {
+        staged.put_encoded(task_key, value);
+    }
+    Ok((pod, task.status.map(|run| run.state).unwrap_or_default()))
+}
+
+fn undecodable(problem: impl Display) -> StatusError {
+    StatusError::internal(format!("the stored Pod cannot be decoded: {problem}"))
+}
+
+/// Decodes a Pod without these fields of its spec.
+fn decode(text: &ObjectText<'_>, omitted: &[&str]) -> Result<Box<Pod>, StatusError> {
+    Ok(Box::new(Pod {
+        metadata: text.metadata().map_err(undecodable)?,
+        spec: Some(text.spec(omitted).map_err(undecodable)?),
+        status: text.status().map_err(undecodable)?,
+    }))
+}
+
+/// Encodes the stored Pod with the [`SYNCED_FIELDS`] and the status of `pod`.
+fn encode(text: &ObjectText<'_>, pod: &Pod) -> Bytes {
+    let mut changed = Value::Null;
+    if let Some(grace_s) = pod.metadata.deletion_grace_period_seconds {
+        changed["metadata"]["deletionGracePeriodSeconds"] = grace_s.into();
+    }
+    if let Some(deadline) = &pod.metadata.deletion_timestamp {
+        changed["metadata"]["deletionTimestamp"] = json!(deadline);
+    }
+    if let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) {
+        changed["spec"]["nodeName"] = node.into();
+    }
+    text.encode_with_status(&changed, SYNCED_FIELDS, pod.status.as_ref())
 }
 
 /// Moves the pending Task of a Pod that names a scheduler to another framework, if that scheduler's
@@ -136,15 +233,14 @@ fn reassign(
 fn update_status(
     staged: &StagedTxn,
     pod: &mut Pod,
-    task: &mut Task,
+    (task, run): (&TaskSpec, &mut TaskStatus),
     context: &WriteContext<'_>,
 ) -> bool {
     let agent = || {
-        let key = keys::object(GROUP, "agents", None, task.spec.agent.as_ref()?);
+        let key = keys::object(GROUP, "agents", None, task.agent.as_ref()?);
         staged.peek::<Agent>(&key)?.status
     };
-    let run = task.status.get_or_insert_default();
-    let derived = status::derive(pod, (&task.spec, run), &agent, context.now);
+    let derived = status::derive(pod, (task, run), &agent, context.now);
     let ready = Some(status::is_true(&derived, "Ready"));
     pod.status = Some(derived);
     run.state == TaskState::Running && std::mem::replace(&mut run.ready, ready) != ready
@@ -218,9 +314,10 @@ fn new_task(
     staged: &mut StagedTxn,
     context: &mut WriteContext<'_>,
     pod: &Pod,
-    (namespace, name): (&str, &str),
     admitted: Option<Box<TaskSpec>>,
 ) -> Result<Task, StatusError> {
+    let [namespace, name] = [&pod.metadata.namespace, &pod.metadata.name]
+        .map(|text| text.as_deref().unwrap_or_default());
     let pods = GroupResource::new("", "pods");
     if staged
         .read(&task_key(namespace, name))
@@ -249,81 +346,4 @@ fn new_task(
             ..TaskStatus::default()
         }),
     })
-}
-
-/// `POST .../pods/NAME/binding`: names the node of a Pod. The allocator places it there once the node
-/// has capacity.
-///
-/// # Errors
-/// 400 for an invalid target, 404, 409 if the Pod has changed, has a node or cannot have one yet, 422
-/// for labels or annotations that the Pod cannot have.
-pub(crate) fn bind(
-    staged: &mut StagedTxn,
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-) -> Result<PlannedResult, StatusError> {
-    let binding: Binding = draft::decode(&write.input.value)?;
-    let is_node = binding
-        .target
-        .kind
-        .as_deref()
-        .is_none_or(|kind| matches!(kind, "" | "Node"));
-    let target = binding
-        .target
-        .name
-        .filter(|name| is_node && names::dns_subdomain(name).is_none());
-    let target = target.ok_or_else(|| StatusError::bad_request("target must name a Node"))?;
-    let stored = versions::existing(staged, write, context)?;
-    let mut pod: Pod = draft::decode(&with_binding_metadata(write, context, &stored)?)?;
-    let expected = binding
-        .metadata
-        .resource_version
-        .filter(|it| !it.is_empty());
-    let spec = pod.spec.get_or_insert_default();
-    let problem = match &spec.node_name {
-        _ if binding
-            .metadata
-            .uid
-            .is_some_and(|uid| Some(uid) != pod.metadata.uid) =>
-        {
-            "it has another uid".to_owned()
-        }
-        _ if expected.is_some() && expected != pod.metadata.resource_version => {
-            "it has another resourceVersion".to_owned()
-        }
-        Some(node) => format!("pod {} is already assigned to node {node:?}", write.name),
-        None if pod.metadata.deletion_timestamp.is_some() => "it is being deleted".to_owned(),
-        None if spec.scheduling_gates.is_some() => "it has scheduling gates".to_owned(),
-        None => {
-            spec.node_name = Some(target);
-            put(staged, &write.key(), &pod);
-            return Ok(eviction::success(write, Vec::new()));
-        }
-    };
-    Err(StatusError::conflict(
-        &GroupResource::new("", "pods/binding"),
-        &write.name,
-        &problem,
-    ))
-}
-
-/// Returns the Pod with the labels and annotations of a Binding added, as in Kubernetes.
-fn with_binding_metadata(
-    write: &ObjectWrite,
-    context: &WriteContext<'_>,
-    stored: &Value,
-) -> Result<Value, StatusError> {
-    let mut pod = stored.clone();
-    for field in ["labels", "annotations"] {
-        let given = write.input.value["metadata"][field].as_object();
-        for (name, value) in given.into_iter().flatten() {
-            pod["metadata"][field][name] = value.clone();
-        }
-    }
-    let mut pod = DraftObject::from(pod);
-    if *pod != *stored {
-        ObjectChange::new(write, context, Some(stored)).prepare(&mut pod)?;
-        validation::check(&write.resource, &pod, Some(stored))?;
-    }
-    Ok(pod.into_json())
 }

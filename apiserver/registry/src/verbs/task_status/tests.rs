@@ -67,6 +67,8 @@ fn store_with(changes: &[Value]) -> MemoryStore {
     changes
         .iter()
         .for_each(|change| json_patch::merge(&mut task, change));
+    // Every write leaves these conditions.
+    crate::kinds::task::progress::on_state_change(&mut task, &Value::Null);
     let mut store = MemoryStore::default();
     let mut staged = StagedTxn::new(store.view().clone());
     staged.put(&write("", Value::Null).key(), task);
@@ -134,7 +136,6 @@ fn task_changes() -> impl Strategy<Value = Vec<Value>> {
         json!({"metadata": {"deletionTimestamp": "2027-01-01T00:00:00Z"}}),
         json!({"spec": {"restartPolicy": "OnFailure", "bid": 0.1, "pool": "old", "reservation": "n/r"}}),
         json!({"spec": {"agent": "a2"}}),
-        json!({"spec": {"pod": {"uid": "p"}}}),
         json!({"status": {"queuedAt": TIME, "message": "m", "process": {"digest": "old", "since": 0}}}),
         json!({"status": {"state": "Running", "attempt": 2}}),
         json!({"status": {"eviction": {"reason": "Drained", "attempt": 0}}}),
@@ -202,6 +203,119 @@ fn reports_and_acknowledgements_take_the_fast_path() {
     for user in users() {
         let planned = plan(&store, &user, &writes, FAST_PATH);
         assert_eq!(planned.map(|(txn, _)| txn.ops.len()), Ok(1), "{user:?}");
+    }
+}
+
+fn pod_key() -> bytes::Bytes {
+    objects::keys::object("", "pods", Some("n"), "t")
+}
+
+/// Commits a write unless it is rejected. Returns the stored Pod and Task, after checking that each
+/// has the bytes of its JSON tree.
+fn commit(store: &mut MemoryStore, write: ObjectWrite, verb: Verb) -> [Option<Value>; 2] {
+    if let Ok((txn, _)) = plan(store, &User::controllers(), &[write], verb) {
+        store.apply(0, &txn);
+    }
+    [pod_key(), self::write("", Value::Null).key()].map(|key| {
+        let item = store.view().get(&key)?;
+        let decoded = object::decode(&item);
+        assert_eq!(object::encode(&decoded), item.value);
+        Some(decoded)
+    })
+}
+
+/// Returns a store with a bound Pod that has these changes.
+fn store_with_pod(changes: &[Value], is_deleted: bool) -> MemoryStore {
+    let mut pod = json!({
+        "metadata": {"name": "t", "annotations": {"a": "\"é"}},
+        "spec": {"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "1"}}}]},
+    });
+    changes
+        .iter()
+        .for_each(|change| json_patch::merge(&mut pod, change));
+    let create = |plural, name: &str, body| {
+        let resource = REGISTRY.by_plural("", plural).unwrap();
+        ObjectWrite {
+            action: WriteAction::Create,
+            input: ParsedBody::from_value(body),
+            ..ObjectWrite::deletion(&resource, resource.namespaced.then_some("n"), name)
+        }
+    };
+    let (mut store, run): (_, Verb) = (MemoryStore::default(), |staged, write, context| {
+        crate::verbs::run(staged, write, context)
+    });
+    commit(&mut store, create("namespaces", "n", json!({})), run);
+    commit(&mut store, create("pods", "t", pod), run);
+    let [bound, _] = commit(
+        &mut store,
+        write("binding", json!({"agent": "a1"})),
+        binding::bind,
+    );
+    assert_eq!(bound.unwrap()["spec"]["nodeName"], "a1");
+    if is_deleted {
+        let pods = REGISTRY.by_plural("", "pods").unwrap();
+        commit(
+            &mut store,
+            ObjectWrite::deletion(&pods, Some("n"), "t"),
+            run,
+        );
+    }
+    store
+}
+
+fn pod_changes() -> impl Strategy<Value = Vec<Value>> {
+    let term = json!({"topologyKey": "zone", "labelSelector": {}});
+    let all = vec![
+        json!({"metadata": {"finalizers": ["example.com/f"]}}),
+        json!({"spec": {"initContainers": [{"name": "i", "image": "i"}]}}),
+        json!({"spec": {"readinessGates": [{"conditionType": "example.com/gate"}]}}),
+        json!({"spec": {"hostNetwork": true, "restartPolicy": "Never"}}),
+        json!({"spec": {"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}}),
+    ];
+    subsequence(all, 0..4)
+}
+
+fn pod_reports() -> impl Strategy<Value = Value> {
+    let report = |state, ready, container| {
+        let container = json!({"name": "c", "image": "i", "imageID": "", "restartCount": 0, "ready": ready, "state": container});
+        json!({"status": {"state": state, "address": "10.0.0.2", "containers": [container]}})
+    };
+    select(vec![
+        report("Running", true, json!({"running": {}})),
+        report(
+            "Running",
+            false,
+            json!({"waiting": {"reason": "CrashLoopBackOff"}}),
+        ),
+        report("Finished", false, json!({"terminated": {"exitCode": 0}})),
+        report("Killed", false, json!({"terminated": {"exitCode": 143}})),
+        json!({"status": {"state": "Unreachable"}}),
+        json!({"status": {"eviction": {"reason": "Drained", "attempt": 0}}}),
+    ])
+}
+
+proptest! {
+    #[test]
+    fn a_pod_follows_its_task_as_if_both_were_decoded_whole(
+        changes in pod_changes(),
+        is_deleted: bool,
+        reports in prop::collection::vec(pod_reports(), 1..4),
+    ) {
+        // A Pod that is written is decoded whole.
+        let with_whole_pod: Verb = |staged, write, context| {
+            let result = GENERAL_PATH(staged, write, context)?;
+            let pod = staged.read(&pod_key()).unwrap();
+            staged.put(&pod_key(), Value::clone(&pod));
+            Ok(result)
+        };
+        let [mut fast, mut whole] = [(); 2].map(|()| store_with_pod(&changes, is_deleted));
+        for report in reports {
+            let followed = commit(&mut fast, write("status", report.clone()), FAST_PATH);
+            prop_assert_eq!(followed, commit(&mut whole, write("status", report.clone()), with_whole_pod));
+            if report["status"]["state"] == "Finished" || report["status"]["state"] == "Killed" {
+                break;
+            }
+        }
     }
 }
 
